@@ -133,6 +133,14 @@ pub enum Invariant {
     AttachedAreLimited,
     /// An inbox worker acks a message only after the commit that marks it as done is in the stream.
     AckFollowsMarker,
+    /// Every off-site restore point restores, with all writes acknowledged before its round.
+    BackupRestores,
+    /// No server's newest complete restore point is deleted, nor what a running restore reads.
+    BackupIsKept,
+    /// With a key, no off-site object shows data.
+    BackupIsEncrypted,
+    /// An idle server calls its bucket only for the daily cleanup.
+    IdleBackupIsSilent,
     /// Firehose sequence numbers are consecutive, except across a restore.
     SequenceHasNoGap,
     /// An acknowledged blob keeps its bytes until its last record is deleted.
@@ -157,6 +165,10 @@ impl Invariant {
             Self::NothingStaysPending => "when the faults stop, nothing stays pending",
             Self::AttachedAreLimited => "a limited number of closed databases are attached",
             Self::AckFollowsMarker => "a worker acks a message only after the stream holds its marker",
+            Self::BackupRestores => "every restore point has the writes acknowledged before its round",
+            Self::BackupIsKept => "cleanup deletes no backup that is still needed",
+            Self::BackupIsEncrypted => "a configured key encrypts every object",
+            Self::IdleBackupIsSilent => "an idle server calls its bucket only for the daily cleanup",
             Self::SequenceHasNoGap => "only a restore skips firehose sequence numbers",
             Self::BlobsAreReadable => "an acknowledged blob can be downloaded with its bytes",
             Self::OneLease => "a message has at most one live lease",

@@ -13,6 +13,7 @@ mod honesty;
 mod impairments;
 mod lagging;
 mod manifests;
+mod offsite;
 mod operations;
 mod pds_scenarios;
 mod pds_server;
@@ -27,6 +28,7 @@ mod streams;
 mod world;
 
 pub use forks::{Branches, Forks};
+pub use offsite::run_offsite;
 pub use pds_workload::Pds;
 pub use queues::Queues;
 pub use streams::Streams;

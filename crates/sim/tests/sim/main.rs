@@ -5,6 +5,7 @@ mod cluster;
 mod corpus;
 mod crash_points;
 mod determinism;
+mod offsite;
 mod outbox;
 mod pds;
 mod planted;

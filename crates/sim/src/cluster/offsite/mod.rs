@@ -1,0 +1,320 @@
+//! Scenarios of the off-site backup. Every manifest is restored when it appears, and again at the end.
+
+mod shop;
+mod site;
+mod source;
+mod store;
+
+use super::faults::{heal, isolate, pick_victim, random_fault_round};
+use super::recovery::NoClients;
+use super::world::{Cluster, DATA};
+use super::{replay, run_workload};
+use crate::invariants::{Checked, Invariant, hold};
+use crate::run::{Failure, Report};
+use highwater_base::Random as _;
+use highwater_disk::{Disk as _, SimDisk};
+use highwater_node::offsite::{Bucket, Error, Key, Kind, choose};
+use shop::{Item, MARK};
+use site::{DAY_MS, Site, open, restore_onto, served_from, server_on};
+use std::path::Path;
+use std::sync::Arc;
+use store::Fault;
+
+type Scenario = fn(&mut Site<'_>) -> Checked;
+
+/// Each with its number of nodes. A seed selects one by its remainder.
+const SCENARIOS: [(usize, Scenario); 12] = [
+    (1, |site| fail_each_call(site, Fault::Refuse)),
+    (1, |site| fail_each_call(site, Fault::LoseResponse)),
+    (1, |site| fail_each_call(site, Fault::PowerCut)),
+    (3, cluster_faults),
+    (3, idle_and_outage),
+    (1, wrong_clocks),
+    (1, rolled_back_volume),
+    (1, |site| second_server(site, site.restored_disk(site.newest())?)),
+    (1, |site| second_server(site, site.cluster.disks[&1].fork(1))),
+    (1, corrupt_group),
+    (1, interrupted_restores),
+    (1, damaged_bucket),
+];
+
+/// Runs one seed of the off-site backup. Every other dozen of seeds is not encrypted.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_offsite(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    let (size, scenario) = SCENARIOS[seed as usize % SCENARIOS.len()];
+    let key = Key::new(&[0xff; 32]).ok().filter(|_| (seed as usize / SCENARIOS.len()).is_multiple_of(2));
+    let run = |cluster: &mut Cluster, _: &mut NoClients| {
+        cluster.size = size;
+        cluster.config.store.file_bytes_max = 128 << 10;
+        shop::set_up(cluster)?;
+        let mut site = Site::new(cluster, Arc::default(), key);
+        site.write()?;
+        site.run_for(2_000)?;
+        site.catch_up()?;
+        scenario(&mut site)?;
+        site.check_bucket()
+    };
+    run_workload(seed, print, run, replay(seed, "offsite::every"))
+}
+
+/// Repeats a start, a round and a cleanup. Each time the next of their calls fails.
+fn fail_each_call(site: &mut Site<'_>, fault: Fault) -> Checked {
+    site.pass_days(9)?;
+    let mut call = 0;
+    // The number of calls varies, so one cycle without the fault does not show that the last was reached.
+    let mut unharmed = 0;
+    while unharmed < 5 {
+        site.uploaders.clear();
+        site.write()?;
+        site.shop.is_open = site.cluster.chance(30);
+        site.run_for(100)?;
+        let first = site.store.state().calls;
+        site.store.state().fault = Some((first + call, fault));
+        site.step()?;
+        site.shop.is_open = false;
+        site.clocks.skipped_ms += DAY_MS;
+        site.step()?;
+        if site.store.state().fault.take().is_some() {
+            unharmed += 1;
+            continue;
+        }
+        site.cluster.note("bucket call failed", call);
+        call += 1;
+        if std::mem::take(&mut site.store.state().is_down) {
+            site.cluster.crash(1, true, 1);
+        }
+        site.catch_up()?;
+        site.check_default_point()?;
+        site.clocks.skipped_ms += DAY_MS;
+        site.step()?;
+    }
+    Ok(())
+}
+
+/// Rounds under writes, while leaders change, disks are replaced and calls fail.
+fn cluster_faults(site: &mut Site<'_>) -> Checked {
+    for _ in 0..3 {
+        site.shop.is_open = true;
+        site.cluster.fault_percent = 2;
+        let node = pick_victim(site.cluster);
+        let disk = site.cluster.disks[&node].clone();
+        match site.cluster.random.below(3) {
+            0 => isolate(site.cluster, node),
+            1 => site.cluster.crash(node, true, 4_000),
+            _ => disk.stop_at(disk.operations() + site.cluster.random.below(200)),
+        }
+        for _ in 0..8 {
+            let call = site.store.state().calls + site.cluster.random.below(12);
+            site.store.state().fault = site.cluster.pick(vec![(call, Fault::Refuse), (call, Fault::LoseResponse)]);
+            site.step()?;
+            site.run_for(700)?;
+        }
+        site.store.state().fault = None;
+        site.shop.is_open = false;
+        heal(site.cluster, &mut site.shop)?;
+        site.pass_days(2)?;
+    }
+    random_fault_round(site.cluster, &mut site.shop)?;
+    site.pass_days(3)?;
+    site.check_default_point()
+}
+
+/// An idle cluster is silent, although its queue logs heartbeats. Then the bucket is down for four retention periods.
+fn idle_and_outage(site: &mut Site<'_>) -> Checked {
+    // Leaders are still being balanced.
+    site.run_for(20_000)?;
+    site.catch_up()?;
+    site.clocks.skipped_ms += DAY_MS;
+    site.step()?;
+    let calls_before = site.store.state().calls;
+    for _ in 0..20 {
+        site.run_for(3_500)?;
+        site.clocks.skipped_ms += DAY_MS / 24;
+        site.step()?;
+    }
+    let calls = site.store.state().calls - calls_before;
+    hold(Invariant::IdleBackupIsSilent, calls == 0, || format!("{calls} calls"))?;
+    site.pass_days(3)?;
+    let before = site.points();
+    site.store.state().is_down = true;
+    site.write()?;
+    site.step()?;
+    for week in 1..=4 {
+        site.write()?;
+        site.clocks.skipped_ms += 7 * DAY_MS;
+        let status = site.step()?;
+        let is_honest = status
+            .as_ref()
+            .is_some_and(|status| status.lag_ms >= week * 7 * DAY_MS && (week == 1 || status.error.is_some()));
+        hold(Invariant::StatusIsHonest, is_honest, || format!("week {week}: {status:?}"))?;
+    }
+    site.store.state().is_down = false;
+    site.pass_days(1)?;
+    let after = site.points();
+    let kept = before.iter().filter(|point| after.contains(point)).count();
+    hold(Invariant::BackupIsKept, kept >= 4, || format!("the outage left {kept} of four daily points"))
+}
+
+/// The cluster's time is years ahead, and then years behind. Old data still goes once it is right.
+fn wrong_clocks(site: &mut Site<'_>) -> Checked {
+    let first_objects = site.store.state().objects.clone();
+    for error_days in [1_000, -1_000, 0] {
+        site.clocks.error_ms = error_days * DAY_MS as i64;
+        site.clocks.skipped_ms += DAY_MS;
+        site.step()?;
+        if site.cluster.chance(50) {
+            site.cluster.crash(1, true, 1);
+        }
+        site.pass_days(2)?;
+        site.check_default_point()?;
+    }
+    site.pass_days(10)?;
+    let points = site.points().len();
+    let is_cleaned =
+        first_objects.keys().any(|name| name.contains("packs") && !site.store.state().objects.contains_key(name));
+    if is_cleaned {
+        site.cluster.trace.count("pack deleted");
+    }
+    hold(Invariant::NothingStaysPending, (7..=10).contains(&points), || format!("{points} daily points stay"))
+}
+
+/// The node restarts on an older copy of its disk, and writes other bytes to files of the same names.
+fn rolled_back_volume(site: &mut Site<'_>) -> Checked {
+    let old = site.cluster.disks[&1].fork(1);
+    let acknowledged = site.shop.acknowledged.clone();
+    site.cluster.crash(1, true, 1);
+    site.pass_days(3)?;
+    let last = site.newest();
+    site.cluster.disks.insert(1, old);
+    site.cluster.crash(1, true, 1);
+    site.cluster.forget_terms();
+    site.shop.acknowledged = acknowledged;
+    site.write()?;
+    site.run_for(8_000)?;
+    site.pass_days(10)?;
+    site.check_default_point()?;
+    let is_kept = site.points().iter().any(|point| point.id() == last.id());
+    hold(Invariant::BackupIsKept, is_kept, || format!("{last}, which has the lost writes, is gone"))
+}
+
+/// A restored server or a clone backs up to the same prefix for longer than the retention.
+fn second_server(site: &mut Site<'_>, disk: SimDisk) -> Checked {
+    disk.power_loss();
+    let mut cluster = server_on(disk, site.cluster.random.next_u64());
+    let mut other = Site::new(&mut cluster, Arc::clone(&site.store), site.key.clone());
+    other.clocks.skipped_ms = site.now();
+    other.pass_days(1)?;
+    site.pass_days(3)?;
+    let before = site.points();
+    other.pass_days(12)?;
+    site.check_last_complete_stays()?;
+    let after = site.points();
+    let deleted = before.iter().find(|point| point.history() != other.newest().history() && !after.contains(point));
+    hold(Invariant::BackupIsKept, deleted.is_none(), || format!("another history deleted {deleted:?}"))?;
+    let chosen = choose(&after, None);
+    hold(Invariant::BackupRestores, matches!(chosen, Err(Error::Ambiguous(_))), || format!("chose {chosen:?}"))?;
+    site.clocks.skipped_ms += 10 * DAY_MS;
+    site.pass_days(10)?;
+    other.check_last_complete_stays()?;
+    other.check_bucket()
+}
+
+/// Blocks of one group rot while the node is down. The others' writes still arrive, and its last good copy stays.
+fn corrupt_group(site: &mut Site<'_>) -> Checked {
+    while !site.shop.acknowledged.iter().any(|item| matches!(item, Item::Order(0, _))) {
+        site.pass_days(1)?;
+    }
+    let good = site.shop.acknowledged.clone();
+    site.cluster.crash(1, true, 1);
+    site.cluster.tampered.insert(1);
+    let disk = site.cluster.disks[&1].clone();
+    for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.starts_with(format!("{DATA}/store/g0"))) {
+        if let Some(at) = bytes.windows(MARK.len()).rposition(|window| window == MARK) {
+            disk.flip_bit(&path, at as u64).expect("the file exists");
+        }
+    }
+    let mut status = None;
+    for _ in 0..12 {
+        site.write()?;
+        site.run_for(500)?;
+        site.shop.is_open = false;
+        site.run_for(300)?;
+        site.clocks.skipped_ms += DAY_MS;
+        status = site.step()?;
+    }
+    let is_named =
+        status.as_ref().is_some_and(|status| status.error.as_ref().is_some_and(|error| error.contains("g0")));
+    hold(Invariant::StatusIsHonest, is_named, || format!("{status:?}"))?;
+    let (point, items) = site.written.last().expect("a round has run");
+    let others = site.shop.acknowledged.iter().filter(|item| !matches!(item, Item::Order(0, _)));
+    let missing = others.chain(&good).find(|item| !items.contains(item));
+    hold(Invariant::BackupRestores, point.kind == Kind::Partial && missing.is_none(), || {
+        format!("{point} lacks {missing:?}")
+    })
+}
+
+/// The power fails at each disk operation of a restore, which then continues with a newer point. Another restore is
+/// still running when its point expires.
+fn interrupted_restores(site: &mut Site<'_>) -> Checked {
+    let failed = |error: Error| Invariant::BackupRestores.violation(error.to_string());
+    let bucket = Bucket::new(Arc::clone(&site.store) as _, site.key.clone());
+    let mut running = Vec::new();
+    for _ in 0..12 {
+        site.write()?;
+        site.run_for(500)?;
+        site.catch_up()?;
+        running.push(open(&bucket, site.newest()).map_err(failed)?);
+    }
+    for _ in 0..4 {
+        site.clocks.skipped_ms += DAY_MS / 5;
+        site.write()?;
+        site.catch_up()?;
+    }
+    for backup in &running {
+        restore_onto(backup, &SimDisk::new(1)).map_err(|error| Invariant::BackupIsKept.violation(error.to_string()))?;
+    }
+    let newest = open(&bucket, site.newest()).map_err(failed)?;
+    for operation in 0.. {
+        let disk = SimDisk::new(site.cluster.random.next_u64());
+        disk.stop_at(operation);
+        let is_finished = restore_onto(&running[0], &disk).is_ok();
+        disk.power_loss();
+        disk.clear_faults();
+        if is_finished || disk.exists(&Path::new(DATA).join("cluster")).unwrap_or(false) {
+            return served_from(disk).map(drop);
+        }
+        if restore_onto(&newest, &disk).map_err(failed)? > 0 {
+            site.cluster.trace.count("restore resumed");
+        }
+        let is_whole = served_from(disk)? == site.shop.acknowledged;
+        hold(Invariant::BackupRestores, is_whole, || format!("after a power cut at operation {operation}"))?;
+    }
+    Ok(())
+}
+
+/// A restore notices any changed byte that it reads, and the uploader replaces deleted objects.
+fn damaged_bucket(site: &mut Site<'_>) -> Checked {
+    site.pass_days(2)?;
+    let intact = site.restored_disk(site.newest())?.files();
+    let objects = site.store.state().objects.clone();
+    for (name, object) in &objects {
+        let mut changed = object.to_vec();
+        changed[site.cluster.random.below(object.len() as u64) as usize] ^= 1;
+        site.store.state().objects.insert(name.clone(), changed.into());
+        match site.restored_disk(site.newest()) {
+            Ok(disk) => hold(Invariant::BackupRestores, disk.files() == intact, || format!("{name} was not verified"))?,
+            Err(_) => site.cluster.trace.count("corrupt object found"),
+        }
+        site.store.state().objects.insert(name.clone(), object.clone());
+    }
+    for lost in ["packs/", "points/", ""] {
+        site.store.state().objects.retain(|name, _| !name.contains(lost));
+        site.clocks.skipped_ms += DAY_MS;
+        site.step()?;
+        site.catch_up()?;
+        site.check_default_point()?;
+        served_from(site.restored_disk(site.newest())?)?;
+    }
+    Ok(())
+}

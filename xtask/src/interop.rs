@@ -44,10 +44,14 @@ pub fn sqs() -> Result<()> {
     run("node", &[options.as_slice(), &[&suites, &failover, &restart]].concat())
 }
 
-/// Offloads to a real S3 server.
-pub fn s3() -> Result<()> {
-    run("cargo", &["build", "--locked", "--package", "highwater", "--features", "s3"])?;
-    run("bash", &[&text(&folder().join("s3/run.sh"))?, &text(&target().join("debug/highwater"))?])
+/// Offloads and backs up to a real S3 server. `python` has Django.
+pub fn s3(python: &str) -> Result<()> {
+    run(
+        "cargo",
+        &["build", "--locked", "--package=highwater", "--package=highwater-sqlite", "--features=highwater/s3"],
+    )?;
+    run("bash", &[&text(&folder().join("s3/run.sh"))?, &text(&target().join("debug/highwater"))?])?;
+    run(python, &[&text(&folder().join("s3/offsite.py"))?, &text(&target().join("debug"))?])
 }
 
 /// Runs one script against `@atproto/pds` and Highwater, and compares the responses.

@@ -42,13 +42,14 @@ usage: cargo xtask <command>
   bench   all|streams|growth|large|cluster|queues|outbox|tenants|pds [--only ROW] [--seconds N], on builds with the dist profile
           install: the libraries that the job benchmarks of `queues` need
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
+          offsite [--from DIRECTORY]: the off-site backup beside Litestream, on SeaweedFS
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
   dist    build the tarball, the wheel and the npm package; --from DIRECTORY packages an existing build
   packages      test the wheel and the npm package of the last debug build
   install-test  install this commit from a git URL with pip and cargo, and test both; --debug for a debug build
   openapi check the queue API against its OpenAPI document with Schemathesis
   sqs     moto's and kombu's SQS tests, and Celery across a failover of three nodes
-  s3      offload to SeaweedFS over S3; needs `weed` on the PATH
+  s3      offload and back up to SeaweedFS over S3; needs `weed` on the PATH
   monitoring   check the alert rules and the dashboard's queries with promtool
   compare-pds  compare responses with those of @atproto/pds
   pds-identity  run OAuth clients in Chromium, and move an account from @atproto/pds and back
@@ -90,6 +91,10 @@ fn run() -> Result<()> {
         ["bench", "databases", rest @ ..] => {
             process::run(&process::python()?, &["bench/peers/databases.py", &dist::artifacts(rest)?.to_string_lossy()])
         }
+        ["bench", "offsite", rest @ ..] => process::run(
+            &process::python()?,
+            &["interop/s3/offsite_bench.py", &dist::artifacts(rest)?.to_string_lossy()],
+        ),
         ["bench", "install"] => dist::install_job_benchmarks(),
         ["bench", "bindings", rest @ ..] => packages::bench(rest),
         ["bench", rest @ ..]
@@ -102,7 +107,7 @@ fn run() -> Result<()> {
         }
         ["openapi"] => process::build().and_then(|()| openapi::check()),
         ["sqs"] => process::build().and_then(|()| interop::sqs()),
-        ["s3"] => interop::s3(),
+        ["s3"] => interop::s3(&dist::python()?),
         ["monitoring"] => tools::check(&["monitoring"]).and_then(|()| monitoring::check()),
         ["compare-pds"] => process::build().and_then(|()| interop::compare_pds()),
         ["pds-identity"] => process::build().and_then(|()| interop::pds_identity()),

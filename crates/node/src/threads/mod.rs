@@ -243,6 +243,7 @@ impl Shared {
             snapshot_commits: self.commits.running(),
             backups: self.backups.count(),
             object_store: self.cold.as_ref().map(|cold| cold.status(self.clock.monotonic(), self.clock.wall())),
+            offsite: self.backups.offsite.status(self.clock.monotonic()),
             health: self.health.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         }
     }

@@ -17,6 +17,7 @@ mod lagging;
 mod manifests;
 mod object_store;
 mod offloading;
+mod offsite;
 mod operations;
 mod pds_scenarios;
 mod pds_server;
@@ -31,6 +32,7 @@ mod streams;
 mod world;
 
 pub use forks::{Branches, Forks};
+pub use offsite::run_offsite;
 pub use pds_workload::Pds;
 pub use queues::Queues;
 pub use streams::Streams;

@@ -133,6 +133,17 @@ impl Cluster {
         }
     }
 
+    /// Counts a node as down once it is replaced. Its last report would otherwise bring its old address back.
+    fn disconnect_replaced(&mut self, topology: &Topology) {
+        let previous = &self.routes.topology;
+        for (id, generation) in &topology.v7.generations {
+            let is_replaced = previous.nodes.contains_key(id) && previous.v7.generations.get(id) < Some(generation);
+            if is_replaced && *id != self.node {
+                self.peers.disconnect(*id);
+            }
+        }
+    }
+
     /// Updates the peer addresses. A running node's own report takes precedence. The topology may be older than the
     /// member file, so it overrides a known address only when it changes that address.
     fn learn_addresses(&mut self, topology: &Topology) {
@@ -381,6 +392,7 @@ impl<T: Token> ShardCore<T> {
             _ => (Arc::clone(&self.cluster.routes.topology), self.cluster.routes.control_applied),
         };
         if self.is_member() {
+            self.cluster.disconnect_replaced(&topology);
             self.cluster.learn_addresses(&topology);
         }
         let peers = &self.cluster.peers;

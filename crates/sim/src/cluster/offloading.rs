@@ -38,7 +38,8 @@ pub(super) fn faulty_object_store(cluster: &mut Cluster, _: &mut dyn Workload) -
     cluster.config.cold = Some(ColdOptions { local_bytes_max: 0, ..ColdOptions::new(store.clone()) });
     set_up(cluster)?;
     let mut scenario = Scenario { cluster, store, appended: Vec::new() };
-    scenario.append(12)?;
+    // More than 1 MiB, below which an idle group makes no checkpoint to free deleted data.
+    scenario.append(24)?;
     scenario.check_recovery()?;
     for _ in 0..EPISODES {
         match scenario.cluster.random.below(5) {

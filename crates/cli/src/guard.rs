@@ -3,6 +3,7 @@
 //! A second process of this executable, the guard, starts the command and adopts its orphans. It kills them all when
 //! its socket to the parent closes.
 
+use crate::platform;
 use anyhow::{Context as _, Result};
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{self, Pid, Signal, WaitOptions};
@@ -14,8 +15,8 @@ use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, RawFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread;
 use std::time::Duration;
-use std::{fs, thread};
 
 /// The guard's `argv[0]`.
 const NAME: &str = "queue-work-guard";
@@ -42,8 +43,7 @@ impl Guarded {
         let (socket, guard_end) = UnixStream::pair()?;
         socket.set_read_timeout(Some(POLL))?;
         let descriptor = guard_end.as_raw_fd();
-        // This path stays valid when an upgrade replaces the executable.
-        let mut command = Command::new("/proc/self/exe");
+        let mut command = Command::new(platform::own_executable()?);
         command.arg0(NAME).arg(descriptor.to_string()).args(words);
         command.envs(environment.iter().cloned()).stdin(Stdio::piped());
         // Signals to the parent's group, such as Ctrl-C, must not reach the guard.
@@ -105,15 +105,15 @@ pub fn run() -> Result<()> {
     // SAFETY: the parent left this descriptor open for the guard alone.
     let mut socket = unsafe { UnixStream::from_raw_fd(descriptor) };
     fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
-    process::set_child_subreaper(Some(process::getpid()))?;
+    platform::adopt_orphans()?;
     survive_signals();
-    // SAFETY: the closure makes one system call and does not allocate.
-    unsafe { command.pre_exec(|| Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?)) };
+    platform::signal_on_parent_death(&mut command, Signal::KILL);
     let report = match command.spawn() {
         Ok(child) => {
             let requests = socket.try_clone()?;
-            thread::spawn(move || serve_requests(requests));
-            Report::Ended { wait_status: reap_all(Pid::from_child(&child))? }
+            let pid = Pid::from_child(&child);
+            thread::spawn(move || serve_requests(requests, pid));
+            Report::Ended { wait_status: reap_all(pid)? }
         }
         Err(error) => Report::NotStarted { errno: error.raw_os_error().unwrap_or(libc::EINVAL) },
     };
@@ -136,11 +136,11 @@ fn survive_signals() {
     }
 }
 
-fn serve_requests(mut requests: UnixStream) {
+fn serve_requests(mut requests: UnixStream, command: Pid) {
     while requests.read_exact(&mut [0]).is_ok() {
-        thread::spawn(terminate_descendants);
+        thread::spawn(move || terminate_descendants(command));
     }
-    kill_descendants();
+    kill_descendants(command);
 }
 
 /// Waits for the command, then stops what it left running. Returns the command's wait status.
@@ -152,46 +152,26 @@ fn reap_all(command: Pid) -> Result<i32> {
             Err(error) => return Err(error.into()),
         }
     };
-    let has_children = |options| !matches!(process::wait(options), Err(Errno::CHILD));
-    if has_children(WaitOptions::NOHANG) {
-        thread::spawn(terminate_descendants);
-        while has_children(WaitOptions::empty()) {}
+    if platform::has_descendants(command) {
+        thread::spawn(move || terminate_descendants(command));
+        while platform::has_descendants(command) {
+            thread::sleep(POLL);
+        }
     }
     Ok(status)
 }
 
-fn terminate_descendants() {
+fn terminate_descendants(command: Pid) {
     static STARTED: std::sync::Once = std::sync::Once::new();
-    STARTED.call_once(|| signal_descendants(Signal::TERM));
+    STARTED.call_once(|| platform::signal_descendants(command, Signal::TERM));
     thread::sleep(GRACE);
-    kill_descendants();
+    kill_descendants(command);
 }
 
 /// Repeats until the guard exits, because a process may fork between the listing and the signal.
-fn kill_descendants() -> ! {
+fn kill_descendants(command: Pid) -> ! {
     loop {
-        signal_descendants(Signal::KILL);
+        platform::signal_descendants(command, Signal::KILL);
         thread::sleep(POLL);
     }
-}
-
-fn signal_descendants(signal: Signal) {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-    let mut processes = Vec::from_iter(pids.map(|pid| (pid, parent_of(pid))));
-    let mut parents = vec![process::getpid()];
-    while let Some(parent) = parents.pop() {
-        for (child, _) in processes.extract_if(.., |(_, its_parent)| *its_parent == Some(parent)) {
-            // It may have ended since.
-            _ = process::kill_process(child, signal);
-            parents.push(child);
-        }
-    }
-}
-
-fn parent_of(pid: Pid) -> Option<Pid> {
-    let status = fs::read(format!("/proc/{}/status", pid.as_raw_nonzero())).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
-    Pid::from_raw(parent.trim().parse().ok()?)
 }

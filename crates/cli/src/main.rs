@@ -25,6 +25,7 @@ mod mark_restored;
 mod nodes;
 mod object_store;
 mod pds;
+mod platform;
 mod queue;
 mod serve;
 mod status;

@@ -21,6 +21,7 @@
 //! # Must not depend on
 //! Any workspace crate except `base`. It knows no file format.
 
+mod locks;
 pub mod memory;
 pub mod os;
 pub mod overlay;

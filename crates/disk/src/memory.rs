@@ -69,17 +69,18 @@ impl Mapped {
 /// Allocates a range of a file that is only accessed through mappings. Writing to a mapped hole on a full disk raises
 /// SIGBUS.
 pub(crate) fn allocate(file: &fs::File, offset: u64, bytes: usize) -> io::Result<()> {
+    // On macOS, rustix's `fallocate` sets the length, and so could shrink the file under another process.
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), offset, bytes as u64) {
-        Ok(()) => Ok(()),
-        Err(error @ (rustix::io::Errno::NOSPC | rustix::io::Errno::DQUOT)) => Err(error.into()),
-        Err(rustix::io::Errno::INTR) => allocate(file, offset, bytes),
-        Err(_) => {
-            // Unlike truncation, an append cannot undo the growth by another process.
-            rustix::fs::fcntl_setfl(file, rustix::fs::OFlags::APPEND)?;
-            let missing = (offset + bytes as u64).saturating_sub(file.metadata()?.len());
-            io::copy(&mut io::Read::take(io::repeat(0), missing), &mut &*file).map(drop)
-        }
+        Ok(()) => return Ok(()),
+        Err(error @ (rustix::io::Errno::NOSPC | rustix::io::Errno::DQUOT)) => return Err(error.into()),
+        Err(rustix::io::Errno::INTR) => return allocate(file, offset, bytes),
+        Err(_) => {}
     }
+    // Unlike truncation, an append cannot undo the growth by another process.
+    rustix::fs::fcntl_setfl(file, rustix::fs::OFlags::APPEND)?;
+    let missing = (offset + bytes as u64).saturating_sub(file.metadata()?.len());
+    io::copy(&mut io::Read::take(io::repeat(0), missing), &mut &*file).map(drop)
 }
 
 impl Memory for Mapped {
@@ -113,19 +114,20 @@ pub fn wait(word: &AtomicU64, seen: u64, timeout: Duration) {
     if word.load(Ordering::SeqCst) != seen {
         return;
     }
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     futex(word, libc::FUTEX_WAIT, seen as u32, timeout);
-    #[cfg(not(target_os = "linux"))]
+    #[cfg(any(not(target_os = "linux"), feature = "portable"))]
     std::thread::sleep(timeout.min(Duration::from_millis(1)));
 }
 
 /// Wakes every thread, of any process, that is in [`wait`] on `word`.
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), expect(unused_variables, reason = "waiters poll"))]
 pub fn wake(word: &AtomicU64) {
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     futex(word, libc::FUTEX_WAKE, i32::MAX.cast_unsigned(), Duration::ZERO);
 }
 
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 fn futex(word: &AtomicU64, operation: libc::c_int, value: u32, timeout: Duration) {
     let timeout = libc::timespec { tv_sec: timeout.as_secs() as _, tv_nsec: timeout.subsec_nanos() as _ };
     let low = word.as_ptr().cast::<u32>().wrapping_add(usize::from(cfg!(target_endian = "big")));

@@ -1,5 +1,6 @@
 //! Implements `Disk` and `File` on the operating system's file systems.
 
+use crate::locks::{self, Access};
 use crate::memory::{self, Mapped, Memory};
 use crate::traits::{Disk, File, OpenMode};
 use rustix::fs::OFlags;
@@ -71,7 +72,7 @@ impl OsDisk {
 
 struct OsFile(Arc<fs::File>);
 
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 impl OsFile {
     /// Returns whether the file system supports the call.
     fn fallocate(&self, flags: rustix::fs::FallocateFlags, offset: u64, length: u64) -> io::Result<bool> {
@@ -85,20 +86,6 @@ impl OsFile {
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => return Ok(false),
                 other => return other.map(|()| true).map_err(io::Error::from),
             }
-        }
-    }
-
-    fn range_lock(&self, command: libc::c_int, offset: u64, length: u64) -> io::Result<libc::flock> {
-        // SAFETY: all zeros is a valid `flock`.
-        let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-        lock.l_type = libc::F_WRLCK as libc::c_short;
-        lock.l_whence = libc::SEEK_SET as libc::c_short;
-        lock.l_start = offset as libc::off_t;
-        lock.l_len = length as libc::off_t;
-        // SAFETY: the descriptor is open and `lock` outlives the call.
-        match unsafe { libc::fcntl(self.0.as_raw_fd(), command, &raw mut lock) } {
-            0 => Ok(lock),
-            _ => Err(io::Error::last_os_error()),
         }
     }
 }
@@ -180,6 +167,19 @@ impl Disk for OsDisk {
         let space = rustix::fs::statvfs(path)?;
         Ok(space.f_bavail.saturating_mul(space.f_frsize))
     }
+
+    #[cfg(target_os = "macos")]
+    fn boot_uuid(&self) -> Option<String> {
+        let mut text = [0u8; 64];
+        let mut length = text.len();
+        let name = c"kern.bootsessionuuid";
+        // SAFETY: the call writes at most `length` bytes to `text`.
+        let result = unsafe {
+            libc::sysctlbyname(name.as_ptr(), text.as_mut_ptr().cast(), &raw mut length, std::ptr::null_mut(), 0)
+        };
+        let uuid = std::ffi::CStr::from_bytes_until_nul(&text).ok()?;
+        (result == 0).then(|| uuid.to_string_lossy().into_owned())
+    }
 }
 
 impl File for OsFile {
@@ -226,51 +226,35 @@ impl File for OsFile {
         Ok(Some(metadata.ino().wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ created_ns))
     }
 
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn reserve(&self, offset: u64, length: u64) -> io::Result<()> {
         self.fallocate(rustix::fs::FallocateFlags::KEEP_SIZE, offset, length).map(drop)
     }
 
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn allocate(&self, length: u64) -> io::Result<bool> {
         self.fallocate(rustix::fs::FallocateFlags::empty(), 0, length)
     }
 
-    #[cfg(not(target_os = "linux"))]
+    #[cfg(any(not(target_os = "linux"), feature = "portable"))]
     fn reserve(&self, _offset: u64, _length: u64) -> io::Result<()> {
         Ok(())
     }
 
     fn try_lock(&self) -> io::Result<bool> {
-        use rustix::fs::{FlockOperation, flock};
-        use rustix::io::Errno;
-        // The lock belongs to the open file description, so two handles of one process exclude each other too.
-        match flock(&self.0, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(true),
-            Err(Errno::WOULDBLOCK) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        locks::try_lock_file(&self.0, Access::Exclusive)
     }
 
-    #[cfg(target_os = "linux")]
     fn try_lock_range(&self, offset: u64, length: u64) -> io::Result<bool> {
-        match self.range_lock(libc::F_OFD_SETLK, offset, length) {
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => Ok(false),
-            other => other.map(|_| true),
-        }
+        locks::try_lock_range(&self.0, Access::Exclusive, offset, length)
     }
 
-    #[cfg(target_os = "linux")]
     fn is_range_locked(&self, offset: u64, length: u64) -> io::Result<bool> {
-        Ok(self.range_lock(libc::F_OFD_GETLK, offset, length)?.l_type != libc::F_UNLCK as libc::c_short)
+        locks::is_range_locked(&self.0, offset, length)
     }
 
     fn try_lock_shared(&self) -> io::Result<bool> {
-        match fs::File::try_lock_shared(&self.0) {
-            Ok(()) => Ok(true),
-            Err(fs::TryLockError::WouldBlock) => Ok(false),
-            Err(fs::TryLockError::Error(error)) => Err(error),
-        }
+        locks::try_lock_file(&self.0, Access::Shared)
     }
 
     fn disown(&self) {
@@ -293,18 +277,13 @@ impl File for OsFile {
         Ok(Arc::new(mapped))
     }
 
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn start_writeback(&self) {
         // SAFETY: the descriptor is open. The next sync reports any error.
         unsafe { libc::sync_file_range(self.0.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
     }
 
-    #[cfg(not(target_os = "linux"))]
-    fn try_lock_range(&self, _offset: u64, _length: u64) -> io::Result<bool> {
-        Err(io::Error::new(io::ErrorKind::Unsupported, "this platform has no open file description locks"))
-    }
-
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn forget_cached(&self, offset: u64, length: u64) -> io::Result<()> {
         let length = std::num::NonZeroU64::new(length);
         Ok(rustix::fs::fadvise(&self.0, offset, length, rustix::fs::Advice::DontNeed)?)
@@ -341,6 +320,7 @@ mod tests {
         assert!(disk.free_bytes(&path).expect("space") > 0);
     }
 
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     #[test]
     fn allocated_file_has_blocks_and_reads_as_zeros() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -1,20 +1,13 @@
 //! The machine's clocks and entropy, for production.
 
-use crate::traits::{Disk, OpenMode};
+use crate::traits::Disk;
 use highwater_base::{Clock, Millis, Random};
-use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// The file that holds the kernel's boot ID.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The kernel's random boot ID, which changes at every reboot. `None` if the system has none.
 #[must_use]
 pub fn boot_id(disk: &dyn Disk) -> Option<[u8; 16]> {
-    let file = disk.open(Path::new(BOOT_ID), OpenMode::Read).ok()?;
-    let mut text = [0; 64];
-    let length = file.read_at(&mut text, 0).ok()?;
-    parse_boot_id(std::str::from_utf8(&text[..length]).ok()?)
+    parse_boot_id(&disk.boot_uuid()?)
 }
 
 /// The boot ID in hexadecimal; empty if the system has none.
@@ -38,9 +31,9 @@ pub struct SystemClock {
 
 /// Time since boot. It counts a suspend, which would otherwise look like a jump of the wall clock and extend leases.
 fn uptime() -> Duration {
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     const CLOCK: libc::clockid_t = libc::CLOCK_BOOTTIME;
-    #[cfg(not(target_os = "linux"))]
+    #[cfg(any(not(target_os = "linux"), feature = "portable"))]
     const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC;
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` outlives the call, which fails only for an unknown clock.
@@ -73,6 +66,13 @@ impl Clock for SystemClock {
     }
 }
 
+/// Fills `bytes` from the operating system's entropy.
+/// # Errors
+/// If it provides none.
+pub fn fill_random(bytes: &mut [u8]) -> std::io::Result<()> {
+    getrandom::fill(bytes).map_err(|error| std::io::Error::other(error.to_string()))
+}
+
 /// The operating system's entropy.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemRandom;
@@ -100,7 +100,6 @@ mod tests {
         assert_eq!(boot_id(&crate::SimDisk::new(0)), None);
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn this_machine_keeps_its_boot_id() {
         let disk = crate::OsDisk::new();

@@ -77,6 +77,14 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// Any I/O error.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+
+    /// The UUID that the kernel chose at boot, as text. By default it is read from the file that Linux provides.
+    fn boot_uuid(&self) -> Option<String> {
+        let file = self.open(Path::new("/proc/sys/kernel/random/boot_id"), OpenMode::Read).ok()?;
+        let mut text = [0; 64];
+        let length = file.read_at(&mut text, 0).ok()?;
+        String::from_utf8(text[..length].to_vec()).ok()
+    }
 }
 
 /// Durably creates a directory and its ancestors.

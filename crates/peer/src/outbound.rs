@@ -54,6 +54,9 @@ impl Session {
         let written = if blocking {
             (&*self.socket).write_all(&self.encrypted)?;
             self.encrypted.len()
+        } else if cfg!(any(not(target_os = "linux"), feature = "portable")) {
+            // On macOS a send can block despite `MSG_DONTWAIT`, so the link's thread sends everything.
+            0
         } else {
             // After an error the bytes stay, and the link's thread gets the same error.
             let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
@@ -259,6 +262,7 @@ impl Link {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_write_timeout(Some(TIMEOUT))?;
+        #[cfg(all(target_os = "linux", not(feature = "portable")))]
         SockRef::from(&socket).set_tcp_user_timeout(Some(TIMEOUT))?;
         socket.write_all(&hello.encode())?;
         let offered = hello.check(&Hello::read(&mut socket)?)?;

@@ -1,5 +1,7 @@
 //! Runs a command as an init process does: forwards signals to it and reaps orphans.
 
+use crate::platform;
+use rustix::process::Signal;
 use std::ffi::{OsString, c_int};
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -60,15 +62,13 @@ impl Supervisor {
     pub fn run(&self, words: &[OsString]) -> i32 {
         let (mut command, signals) = (Command::new(&words[0]), self.signals);
         let in_child = move || {
-            // SAFETY: both calls are async-signal-safe.
-            unsafe {
-                libc::pthread_sigmask(libc::SIG_UNBLOCK, &raw const signals, std::ptr::null_mut());
-                libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM);
-            }
+            // SAFETY: the call is async-signal-safe.
+            unsafe { libc::pthread_sigmask(libc::SIG_UNBLOCK, &raw const signals, std::ptr::null_mut()) };
             Ok(())
         };
         // SAFETY: see above.
         unsafe { command.args(&words[1..]).pre_exec(in_child) };
+        platform::signal_on_parent_death(&mut command, Signal::TERM);
         // Held during the spawn, so that no signal falls between the phases.
         let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
         let pid = match command.spawn() {
@@ -99,13 +99,8 @@ fn wait_for(pid: libc::pid_t) -> ExitStatus {
 
 fn handle_signals(signals: &libc::sigset_t, phase: &Mutex<Phase>) {
     loop {
-        // SAFETY: the call initializes `info`.
-        let (signal, info) = unsafe {
-            let mut info: libc::siginfo_t = std::mem::zeroed();
-            (libc::sigwaitinfo(signals, &raw mut info), info)
-        };
         // A terminal signals the whole process group, which includes the command.
-        let from_terminal = info.si_code == libc::SI_KERNEL;
+        let (signal, from_terminal) = platform::wait_for_signal(signals);
         let stops = matches!(signal, libc::SIGTERM | libc::SIGINT | libc::SIGHUP | libc::SIGQUIT);
         let phase = phase.lock().unwrap_or_else(PoisonError::into_inner);
         match *phase {

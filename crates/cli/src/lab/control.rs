@@ -7,10 +7,9 @@ use super::layout::Node;
 use crate::exit::{self, Status};
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::net::Shutdown;
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -50,9 +49,11 @@ pub fn listen(dir: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// A socket address holds about 100 bytes, so a deep directory is named by its descriptor.
+/// A socket address holds about 100 bytes, so a deep directory needs a shorter name.
 fn at_socket<T>(dir: &Path, open: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
-    let (directory, path) = (File::open(dir)?, dir.join(NAME));
-    let fits = SocketAddr::from_pathname(&path).is_ok();
-    open(if fits { path } else { format!("/proc/self/fd/{}/{NAME}", directory.as_raw_fd()).into() })
+    let path = dir.join(NAME);
+    if SocketAddr::from_pathname(&path).is_ok() {
+        return open(path);
+    }
+    crate::platform::with_short_path(dir, |short| open(short.join(NAME)))
 }

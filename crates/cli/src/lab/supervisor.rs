@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::net::UnixListener;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -129,11 +128,7 @@ impl Supervisor {
         let mut command = Command::new(&self.program);
         command.args(["serve", "--listen", &loopback(node.http_port).to_string(), "--data"]).arg(&data);
         command.args(&self.flags).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        #[cfg(target_os = "linux")]
-        // SAFETY: the closure makes one system call and does not allocate.
-        unsafe {
-            command.pre_exec(|| Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?));
-        }
+        crate::platform::signal_on_parent_death(&mut command, Signal::KILL);
         let child = command.spawn().with_context(|| format!("cannot run {}", self.program.display()))?;
         let process = Process { child, paused: false, pid_file: data.with_extension("pid") };
         fs::write(&process.pid_file, format!("{}\n", process.child.id()))?;

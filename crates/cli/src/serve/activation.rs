@@ -43,6 +43,6 @@ pub fn inherited_sockets(planned: &[PlannedListener]) -> Result<BTreeMap<SocketA
 }
 
 fn listening_address(socket: &Socket) -> Option<SocketAddr> {
-    let is_listening = socket.r#type().ok()? == Type::STREAM && socket.is_listener().ok()?;
+    let is_listening = socket.r#type().ok()? == Type::STREAM && crate::platform::is_listening(socket);
     socket.local_addr().ok()?.as_socket().filter(|_| is_listening)
 }

@@ -22,11 +22,14 @@ const PEER_FILES: u64 = 4 * NODES_MAX as u64 + 64;
 const CONNECTIONS_MIN: usize = 16;
 /// Spools that are allowed however low the limit is.
 const SPOOLS_MIN: u64 = 4;
+/// macOS reports no hard limit, but may refuse a soft limit above this.
+const MACOS_OPEN_MAX: u64 = 10_240;
 
 /// Raises the soft limit to the hard limit, and lowers the limits on spools and connections to fit.
 pub fn fit_to_file_limit(mut options: HttpOptions, config: &mut Config) -> HttpOptions {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+    let current = maximum.or(Some(MACOS_OPEN_MAX));
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
         tracing::warn!(event = "open_files_not_raised", %error, "cannot raise the limit on open files");
     }
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);

@@ -74,11 +74,8 @@ pub(super) fn new_binding(stream: &BoundStream, page_size: u32, lineage: Lineage
 /// A random ID for a new commit log: 128 bits of the system's entropy.
 pub(crate) fn random_lineage() -> io::Result<Lineage> {
     let mut bytes = [0u8; 16];
-    // SAFETY: the buffer has the length that is passed.
-    match unsafe { libc::getentropy(bytes.as_mut_ptr().cast(), bytes.len()) } {
-        0 => Ok(bytes),
-        _ => Err(io::Error::last_os_error()),
-    }
+    highwater_disk::system::fill_random(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// The first segment of a new log, and what was written to it.

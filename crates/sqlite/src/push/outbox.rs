@@ -19,7 +19,12 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use thiserror::Error;
 
-const LIBRARY: &CStr = c"libsqlite3.so.0";
+/// On macOS it is Homebrew's, because Apple's SQLite does not support extensions.
+const LIBRARY: &CStr = match (cfg!(target_os = "macos"), cfg!(target_arch = "aarch64")) {
+    (true, true) => c"/opt/homebrew/opt/sqlite/lib/libsqlite3.dylib",
+    (true, false) => c"/usr/local/opt/sqlite/lib/libsqlite3.dylib",
+    (false, _) => c"libsqlite3.so.0",
+};
 
 /// Why outbox messages may be unsent. They stay in the table.
 #[derive(Debug, Error)]

@@ -1,0 +1,80 @@
+//! The calls for Linux.
+
+use rustix::io::Errno;
+use rustix::process::{self, Pid, Signal, WaitOptions};
+use socket2::Socket;
+use std::ffi::c_int;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, io};
+
+/// A path of this executable that stays valid when an upgrade replaces the file.
+pub(crate) fn own_executable() -> io::Result<PathBuf> {
+    Ok("/proc/self/exe".into())
+}
+
+/// Has the kernel send `signal` to the command when the thread that started it ends.
+pub(crate) fn signal_on_parent_death(command: &mut Command, signal: Signal) {
+    // SAFETY: the closure makes one system call and does not allocate.
+    unsafe { command.pre_exec(move || Ok(process::set_parent_process_death_signal(Some(signal))?)) };
+}
+
+/// Waits for one of the blocked `signals`. Returns it, or -1, and whether a terminal sent it.
+pub(crate) fn wait_for_signal(signals: &libc::sigset_t) -> (c_int, bool) {
+    // SAFETY: all zeros is a valid `siginfo_t`, and the call writes nothing else.
+    unsafe {
+        let mut info: libc::siginfo_t = std::mem::zeroed();
+        let signal = libc::sigwaitinfo(signals, &raw mut info);
+        (signal, info.si_code == libc::SI_KERNEL)
+    }
+}
+
+/// Makes this process the parent of its orphaned descendants.
+pub(crate) fn adopt_orphans() -> io::Result<()> {
+    Ok(process::set_child_subreaper(Some(process::getpid()))?)
+}
+
+/// Reaps the descendants that have ended, and returns whether any is left.
+pub(crate) fn has_descendants(_group: Pid) -> bool {
+    loop {
+        match process::wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) => {}
+            Err(Errno::CHILD) => return false,
+            Ok(None) | Err(_) => return true,
+        }
+    }
+}
+
+/// Signals every descendant of this process, even one that has left the command's process group.
+pub(crate) fn signal_descendants(_group: Pid, signal: Signal) {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+    let mut processes = Vec::from_iter(pids.map(|pid| (pid, parent_of(pid))));
+    let mut parents = vec![process::getpid()];
+    while let Some(parent) = parents.pop() {
+        for (child, _) in processes.extract_if(.., |(_, its_parent)| *its_parent == Some(parent)) {
+            // It may have ended since.
+            _ = process::kill_process(child, signal);
+            parents.push(child);
+        }
+    }
+}
+
+fn parent_of(pid: Pid) -> Option<Pid> {
+    let status = fs::read(format!("/proc/{}/status", pid.as_raw_nonzero())).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+    Pid::from_raw(parent.trim().parse().ok()?)
+}
+
+/// Calls `action` with a short path that leads to `directory`.
+pub(crate) fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    let directory = fs::File::open(directory)?;
+    action(format!("/proc/self/fd/{}", directory.as_raw_fd()).as_ref())
+}
+
+pub(crate) fn is_listening(socket: &Socket) -> bool {
+    socket.is_listener().unwrap_or(false)
+}

@@ -1,0 +1,57 @@
+//! The calls for macOS. They use only POSIX, so the feature `portable` can run them on Linux.
+
+use rustix::process::{self, Pid, Signal};
+use socket2::Socket;
+use std::ffi::c_int;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, io};
+
+pub(crate) fn own_executable() -> io::Result<PathBuf> {
+    std::env::current_exe()
+}
+
+/// POSIX has no such signal, so the command outlives a parent that is killed.
+pub(crate) fn signal_on_parent_death(_command: &mut Command, _signal: Signal) {}
+
+/// `sigwait` does not name the sender. In a foreground process, a signal that a terminal can send is attributed to it.
+pub(crate) fn wait_for_signal(signals: &libc::sigset_t) -> (c_int, bool) {
+    let mut signal = -1;
+    // SAFETY: the call only writes `signal`.
+    unsafe { libc::sigwait(signals, &raw mut signal) };
+    (signal, matches!(signal, libc::SIGINT | libc::SIGQUIT | libc::SIGWINCH) && is_in_foreground())
+}
+
+fn is_in_foreground() -> bool {
+    // SAFETY: the descriptor is open, and neither call touches memory.
+    fs::File::open("/dev/tty").is_ok_and(|terminal| unsafe { libc::tcgetpgrp(terminal.as_raw_fd()) == libc::getpgrp() })
+}
+
+/// Orphans go to the init process. They are found by their process group instead.
+pub(crate) fn adopt_orphans() -> io::Result<()> {
+    Ok(())
+}
+
+pub(crate) fn has_descendants(group: Pid) -> bool {
+    process::test_kill_process_group(group).is_ok()
+}
+
+/// Misses a descendant that has left the process group.
+pub(crate) fn signal_descendants(group: Pid, signal: Signal) {
+    // The group may have ended.
+    _ = process::kill_process_group(group, signal);
+}
+
+pub(crate) fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    // `TMPDIR` may be long too.
+    let temporary = tempfile::tempdir_in("/tmp")?;
+    let link = temporary.path().join("link");
+    std::os::unix::fs::symlink(directory.canonicalize()?, &link)?;
+    action(&link)
+}
+
+/// macOS does not report `SO_ACCEPTCONN`, so this only rules out a connected socket.
+pub(crate) fn is_listening(socket: &Socket) -> bool {
+    socket.peer_addr().is_err()
+}

@@ -12,6 +12,8 @@ use clap::{Arg, ArgMatches, Args, Command, CommandFactory as _, FromArgMatches, 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
+
 /// The whole command line, with what all commands share.
 pub fn command() -> Command {
     [values::apply, addresses::add_flag, confirm::add_flag, help::extend]
@@ -21,7 +23,7 @@ pub fn command() -> Command {
 
 /// Durable streams, queues, replicated SQLite and an AT Protocol PDS
 #[derive(Debug, Parser)]
-#[command(name = "highwater", version, propagate_version = true)]
+#[command(name = "highwater", version = VERSION, propagate_version = true)]
 pub struct Arguments {
     /// What to do.
     #[command(subcommand)]

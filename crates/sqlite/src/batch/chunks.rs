@@ -1,6 +1,7 @@
 //! The chunked format of a database image in a snapshot: compressed ranges of pages, each named by its hash, and the
 //! indexes that list them (`docs/formats/snapshot.md`).
 
+use crate::record::COMPRESSION_LEVEL;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{Digest, Millis};
 pub use highwater_client::snapshot::ChunkId;
@@ -19,8 +20,6 @@ const SIZES: [(u64, u64); 3] = [(192 << 10, 8_192), (960 << 10, 32_768), (3_840 
 
 /// Bytes of pages in a chunk of a database that is too large for the usual chunk sizes.
 pub const CHUNK_BYTES_MAX: u64 = 15 << 20;
-
-const COMPRESSION_LEVEL: i32 = 1;
 
 /// An image that is stored as chunks.
 ///

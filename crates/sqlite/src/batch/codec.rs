@@ -3,6 +3,7 @@
 //! A batch is either a *claim*, by which a writer becomes the stream's owner under a new epoch, or *data*, a slice of
 //! the owner's commit log.
 
+use crate::record::COMPRESSION_LEVEL;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::limits;
@@ -20,7 +21,6 @@ pub const VERSION_COMPRESSED: u16 = 2;
 
 /// A smaller payload shares its packet with the request's headers, so compression would only add latency.
 const COMPRESS_BYTES_MIN: usize = 1 << 10;
-const COMPRESSION_LEVEL: i32 = 1;
 
 /// Bytes before the payload.
 pub const HEADER_BYTES: usize = 48;

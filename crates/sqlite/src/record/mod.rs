@@ -51,8 +51,9 @@ pub(crate) const CHUNK_PREFIX_BYTES_MAX: usize = CHUNK_HEAD_BYTES + 4 * CHUNK_PA
 ///
 /// Compression gains nothing from more, and an encoder and a decoder hold a small multiple of it.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// zstd's level for large commits and snapshots.
-const COMPRESSION_LEVEL: i32 = 1;
+/// zstd's level for large commits, batches and snapshots. A higher one needs the strategies that `CFLAGS` in
+/// `.cargo/config.toml` leaves out.
+pub(crate) const COMPRESSION_LEVEL: i32 = 1;
 
 /// The level for commits of up to [`FAST_PAGES_MAX`] pages, where building entropy tables would cost as much as the
 /// rest of the commit. Their records are about a fifth larger.

@@ -14,7 +14,7 @@ _idle: list[sqlite3.Connection] = []
 
 def loadable_path() -> str:
     """The path of the extension. A source checkout has none, and takes it from HIGHWATER_EXTENSION."""
-    bundled = Path(__file__).with_name("libhighwater_sqlite.so")
+    bundled = Path(__file__).with_name("libhighwater_sqlite." + ("dylib" if sys.platform == "darwin" else "so"))
     return str(bundled if bundled.exists() else os.environ.get("HIGHWATER_EXTENSION", bundled))
 
 

@@ -39,6 +39,20 @@ class Django(Case):
         (self.folder / "settings.py").write_text(f"DATABASES = {dict(default=database)}")
         self.manage("shell", "-c", "import site_under_test; site_under_test.check_errors()")
 
+    def test_runner_sends_jobs_to_its_own_server(self):
+        options = {"url": self.url, "token_file": "missing"}
+        database = {"ENGINE": "highwater_db.django", "NAME": "site.db", "OPTIONS": options}
+        settings = {
+            "DATABASES": {"default": database, "mirror": {**database, "TEST": {"MIRROR": "default"}}},
+            "TASKS": {"default": {"BACKEND": "highwater_db.django.tasks.OutboxBackend"}},
+            "INSTALLED_APPS": ["django.contrib.auth", "django.contrib.contenttypes", "highwater_db.django"],
+            "TEST_RUNNER": "highwater_db.django.testing.Runner",
+            "USE_TZ": True,
+        }
+        (self.folder / "settings.py").write_text(f"globals().update({settings})")
+        self.manage("test", "runner_under_test", "--parallel=2")
+        self.assertEqual(list(self.folder.glob("*.db*")), [])
+
     def test_tasks_follow_their_transaction_and_run_once(self) -> None:
         (self.folder / "key").write_text(TOKEN)
         database = {"ENGINE": "highwater_db.django", "NAME": "site.db"}

@@ -30,3 +30,9 @@ def hold(settings: dict[str, Any]) -> Connection:
 def held() -> list[Connection]:
     """Those of this process. A connection cannot be used after a fork."""
     return [db for (pid, _, _), db in _held.copy().items() if pid == os.getpid()]
+
+
+def release(settings: dict[str, Any]) -> None:
+    """Closes the connection that `hold` opened, if any."""
+    if db := _held.pop((os.getpid(), str(settings["NAME"]), settings["OPTIONS"].get("url")), None):
+        db.close()

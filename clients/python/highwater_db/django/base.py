@@ -19,6 +19,8 @@ from ._databases import OPTIONS, connect, hold
 
 # Marks the settings of a test database, which must never reach the real stream.
 _UNDER_TEST = "HIGHWATER_UNDER_TEST"
+# Marks the settings of a database that replicates to the throwaway server of `testing.Runner`.
+ON_TEST_SERVER = "HIGHWATER_ON_TEST_SERVER"
 # A test database has no extension, and so no relay.
 _TEST_OUTBOX = f"CREATE TABLE IF NOT EXISTS main.highwater_outbox (id INTEGER PRIMARY KEY, {_outbox.COLUMNS})"
 
@@ -101,6 +103,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
         return _ErrorWrapper(self)
 
     def is_test_database(self) -> bool:
+        if self.settings_dict.get(ON_TEST_SERVER):
+            return False
         return bool(self.settings_dict.get(_UNDER_TEST) or self.is_in_memory_db())
 
     def get_connection_params(self) -> dict[str, Any]:
@@ -140,8 +144,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
     def test_messages(self) -> list[tuple[str, str | bytes]]:
         """The queue and body of each message that was enqueued on a test database."""
-        if not self.is_test_database():
+        if not self.is_test_database() and not self.settings_dict.get(ON_TEST_SERVER):
             raise RuntimeError("only a test database keeps its messages")
         with self.cursor() as cursor:
-            cursor.execute(_TEST_OUTBOX)
+            cursor.execute(_TEST_OUTBOX if self.is_test_database() else "SELECT highwater_create_outbox()").fetchall()
             return list(cursor.execute("SELECT queue, body FROM main.highwater_outbox ORDER BY id").fetchall())

@@ -1,6 +1,7 @@
 """Adds the executable and the extension to the wheel.
 
 HIGHWATER_ARTIFACTS names a directory that holds both. Otherwise cargo builds them, in HIGHWATER_PROFILE or `release`.
+HIGHWATER_WHEEL_PLATFORM is the platform tag of a cross build.
 """
 
 import json
@@ -13,16 +14,20 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-LIBRARY = "libhighwater_sqlite.so"
+NOTICES = "THIRD-PARTY-NOTICES.txt"
 
 
 class Hook(BuildHookInterface):  # type: ignore[type-arg]
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         built = Path(os.environ.get("HIGHWATER_ARTIFACTS") or self.compile())
+        platform = os.environ.get("HIGHWATER_WHEEL_PLATFORM") or sysconfig.get_platform()
+        library = "libhighwater_sqlite." + ("dylib" if platform.startswith("macosx") else "so")
+        if (built / NOTICES).exists():
+            build_data["force_include"][str(built / NOTICES)] = f"highwater_db/{NOTICES}"
         build_data["shared_scripts"][str(built / "highwater")] = "highwater"
-        build_data["force_include"][str(built / LIBRARY)] = f"highwater_db/{LIBRARY}"
+        build_data["force_include"][str(built / library)] = f"highwater_db/{library}"
         build_data["pure_python"] = False
-        build_data["tag"] = "py3-none-" + sysconfig.get_platform().replace("-", "_").replace(".", "_")
+        build_data["tag"] = "py3-none-" + platform.replace("-", "_").replace(".", "_")
 
     def compile(self) -> Path:
         if not shutil.which("cargo"):

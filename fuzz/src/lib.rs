@@ -2,7 +2,7 @@
 //!
 //! # Purpose
 //! A decoder may reject its input; it must not panic, loop, or allocate more than its input is long. Each function here is
-//! one libFuzzer target (`RUSTC_BOOTSTRAP=1 cargo fuzz run NAME --features link`, by hand) and runs over the kept
+//! one libFuzzer target (`cargo xtask fuzz NAME`) and runs over the kept
 //! corpus, and over cut and flipped versions of it, as a test.
 //!
 //! # Modules

@@ -4,12 +4,16 @@
 mod changed;
 mod console;
 mod dist;
+mod dist_test;
+mod fuzz;
 mod gate;
 mod interop;
 mod monitoring;
 mod openapi;
 mod packages;
+mod portable;
 mod process;
+mod releases;
 mod schedule;
 mod semver;
 mod sizes;
@@ -37,13 +41,18 @@ usage: cargo xtask <command>
           --cluster runs it through each of three nodes
   clients the programs on published clients, all or those whose names contain a word
   sweep   the simulators and the crash, decoder and stress tests, for much longer than in the gate
+  simulate  the simulator on new seeds; words select tests by name
+  fuzz    [--seconds N] [TARGET...]: run each fuzz target, for 60 seconds by default
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
   bench   all|streams|growth|large|cluster|queues|outbox|tenants|pds [--only ROW] [--seconds N], on builds with the dist profile
           install: the libraries that the job benchmarks of `queues` need
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
-  dist    build the tarball, the wheel and the npm package; --from DIRECTORY packages an existing build
+  dist    build the packages for this machine, or for each --target TRIPLE; --from DIRECTORY packages an existing
+          build; --unoptimized makes cross builds quick, to try out packaging
+  dist-test     install the Linux packages of `dist --target` in Debian roots and use them; --install as above
+  portable      run the code for macOS on Linux
   packages      test the wheel and the npm package of the last debug build
   install-test  install this commit from a git URL with pip and cargo, and test both; --debug for a debug build
   openapi check the queue API against its OpenAPI document with Schemathesis
@@ -80,10 +89,16 @@ fn run() -> Result<()> {
             tools::check(&["clients"]).and_then(|()| process::build()).and_then(|()| interop::clients(rest))
         }
         ["sweep"] => sweep::run(),
+        ["simulate", filters @ ..] => sweep::simulate(filters),
+        ["fuzz", "--seconds", seconds, names @ ..] => fuzz::run(seconds, names),
+        ["fuzz", names @ ..] => fuzz::run("60", names),
+        ["portable"] => portable::test(),
         ["chaos"] => process::chaos("20"),
         ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
         ["upgrade", rest @ ..] => upgrade::check(rest),
         ["dist", rest @ ..] => dist::release(rest),
+        ["dist-test"] => dist_test::run(false),
+        ["dist-test", "--install"] => dist_test::run(true),
         ["packages"] => tools::check(&["packages"]).and_then(|()| packages::test()),
         ["install-test"] => packages::install_from_git("release"),
         ["install-test", "--debug"] => packages::install_from_git("dev"),

@@ -1,6 +1,6 @@
 //! Installs the release packages (tarball, wheel, npm) outside the checkout, and tests or benchmarks them there.
 
-use crate::dist::{self, Packages};
+use crate::dist::{self, Build, Packages};
 use crate::interop::{install_packages, install_python, target};
 use crate::process::{self, checked, command, root, run};
 use anyhow::{Context as _, Result, ensure};
@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 /// The `packages` step of `cargo xtask test`. It packages the debug build.
 pub fn test() -> Result<()> {
     let (site, packages) = Site::with_packages(&target().join("debug"))?;
-    check_tarball(&packages.tarball)?;
+    check_tarball(&packages.platforms[0].tarball)?;
     std::thread::scope(|scope| {
         let node = scope.spawn(|| {
             let options = ["--test", "--test-concurrency=1", "--test-reporter=spec", "--test-timeout=180000"];
@@ -39,6 +39,7 @@ pub fn install_from_git(profile: &str) -> Result<()> {
     let commit = checked(command("git").args(["rev-parse", "HEAD"]))?;
     let site = Site::new()?;
     print!("{}", checked(site.pip()?.arg(format!("git+{url}@{}", commit.trim())).env("HIGHWATER_PROFILE", profile))?);
+    site.check_version(&commit)?;
     site.test_python(None)?;
 
     let site = Site::new()?;
@@ -48,6 +49,7 @@ pub fn install_from_git(profile: &str) -> Result<()> {
     }
     let install = ["install", "--locked", "--profile", profile, "--git", &url, "--rev", commit.trim(), "highwater"];
     checked(command("cargo").args(install).args(["--features=s3", "--root"]).arg(site.path("")))?;
+    site.check_version(&commit)?;
     let library = checked(site.command("highwater").args(["extension", "path"]))?;
     // Cargo installs no Python code, so the tests get it from the checkout.
     checked(command("cp").args(["-R", "clients/python/highwater_db"]).arg(site.path("tests")))?;
@@ -66,6 +68,10 @@ fn check_tarball(tarball: &Path) -> Result<()> {
         "SELECT highwater_default_vfs(1)",
     ]))?;
     ensure!(prefix.join("share/man/man1/highwater-db-restore.1").is_file(), "a man page is missing");
+    let notices = std::fs::read_to_string(prefix.join("share/doc/highwater/THIRD-PARTY-NOTICES.txt"))?;
+    for name in ["raft v", "object_store v", "jacquard-api v", "Zstandard", "preact"] {
+        ensure!(notices.contains(name), "the licence notices lack {name}");
+    }
     let complete = ". share/bash-completion/completions/highwater; COMP_WORDS=(highwater stream li); COMP_CWORD=2
         _highwater highwater li stream; echo $COMPREPLY";
     let completed = checked(command("bash").args(["-c", complete]).current_dir(prefix))?;
@@ -97,12 +103,12 @@ impl Site {
         checked(command("cp").args(["-R", "clients/node/test/."]).arg(site.path("")))?;
         let packages = std::thread::scope(|scope| {
             let drivers = scope.spawn(|| install_packages(site.0.path()));
-            let packages = dist::build(built, &site.path("dist"));
+            let packages = dist::package(&[Build::native(built)], &site.path("dist"));
             drivers.join().ok().context("the installation panicked")?.and(packages)
         })?;
         // The wheel's dependencies come from the registry, in the tested versions.
         let versions = root().join("clients/python/requirements.txt");
-        checked(site.pip()?.arg("--constraint").arg(versions).arg(&packages.wheel))?;
+        checked(site.pip()?.arg("--constraint").arg(versions).arg(&packages.platforms[0].wheel))?;
         let install =
             ["install", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
         checked(command("npm").args(install).arg(&packages.npm).current_dir(site.path("")))?;
@@ -111,6 +117,12 @@ impl Site {
 
     fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
+    }
+
+    fn check_version(&self, commit: &str) -> Result<()> {
+        let version = checked(self.command("highwater").arg("--version"))?;
+        ensure!(version.contains(&commit[..12]), "the installation of {commit} reports {version}");
+        Ok(())
     }
 
     fn pip(&self) -> Result<Command> {
@@ -162,6 +174,8 @@ impl Site {
         python.env("PYTHONPATH", &frameworks).envs(library.map(|path| ("HIGHWATER_EXTENSION", path)));
         if library.is_some() {
             python.env("PYTHONPATH", format!("{frameworks}:{}", self.path("tests").display()));
+            // Without the wheel there is no entry point.
+            python.env("PYTEST_PLUGINS", "highwater_db._pytest_plugin");
         }
         self.with_server(&mut python, |python, _| python.args(["-m", "unittest", "discover", "-v", "-s", "tests"]))
     }

@@ -9,6 +9,20 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the work tree").to_owned()
 }
 
+/// The files in a directory and its subdirectories, in no particular order.
+pub fn files_below(directory: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            files.extend(files_below(&entry.path())?);
+        } else {
+            files.push(entry.path());
+        }
+    }
+    Ok(files)
+}
+
 /// The seed of the property tests, fixed so that the gate is reproducible. To explore further, set another seed and
 /// `PROPTEST_CASES`.
 const RANDOM_SEED: &str = "PROPTEST_RNG_SEED";
@@ -55,6 +69,12 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<()> {
         bail!("{program} {} ended with {status}", arguments.join(" "));
     }
     Ok(())
+}
+
+/// Runs a program and its arguments as root, through `sudo` if necessary.
+pub fn as_root(line: &[&str]) -> Result<()> {
+    let is_root = checked(command("id").arg("-u"))?.trim() == "0";
+    if is_root { run(line[0], &line[1..]) } else { run("sudo", line) }
 }
 
 /// Runs a command and returns its standard output. If it fails, the error includes that output.

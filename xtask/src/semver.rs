@@ -1,10 +1,8 @@
 //! Checks that the crates meant for other programs keep their released Rust API.
 
 use crate::process::{command, run};
+use crate::releases;
 use anyhow::{Result, ensure};
-
-/// The commit of the latest release.
-const RELEASED: &str = "fb1ec17";
 
 const LIBRARIES: [&str; 4] = ["highwater-client", "highwater-sqlite", "highwater-repo", "highwater-consumer"];
 
@@ -12,7 +10,7 @@ const LIBRARIES: [&str; 4] = ["highwater-client", "highwater-sqlite", "highwater
 pub fn check(baseline: Option<&str>) -> Result<()> {
     let installed = command("cargo").args(["semver-checks", "--version"]).output()?.status.success();
     ensure!(installed, "cargo-semver-checks is missing: cargo install --locked cargo-semver-checks");
-    let baseline = baseline.unwrap_or(RELEASED);
+    let baseline = baseline.unwrap_or(releases::LATEST);
     let known = command("git").args(["cat-file", "-e", &format!("{baseline}^{{commit}}")]).output()?.status.success();
     ensure!(known, "{baseline} is not a commit of this repository. In a shallow clone, run `git fetch --unshallow`");
     // Without a release type, version 0.x would permit any break.

@@ -77,6 +77,11 @@ fn compile(source: Source, folder: &Path) -> Result<String> {
     Ok(version.to_owned())
 }
 
+/// Downloads the oldest supported SQLite into `folder`, and returns the path of `sqlite3.c`.
+pub fn fetch_oldest(folder: &Path) -> Result<PathBuf> {
+    fetch(PINNED[0].1, folder)
+}
+
 /// Returns the path of `sqlite3.c`.
 fn fetch(source: Source, folder: &Path) -> Result<PathBuf> {
     match source {

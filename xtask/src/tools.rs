@@ -1,16 +1,16 @@
 //! Checks for, or installs, the system tools that `cargo xtask test` and other commands need, before anything is built.
 
-use crate::process::{self, checked, command, node_package, node_prefix, run};
+use crate::process::{self, command, node_package, node_prefix, run};
 use anyhow::{Context as _, Result, bail, ensure};
 
 /// The oldest Node.js that the conformance suite's runner supports: major and minor.
 const NODE_MIN: (u32, u32) = (20, 19);
 
 /// Installed from npm into the target directory when the system's Node.js is too old.
-const NODE_FALLBACK: &str = "22.23.5";
+pub const NODE_FALLBACK: &str = "22.23.5";
 
-const NEED_NODE: &[&str] = &["sqlite", "downloads", "suite", "clients", "console", "packages", "dist"];
-const NEED_PYTHON: &[&str] = &["downloads", "demo", "clients", "packages", "dist"];
+const NEED_NODE: &[&str] = &["sqlite", "downloads", "suite", "clients", "console", "packages", "dist", "dist-test"];
+const NEED_PYTHON: &[&str] = &["downloads", "demo", "clients", "packages", "dist", "dist-test"];
 
 /// What provides a tool.
 enum Source {
@@ -30,7 +30,10 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["kill", "-l"], Debian("procps"), &["tests"]),
     (&["/usr/bin/systemd-analyze", "--version"], Debian("systemd"), &["tests"]),
     (&["tar", "--version"], Debian("tar"), &["tests", "packages", "sqlite", "dist"]),
-    (&["strip", "--version"], Debian("binutils"), &["packages", "dist"]),
+    (&["/usr/sbin/debootstrap", "--version"], Debian("debootstrap debian-archive-keyring"), &["dist-test"]),
+    (&["qemu-aarch64-static", "--version"], Debian("qemu-user-static"), &["dist-test"]),
+    (&["ip", "-V"], Debian("iproute2"), &["dist-test"]),
+    (&["c++", "--version"], Debian("g++"), &["fuzz"]),
     (&["openssl", "version"], Debian("openssl"), &["tests", "clients"]),
     (&["/usr/bin/sqlite3", "--version"], Debian("sqlite3"), &["tests", "packages", "sqlite"]),
     (&["/usr/bin/python3", "-c", "import sqlite3, venv, ensurepip"], Debian("python3 python3-venv"), &["tests"]),
@@ -47,7 +50,9 @@ fn needed(by: &[&str], steps: &[&str]) -> bool {
 /// The probes that fail, each with what provides its tool.
 fn missing(steps: &[&str]) -> Vec<(String, &'static Source)> {
     let works = |probe: &[&str]| command(probe[0]).args(&probe[1..]).output().is_ok_and(|ran| ran.status.success());
-    let failed = TOOLS.iter().filter(|(probe, _, by)| needed(by, steps) && !works(probe));
+    // Elsewhere the tools have other paths, or do not exist. The tests that need one fail by themselves.
+    let applies = |source: &Source| cfg!(target_os = "linux") || matches!(source, Rustup(_));
+    let failed = TOOLS.iter().filter(|(probe, source, by)| applies(source) && needed(by, steps) && !works(probe));
     failed.map(|(probe, source, _)| (probe.join(" "), source)).collect()
 }
 
@@ -105,9 +110,8 @@ pub fn install(steps: &[&str]) -> Result<()> {
 
 fn apt_get(arguments: &[&str]) -> Result<()> {
     let line = [&["env", "DEBIAN_FRONTEND=noninteractive", "apt-get"], arguments].concat();
-    let is_root = checked(command("id").arg("-u"))?.trim() == "0";
-    let result = if is_root { run(line[0], &line[1..]) } else { run("sudo", &line) };
-    result.context("--install needs apt-get, and root or sudo. Without the flag, the missing tools are listed")
+    process::as_root(&line)
+        .context("--install needs apt-get, and root or sudo. Without the flag, the missing tools are listed")
 }
 
 fn check_node() -> Result<()> {

@@ -1,11 +1,9 @@
 //! Tests a rolling upgrade of a cluster from the previous release, under load.
 
 use crate::process::{checked, command, root, run};
+use crate::releases;
 use anyhow::{Context as _, Result, ensure};
 use std::path::PathBuf;
-
-/// The commit of the previous release.
-const PREVIOUS_RELEASE: &str = "fb1ec17";
 
 const TEST: &str = "test --locked --package highwater --test e2e -- --nocapture chaos::a_rolling_restart";
 
@@ -25,13 +23,13 @@ pub fn check(arguments: &[&str]) -> Result<()> {
 
 /// Builds the previous release from git and returns the directory of its executable.
 fn build_previous() -> Result<PathBuf> {
-    let source = root().join("target/previous-release").join(PREVIOUS_RELEASE);
+    let source = root().join("target/previous-release").join(releases::LATEST);
     let archive = source.with_extension("tar").display().to_string();
     std::fs::create_dir_all(&source)?;
-    checked(command("git").args(["archive", "--output", &archive, PREVIOUS_RELEASE]))
+    checked(command("git").args(["archive", "--output", &archive, releases::LATEST]))
         .context("the clone lacks the previous release. Run `git fetch --unshallow`, or pass --from DIRECTORY")?;
     run("tar", &["-xf", &archive, "-C", &source.to_string_lossy()])?;
-    let build = "build --locked --package highwater --target-dir target";
+    let build = "build --locked --package highwater --package highwater-sqlite --target-dir target";
     checked(command("cargo").args(build.split(' ')).current_dir(&source))?;
     Ok(source.join("target/debug"))
 }

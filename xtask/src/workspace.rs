@@ -112,7 +112,12 @@ pub fn simulate() -> Result<()> {
 
 /// The command that runs one integration test binary of the last [`build`].
 pub fn test_command(name: &str) -> Result<Command> {
-    let binaries = test_binaries(&last_messages()?);
+    test_command_in(&last_messages()?, name)
+}
+
+/// As [`test_command`], for the build that returned `messages`.
+pub fn test_command_in(messages: &[Value], name: &str) -> Result<Command> {
+    let binaries = test_binaries(messages);
     let binary = binaries.iter().find(|binary| binary.name == name).with_context(|| format!("{name} was not built"))?;
     let mut test = command(&binary.executable);
     test.current_dir(&binary.package);
@@ -125,10 +130,15 @@ fn test_binaries(messages: &[Value]) -> Vec<TestBinary> {
 
 /// Builds, lints and tests the crates that these cargo arguments select.
 pub fn check_selection(selection: &[&str]) -> Result<()> {
+    run_tests(test_binaries(&build_selection(selection)?))
+}
+
+/// Builds and lints the crates that these cargo arguments select, and returns cargo's messages.
+pub fn build_selection(selection: &[&str]) -> Result<Vec<Value>> {
     let messages = compile(selection)?;
     ensure_no_warnings(&messages, Linter::Clippy)?;
     ensure_no_warnings(&messages, Linter::Rustdoc)?;
-    run_tests(test_binaries(&messages))
+    Ok(messages)
 }
 
 fn messages_path() -> PathBuf {

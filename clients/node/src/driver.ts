@@ -1,7 +1,7 @@
 // Loads the extension into an SQLite driver and calls its SQL functions.
 
 import { createRequire } from "node:module";
-import { fileURLToPath } from "node:url";
+import { libraryPath } from "./native.js";
 
 export type DriverName = "better-sqlite3" | "node:sqlite";
 
@@ -58,7 +58,7 @@ export function says(error: unknown, text: string): boolean {
 
 /** The path of the SQLite extension. */
 export function loadablePath(): string {
-  return fileURLToPath(new URL("../libhighwater_sqlite.so", import.meta.url));
+  return libraryPath();
 }
 
 export class Driver {

@@ -169,3 +169,11 @@ fn notifies(variable: &str, address: &SocketAddr) {
     wait_for("STOPPING=1");
     assert!(process.wait().expect("it ends").success());
 }
+
+#[test]
+fn version_names_the_commit() {
+    let version = crate::fixture::highwater(["--version"]).ok();
+    assert_eq!(version, format!("highwater {} ({})\n", env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT")));
+    let is_checkout = std::path::Path::new("../../.git").exists();
+    assert!(!is_checkout || !version.contains("unknown"), "{version}");
+}

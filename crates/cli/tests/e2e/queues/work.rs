@@ -9,7 +9,11 @@ use std::fs;
 use std::path::Path;
 
 /// Starts a daemon that leaves its session and ignores SIGTERM. Writes its PID and the shell's to `pids`.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 const DAEMON: &str = "(trap '' TERM; setsid sleep 60 & echo $! $$ > started); mv started pids";
+/// On macOS, only the command's process group is stopped.
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+const DAEMON: &str = "(trap '' TERM; sleep 60 & echo $! $$ > started); mv started pids";
 
 fn pids(folder: &Path) -> String {
     wait_for("the command", || fs::read_to_string(folder.join("pids")).ok())

@@ -1,0 +1,184 @@
+//! Builds the release packages. Equal sources and tools give equal bytes.
+
+pub mod compile;
+mod frameworks;
+mod languages;
+mod notices;
+mod stage;
+mod system;
+pub mod target;
+
+use crate::interop::{self, install_packages, install_python};
+use crate::process::{checked, command, root};
+use anyhow::{Context as _, Result, bail, ensure};
+pub use languages::python;
+pub use stage::Build;
+use stage::Stage;
+use std::fs;
+use std::path::{Path, PathBuf};
+use target::{System, Target};
+
+const EXECUTABLE_BYTES_MAX: u64 = 40_000_000;
+const WHEEL_BYTES_MAX: u64 = 20_000_000;
+const USAGE: &str =
+    "usage: cargo xtask dist [--unoptimized] [--target TRIPLE [--from DIRECTORY]]... | --from DIRECTORY";
+
+pub struct Packages {
+    pub platforms: Vec<PlatformPackages>,
+    /// Holds the extension of every platform, so that one lock file works on all of them.
+    pub npm: PathBuf,
+}
+
+pub struct PlatformPackages {
+    pub tarball: PathBuf,
+    pub wheel: PathBuf,
+    executable_bytes: u64,
+}
+
+/// The directory of `--from`, or that of a new build with the `dist` profile.
+pub fn artifacts(arguments: &[&str]) -> Result<PathBuf> {
+    if let ["--from", built] = arguments {
+        return fs::canonicalize(built).context(built.to_string());
+    }
+    ensure!(arguments.is_empty(), "the only option is --from DIRECTORY");
+    compile::native()
+}
+
+/// Builds the server on its own, so that it has the features of a release, and runs a benchmark.
+pub fn bench(arguments: &[&str]) -> Result<()> {
+    if arguments.first() == Some(&"queues") {
+        install_job_benchmarks()?;
+    }
+    let built = artifacts(&[])?;
+    let is_identity_only = arguments == ["pds", "--only", "identity"];
+    if !is_identity_only {
+        let selection = ["--locked", "--package=highwater-bench", "--"];
+        let status = compile::cargo("run", &[])?.args(selection).args(arguments).status()?;
+        ensure!(status.success(), "the benchmark ended with {status}");
+    }
+    if is_identity_only || arguments.first() == Some(&"pds") && !arguments.contains(&"--only") {
+        interop::bench_pds_identity(&built.join("highwater"))?;
+    }
+    Ok(())
+}
+
+/// Installs RQ, `BullMQ` and what our own clients need to run from the checkout.
+pub fn install_job_benchmarks() -> Result<()> {
+    let scripts = root().join("bench/peers/jobs");
+    install_python(&scripts.join("requirements.txt"), &scripts.join(".venv"))?;
+    install_packages(&scripts)?;
+    languages::compile_typescript(&root().join("clients/node/dist"))
+}
+
+/// Where `cargo xtask dist` puts the packages.
+pub fn directory() -> PathBuf {
+    compile::target_directory().join("dist")
+}
+
+/// `cargo xtask dist`: replaces the packages in [`directory`].
+pub fn release(arguments: &[&str]) -> Result<()> {
+    crate::tools::check(&["dist"])?;
+    let optimized = !arguments.contains(&"--unoptimized");
+    let arguments = Vec::from_iter(arguments.iter().copied().filter(|word| *word != "--unoptimized"));
+    let mut builds = Vec::new();
+    if arguments.contains(&"--target") {
+        for (target, from) in parse_targets(&arguments)? {
+            let directory =
+                from.map_or_else(|| compile::cross(target, optimized), |from| artifacts(&["--from", from]))?;
+            builds.push(Build { target, directory, is_cross: true });
+        }
+    } else {
+        ensure!(optimized && matches!(arguments[..], [] | ["--from", _]), USAGE);
+        builds.push(Build::native(&artifacts(&arguments)?));
+    }
+
+    let out = directory();
+    fs::create_dir_all(&out)?;
+    for name in package_names(&out)? {
+        fs::remove_file(out.join(name))?;
+    }
+    // Emptied first, so that the packages of a failed run do not verify.
+    let checksums = out.join("SHA256SUMS");
+    fs::write(&checksums, "")?;
+    let packages = package(&builds, &out)?;
+    let names = package_names(&out)?;
+    for name in &names {
+        println!("{:>10} bytes  {}", out.join(name).metadata()?.len(), out.join(name).display());
+    }
+    for (build, PlatformPackages { wheel, executable_bytes, .. }) in builds.iter().zip(packages.platforms) {
+        println!("{executable_bytes:>10} bytes  the executable for {}", build.target.triple());
+        if optimized {
+            ensure!(
+                executable_bytes < EXECUTABLE_BYTES_MAX,
+                "the executable must be under {EXECUTABLE_BYTES_MAX} bytes"
+            );
+            ensure!(wheel.metadata()?.len() < WHEEL_BYTES_MAX, "the wheel must be under {WHEEL_BYTES_MAX} bytes");
+        }
+    }
+    Ok(fs::write(checksums, checked(command("sha256sum").args(names).current_dir(&out))?)?)
+}
+
+/// Each `--target`, with the directory of the `--from` that follows it.
+fn parse_targets<'a>(arguments: &[&'a str]) -> Result<Vec<(Target, Option<&'a str>)>> {
+    let mut targets = Vec::new();
+    for pair in arguments.chunks(2) {
+        match (pair, targets.last_mut()) {
+            (["--target", triple], _) => targets.push((Target::parse(triple)?, None)),
+            (["--from", directory], Some((_, from @ None))) => *from = Some(*directory),
+            _ => bail!(USAGE),
+        }
+    }
+    Ok(targets)
+}
+
+/// The packages in a directory, which may also be that of the `dist` profile.
+fn package_names(directory: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if [".whl", ".tgz", ".tar.gz", ".deb"].iter().any(|suffix| name.ends_with(suffix)) {
+            names.push(name);
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// Writes the packages of these builds to `out`.
+pub fn package(builds: &[Build], out: &Path) -> Result<Packages> {
+    fs::create_dir_all(out)?;
+    let stages = builds.iter().map(Stage::new).collect::<Result<Vec<_>>>()?;
+    let host_stage = stages.iter().find(|stage| stage.target == Target::HOST);
+    let host_executable = host_stage.map_or_else(compile::host_executable, |stage| Ok(stage.executable()))?;
+    std::thread::scope(|scope| {
+        let npm = scope.spawn(|| languages::npm(&stages, out));
+        let mut platforms = Vec::new();
+        for stage in &stages {
+            // Only a cross build has a known oldest glibc to depend on.
+            if stage.is_cross && stage.target.system == System::Glibc {
+                system::deb(stage, &host_executable, out)?;
+            }
+            platforms.push(PlatformPackages {
+                tarball: system::tarball(stage, &host_executable, out)?,
+                wheel: languages::wheel(stage, out)?,
+                executable_bytes: stage.executable().metadata()?.len(),
+            });
+        }
+        Ok(Packages { platforms, npm: npm.join().ok().context("npm packing panicked")?? })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn from_belongs_to_the_target_before_it() {
+        let (arm, mac) = ("aarch64-unknown-linux-gnu", "x86_64-apple-darwin");
+        let targets = parse_targets(&["--target", arm, "--target", mac, "--from", "built"]).expect("valid");
+        assert_eq!(Vec::from_iter(targets.iter().map(|(_, from)| *from)), [None, Some("built")]);
+        for wrong in [&["--from", "built", "--target", arm][..], &["--target"], &["--target", "arm"]] {
+            assert!(parse_targets(wrong).is_err(), "{wrong:?}");
+        }
+    }
+}

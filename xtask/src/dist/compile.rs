@@ -57,7 +57,7 @@ pub fn host_executable() -> Result<PathBuf> {
     Ok(target_directory().join("debug/highwater"))
 }
 
-/// Installs Zig, `cargo-zigbuild` and `auditwheel`, and returns the directory of their commands.
+/// Installs Zig, `cargo-zigbuild`, `patchelf` and `auditwheel`, and returns the directory of their commands.
 pub fn cross_tools() -> Result<PathBuf> {
     let environment = target_directory().join("cross-venv");
     install_python(&root().join("packaging/requirements.txt"), &environment)?;

@@ -1,10 +1,11 @@
 //! The files that all packages of a target share: the stripped binaries and the licence notices.
 
-use super::target::Target;
+use super::target::{System, Target};
 use super::{compile, notices};
 use crate::process::{checked, command};
 use anyhow::Result;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub const LICENSES: [&str; 2] = ["LICENSE-APACHE", "LICENSE-MIT"];
@@ -35,7 +36,14 @@ impl Stage {
         for name in ["highwater", build.target.library()] {
             let built = build.directory.join(name);
             build.target.check_header(&built)?;
-            compile::strip(&built, &stage.path().join(name))?;
+            let staged = stage.path().join(name);
+            compile::strip(&built, &staged)?;
+            if build.is_cross && build.target.system == System::Musl {
+                // The musllinux policy requires Alpine's name for the C library. Every musl loader accepts it.
+                let libc = format!("libc.musl-{}.so.1", build.target.cpu.name());
+                let mut patchelf = Command::new(compile::cross_tools()?.join("patchelf"));
+                checked(patchelf.args(["--replace-needed", "libc.so", &libc]).arg(staged))?;
+            }
         }
         std::fs::write(stage.notices(), notices::text(build.target)?)?;
         normalize_modes(stage.path())?;

@@ -31,6 +31,7 @@ mod keyed;
 mod lab;
 mod load;
 mod operations;
+#[cfg(target_os = "linux")]
 mod packaging;
 mod pds;
 mod problems;

@@ -1,4 +1,4 @@
-//! Tests that data written by a released version opens intact. `fixtures/write.sh` created the archive.
+//! Tests that data written by each release opens intact. `fixtures/write.sh` created the archives.
 
 use crate::content::{assert_same, stock};
 use crate::fixture::{ProcessOutput, Server, disk_folder, highwater, program, text};
@@ -11,7 +11,21 @@ use std::path::PathBuf;
 /// The port in the fixture's binding and DIDs. `free_port` never returns it.
 const PORT: u16 = 19_437;
 
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
+
+/// It had no queues, commit times or default retention.
+const FIRST_RELEASE: &str = "dafe6c1";
+
+/// The commits that have a fixture.
+fn releases() -> Vec<String> {
+    let names = fs::read_dir(FIXTURES).expect("readable").map(|entry| entry.expect("readable").file_name());
+    let releases = Vec::from_iter(names.filter_map(|name| Some(name.to_str()?.strip_suffix(".tar.gz")?.to_owned())));
+    assert!(releases.iter().any(|release| release == FIRST_RELEASE), "{releases:?}");
+    releases
+}
+
 struct Fixture {
+    has_queues: bool,
     server: Server,
     folder: tempfile::TempDir,
     /// Keeps other tests, also of other checkouts, off the port.
@@ -19,15 +33,16 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn unpack() -> Self {
+    fn unpack(release: &str) -> Self {
+        println!("release {release}");
         let folder = disk_folder();
-        let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/dafe6c1.tar.gz");
+        let archive = &format!("{FIXTURES}/{release}.tar.gz");
         ProcessOutput::of(program("tar").args(["-xzf", archive, "-C", text(folder.path())]), b"").ok();
         let lock = fs::File::create(std::env::temp_dir().join(format!("highwater-port-{PORT}.lock"))).expect("created");
         lock.lock().expect("locked");
         let mut server = Server::new(folder.path());
         server.port = PORT;
-        Self { server, folder, _port: lock }
+        Self { has_queues: release != FIRST_RELEASE, server, folder, _port: lock }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -67,6 +82,14 @@ impl Fixture {
         assert_eq!(queue["spool"], "default", "a released account gains its default spool");
     }
 
+    /// Takes the messages out of the queue.
+    fn check_queue(&self, rounds: &[&str]) {
+        if self.has_queues {
+            let bodies = self.run("admin", &["queue", "work", "orders", "--until-empty", "--", "cat"]).ok();
+            assert_eq!(bodies, rounds.concat());
+        }
+    }
+
     fn check_pds(&self, rounds: &[&str]) {
         let server = &self.server;
         let login = ureq::post(format!("{}/xrpc/com.atproto.server.createSession", base(server)));
@@ -99,7 +122,13 @@ impl Fixture {
 
 #[test]
 fn released_server_and_database_open_after_a_kill() {
-    let mut fixture = Fixture::unpack();
+    for release in releases() {
+        open_after_a_kill(&release);
+    }
+}
+
+fn open_after_a_kill(release: &str) {
+    let mut fixture = Fixture::unpack(release);
     // The second start reads what the first one migrated.
     for _ in 0..2 {
         fixture.server.restart();
@@ -115,6 +144,7 @@ fn released_server_and_database_open_after_a_kill() {
         fixture.server.kill();
     }
     fixture.server.restart();
+    fixture.check_queue(&["checkpointed", "logged"]);
     let file = &fixture.path("app.db");
     fixture.run("admin", &["db", "verify", text(file), &fixture.server.url("shop/db")]).ok();
     assert_eq!(fixture.run("admin", &["db", "push", text(file), "--timeout-s", "30", "--json"]).json()["commits"], 2);
@@ -131,15 +161,24 @@ fn released_server_and_database_open_after_a_kill() {
     // Commits without a timestamp stay restorable, and no history is deleted until a retention window is set.
     let (url, old) = (&fixture.server.url("shop/db"), &fixture.path("old.db"));
     let snapshot = fixture.run("admin", &["db", "snapshot", "--json", text(file)]).json();
-    assert!(snapshot["offset"] != 0 && snapshot["retained_offset"] == 0 && snapshot["retention_ms"].is_null());
-    fixture.run("admin", &["db", "restore", "--at", "1h ago", url, text(old)]).fails(2, &["--commit"]);
+    assert!(snapshot["offset"] != 0 && snapshot["retained_offset"] == 0);
+    if release == FIRST_RELEASE {
+        assert!(snapshot["retention_ms"].is_null());
+        fixture.run("admin", &["db", "restore", "--at", "1h ago", url, text(old)]).fails(2, &["--commit"]);
+    }
     fixture.run("admin", &["db", "restore", "--commit", "2", url, text(old)]).ok();
 }
 
 #[test]
 fn released_backups_verify_and_restore() {
+    for release in releases() {
+        restore_backups(&release);
+    }
+}
+
+fn restore_backups(release: &str) {
     for name in ["backup-online", "backup-offline"] {
-        let mut fixture = Fixture::unpack();
+        let mut fixture = Fixture::unpack(release);
         let (backup, pds, data) = (fixture.path(name), fixture.path("backup-pds"), fixture.path("restored"));
         highwater(["backup", "verify", text(&backup)]).ok();
         highwater(["pds", "verify", text(&pds)]).ok();
@@ -149,6 +188,7 @@ fn released_backups_verify_and_restore() {
 
         fixture.server.restart();
         fixture.check_streams(&["checkpointed"]);
+        fixture.check_queue(&["checkpointed"]);
         fixture.check_pds(&["checkpointed"]);
         assert_eq!(stock(&fixture.restore_database(), "SELECT * FROM notes"), "checkpointed\n");
     }

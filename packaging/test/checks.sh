@@ -76,13 +76,21 @@ check_wheel() {
   other_examples
 }
 
+# A plain web server is no bucket, but its log shows the S3 request.
+expect_s3_support() {
+  local endpoint=http://127.0.0.1:9000
+  python3 -m http.server --bind 127.0.0.1 9000 &>requests.log &
+  curl --silent --retry 30 --retry-connrefused --retry-delay 1 $endpoint >/dev/null
+  AWS_ENDPOINT=$endpoint AWS_ALLOW_HTTP=true AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test \
+    highwater check-config --object-store s3://bucket/prefix &>/dev/null || true
+  grep -q 'GET /bucket/prefix/' requests.log
+}
+
 check_tarball() {
   extract_readme
   install_tarball
   highwater --version | grep -E '^highwater [0-9.]+ \([0-9a-f]{12}'
-  # A build without S3 support rejects this setting.
-  AWS_ENDPOINT=http://127.0.0.1:9 AWS_ALLOW_HTTP=true AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test \
-    highwater check-config --object-store s3://bucket/prefix >/dev/null
+  expect_s3_support
   serve data
   database_example_in_sql
   other_examples

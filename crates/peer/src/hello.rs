@@ -86,7 +86,7 @@ impl Hello {
         let id = reader.raw(CLUSTER_ID_BYTES)?;
         let cluster_id = id.iter().copied().take_while(u8::is_ascii_graphic).map(char::from).collect();
         let newest = match id[..] {
-            [.., 0, low, high] => u16::from_le_bytes([low, high]).max(version),
+            [.., 0, low, high] if [low, high] != [0, 0] => u16::from_le_bytes([low, high]),
             _ => version,
         };
         Ok(Self { version, newest, cluster_id, from, to, channel })
@@ -129,6 +129,14 @@ mod tests {
             let received = Hello::read(&mut &other.encode()[..]).expect("a greeting");
             assert_eq!((own.check(&received).ok(), other.check(&own).ok()), (expected, expected));
         }
+    }
+
+    /// An old executable on an upgraded data directory requires a version that it does not support.
+    #[test]
+    fn downgraded_node_is_reported_as_the_wrong_version() {
+        let received = Hello::read(&mut &hello(2, 7, 6).encode()[..]).expect("a greeting");
+        let error = hello(1, 7, 7).check(&received).expect_err("no common version");
+        assert!(error.to_string().contains("wrong version"), "{error}");
     }
 
     #[test]

@@ -33,7 +33,11 @@ pub(crate) fn wait_for_signal(signals: &libc::sigset_t) -> (c_int, bool) {
 
 /// Makes this process the parent of its orphaned descendants.
 pub(crate) fn adopt_orphans() -> io::Result<()> {
-    Ok(process::set_child_subreaper(Some(process::getpid()))?)
+    match process::set_child_subreaper(Some(process::getpid())) {
+        // QEMU's user emulation lacks the call. Commands still run there, but their orphans are not stopped.
+        Err(Errno::INVAL) => Ok(()),
+        other => Ok(other?),
+    }
 }
 
 /// Reaps the descendants that have ended, and returns whether any is left.

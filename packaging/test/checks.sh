@@ -11,7 +11,7 @@ export HIGHWATER_URL=$url HIGHWATER_LOG=error
 cd /tmp
 
 expect() { [ "$1" = "$2" ] || { echo "expected '$2', found '$1'" >&2; return 1; }; }
-install_tarball() { tar -C /usr/local --strip-components=1 -xf "$tarball"; }
+install_tarball() { mkdir -p /usr/local && tar -C /usr/local --strip-components=1 -xf "$tarball"; }
 
 serve() {
   highwater serve --data "$@" &

@@ -11,7 +11,10 @@ export HIGHWATER_URL=$url HIGHWATER_LOG=error
 cd /tmp
 
 expect() { [ "$1" = "$2" ] || { echo "expected '$2', found '$1'" >&2; return 1; }; }
-install_tarball() { mkdir -p /usr/local && tar -C /usr/local --strip-components=1 -xf "$tarball"; }
+
+# Under QEMU, tar fails to set the modes of directories.
+extract() { python3 -m tarfile --extract "$1" "$2"; }
+install_tarball() { extract "$tarball" unpacked && cp -RT unpacked/* /usr/local; }
 
 serve() {
   highwater serve --data "$@" &
@@ -184,7 +187,7 @@ check_read() {
     local writer=${archive##*/}
     echo "-- written by $writer"
     cd "$(mktemp -d)"
-    tar -xf "$archive"
+    extract "$archive" .
     serve data
     highwater pds follow $url --cursor 0 --until 3 >/dev/null
     sql "SELECT highwater_synced('app.db', 120000)"

@@ -26,6 +26,7 @@ mod nodes;
 mod object_store;
 mod offsite;
 mod pds;
+mod platform;
 mod queue;
 mod restore;
 mod serve;

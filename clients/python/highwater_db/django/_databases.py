@@ -37,3 +37,9 @@ def held() -> list[Connection]:
 def is_replica(db: Connection) -> bool:
     """A role cannot change while the database is open."""
     return bool(db.status()["configured_role"] == "replica")
+
+
+def release(settings: dict[str, Any]) -> None:
+    """Closes the connection that `hold` opened, if any."""
+    if db := _held.pop((os.getpid(), str(settings["NAME"]), settings["OPTIONS"].get("url")), None):
+        db.close()

@@ -32,6 +32,7 @@ mod lab;
 mod load;
 mod offsite;
 mod operations;
+#[cfg(target_os = "linux")]
 mod packaging;
 mod pds;
 mod problems;

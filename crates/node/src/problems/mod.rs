@@ -8,8 +8,8 @@ pub mod kind;
 mod list;
 mod local;
 mod loss;
-mod takeovers;
 mod offsite;
+mod takeovers;
 
 pub use cluster::{logs, members, spool_name};
 pub(crate) use history::{ProblemChange, ProblemHistory};

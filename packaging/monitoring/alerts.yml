@@ -237,7 +237,7 @@ groups:
         expr: max by (job, code) (highwater_problems{code="pds_identity"}) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "The PDS disagrees with DID documents about a key or a handle."}
+        annotations: {summary: "The PDS disagrees with DID documents, or has revisions ahead of the clock."}
       - alert: HighwaterZoneRisk
         expr: max by (job, code) (highwater_problems{code="zone_risk"}) > 0
         for: 1h

@@ -52,6 +52,6 @@ pub fn recover(arguments: &RecoverArguments) -> Result<()> {
         return output::json(&account);
     }
     output::table(&["did", "handle", "state", "password"].map(|field| (field, text(&account[field]))))?;
-    eprintln!("highwater: the password is shown only once; whoever gets it controls this identity");
+    eprintln!("highwater: the password is shown only once, and gives control of this identity");
     Ok(())
 }

@@ -191,3 +191,18 @@ fn a_cluster_keeps_backing_up_without_its_uploader() {
     highwater(["queue", "send", "jobs", "second", "--url", &url]).ok();
     assert_eq!(highwater(["queue", "show", "jobs", "--url", &url, "--json"]).json()["stats"]["ready"], 2);
 }
+
+#[test]
+fn an_emptied_bucket_is_filled_again_by_the_next_round() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "200ms");
+    append_and_wait(&base(&server), "before,");
+    for entry in fs::read_dir(&bucket.folder).expect("a listing").map(|entry| entry.expect("an entry")) {
+        fs::rename(entry.path(), folder.path().join(entry.file_name())).expect("moved");
+    }
+    append_and_wait(&base(&server), "after");
+    server.kill();
+    bucket.replace(&mut server, &[]);
+    assert_eq!(notes(&server), "before,after");
+}

@@ -223,6 +223,10 @@ impl Rounds {
     }
 
     fn upload(&mut self, term: u64, source: &mut dyn Source) -> Result<(), Error> {
+        // A bucket that was emptied fails no write, and the next manifest would name packs that are gone.
+        if self.audited_at.is_some() && !self.bucket.check_owner(Some(&self.manifest.cluster_id))? {
+            self.audited_at = None;
+        }
         self.audit_if_due(source)?;
         let (checkpoints, may_lack_jobs) = self.pin_all(source)?;
         let time = source.wall();

@@ -191,6 +191,10 @@ fn peer_address(text: &str) -> Result<String, &'static str> {
     }
 }
 
+fn replica_count(text: &str) -> Result<usize, &'static str> {
+    text.trim().parse().ok().filter(|count| [3, 5].contains(count)).ok_or("groups have 3 or 5 replicas")
+}
+
 #[cfg(test)]
 mod tests {
     use super::peer_address;
@@ -204,8 +208,4 @@ mod tests {
             assert!(peer_address(wrong).is_err(), "{wrong}");
         }
     }
-}
-
-fn replica_count(text: &str) -> Result<usize, &'static str> {
-    text.trim().parse().ok().filter(|count| [3, 5].contains(count)).ok_or("groups have 3 or 5 replicas")
 }

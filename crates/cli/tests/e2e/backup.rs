@@ -126,7 +126,7 @@ fn partial_backup_is_reported_by_every_command() {
     take(&["--except-damaged"]).fails(6, &["omits 1 corrupt groups", "g0: ", "Keep the corrupt data directory"]);
     highwater(["backup", "verify", text(&part)]).fails(6, &["g0: "]);
     server.restart();
-    highwater(["status", &base(&server)]).fails(5, &["degraded", "group 0 is corrupt"]);
+    highwater(["status", &base(&server)]).fails(5, &["outage", "group 0 is corrupt"]);
     server.kill();
     fs::rename(&server.data, folder.path().join("damaged")).expect("moved");
     let restore = |more: &[&str]| highwater([&["restore", text(&part), "--data", text(&server.data)], more].concat());

@@ -174,7 +174,9 @@ fn add_spool_problems(status: &ClusterStatus, spool: &SpoolSummary, list: &mut L
     let (kind, message) = match reachable(status, spool.primary) {
         None => (kind::SPOOL_UNAVAILABLE, format!("{name} has no primary that this node reaches")),
         Some(primary) if primary.impairment == Some(Impairment::DiskFull) => {
-            (kind::SPOOL_UNAVAILABLE, format!("{name} rejects sends, because the disk of node {} is full", primary.id))
+            let message =
+                format!("{name} rejects sends or is about to, because node {} is short of disk space", primary.id);
+            (kind::SPOOL_UNAVAILABLE, message)
         }
         Some(primary) if lacks_confirmations(status, spool, primary) && !active(Bug::HideWaitingSpool) => {
             if !status.clustered {

@@ -76,6 +76,11 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations: {summary: "XRPC requests through this node fail."}
+      - alert: HighwaterPdsEmailFailing
+        expr: max by (job, code) (highwater_problems{code="pds_email_failing"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "The PDS cannot send email, so two-factor logins fail."}
       - alert: HighwaterObjectStoreUnreadable
         expr: max by (job, code) (highwater_problems{code="object_store_unreadable"}) > 0
         for: 30s

@@ -47,8 +47,7 @@ pub(crate) async fn request(context: &Arc<Context>, caller: Caller, purpose: Pur
         Holder::AppPassword(_) => EmailCause::AppPassword,
         Holder::Client(_) => EmailCause::Client,
     };
-    context.limits.email(caller.account, cause, context.clock.wall())?;
-    tokens::send(context, caller, purpose).await
+    tokens::send(context, caller, purpose, cause).await
 }
 
 /// `com.atproto.server.requestEmailConfirmation`

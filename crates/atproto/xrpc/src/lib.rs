@@ -100,5 +100,9 @@ pub use sessions::{Auth, AuthError, AuthOptions};
 
 /// Runs the background work until the server stops: expiry of uploads, and changes that wait for the PLC directory.
 pub async fn upkeep(context: std::sync::Arc<Context>) {
-    tokio::join!(blobs::upkeep(context.clone()), directory::audit::upkeep(context));
+    tokio::join!(
+        blobs::upkeep(context.clone()),
+        tokens::watch_mailer(context.clone()),
+        directory::audit::upkeep(context)
+    );
 }

@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -31,6 +31,8 @@ pub struct Mailer {
     security: Security,
     login: Option<(String, String)>,
     from: String,
+    /// Why the last connection failed, if it did.
+    outage: Arc<Mutex<Option<String>>>,
 }
 
 impl fmt::Debug for Mailer {
@@ -78,11 +80,32 @@ impl Mailer {
             security,
             login: login.map(|(user, password)| (decode(user), decode(password))),
             from: from.to_owned(),
+            outage: Arc::default(),
         })
     }
 
     pub(crate) async fn send(&self, to: &str, subject: &str, text: &str) -> Result<(), String> {
         let message = MessageBuilder::new().from(self.from.as_str()).to(to).subject(subject).text_body(text);
+        self.connect_and_send(Some(message)).await.map_err(|error| error.to_string())
+    }
+
+    /// Why the server cannot be used. A message that it rejects is no outage, since anyone can mistype an address.
+    pub(crate) fn outage(&self) -> Option<String> {
+        self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether an outage continues. During one, this connects again.
+    pub(crate) async fn is_still_down(&self) -> bool {
+        self.outage().is_some() && self.connect_and_send(None).await.is_err()
+    }
+
+    fn record_connection<T>(&self, connected: Result<T, mail_send::Error>) -> Result<T, mail_send::Error> {
+        let outage = connected.as_ref().err().map(ToString::to_string);
+        *self.outage.lock().unwrap_or_else(PoisonError::into_inner) = outage;
+        connected
+    }
+
+    async fn connect_and_send(&self, message: Option<MessageBuilder<'_>>) -> Result<(), mail_send::Error> {
         let mut client =
             SmtpClientBuilder::new_with_tls_connector(self.host.as_str(), self.port, Arc::clone(&TLS).into());
         client.tls_hostname = self.host.trim_matches(['[', ']']);
@@ -90,14 +113,15 @@ impl Mailer {
         if let Some((user, password)) = &self.login {
             client = client.credentials((user.as_str(), password.as_str()));
         }
-        let sending = async {
-            if self.security == Security::Plain {
-                client.connect_plain().await?.send(message).await
-            } else {
-                client.connect().await?.send(message).await
-            }
-        };
-        sending.await.map(drop).map_err(|error| error.to_string())
+        if self.security == Security::Plain {
+            let mut connection = self.record_connection(client.connect_plain().await)?;
+            let Some(message) = message else { return Ok(()) };
+            connection.send(message).await.map(drop)
+        } else {
+            let mut connection = self.record_connection(client.connect().await)?;
+            let Some(message) = message else { return Ok(()) };
+            connection.send(message).await.map(drop)
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::jose;
+use crate::limits::EmailCause;
 use crate::passwords::app_password;
 use crate::request::values::{self, EMAIL};
 use highwater_pds::values::{SINGLE_USE, ServerValue};
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) const TOKEN_MINUTES: u64 = 15;
+const MAILER_CHECK: Duration = Duration::from_secs(10);
 /// The pauses between attempts to send a password reset, which end well before its token expires.
 const RETRY_SECONDS: [u64; 8] = [1, 2, 5, 10, 30, 60, 120, 240];
 
@@ -81,7 +83,15 @@ pub(crate) async fn issue(context: &Arc<Context>, caller: Caller, purpose: Purpo
 }
 
 /// Emails a new token. If that is not possible, the owner must get one from the operator.
-pub(crate) async fn send(context: &Arc<Context>, caller: Caller, purpose: Purpose) -> Result<()> {
+pub(crate) async fn send(context: &Arc<Context>, caller: Caller, purpose: Purpose, cause: EmailCause) -> Result<()> {
+    // Attempts during an outage must not use up the allowance, which would lock the owner out afterwards.
+    if let Some(mailer) = &context.services.mailer
+        && purpose != Purpose::ResetPassword
+        && mailer.is_still_down().await
+    {
+        return Err(undelivered());
+    }
+    context.limits.email(caller.account, cause, context.clock.wall())?;
     let row = context.account(caller.account)?;
     let (Some(mailer), Some(email)) = (&context.services.mailer, context.private_text(row.id, EMAIL)) else {
         tracing::warn!(
@@ -122,8 +132,27 @@ pub(crate) async fn send(context: &Arc<Context>, caller: Caller, purpose: Purpos
 pub(crate) async fn deliver(mailer: &crate::mail::Mailer, to: &str, subject: &str, text: &str) -> Result<()> {
     mailer.send(to, subject, text).await.map_err(|error| {
         tracing::error!(event = "email_failed", error, "cannot send email; check pds.smtp_url_file");
-        Error::new(Name::UpstreamFailure, "cannot send the email; see the server log")
+        undelivered()
     })
+}
+
+fn undelivered() -> Error {
+    Error::new(Name::UpstreamFailure, "cannot send the email; see the server log")
+}
+
+/// Checks on an SMTP server that is down, so that its problem ends even if no email is due.
+pub(crate) async fn watch_mailer(context: Arc<Context>) {
+    let Some(mailer) = &context.services.mailer else { return };
+    let watch = async {
+        loop {
+            tokio::time::sleep(MAILER_CHECK).await;
+            mailer.is_still_down().await;
+        }
+    };
+    tokio::select! {
+        () = context.closing() => {}
+        () = watch => {}
+    }
 }
 
 fn invalid() -> Error {

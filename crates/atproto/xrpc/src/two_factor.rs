@@ -25,8 +25,7 @@ pub(crate) async fn verify(context: &Arc<Context>, caller: Caller, code: Option<
     }
     // The Bluesky app sends an empty code with the first attempt.
     let Some(code) = code.filter(|code| !code.trim().is_empty()).map(str::to_owned) else {
-        context.limits.email(caller.account, EmailCause::Login, context.clock.wall())?;
-        tokens::send(context, caller, Purpose::Login).await?;
+        tokens::send(context, caller, Purpose::Login, EmailCause::Login).await?;
         return Err(Error::new(
             Name::AuthFactorTokenRequired,
             "Enter the login code that was sent to your email address",

@@ -83,6 +83,7 @@ pub(crate) fn service_facts(status: &Value) -> ServiceFacts {
     facts.pds.unavailable = reason.filter(|why| !why.contains("the PDS runs on node") && !why.contains(NO_ZONE));
     facts.pds.cannot_lead = pds["cannot_lead"].as_str().map(str::to_owned);
     facts.pds.write_error = first_text([&pds["store"]["checkpoint_error"], &pds["witness"]["error"]]);
+    facts.pds.email_error = pds["email_error"].as_str().map(str::to_owned);
     facts.pds.faults = pds["scrub"]["faults"].as_u64().unwrap_or(0);
     facts.pds.identity_warnings = items(&pds["warnings"]).map(text).collect();
     if pds["restore"].is_object() {

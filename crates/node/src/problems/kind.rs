@@ -60,6 +60,7 @@ kinds! {
     SPOOL_WAITING = Kind::new("spool_waiting", Outage, SPOOLS).unhealthy();
     PDS_FAILED = Kind::new("pds_failed", Outage, PDS_STATUS).unhealthy();
     PDS_UNAVAILABLE = Kind::new("pds_unavailable", Outage, PDS_STATUS);
+    PDS_EMAIL_FAILING = Kind::new("pds_email_failing", Outage, CHECK_CONFIG).reported();
     OBJECT_STORE_UNREADABLE = Kind::new("object_store_unreadable", Outage, CHECK_CONFIG).unhealthy().reported();
     CERTIFICATE_INVALID = Kind::new("certificate_invalid", Outage, CHECK_CONFIG).reported();
 

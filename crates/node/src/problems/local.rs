@@ -112,6 +112,8 @@ pub struct PdsFacts {
     pub cannot_lead: Option<String>,
     /// Why its checkpoint or its witness file cannot be written.
     pub write_error: Option<String>,
+    /// Why its SMTP server cannot be used.
+    pub email_error: Option<String>,
     /// Corrupt locations that its scrub has found.
     pub faults: u64,
     /// After a restore: the accounts that relays have not been told about.
@@ -295,6 +297,13 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
     }
     if let Some(why) = &pds.write_error {
         list.add(&kind::PDS_WRITES_FAILING, "pds", format!("the PDS cannot write a file: {why}"));
+    }
+    if let Some(why) = &pds.email_error {
+        list.add(
+            &kind::PDS_EMAIL_FAILING,
+            "pds",
+            format!("the PDS cannot send email, so two-factor logins fail: {why}"),
+        );
     }
     if pds.faults > 0 {
         let message = "stored data of the PDS is corrupt; see docs/operations/corruption.md";

@@ -54,6 +54,7 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
         "serving": status.ended.is_none(),
         "failed": status.ended,
         "warnings": warnings,
+        "email_error": context.services.mailer.as_ref().and_then(crate::mail::Mailer::outage),
         "zone": host.zone().to_string(),
         "public_url": context.options.public_url,
         "accounts": {

@@ -88,12 +88,16 @@ impl AuthServer {
     }
 
     pub fn with_services(change: impl FnOnce(&mut Services)) -> Self {
+        Self::with_options_and_services(|_| (), change)
+    }
+
+    pub fn with_options_and_services(options: impl FnOnce(&mut Options), change: impl FnOnce(&mut Services)) -> Self {
         let (clock, mut services) = (ManualClock::new(), Services::default());
         change(&mut services);
         let directory = tempfile::tempdir().expect("a directory");
         let server = Server::in_directory(
             directory,
-            |_| (),
+            options,
             |_| (),
             clock.clone(),
             |host| Arc::new(auth(host, CHEAP)),

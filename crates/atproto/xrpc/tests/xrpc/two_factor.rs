@@ -7,17 +7,19 @@ use crate::wire::Response;
 use highwater_xrpc::mail::Mailer;
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc::{Receiver, channel};
 
 const ADDRESS: &str = "alice@mail.test";
 
 /// An SMTP server, and the codes in the messages that it gets.
-fn mail_sink() -> (Mailer, Receiver<String>) {
+fn mail_sink(is_down: Arc<AtomicBool>) -> (Mailer, Receiver<String>) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("smtp://{}", listener.local_addr().expect("an address"));
     let (sender, codes) = channel();
     std::thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
+        for stream in listener.incoming().flatten().filter(|_| !is_down.load(SeqCst)) {
             let reply = |code: u16| drop((&stream).write_all(format!("{code} ok\r\n").as_bytes()));
             reply(220);
             let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
@@ -44,15 +46,20 @@ struct Fixture {
     alice: Person,
     invite: String,
     codes: Receiver<String>,
+    is_mail_down: Arc<AtomicBool>,
 }
 
 impl Fixture {
     /// An account with two-factor login on.
     fn new() -> Self {
-        let (mailer, codes) = mail_sink();
-        let home = AuthServer::with_services(|services| services.mailer = Some(mailer));
+        let is_mail_down = Arc::default();
+        let (mailer, codes) = mail_sink(Arc::clone(&is_mail_down));
+        let home = AuthServer::with_options_and_services(
+            |options| options.rates.enabled = true,
+            |services| services.mailer = Some(mailer),
+        );
         let invite = home.invite();
-        let this = Self { alice: Person::of(&home.try_sign_up("alice", &invite)), home, invite, codes };
+        let this = Self { alice: Person::of(&home.try_sign_up("alice", &invite)), home, invite, codes, is_mail_down };
         assert_eq!(this.update(json!({ "emailAuthFactor": true })).status, 400, "the address is not confirmed");
         let input = json!({ "email": ADDRESS, "token": this.home.token(ADDRESS, "confirm-email") });
         this.home.call_as(&this.alice, "server.confirmEmail", input).ok_empty();
@@ -138,4 +145,14 @@ fn account_page_needs_both_factors_and_expires() {
     assert_eq!(download().header("content-type"), Some("application/vnd.ipld.car"));
     fixture.home.clock.advance_seconds(15 * 60);
     assert_eq!(download().status, 403);
+}
+
+#[test]
+fn attempts_during_a_mail_outage_do_not_lock_the_owner_out() {
+    let fixture = Fixture::new();
+    fixture.is_mail_down.store(true, SeqCst);
+    assert_eq!([(); 12].map(|()| fixture.log_in(PASSWORD, "").status), [502; 12]);
+    fixture.is_mail_down.store(false, SeqCst);
+    assert_eq!(fixture.log_in(PASSWORD, "").status, 401);
+    assert_eq!(fixture.log_in(PASSWORD, &fixture.code()).status, 200);
 }

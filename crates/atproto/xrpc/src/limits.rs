@@ -306,6 +306,13 @@ impl Limits {
         }
     }
 
+    /// Takes back the charge for a login code that could not be sent. The limit on logins still counts the attempt.
+    pub(crate) fn refund_login_email(&self, account: AccountId, now: Millis) {
+        if self.enabled {
+            self.emails.refund((account, EmailCause::Login), 1, now);
+        }
+    }
+
     /// Counts a request to reserve a signing key.
     pub(crate) fn reserved_key(&self, address: IpAddr, now: Millis) -> Result<()> {
         if self.enabled { self.reserved_keys.spend(network(address), 1, now).map(drop) } else { Ok(()) }

@@ -111,6 +111,9 @@ pub(crate) async fn send(context: &Arc<Context>, caller: Caller, purpose: Purpos
     );
     let subject = format!("Your code for @{}", row.handle);
     let mut outcome = deliver(mailer, &email, &subject, &text).await;
+    if outcome.is_err() && cause == EmailCause::Login {
+        context.limits.refund_login_email(row.id, context.clock.wall());
+    }
     // Only a password reset is retried. Other requests report the failure to the user, who can repeat them.
     if purpose != Purpose::ResetPassword {
         return outcome;

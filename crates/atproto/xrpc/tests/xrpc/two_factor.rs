@@ -7,23 +7,28 @@ use crate::wire::Response;
 use highwater_xrpc::mail::Mailer;
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
 
 const ADDRESS: &str = "alice@mail.test";
 
+/// The SMTP command at which the server closes its connections.
+type DropsAt = Arc<Mutex<Option<&'static str>>>;
+
 /// An SMTP server, and the codes in the messages that it gets.
-fn mail_sink(is_down: Arc<AtomicBool>) -> (Mailer, Receiver<String>) {
+fn mail_sink(drops_at: DropsAt) -> (Mailer, Receiver<String>) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("smtp://{}", listener.local_addr().expect("an address"));
     let (sender, codes) = channel();
     std::thread::spawn(move || {
-        for stream in listener.incoming().flatten().filter(|_| !is_down.load(SeqCst)) {
+        for stream in listener.incoming().flatten() {
             let reply = |code: u16| drop((&stream).write_all(format!("{code} ok\r\n").as_bytes()));
             reply(220);
             let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
             while let Some(command) = lines.next() {
+                if drops_at.lock().expect("a lock").is_some_and(|verb| command.starts_with(verb)) {
+                    break;
+                }
                 if command == "DATA" {
                     reply(354);
                     for code in lines
@@ -46,20 +51,20 @@ struct Fixture {
     alice: Person,
     invite: String,
     codes: Receiver<String>,
-    is_mail_down: Arc<AtomicBool>,
+    drops_at: DropsAt,
 }
 
 impl Fixture {
     /// An account with two-factor login on.
     fn new() -> Self {
-        let is_mail_down = Arc::default();
-        let (mailer, codes) = mail_sink(Arc::clone(&is_mail_down));
+        let drops_at = Arc::default();
+        let (mailer, codes) = mail_sink(Arc::clone(&drops_at));
         let home = AuthServer::with_options_and_services(
             |options| options.rates.enabled = true,
             |services| services.mailer = Some(mailer),
         );
         let invite = home.invite();
-        let this = Self { alice: Person::of(&home.try_sign_up("alice", &invite)), home, invite, codes, is_mail_down };
+        let this = Self { alice: Person::of(&home.try_sign_up("alice", &invite)), home, invite, codes, drops_at };
         assert_eq!(this.update(json!({ "emailAuthFactor": true })).status, 400, "the address is not confirmed");
         let input = json!({ "email": ADDRESS, "token": this.home.token(ADDRESS, "confirm-email") });
         this.home.call_as(&this.alice, "server.confirmEmail", input).ok_empty();
@@ -149,10 +154,12 @@ fn account_page_needs_both_factors_and_expires() {
 
 #[test]
 fn attempts_during_a_mail_outage_do_not_lock_the_owner_out() {
-    let fixture = Fixture::new();
-    fixture.is_mail_down.store(true, SeqCst);
-    assert_eq!([(); 12].map(|()| fixture.log_in(PASSWORD, "").status), [502; 12]);
-    fixture.is_mail_down.store(false, SeqCst);
-    assert_eq!(fixture.log_in(PASSWORD, "").status, 401);
-    assert_eq!(fixture.log_in(PASSWORD, &fixture.code()).status, 200);
+    for verb in ["EHLO", "DATA"] {
+        let fixture = Fixture::new();
+        *fixture.drops_at.lock().expect("a lock") = Some(verb);
+        assert_eq!([(); 12].map(|()| fixture.log_in(PASSWORD, "").status), [502; 12], "{verb}");
+        *fixture.drops_at.lock().expect("a lock") = None;
+        assert_eq!(fixture.log_in(PASSWORD, "").status, 401);
+        assert_eq!(fixture.log_in(PASSWORD, &fixture.code()).status, 200);
+    }
 }

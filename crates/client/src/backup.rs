@@ -41,6 +41,12 @@ impl BackupClient {
         Self { client, base: format!("{}/v1/admin/backups", url.trim_end_matches('/')) }
     }
 
+    /// The underlying client.
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Starts a backup and returns its JSON manifest. With `except_damaged`, corrupt groups are omitted and listed.
     /// # Errors
     /// [`BackupRefused`].
@@ -77,7 +83,7 @@ impl BackupClient {
         let body = (method == Method::POST).then_some(&[][..]);
         let request = Request { method, url, headers: Vec::new(), body, answer_bytes_max };
         match self.client.exchange(&request).1 {
-            Err(why) => Err(BackupRefused { status: 0, why }),
+            Err(failure) => Err(BackupRefused { status: 0, why: failure.said }),
             Ok(Reply { status, body, .. }) if status == expected => Ok(body),
             Ok(Reply { status, body, .. }) => {
                 let said = ErrorBody::parse(&body).map(|said| format!("{}: {}", said.code, said.message));

@@ -2,6 +2,8 @@
 
 use crate::error_body::ErrorBody;
 use crate::headers::Headers;
+use crate::message::Failure;
+use crate::mistake::Mistake;
 use crate::producer::{self, ProducerRejection, Receipt};
 use crate::retry_after::retry_after_ms;
 use highwater_base::{Digest, Incarnation, Offset};
@@ -84,7 +86,7 @@ pub struct Answer<T> {
     pub outcome: Outcome<T>,
     /// The HTTP status, or 0 if there was no response.
     pub status: u16,
-    /// The body's error code, or empty.
+    /// The body's error code, or empty. Without a response, it may be a code of this client.
     pub code: String,
     /// The human-readable message from the body or the transport error.
     pub message: String,
@@ -92,11 +94,34 @@ pub struct Answer<T> {
     pub retry_after_ms: Option<u64>,
 }
 
+/// The code of a request that reached no server.
+const NOT_SENT: &str = "NOT_SENT";
+
 impl<T> Answer<T> {
     /// The result when no response arrived.
     #[must_use]
     pub fn none(message: String) -> Self {
         Self { outcome: Outcome::Unknown, status: 0, code: String::new(), message, retry_after_ms: None }
+    }
+
+    pub(crate) fn failed(failure: Failure) -> Self {
+        let code = failure.mistake.map_or(if failure.is_sent { "" } else { NOT_SENT }, Mistake::code);
+        Self { code: code.to_owned(), ..Self::none(failure.said) }
+    }
+
+    /// The wrong setting that explains why there was no response.
+    #[must_use]
+    pub fn mistake(&self) -> Option<Mistake> {
+        Mistake::from_code(&self.code).filter(|_| self.status == 0)
+    }
+
+    /// Whether the request certainly reached no server, although its outcome is [`Outcome::Unknown`].
+    #[must_use]
+    pub fn is_unsent(&self) -> bool {
+        match self.mistake() {
+            Some(mistake) => !Failure::from(mistake).is_sent,
+            None => self.status == 0 && self.code == NOT_SENT,
+        }
     }
 
     /// Maps the success value.

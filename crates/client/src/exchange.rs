@@ -3,6 +3,8 @@
 
 use crate::failover::Failover;
 use crate::headers::Headers;
+use crate::message::Failure;
+use crate::mistake::Mistake;
 use crate::nodes::Nodes;
 use crate::roots;
 use crate::token::{TokenId, TokenSource, token_id};
@@ -52,11 +54,12 @@ impl Options {
     }
 }
 
-impl Unanswered {
-    fn of(error: &ureq::Error) -> Self {
-        let refused = matches!(error, ureq::Error::Io(error) if error.kind() == std::io::ErrorKind::ConnectionRefused);
-        Self { why: if refused { Why::Refused } else { Why::Unknown }, said: describe(error) }
-    }
+/// What a client's requests have shown about its settings.
+#[derive(Debug, Clone)]
+enum Setup {
+    /// No request has succeeded yet. The last one may have shown a mistake.
+    Unproven(Option<(Mistake, String)>),
+    Proven,
 }
 
 /// Sends requests one at a time over a persistent connection.
@@ -68,6 +71,7 @@ pub struct Client {
     token: TokenSource,
     /// The `Date` of the last response, and when that response arrived.
     last_date: Mutex<Option<(Millis, Instant)>>,
+    setup: Mutex<Setup>,
 }
 
 #[derive(Debug, Clone)]
@@ -98,6 +102,7 @@ impl Client {
             connect,
             token: options.token,
             last_date: Mutex::new(None),
+            setup: Mutex::new(Setup::Unproven(None)),
         })
     }
 
@@ -124,6 +129,32 @@ impl Client {
     pub fn server_time(&self) -> Option<Millis> {
         let (date, received) = (*self.last_date.lock().unwrap_or_else(PoisonError::into_inner))?;
         Some(date.plus(received.elapsed().as_millis() as u64))
+    }
+
+    /// After a failed request: the wrong setting that caused it, and a message that says what to do.
+    ///
+    /// Always `None` once a request has succeeded. The settings were right then, so the same failure may now pass, as
+    /// while a token file or a certificate is being replaced.
+    #[must_use]
+    pub fn mistake(&self) -> Option<(Mistake, String)> {
+        match &*self.setup.lock().unwrap_or_else(PoisonError::into_inner) {
+            Setup::Unproven(mistake) => mistake.clone(),
+            Setup::Proven => None,
+        }
+    }
+
+    fn record_setup(&self, reply: &Result<Reply, Failure>) {
+        let mut setup = self.setup.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(*setup, Setup::Proven) {
+            return;
+        }
+        *setup = match reply {
+            Err(failure) => Setup::Unproven(failure.mistake.map(|mistake| (mistake, failure.said.clone()))),
+            Ok(Reply { status, headers, .. }) => match Mistake::of_response(*status, headers) {
+                None if (200..300).contains(status) => Setup::Proven,
+                mistake => Setup::Unproven(mistake.map(|mistake| (mistake, format!("status {status}: {mistake}")))),
+            },
+        };
     }
 
     fn record_date(&self, reply: &Reply) {
@@ -157,39 +188,30 @@ impl Client {
     /// Sends a request to the node in its URL and reads the whole response.
     /// # Errors
     /// Why there is no complete response. The request may have been applied.
-    pub(crate) fn exchange(&self, request: &Request<'_>) -> (TokenId, Result<Reply, String>) {
-        let (id, reply) = self.attempt_with(request, &Failover::default());
-        (id, reply.map_err(|unanswered| unanswered.said))
+    pub(crate) fn exchange(&self, request: &Request<'_>) -> (TokenId, Result<Reply, Failure>) {
+        self.attempt_with(request, &Failover::default())
     }
 
-    /// Like [`Self::exchange`], with failover and a typed error.
-    pub(crate) fn attempt(&self, request: &Request<'_>) -> (TokenId, Result<Reply, Unanswered>) {
+    /// Like [`Self::exchange`], with failover.
+    pub(crate) fn attempt(&self, request: &Request<'_>) -> (TokenId, Result<Reply, Failure>) {
         self.attempt_with(request, &self.failover)
     }
 
-    fn attempt_with(&self, request: &Request<'_>, failover: &Failover) -> (TokenId, Result<Reply, Unanswered>) {
-        match self.token.current() {
-            Err(error) => {
-                let said = format!("cannot read the token file: {error}");
-                (TokenId(0), Err(Unanswered { why: Why::Token, said }))
-            }
-            Ok(token) => {
-                let id = token_id(token.as_deref());
-                let Agents { requests, probes, .. } = self.agents(&request.url);
-                let ready = |origin: &str| {
-                    probe(probes.as_ref().unwrap_or(&requests), origin).map_err(|error| describe(&error))
-                };
-                let send = |request: &Request<'_>, url: &str| {
-                    Self::send(&requests, request, url, token.as_deref()).map_err(|error| Unanswered::of(&error))
-                };
-                let reply = failover.send(request, ready, send);
-                // A node that cannot serve may have only its own clock.
-                if let Ok(reply @ Reply { status: 200..300, .. }) = &reply {
-                    self.record_date(reply);
-                }
-                (id, reply)
-            }
+    fn attempt_with(&self, request: &Request<'_>, failover: &Failover) -> (TokenId, Result<Reply, Failure>) {
+        let token = self.token.checked();
+        let id = token.as_ref().map_or(TokenId(0), |token| token_id(token.as_deref()));
+        let reply = token.and_then(|token| {
+            let Agents { requests, probes, .. } = self.agents(&request.url);
+            let ready = |origin: &str| Ok(probe(probes.as_ref().unwrap_or(&requests), origin)?);
+            let send = |request: &Request<'_>, url: &str| Ok(Self::send(&requests, request, url, token.as_deref())?);
+            failover.send(request, ready, send)
+        });
+        // A node that cannot serve may have only its own clock.
+        if let Ok(reply @ Reply { status: 200..300, .. }) = &reply {
+            self.record_date(reply);
         }
+        self.record_setup(&reply);
+        (id, reply)
     }
 
     fn send(agent: &Agent, request: &Request<'_>, url: &str, token: Option<&str>) -> Result<Reply, ureq::Error> {
@@ -265,54 +287,6 @@ fn trust(extra: &[CertificateDer<'static>]) -> Trust {
     (RootCerts::from(all.map(|der| Certificate::from_der(&der).to_owned())), Arc::default())
 }
 
-/// Describes an error in plain words, including the system's message.
-fn describe(error: &ureq::Error) -> String {
-    let said = match error {
-        ureq::Error::Io(error) => error.to_string(),
-        ureq::Error::Timeout(ureq::Timeout::Resolve) => "DNS lookup timed out".to_owned(),
-        error => error.to_string(),
-    };
-    if said.contains("InvalidContentType") {
-        return "the server does not use TLS on this port; use an http:// URL, or give the server a certificate"
-            .to_owned();
-    }
-    if said.contains("invalid HTTP version") {
-        return "the response is not HTTP; if this port has a certificate, use an https:// URL".to_owned();
-    }
-    match certificate_advice(&said) {
-        Some(advice) => format!("{said}: {advice}"),
-        None => said,
-    }
-}
-
-/// Advice for the two most common mistakes with self-made certificates, whose TLS error names are cryptic.
-fn certificate_advice(said: &str) -> Option<&'static str> {
-    let (_, reason) = said.split_once("invalid peer certificate: ")?;
-    if reason.contains("CaUsedAsEndEntity") {
-        Some("the server presented a CA certificate; reissue it with basicConstraints=critical,CA:FALSE")
-    } else if reason.contains("UnknownIssuer") {
-        Some("its issuer is not trusted; set HIGHWATER_CA_FILE to the CA certificate")
-    } else {
-        None
-    }
-}
-
 #[doc(hidden)]
 #[deprecated = "renamed to `PROGRESS_TIMEOUT`"]
 pub use self::PROGRESS_TIMEOUT as PATIENCE;
-
-#[cfg(test)]
-mod tests {
-    use super::certificate_advice;
-
-    #[test]
-    fn certificate_errors_come_with_advice() {
-        let own = "invalid peer certificate: Other(OtherError(CaUsedAsEndEntity))";
-        assert!(certificate_advice(own).is_some_and(|advice| advice.contains("CA:FALSE")));
-        assert!(
-            certificate_advice("invalid peer certificate: certificate expired").is_none(),
-            "an expired certificate needs no advice"
-        );
-        assert!(certificate_advice("Connection refused (os error 111)").is_none());
-    }
-}

@@ -2,7 +2,7 @@
 
 use crate::error_body::{ERROR_BODY_BYTES_MAX, ErrorBody};
 use crate::head::identity;
-use crate::message::{Reply, Request, Unanswered, Why};
+use crate::message::{Failure, Reply, Request, Why};
 use crate::nodes::Nodes;
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -30,9 +30,9 @@ impl Failover {
     pub(crate) fn send(
         &self,
         request: &Request<'_>,
-        probe: impl Fn(&str) -> Result<bool, String>,
-        send: impl Fn(&Request<'_>, &str) -> Result<Reply, Unanswered>,
-    ) -> Result<Reply, Unanswered> {
+        probe: impl Fn(&str) -> Result<bool, Failure>,
+        send: impl Fn(&Request<'_>, &str) -> Result<Reply, Failure>,
+    ) -> Result<Reply, Failure> {
         let (own, path) = split_origin(&request.url);
         // Never send a token meant for TLS over plain HTTP.
         let usable = |node: &&str| *node != own && (node.starts_with("https:") || !own.starts_with("https:"));
@@ -47,7 +47,8 @@ impl Failover {
         // first.
         let turn = |step: usize| ((first + step) % origins.len(), !reads && (step > 0 || !confirmed));
         let mut queue: VecDeque<_> = (0..origins.len()).map(turn).collect();
-        let (mut rejection, mut causes, mut why) = (None, Vec::new(), Why::Refused);
+        let mut rejection = None;
+        let mut failures = Vec::new();
         while let Some((index, probe_first)) = queue.pop_front() {
             let origin = origins[index];
             let result = match probe_first.then(|| probe(origin)) {
@@ -57,7 +58,7 @@ impl Failover {
                     let checked = if known { Ok(()) } else { self.identify(&url, &send) };
                     checked.and_then(|()| send(request, &url)).and_then(|reply| self.same_cluster(reply))
                 }
-                Some(Err(said)) => Err(Unanswered { why: Why::Refused, said }),
+                Some(Err(failure)) => Err(failure.before_sending()),
                 Some(Ok(false)) => {
                     // It may still serve this stream, so it goes last.
                     queue.push_back((index, false));
@@ -72,27 +73,21 @@ impl Failover {
                 Ok(reply) if !works && (reads || has_no_leader(&reply)) => rejection = Some(reply),
                 Ok(reply) => return Ok(reply),
                 Err(failure) => {
-                    causes.push(format!("{origin}: {failure}"));
-                    if failure.why == Why::Unknown {
-                        why = Why::Unknown;
-                        if !reads {
-                            // The write may have applied, which overrides any earlier rejection.
-                            rejection = None;
-                            break;
-                        }
+                    let is_final = failure.why == Why::Unknown && !reads;
+                    failures.push(Failure { said: format!("{origin}: {failure}"), ..failure });
+                    if is_final {
+                        // The write may have applied, which overrides any earlier rejection.
+                        rejection = None;
+                        break;
                     }
                 }
             }
         }
-        rejection.ok_or_else(|| Unanswered { why, said: causes.join("; ") })
+        rejection.ok_or_else(|| combine(&failures, origins.len()))
     }
 
     /// Checks a failover node's cluster ID before any data is sent to it. Only the HEAD of a stream reports that ID.
-    fn identify(
-        &self,
-        url: &str,
-        send: impl Fn(&Request<'_>, &str) -> Result<Reply, Unanswered>,
-    ) -> Result<(), Unanswered> {
+    fn identify(&self, url: &str, send: impl Fn(&Request<'_>, &str) -> Result<Reply, Failure>) -> Result<(), Failure> {
         if self.cluster_id.get().is_none() || !url.contains("/v1/stream/") {
             return Ok(());
         }
@@ -105,16 +100,28 @@ impl Failover {
             answer_bytes_max: ERROR_BODY_BYTES_MAX as u64,
         };
         let checked = send(&head, &head.url).and_then(|reply| self.same_cluster(reply));
-        checked.map(drop).map_err(|failure| Unanswered { why: Why::Refused, ..failure })
+        checked.map(drop).map_err(Failure::before_sending)
     }
 
-    fn same_cluster(&self, reply: Reply) -> Result<Reply, Unanswered> {
+    fn same_cluster(&self, reply: Reply) -> Result<Reply, Failure> {
         let Some(found) = identity(&reply.headers).map(|identity| identity.cluster_id) else { return Ok(reply) };
         let expected = self.cluster_id.get_or_init(|| found.clone());
         if found == *expected {
             return Ok(reply);
         }
-        Err(Unanswered { why: Why::Unknown, said: format!("the node belongs to cluster {found}, not {expected}") })
+        Err(Failure::new(Why::Unknown, format!("the node belongs to cluster {found}, not {expected}")))
+    }
+}
+
+/// One failure for all that the nodes gave. It is a mistake only if no node can succeed.
+fn combine(failures: &[Failure], node_count: usize) -> Failure {
+    let is_unknown = failures.iter().any(|failure| failure.why == Why::Unknown);
+    let mistakes = Vec::from_iter(failures.iter().filter_map(|failure| failure.mistake));
+    Failure {
+        why: if is_unknown { Why::Unknown } else { Why::Refused },
+        said: Vec::from_iter(failures.iter().map(|failure| failure.said.as_str())).join("; "),
+        is_sent: failures.iter().any(|failure| failure.is_sent),
+        mistake: mistakes.first().copied().filter(|_| mistakes.len() == node_count),
     }
 }
 

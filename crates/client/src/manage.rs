@@ -39,7 +39,7 @@ impl Client {
         let request =
             Request { method: Method::GET, url: url.to_owned(), headers, body: None, answer_bytes_max: bytes_max };
         let (_, reply) = self.exchange(&request);
-        reply.map(|reply| Managed { status: reply.status, body: reply.body })
+        reply.map(|reply| Managed { status: reply.status, body: reply.body }).map_err(|failure| failure.said)
     }
 
     /// Sends one `/v1` request. With a `request_id`, a create can be retried safely.
@@ -64,6 +64,6 @@ impl Client {
         headers.extend(request_id.map(|id| ("request-id", id.to_owned())));
         let request = Request { method, url: url.to_owned(), headers, body, answer_bytes_max: RESPONSE_BYTES_MAX };
         let (_, reply) = self.attempt(&request);
-        reply.map(|reply| Managed { status: reply.status, body: reply.body })
+        reply.map(|reply| Managed { status: reply.status, body: reply.body }).map_err(Unanswered::from)
     }
 }

@@ -3,7 +3,7 @@
 //! A received message is leased, and the caller settles the lease, for example with an ack. Unlike a stream request, a
 //! queue request is retried for as long as that is safe.
 
-use crate::exchange::{Client, Request, Unanswered, Why};
+use crate::exchange::{Client, Request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -242,6 +242,12 @@ impl Queues {
         }
     }
 
+    /// The underlying client.
+    #[must_use]
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
     /// Sends up to 100 messages atomically.
     /// # Errors
     /// After `Unconfirmed`, sending again can create duplicates.
@@ -326,7 +332,8 @@ impl Queues {
                 Err(error @ QueueError::Unconfirmed(_)) => unconfirmed.insert(error).clone(),
                 Err(error) => error,
             };
-            if !error.is_transient() || begun.elapsed() >= self.retry_for || unconfirmed.is_some() && !may_repeat() {
+            let may_pass = error.is_transient() && self.client.mistake().is_none();
+            if !may_pass || begun.elapsed() >= self.retry_for || unconfirmed.is_some() && !may_repeat() {
                 // A later rejection says nothing about an earlier attempt.
                 return Err(unconfirmed.unwrap_or(error));
             }
@@ -354,9 +361,9 @@ impl Queues {
             body,
             answer_bytes_max: RESPONSE_BYTES_MAX,
         };
-        let reply = self.client.attempt(&request).1.map_err(|Unanswered { why, said }| match why {
-            Why::Unknown => QueueError::Unconfirmed(format!("{}: {said}", self.url)),
-            Why::Refused | Why::Token => QueueError::NotSent(format!("{}: {said}", self.url)),
+        let reply = self.client.attempt(&request).1.map_err(|failure| {
+            let message = format!("{}: {failure}", self.url);
+            if failure.is_sent { QueueError::Unconfirmed(message) } else { QueueError::NotSent(message) }
         })?;
         let (status, value) = (reply.status, serde_json::from_slice::<Value>(&reply.body).unwrap_or_default());
         if status == 204 || (200..300).contains(&status) && value.is_object() {

@@ -10,7 +10,7 @@ use thiserror::Error;
 #[derive(Debug, Error)]
 pub enum SetupError {
     /// The certificate file cannot be read.
-    #[error("cannot read the certificates in {path}: {source}")]
+    #[error("cannot read the certificates in {path}: {source}; check HIGHWATER_CA_FILE")]
     CaUnreadable {
         /// The file.
         path: PathBuf,
@@ -18,7 +18,7 @@ pub enum SetupError {
         source: std::io::Error,
     },
     /// The file holds no certificate.
-    #[error("{0} contains no PEM certificate")]
+    #[error("{0} contains no PEM certificate; check HIGHWATER_CA_FILE")]
     CaEmpty(PathBuf),
 }
 

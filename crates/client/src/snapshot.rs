@@ -200,7 +200,7 @@ impl<'a> Snapshots<'a> {
     }
 
     fn send<T>(self, request: &Request<'_>, parse: impl FnOnce(Reply) -> Answer<T>) -> Answer<T> {
-        self.stream.client().attempt(request).1.map_or_else(|failure| Answer::none(failure.said), parse)
+        self.stream.client().attempt(request).1.map_or_else(Answer::failed, parse)
     }
 }
 

@@ -9,6 +9,7 @@ use crate::exchange::{Client, Reply, Request};
 pub use crate::head::Expiry;
 use crate::head::{Head, Identity, head, identity};
 use crate::headers::Headers;
+use crate::message::Failure;
 use crate::token::TokenId;
 use crate::url::StreamUrl;
 use bytes::Bytes;
@@ -235,7 +236,7 @@ impl Stream {
     pub fn head(&self) -> (TokenId, HeadAnswer) {
         let (token, reply) = self.exchange(Method::HEAD, String::new(), Vec::new(), None, ERROR_BODY_BYTES_MAX as u64);
         let answer = match reply {
-            Err(cause) => HeadAnswer { identity: None, answer: Answer::none(cause) },
+            Err(cause) => HeadAnswer { identity: None, answer: Answer::failed(cause) },
             Ok(Reply { status, headers, body }) => HeadAnswer {
                 identity: identity(&headers),
                 answer: read(status, &headers, &body, |status| (status == 200).then(|| head(&headers)).flatten()),
@@ -255,7 +256,7 @@ impl Stream {
         let most = request.bytes_max.unwrap_or(limits::REQUEST_BYTES_MAX + 2).max(ERROR_BODY_BYTES_MAX as u64);
         let (token, reply) = self.exchange(Method::GET, query, headers, None, most);
         let answer = match reply {
-            Err(cause) => Answer::none(cause),
+            Err(cause) => Answer::failed(cause),
             Ok(Reply { status, headers, body }) => {
                 read(status, &headers, &body, |status| read_response(status, &headers, body.clone()))
             }
@@ -272,7 +273,7 @@ impl Stream {
     ) -> (TokenId, Answer<Written>) {
         let (token, reply) = self.exchange(method, String::new(), headers, body, ERROR_BODY_BYTES_MAX as u64);
         let answer = match reply {
-            Err(cause) => Answer::none(cause),
+            Err(cause) => Answer::failed(cause),
             Ok(Reply { status, headers, body }) => classify(kind, status, &headers, &body),
         };
         (token, answer)
@@ -285,10 +286,9 @@ impl Stream {
         headers: Vec<(&'static str, String)>,
         body: Option<&[u8]>,
         answer_bytes_max: u64,
-    ) -> (TokenId, Result<Reply, String>) {
+    ) -> (TokenId, Result<Reply, Failure>) {
         let url = format!("{}{query}", self.url);
-        let (token, reply) = self.client.attempt(&Request { method, url, headers, body, answer_bytes_max });
-        (token, reply.map_err(|unanswered| unanswered.said))
+        self.client.attempt(&Request { method, url, headers, body, answer_bytes_max })
     }
 }
 

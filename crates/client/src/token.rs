@@ -1,5 +1,7 @@
 //! Where the bearer token comes from.
 
+use crate::message::Failure;
+use crate::mistake::Mistake;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::SystemTime;
@@ -78,6 +80,19 @@ impl TokenSource {
         let text = highwater_base::text::decode(fs::read(path)?)?;
         let token = Some(text.trim().to_owned()).filter(|token| !token.is_empty());
         *cached = Some(CachedToken { modified, length, token: token.clone() });
+        Ok(token)
+    }
+
+    /// The current token, if a request can carry it.
+    pub(crate) fn checked(&self) -> Result<Option<String>, Failure> {
+        let token = self.current().map_err(|error| {
+            let file = self.file.clone().unwrap_or_default();
+            let said = format!("cannot read the token file {}: {error}; {}", file.display(), Mistake::TokenFile);
+            Failure { said, ..Mistake::TokenFile.into() }
+        })?;
+        if token.as_ref().is_some_and(|token| token.contains(char::is_control)) {
+            return Err(Mistake::Token.into());
+        }
         Ok(token)
     }
 

@@ -1,6 +1,8 @@
 //! A TCP transport that times out when there is no progress, regardless of total time.
 
 use crate::failover::split_origin;
+use crate::message::Failure;
+use crate::mistake::Mistake;
 use std::cell::Cell;
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -10,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use ureq::config::Config;
 use ureq::http::Uri;
+use ureq::http::uri::Authority;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, RustlsConnector, Transport,
@@ -105,6 +108,21 @@ impl Connector for ProgressConnector {
     type Out = <RustlsConnector as Connector<ProgressTransport>>::Out;
 
     fn connect(&self, details: &ConnectionDetails, _: Option<()>) -> Result<Option<Self::Out>, Error> {
+        self.open(details).map_err(|error| Failure::of_connect(error).into())
+    }
+}
+
+/// Whether the URL has something in place of a port, such as 99999. ureq would use the default port instead.
+fn has_invalid_port(uri: &Uri) -> bool {
+    let ends_with_host = |authority: &Authority| authority.as_str().trim_end_matches(':').ends_with(authority.host());
+    uri.port().is_none() && !uri.authority().is_some_and(ends_with_host)
+}
+
+impl ProgressConnector {
+    fn open(&self, details: &ConnectionDetails) -> Result<Option<<Self as Connector>::Out>, Error> {
+        if has_invalid_port(details.uri) {
+            return Err(Failure::from(Mistake::Url).into());
+        }
         let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
         let probed = self.probes.clone().map(|agent| (agent, split_origin(&details.uri.to_string()).0.to_owned()));
         let timeout = if probed.is_some() { self.timeout.min(FAILOVER_CONNECT_TIMEOUT) } else { self.timeout };
@@ -114,7 +132,9 @@ impl Connector for ProgressConnector {
             match TcpStream::connect_timeout(address, until_deadline(timeout)?) {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
-                    return self.tls.connect(details, Some(ProgressTransport::new(stream, self.timeout, probed)?));
+                    let mut transport = ProgressTransport::new(stream, self.timeout, probed)?;
+                    transport.expects_http = !details.needs_tls();
+                    return self.tls.connect(details, Some(transport));
                 }
                 Err(error) => failure = error,
             }
@@ -134,12 +154,15 @@ pub(crate) struct ProgressTransport {
     timeout: Duration,
     /// The socket's timeouts are those for a thread with a deadline.
     has_deadline: bool,
+    /// The connection has no TLS, and has received nothing yet.
+    expects_http: bool,
 }
 
 impl ProgressTransport {
     fn new(stream: TcpStream, timeout: Duration, probed: Option<(Agent, String)>) -> io::Result<Self> {
         let buffers = LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES);
-        let transport = Self { stream, buffers, held: Vec::new(), probed, timeout, has_deadline: false };
+        let transport =
+            Self { stream, buffers, held: Vec::new(), probed, timeout, has_deadline: false, expects_http: false };
         transport.set_socket_timeouts()?;
         Ok(transport)
     }
@@ -247,6 +270,13 @@ impl Transport for ProgressTransport {
             let input = self.buffers.input_append_buf();
             match self.stream.read(input) {
                 Ok(amount) => {
+                    if amount > 0
+                        && self.expects_http
+                        && let Some(mistake) = Mistake::of_first_byte(input[0])
+                    {
+                        return Err(Failure::from(mistake).into());
+                    }
+                    self.expects_http = false;
                     self.buffers.input_appended(amount);
                     return Ok(amount > 0);
                 }
@@ -289,4 +319,14 @@ fn unsent_bytes(stream: &TcpStream) -> u64 {
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 fn unsent_bytes(_: &TcpStream) -> u64 {
     0
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn mistyped_port_is_not_replaced_by_the_default() {
+        let is_invalid = |url: &str| super::has_invalid_port(&url.parse().expect("a URL"));
+        assert!(["http://a:99999/b", "http://a:44x7", "http://[::1]:70000"].into_iter().all(is_invalid));
+        assert!(!["http://a/b:c", "http://a:4437", "http://a:", "http://[::1]"].into_iter().any(is_invalid));
+    }
 }

@@ -1,5 +1,6 @@
 //! Opens a WebSocket connection.
 
+use crate::mistake::Mistake;
 use rustls::pki_types::ServerName;
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -62,6 +63,19 @@ pub enum ConnectError {
     /// The response is not a valid WebSocket handshake.
     #[error("invalid WebSocket handshake response: {0}")]
     Answer(&'static str),
+}
+
+impl ConnectError {
+    /// The wrong setting that explains the error.
+    #[must_use]
+    pub fn mistake(&self) -> Option<Mistake> {
+        match self {
+            Self::Address(_) => Some(Mistake::Url),
+            Self::Io { source, .. } => Mistake::of_connect(source),
+            Self::Answer(_) | Self::Refused { status: 200, .. } => Some(Mistake::NotHighwater),
+            Self::Tls(_) | Self::Refused { .. } => None,
+        }
+    }
 }
 
 /// A plain or encrypted connection whose reads return `WouldBlock` after a deadline.

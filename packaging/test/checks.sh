@@ -12,9 +12,7 @@ cd /tmp
 
 expect() { [ "$1" = "$2" ] || { echo "expected '$2', found '$1'" >&2; return 1; }; }
 
-# Under QEMU, tar fails to set the modes of directories.
-extract() { python3 -m tarfile --extract "$1" "$2"; }
-install_tarball() { extract "$tarball" unpacked && cp -RT unpacked/* /usr/local; }
+install_tarball() { tar -xf "$tarball" --strip-components=1 -C /usr/local; }
 
 serve() {
   highwater serve --data "$@" &
@@ -187,7 +185,7 @@ check_read() {
     local writer=${archive##*/}
     echo "-- written by $writer"
     cd "$(mktemp -d)"
-    extract "$archive" .
+    tar -xf "$archive"
     serve data
     highwater pds follow $url --cursor 0 --until 3 >/dev/null
     sql "SELECT highwater_synced('app.db', 120000)"

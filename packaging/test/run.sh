@@ -24,7 +24,10 @@ bootstrap() {
     done
     cp "$root/usr/share/base-passwd/passwd.master" "$root/etc/passwd"
     cp "$root/usr/share/base-passwd/group.master" "$root/etc/group"
+    cat "$root"/usr/share/ca-certificates/mozilla/* >"$root/etc/ssl/certs/ca-certificates.crt"
   fi
+  # In a container, debootstrap makes this a link to itself.
+  if [ -L "$root/proc" ]; then rm "$root/proc" && mkdir "$root/proc"; fi
   chown -R 0:0 "$root"
   touch "$root.done"
 }

@@ -10,7 +10,7 @@ use crate::bind::install::random_lineage;
 use crate::bind::{BindProgress, check_stream};
 use crate::engine::file_locks::{lock_attach, lock_database, lock_process};
 use crate::engine::open::{Recovery, bound, open_meta, remove_if_exists};
-use crate::engine::{Binding, Engine, Layout, OpenError, OpenOptions, StopCode, wall};
+use crate::engine::{Binding, Engine, Layout, OpenError, OpenOptions, Role, StopCode, wall};
 use crate::handover::has_other_writer;
 use crate::log::{SEGMENT_HEADER_BYTES, SegmentHeader, create_segment};
 use crate::meta::{Checkpoint, Meta};
@@ -39,6 +39,10 @@ pub fn rejoin(
 ) -> Result<Option<u64>, RepairError> {
     let layout = bound(&**disk, path)?;
     let _attach_lock = lock_attach(&**disk, &layout)?;
+    if Role::read(&**disk, &layout)? == Role::Replica {
+        let text = "a replica cannot write. If it is the newest copy, first run `highwater db exec --role failover URL FILE -- true`";
+        return Err(RepairError::Refused("replica", text.to_owned()));
+    }
     // Recovery writes every logged commit into the file.
     match Engine::open(disk.clone(), path, OpenOptions { timer: false, sync_close_ms: 0, ..OpenOptions::default() }) {
         Ok(engine) => engine.close(),

@@ -164,6 +164,39 @@ fn replica_says_why_it_cannot_continue() {
 }
 
 #[test]
+fn copies_follow_a_restored_stream_once_it_has_a_writer() {
+    let (mut site, mut writer) = Site::start();
+    let backup = site.folder.path().join("backup");
+    highwater(["backup", &crate::pds::base(&site.server), text(&backup)]).ok();
+    let token = writer.set(2);
+    writer.session.finish();
+    site.open("standby.db", "failover").session.finish();
+    site.open("replica.db", "replica").session.finish();
+    site.server.kill();
+    std::fs::remove_dir_all(&site.server.data).expect("removed");
+    highwater(["restore", text(&backup), "--data", text(&site.server.data)]).ok();
+    site.server.restart();
+
+    // It may be the only copy of the last commit.
+    let mut replica = site.open("replica.db", "replica");
+    assert!(replica.read_after("", 30_000).expect_err("it is stale").message.starts_with("history"));
+    assert_eq!(replica.session.value("SELECT n FROM t"), 2);
+    highwater(["db", "rejoin", text(&replica.file)]).fails(1, &["--role failover"]);
+    highwater(["db", "rejoin", text(&writer.file)]).ok();
+    wait_for("the stop", || (replica.status()["ownership"]["reason"] == "fenced").then_some(()));
+    replica.session.finish();
+
+    let mut replica = site.open("replica.db", "replica");
+    site.open("standby.db", "failover").set(3);
+    assert_eq!(replica.read_after(&token, 30_000).expect("a read"), 3);
+    let lost = replica.status()["lost"][0].take();
+    assert_eq!(lost["reason"], "history");
+    assert_eq!(stock(&PathBuf::from(lost["path"].as_str().expect("a file in lost/")), "SELECT n FROM t"), "2\n");
+    let role = std::fs::read_to_string(site.folder.path().join("replica.db-highwater/role.json"));
+    assert_eq!(role.expect("a role").trim(), r#""replica""#);
+}
+
+#[test]
 fn machines_that_take_turns_need_no_restart_and_are_reported() {
     let (mut site, mut first) = Site::start();
     let mut second = site.open("second.db", "failover");

@@ -29,6 +29,10 @@ fn as_text<S: serde::Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S:
 
 impl fmt::Display for SetAside {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.reason == "history" {
+            let path = self.path.display();
+            return write!(f, "the stream was restored or recreated, and may lack commits of the earlier file, {path}");
+        }
         write!(
             f,
             "another machine took over before {} local commit(s) were acknowledged. They are kept in {}; see `highwater db \

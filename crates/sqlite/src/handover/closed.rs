@@ -4,12 +4,13 @@
 //! commits that the stream never acknowledged is kept in `lost/`.
 
 use super::fetch::{self, Round};
+use super::stale::{continued, is_superseded};
 use crate::batch::Until;
 use crate::bind::BindError;
 use crate::engine::file_locks::{lock_attach, lock_database, lock_process};
 use crate::engine::lost::SetAside;
 use crate::engine::open::{Recovery, open_meta, remove_if_exists};
-use crate::engine::{Engine, Layout, LogPosition, OpenError, OpenOptions, StopCode, StopReason};
+use crate::engine::{Engine, Layout, LogPosition, OpenError, OpenOptions, Role, StopCode, StopReason};
 use crate::log::read_blocks;
 use crate::meta::Meta;
 use crate::replicator::connect::Remote;
@@ -18,6 +19,7 @@ use crate::replicator::{ConnectOptions, StreamError};
 use crate::restore::finish_bound;
 use crate::restore::source::{READ_BYTES, Rebuilt, Report, Source};
 use crate::settings;
+use highwater_base::Incarnation;
 use highwater_client::Head;
 use highwater_disk::Disk;
 use std::io;
@@ -36,7 +38,7 @@ const REPLAY_BYTES_MIN: u64 = 16 << 20;
 pub struct CaughtUp {
     /// The last commit that the database holds now.
     pub lsn: u64,
-    /// The earlier file, if it had commits that the stream never acknowledged.
+    /// The earlier file, if it may have commits that the stream lacks.
     pub set_aside: Option<SetAside>,
 }
 
@@ -67,8 +69,9 @@ pub(super) fn catch_up(
         locked => drop(locked.map_err(BindError::Open)?),
     }
     let (_, meta) = open_meta(&**disk, &layout).map_err(BindError::Open)?;
+    let has_role = Role::read(&**disk, &layout).is_ok_and(|role| role != Role::Single);
     let reason = match &meta.stop {
-        Some(reason) if matches!(reason.code, StopCode::History | StopCode::Recreated) => {
+        Some(reason) if !has_role && matches!(reason.code, StopCode::History | StopCode::Recreated) => {
             return Ok(CheckOutcome::Unchanged);
         }
         Some(reason) => reason.clone(),
@@ -79,6 +82,9 @@ pub(super) fn catch_up(
             match has_other_writer(&remote, &meta, &Recovery { disk: &**disk, layout: &layout }) {
                 Ok(true) => StopReason::new(StopCode::Fenced, "another machine has written to the stream"),
                 Ok(false) => return Ok(CheckOutcome::Unchanged),
+                Err(StreamError::Replaced { .. }) if has_role => {
+                    StopReason::new(StopCode::Fenced, "the stream was replaced")
+                }
                 // A deleted stream that has branches is `NotFound`.
                 Err(StreamError::Replaced { .. } | StreamError::NotFound { .. }) => return Ok(CheckOutcome::Replaced),
                 Err(error) => {
@@ -89,15 +95,17 @@ pub(super) fn catch_up(
         }
     };
     let remote = Remote::new(&meta.binding.url, client().or_remembered(&**disk, &layout)?)?;
-    let Some(head) = fetch::head_of(&remote, &meta.binding)?.filter(|head| head.next >= meta.stream_end) else {
-        return Ok(CheckOutcome::Replaced);
-    };
+    let Some(found) = remote.find()? else { return Ok(CheckOutcome::Replaced) };
+    let changes_history = has_role && is_superseded(&found, &meta.binding);
+    let head = if changes_history { Ok(found.head) } else { continued(Some(found), &meta.binding, meta.stream_end) };
+    let Ok(head) = head else { return Ok(CheckOutcome::Replaced) };
     let database = ClosedDatabase { disk, layout: &layout, remote: &remote };
     // A stopped database without its file is an interrupted replacement.
     if meta.stop.is_none() || disk.exists(&layout.database).map_err(BindError::Io)? {
         database.recover()?;
         let database_bytes = u64::from(meta.checkpoint.pages) * u64::from(meta.binding.page_size);
-        if head.next.since(meta.stream_end) <= database_bytes.max(REPLAY_BYTES_MIN)
+        if !changes_history
+            && head.next.since(meta.stream_end) <= database_bytes.max(REPLAY_BYTES_MIN)
             && let Some(lsn) = database.replay(&head, report)?
         {
             return Ok(CheckOutcome::CaughtUp(CaughtUp { lsn, set_aside: None }));
@@ -105,7 +113,7 @@ pub(super) fn catch_up(
         update_meta(&**disk, &layout, |meta| meta.stop = Some(reason))?;
         database.recover()?;
     }
-    database.replace(report).map(CheckOutcome::CaughtUp)
+    database.replace(head.incarnation, report).map(CheckOutcome::CaughtUp)
 }
 
 /// Whether anything but this database's own claims and batches follows its end in the stream.
@@ -201,7 +209,7 @@ impl ClosedDatabase<'_> {
     }
 
     /// Restores the database beside the stopped file, and then replaces that file.
-    fn replace(&self, report: Report<'_>) -> Result<CaughtUp, StreamError> {
+    fn replace(&self, incarnation: Incarnation, report: Report<'_>) -> Result<CaughtUp, StreamError> {
         let disk = &**self.disk;
         let layout = self.layout;
         let _process = lock_process(disk, layout).map_err(BindError::Open)?;
@@ -209,27 +217,31 @@ impl ClosedDatabase<'_> {
         let mut source = Source::open(self.remote)?;
         let Rebuilt { mut restoring, reader } =
             source.rebuild(self.disk, &layout.snapshot_copy(), Until::END, report)?;
-        if source.found.head.incarnation != meta.binding.incarnation || reader.lsn() < meta.acknowledged_lsn.max(1) {
+        let changes_history = incarnation != meta.binding.incarnation;
+        let lsn_min = if changes_history { 1 } else { meta.acknowledged_lsn.max(1) };
+        if source.found.head.incarnation != incarnation || reader.lsn() < lsn_min {
             drop(restoring.abandon());
             return Err(StreamError::Replaced { url: self.remote.url() });
         }
-        let set_aside = self.retire(&meta)?;
+        let set_aside = self.retire(&meta, changes_history)?;
         restoring.move_to(layout).map_err(BindError::io(layout))?;
         finish_bound(disk, layout, &source, restoring, &reader)?;
         Ok(CaughtUp { lsn: reader.lsn(), set_aside })
     }
 
     /// Frees the database's path. If this is interrupted, the next start repeats it or restores the missing file.
-    fn retire(&self, meta: &Meta) -> Result<Option<SetAside>, BindError> {
+    fn retire(&self, meta: &Meta, changes_history: bool) -> Result<Option<SetAside>, BindError> {
         let disk = &**self.disk;
         let layout = self.layout;
         let commit = Recovery { disk, layout }.scan(meta)?.index.last_lsn();
         let exists = disk.exists(&layout.database)?;
         let _database = exists.then(|| lock_database(disk, layout)).transpose()?;
         let mut set_aside = None;
-        if commit > meta.acknowledged_lsn {
+        // A new history may lack acknowledged commits too.
+        if commit > meta.acknowledged_lsn || changes_history {
             let name = format!("{:020}-{:032x}.db", meta.acknowledged_lsn, u128::from_be_bytes(meta.binding.lineage));
-            let reason = meta.stop.as_ref().map_or(StopCode::Fenced, |stop| stop.code).as_str().to_owned();
+            let stop_code = meta.stop.as_ref().map_or(StopCode::Fenced, |stop| stop.code);
+            let reason = if changes_history { StopCode::History } else { stop_code }.as_str().to_owned();
             let record =
                 SetAside { path: layout.lost().join(name), reason, acknowledged: meta.acknowledged_lsn, commit };
             if exists {

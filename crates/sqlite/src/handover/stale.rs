@@ -13,7 +13,10 @@ pub(crate) enum Staleness {
     Deleted,
     #[error("recreated: the URL serves another stream now; this file keeps its last state. Restore to a new path")]
     Recreated,
-    #[error("history: the server was restored from a backup; this file keeps its last state. Restore to a new path")]
+    #[error(
+        "history: the server was restored from a backup; this file keeps its last state. Run `highwater db rejoin` on the \
+         newest copy, or restore to a new path"
+    )]
     Restored,
     #[error(
         "server_lost_data: the stream ends before this file's last commit; keep the file, which has the lost commits"
@@ -24,6 +27,14 @@ pub(crate) enum Staleness {
          with `highwater db exec`, or a package's `open`, to catch up"
     )]
     Overtaken,
+}
+
+/// Whether the stream was restored or recreated, and has had a writer since. Until then, this file may be the one that
+/// `db rejoin` needs.
+pub(super) fn is_superseded(found: &StreamInfo, binding: &Binding) -> bool {
+    let StreamInfo { identity, head } = found;
+    let restored_end = head.previous.map_or(Offset(0), |(_, end)| end);
+    identity.cluster_id == binding.cluster_id && head.incarnation != binding.incarnation && head.next > restored_end
 }
 
 /// The head of the stream, if it still holds what the database has read or written up to `stream_end`.

@@ -211,11 +211,15 @@ impl Standby {
         self.engine.shared.notify();
         let round = self.record(round);
         if let Some(Round::Diverged(why)) = &round {
-            let text =
-                format!("{why}; restart the application with `highwater db exec`, or a package's `open`, to catch up");
-            self.engine.stop(StopReason::new(StopCode::Fenced, text));
+            self.stop_until_restart(why);
         }
         round == Some(Round::Complete) && self.engine.progress().last_lsn > before.last_lsn
+    }
+
+    fn stop_until_restart(&self, why: &str) {
+        let text =
+            format!("{why}; restart the application with `highwater db exec`, or a package's `open`, to catch up");
+        self.engine.stop(StopReason::new(StopCode::Fenced, text));
     }
 
     /// Claims the stream before the first write.
@@ -337,7 +341,13 @@ impl Standby {
             Err(StreamError::NotFound { .. }) => None,
             found => found?,
         };
-        stale::continued(found, &self.engine.binding(), stream_end).map_err(NotFollowing::Stale)
+        let binding = self.engine.binding();
+        if self.engine.role() != Role::Single
+            && found.as_ref().is_some_and(|found| stale::is_superseded(found, &binding))
+        {
+            self.stop_until_restart("the stream was restored or recreated, and another machine has written to it");
+        }
+        stale::continued(found, &binding, stream_end).map_err(NotFollowing::Stale)
     }
 
     fn has_unread_commits(&self, head: &Head) -> bool {

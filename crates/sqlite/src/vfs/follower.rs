@@ -11,6 +11,7 @@ use crate::shared::{Lock, Word};
 use crate::spawn::spawn;
 use crate::vfs::database::{Applied, Database};
 use crate::vfs::registry::{Registry, Use};
+use highwater_disk::memory;
 use std::ffi::CStr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -29,7 +30,8 @@ const CONTACT_MS_MAX: u64 = 3_000;
 /// The pause after an attempt that failed.
 const RETRY: Duration = Duration::from_millis(250);
 /// How long an owner must be idle before it watches the stream. A busy one learns of a takeover from its appends.
-const OWNER_IDLE: Duration = Duration::from_millis(50);
+/// It is shorter than a takeover, because a commit that comes before the news stops the database.
+const OWNER_IDLE: Duration = Duration::from_millis(2);
 /// How long one attempt waits for the write lock or for an acknowledgement, and how often it checks.
 const LOCAL_WAIT: Duration = Duration::from_millis(100);
 const LOCAL_POLL: Duration = Duration::from_millis(1);
@@ -116,6 +118,11 @@ impl Follower {
     /// Steps down if another machine has claimed the stream. Returns `false` if the next attempt should wait.
     fn watch_as_owner(&self, reader: &Standby) -> bool {
         let engine = &self.database.engine;
+        let progress = engine.shared.word(Word::Progress);
+        let seen = progress.load(SeqCst);
+        if engine.pending_bytes() > 0 {
+            memory::wait(progress, seen, LOCAL_WAIT);
+        }
         let before = engine.progress();
         let has_changed = || engine.progress() != before;
         sleep(OWNER_IDLE);

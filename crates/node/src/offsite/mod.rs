@@ -18,6 +18,7 @@ mod point;
 mod restore;
 mod retention;
 mod round;
+mod scrub;
 mod service;
 mod source;
 #[cfg(test)]

@@ -74,6 +74,17 @@ fn usage_of<'a>(ranges: impl Iterator<Item = &'a Range>) -> Usage {
     usage
 }
 
+/// Whether a read found an object corrupt or missing. Other errors are passed on.
+fn is_damaged(read: Result<(), Error>) -> Result<bool, Error> {
+    match read {
+        Err(error @ (Error::Corrupt(_) | Error::Missing(_))) => {
+            tracing::warn!(event = "offsite_damaged", %error, "uploading the data again; older restore points may stay damaged");
+            Ok(true)
+        }
+        read => read.map(|()| false),
+    }
+}
+
 /// Every stream group records the last restore, so all nodes find the same history.
 fn history_of(cluster: &ClusterFile, source: &mut dyn Source) -> Result<History, Error> {
     let position = (0..cluster.groups).find_map(|group| source.position(PartitionId::Streams(group)).ok());
@@ -111,11 +122,8 @@ impl Rounds {
             fault_since: None,
             is_shared: false,
         };
-        match point.map_or(Ok(()), |point| rounds.load(point, source)) {
-            Err(error @ (Error::Corrupt(_) | Error::Missing(_))) => {
-                tracing::warn!(event = "offsite_damaged", %error, "uploading the data again");
-            }
-            loaded => loaded?,
+        if let Some(point) = point {
+            rounds.is_manifest_lost = is_damaged(rounds.load(point, source))?;
         }
         Ok(rounds)
     }
@@ -153,7 +161,12 @@ impl Rounds {
         self.bucket.claim(&self.manifest.cluster_id, &mut || source.draw())?;
         let points = self.bucket.points()?;
         let packs = self.bucket.packs(self.run.history)?;
-        self.is_manifest_lost = self.point.is_some_and(|own| !points.iter().any(|point| point.name() == own.name()));
+        if let Some(own) = &mut self.point {
+            match points.iter().find(|point| point.name() == own.name()) {
+                Some(listed) => own.bytes = listed.bytes,
+                None => self.is_manifest_lost = true,
+            }
+        }
         let is_recent = |point: &Point| source.wall().0.abs_diff(point.time.0) < HOUR_MS;
         let has_written = self.point.is_some_and(|point| point.run == self.run);
         self.is_shared = has_written && tips(&points).iter().any(|tip| tip.overlaps(&self.run) && is_recent(tip));
@@ -162,6 +175,28 @@ impl Rounds {
         self.packer.lost = self.packs_in_use().into_iter().filter(is_lost).collect();
         self.packer.sparse = self.sparse_packs(&packs);
         self.audited_at = Some(began);
+        Ok(())
+    }
+
+    /// Reads back what is in use of a pack, and returns the bytes read. The next round replaces a corrupt one.
+    pub fn verify_pack(&mut self, pack: PackId) -> Result<u64, Error> {
+        let of_files = self.uploaded.values().flat_map(BTreeMap::values).flat_map(|file| &file.ranges);
+        let pages = self.manifest.parts.values().flat_map(|part| &part.pages);
+        let mut ranges = Vec::from_iter(of_files.chain(pages).filter(|range| range.pack == pack).copied());
+        ranges.sort_by_key(|range| range.offset);
+        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(0) };
+        let is_known_lost = self.packer.lost.contains(&pack);
+        if !is_known_lost && is_damaged(self.bucket.read_ranges(self.run.history, &ranges, &mut |_, _| Ok(())))? {
+            self.packer.lost.insert(pack);
+        }
+        Ok(u64::from(last.offset - first.offset + last.bytes))
+    }
+
+    /// Reads back the newest manifest, after an audit. The next round replaces a corrupt one.
+    pub fn verify_manifest(&mut self) -> Result<(), Error> {
+        if let Some(point) = self.point.filter(|_| !self.is_manifest_lost) {
+            self.is_manifest_lost = is_damaged(self.bucket.manifest(&point).map(drop))?;
+        }
         Ok(())
     }
 

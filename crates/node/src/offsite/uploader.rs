@@ -6,6 +6,7 @@ use super::error::Error;
 use super::packer::Sizes;
 use super::retention::{DAY_MS, HOUR_MS};
 use super::round::Rounds;
+use super::scrub::Scrub;
 use super::source::Source;
 use crate::api::offsite::OffsiteStatus;
 use crate::data_dir::cluster_file::ClusterFile;
@@ -38,6 +39,7 @@ pub struct Options {
 struct Session {
     term: u64,
     rounds: Rounds,
+    scrub: Scrub,
     cleanup: Cleanup,
     cleanup_due: u64,
 }
@@ -163,7 +165,8 @@ impl Uploader {
             empty => {
                 let rounds = Rounds::begin(&self.bucket, &self.cluster, sizes, source)?;
                 let cleanup = Cleanup::new(self.bucket.clone(), rounds.run.history, now);
-                empty.insert(Session { term, rounds, cleanup, cleanup_due: now + CLEANUP_DELAY_MS.min(keep_ms) })
+                let scrub = Scrub::new(rounds.run.id, now);
+                empty.insert(Session { term, rounds, scrub, cleanup, cleanup_due: now + CLEANUP_DELAY_MS.min(keep_ms) })
             }
         };
         session.rounds.run(term, source)?;
@@ -218,10 +221,21 @@ impl Session {
             // A round brings it forward.
             self.cleanup_due = source.monotonic() + DAY_MS;
             self.rounds.audit(source)?;
-            self.cleanup.begin(&self.rounds.packs_in_use(), keep_ms, source)?;
+            self.rounds.verify_manifest()?;
+            let in_use = self.rounds.packs_in_use();
+            self.scrub.begin(&in_use, source.monotonic());
+            self.cleanup.begin(&in_use, keep_ms, source)?;
         }
         let mut steps = 0;
         while self.cleanup.is_running() && (steps < CLEANUP_STEPS_MIN || source.monotonic() < until) {
+            // The scrub comes first, because the cleanup stops at a corrupt manifest.
+            if let Some(pack) = self.scrub.next_pack() {
+                let bytes = self.rounds.verify_pack(pack).inspect_err(|_| self.scrub.fail())?;
+                self.scrub.advance(bytes);
+                // Its reads are large, so only one may delay a round.
+                steps = CLEANUP_STEPS_MIN;
+                continue;
+            }
             self.cleanup.step(source)?;
             steps += 1;
         }

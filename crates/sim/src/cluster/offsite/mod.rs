@@ -293,7 +293,7 @@ fn interrupted_restores(site: &mut Site<'_>) -> Checked {
     Ok(())
 }
 
-/// A restore notices any changed byte that it reads, and the uploader replaces deleted objects.
+/// A restore notices any changed byte that it reads, and the uploader replaces deleted and corrupt objects.
 fn damaged_bucket(site: &mut Site<'_>) -> Checked {
     site.pass_days(2)?;
     let intact = site.restored_disk(site.newest())?.files();
@@ -308,8 +308,11 @@ fn damaged_bucket(site: &mut Site<'_>) -> Checked {
         }
         site.store.state().objects.insert(name.clone(), object.clone());
     }
-    for lost in ["packs/", "points/", ""] {
-        site.store.state().objects.retain(|name, _| !name.contains(lost));
+    for (part, is_deleted) in [("packs/", false), ("points/", false), ("packs/", true), ("points/", true), ("", true)] {
+        site.store.state().objects.retain(|name, _| !(is_deleted && name.contains(part)));
+        for (_, object) in site.store.state().objects.iter_mut().filter(|(name, _)| name.contains(part)) {
+            *object = object.iter().map(|byte| !byte).collect();
+        }
         site.clocks.skipped_ms += DAY_MS;
         site.step()?;
         site.catch_up()?;

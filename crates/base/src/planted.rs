@@ -118,6 +118,8 @@ pub enum Bug {
     RelayForgetsFailure,
     /// The outbox relay never retries a row that its queue has rejected.
     RelayGivesUp,
+    /// The outbox relay lets rows be deleted that the off-site backup lacks.
+    RelayIgnoresBackup,
     /// The outbox relay does not notice that row IDs were reused.
     RelayTrustsRowIds,
     /// The outbox relay of a standby asks the replicator to send.

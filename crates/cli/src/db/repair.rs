@@ -46,8 +46,8 @@ pub fn rejoin(
         highwater_sqlite::rejoin::rejoin(&disk(), file, server.as_deref(), options, &mut progress("logging", file));
     match rejoined.map_err(exit::of(RepairError::code))? {
         Some(commit) => eprintln!(
-            "rejoined as commit {commit}; the application can start while it is sent. If the backup was more than 10 s \
-             behind, jobs that were sent in between can be missing: compare them with your tables"
+            "rejoined as commit {commit}; the application can start while it is sent. Unless the server was restored from \
+             its newest off-site point, jobs that were sent since the backup can be missing: compare them with your tables"
         ),
         None => eprintln!("{} already follows its stream's current history", file.display()),
     }

@@ -8,14 +8,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-struct Bucket {
-    folder: PathBuf,
+pub struct Bucket {
+    pub folder: PathBuf,
     url: String,
     key: PathBuf,
 }
 
 impl Bucket {
-    fn new(parent: &Path) -> Self {
+    pub fn new(parent: &Path) -> Self {
         let folder = parent.join("bucket");
         let key = parent.join("key");
         fs::create_dir(&folder).expect("created");
@@ -23,7 +23,7 @@ impl Bucket {
         Self { url: format!("file://{}", folder.display()), folder, key }
     }
 
-    fn flags<'a>(&'a self, interval: &'a str) -> [&'a str; 6] {
+    pub fn flags<'a>(&'a self, interval: &'a str) -> [&'a str; 6] {
         ["--offsite", &self.url, "--offsite-key-file", text(&self.key), "--offsite-interval", interval]
     }
 
@@ -38,7 +38,7 @@ impl Bucket {
         highwater([command, &[&self.url, "--offsite-key-file", text(&self.key), "--json"], flags].concat())
     }
 
-    fn replace(&self, server: &mut Server, flags: &[&str]) {
+    pub fn replace(&self, server: &mut Server, flags: &[&str]) {
         fs::remove_dir_all(&server.data).expect("removed");
         self.run(&["restore", "--data", text(&server.data)], flags).ok();
         server.restart();
@@ -50,7 +50,7 @@ fn status(url: &str) -> Value {
 }
 
 /// Appends, and waits until the node at `url` reports that the bucket has everything.
-fn append_and_wait(url: &str, bytes: &str) {
+pub fn append_and_wait(url: &str, bytes: &str) {
     let began_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock").as_millis() as u64;
     append(url, bytes);
     wait_for("a round", || {

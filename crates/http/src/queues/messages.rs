@@ -134,6 +134,9 @@ pub(super) struct Sent {
 pub(super) struct SentBatch {
     ids: Vec<String>,
     duplicates: Vec<bool>,
+    /// For messages with an origin, if the server has an off-site backup: it has every write older than this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offsite_lag_ms: Option<u64>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -296,13 +299,15 @@ pub(super) async fn send_batch(call: &mut Call<'_>, batch: NewBatch) -> Reply<Se
         return Err(Problem::invalid("Idempotency-Key", "does not apply to a batch; give each message a key"));
     }
     let now = call.node.wall();
+    let is_from_outbox = batch.messages.iter().any(|message| message.origin.is_some());
+    let offsite_lag_ms = if is_from_outbox { call.node.offsite_lag_ms_max() } else { None };
     let mut messages = Vec::with_capacity(batch.messages.len());
     for (index, message) in batch.messages.into_iter().enumerate() {
         messages.push(message.decode(now).map_err(|problem| problem.item(index).of_send(true))?);
     }
     let sent = store(call, messages).await.map_err(|problem| problem.of_send(true))?;
     let (ids, duplicates) = sent.into_iter().map(|(id, duplicate)| (id.to_string(), duplicate)).unzip();
-    reply(201, SentBatch { ids, duplicates })
+    reply(201, SentBatch { ids, duplicates, offsite_lag_ms })
 }
 
 async fn page(call: &mut Call<'_>, request: Request) -> Result<MessagePage, Problem> {

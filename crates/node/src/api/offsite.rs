@@ -1,5 +1,6 @@
 //! The status of the off-site backup, and the positions by which it finds what has changed.
 
+use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
 use std::sync::{Mutex, PoisonError};
 
@@ -75,6 +76,21 @@ pub struct OffsiteStatus {
     pub requests: u64,
     /// Its rounds that failed.
     pub rounds_failed: u64,
+}
+
+impl OffsiteStatus {
+    /// The bucket has every write that is older than this. Unlike `lag_ms`, it also holds after a restart.
+    #[must_use]
+    pub fn lag_ms_max(&self, now: Millis) -> u64 {
+        // Both the uploading node and this one may have trusted an old status.
+        let margin_ms = 2 * FRESH_MS;
+        if self.lag_ms == 0 {
+            return margin_ms;
+        }
+        // With an error, the last point may lack a partition.
+        let complete_at_ms = self.last_point_ms.filter(|_| self.error.is_none()).unwrap_or(0);
+        self.lag_ms.max(now.0.abs_diff(complete_at_ms)) + margin_ms
+    }
 }
 
 /// A status without lag is trusted for this long. An uploader that is silent for longer is stuck, and misses new writes.

@@ -71,6 +71,15 @@ impl Service {
     }
 }
 
+impl Handle {
+    /// See [`OffsiteStatus::lag_ms_max`]. `None` without an off-site backup.
+    #[must_use]
+    pub fn offsite_lag_ms_max(&self) -> Option<u64> {
+        let status = self.shared.backups.offsite.status(self.shared.clock.monotonic())?;
+        Some(status.lag_ms_max(self.wall()))
+    }
+}
+
 /// Shows the status of the node that uploads. Returns the time until the next look.
 fn follow_leader(uploader: &mut Uploader, live: &mut Live) -> u64 {
     let reported = live.leader_status();

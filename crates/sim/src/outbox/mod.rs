@@ -28,7 +28,8 @@ const BLOCKED_QUEUE_STEPS: u64 = 60;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// Coverage events.
-pub const COVERAGE_EVENTS: [&str; 10] = [
+pub const COVERAGE_EVENTS: [&str; 11] = [
+    "a row was pruned after its backup",
     "a row was pruned",
     "a row was cancelled",
     "a duplicate was dropped",
@@ -52,12 +53,21 @@ struct Site {
     handled: Option<(u64, u64)>,
 }
 
+/// The newest point of the server's off-site backup.
+#[derive(Default)]
+struct Backup {
+    taken_at_ms: u64,
+    jobs: BTreeSet<u64>,
+}
+
 struct World {
     random: SplitMix,
     trace: Trace,
     now_ms: u64,
     stream: History,
     spool: Spool,
+    /// Every fourth seed has one.
+    backup: Option<Backup>,
     sites: Vec<Site>,
     /// Requests that timed out or lost their sender, and may still reach the queue.
     late: Vec<Vec<Job>>,
@@ -98,6 +108,7 @@ impl World {
             now_ms: 0,
             stream: vec![Rc::default()],
             spool: Spool::new(),
+            backup: seed.is_multiple_of(4).then(Backup::default),
             sites: Vec::new(),
             late: Vec::new(),
             last_job: 0,
@@ -120,7 +131,8 @@ impl World {
     }
 
     fn step(&mut self) -> Checked {
-        self.now_ms += self.random.below(80);
+        // Backups must be further apart than the time for which sent rows stay in any case.
+        self.now_ms += self.random.below(if self.backup.is_some() { 2_000 } else { 80 });
         let any = self.pick(2);
         // Mostly one machine writes, so that the other stays a standby for a while.
         let writer = usize::from(self.pick(25) == 0);
@@ -138,6 +150,9 @@ impl World {
             92 => self.sites[any].saved_relay = self.sites[any].relay.clone(),
             93..95 => return self.deliver_late(),
             95 => self.spool.fail_over(),
+            96 if self.backup.is_some() => {
+                self.backup = Some(Backup { taken_at_ms: self.now_ms, jobs: self.spool.stored.clone() });
+            }
             96 => self.now_ms += 30 * DAY_MS,
             97 => self.spool.create("late"),
             _ => self.spool.purge("small"),
@@ -159,10 +174,15 @@ impl World {
             if let Some((row, job)) = contents.outbox.get(&id)
                 && relay.is_sent(id, &row.queue, &row.stamp)
             {
-                let is_done = self.spool.stored.contains(job) || self.withdrawn.contains(job);
+                let stored = self.backup.as_ref().map_or(&self.spool.stored, |backup| &backup.jobs);
+                let is_done = stored.contains(job) || self.withdrawn.contains(job);
                 hold(Invariant::PrunedIsStored, is_done, || format!("{row:?}"))?;
                 contents.outbox.remove(&id);
-                self.trace.count("a row was pruned");
+                self.trace.count(if self.backup.is_some() {
+                    "a row was pruned after its backup"
+                } else {
+                    "a row was pruned"
+                });
             }
         }
         let rolls_back = self.pick(10) == 0;
@@ -291,7 +311,11 @@ impl World {
         self.trace
             .note(self.now_ms, format_args!("relay {site_id}: {} row(s) for {queue}: {result:?}", batch.rows.len()));
         match result {
-            Ok(()) => self.sites[site_id].relay.sent(&queue, batch),
+            Ok(()) => {
+                let lag_ms = self.backup.as_ref().map(|backup| self.now_ms - backup.taken_at_ms);
+                self.sites[site_id].relay.note_backup_lag(lag_ms, self.now_ms);
+                self.sites[site_id].relay.sent(&queue, batch);
+            }
             Err(cause) => self.sites[site_id].relay.send_failed(&queue, batch, cause, self.now_ms, 0),
         }
         Ok(())

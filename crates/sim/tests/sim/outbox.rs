@@ -44,6 +44,11 @@ fn pruning_an_unconfirmed_row_is_found() {
 }
 
 #[test]
+fn pruning_a_row_that_the_backup_lacks_is_found() {
+    assert_detected(&OUTBOX, Bug::RelayIgnoresBackup, 20, &[Invariant::PrunedIsStored]);
+}
+
+#[test]
 fn giving_up_on_a_rejected_row_is_found() {
     assert_detected(&OUTBOX, Bug::RelayGivesUp, 20, &[Invariant::JobsArrive]);
 }

@@ -6,6 +6,7 @@
 //!
 //! `planted::active` switches on a deliberate bug, to test that the simulator finds it. It is false in production.
 
+use super::ages::Ages;
 use super::schema::{Row, Sequence, Stamp};
 use highwater_base::planted::{self, Bug};
 use serde::{Deserialize, Serialize};
@@ -20,8 +21,6 @@ const SCAN_ROWS_MAX: usize = 5_000;
 const SCAN_PAUSE_MS: u64 = 100;
 /// With more unacknowledged commits than this, the application is busy and replication keeps its own pace.
 const HURRY_COMMITS_MAX: u64 = 2;
-/// How long sent rows stay. A backup copies queues before streams, and relies on this time for the rows sent in between.
-const KEEP_SENT_MS: u64 = 10_000;
 const BACKOFF_MS_MIN: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 2_000;
 
@@ -152,35 +151,6 @@ impl Batch {
 struct Unreplicated {
     last_id: i64,
     commit: u64,
-}
-
-/// Which sent rows are old enough to be deleted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Ages {
-    /// The sent rows up to this ID are old enough.
-    old_id: i64,
-    /// The sent rows up to this ID were sent before `noted_at_ms`.
-    young_id: i64,
-    noted_at_ms: u64,
-}
-
-impl Ages {
-    fn advance(&mut self, last_sent_id: i64, now_ms: u64) {
-        if now_ms.abs_diff(self.noted_at_ms) >= KEEP_SENT_MS {
-            *self = Self { old_id: self.young_id, young_id: last_sent_id, noted_at_ms: now_ms };
-        }
-    }
-
-    /// Whether [`Self::advance`] would bring a sent row closer to its deletion.
-    fn is_due(&self, last_sent_id: i64, now_ms: u64) -> bool {
-        self.old_id < last_sent_id && now_ms.abs_diff(self.noted_at_ms) >= KEEP_SENT_MS
-    }
-
-    /// A row that was held is sent after rows with higher IDs.
-    fn note_sent(&mut self, id: i64) {
-        self.old_id = self.old_id.min(id - 1);
-        self.young_id = self.young_id.min(id - 1);
-    }
 }
 
 /// The relay's state.
@@ -392,6 +362,14 @@ impl Machine {
             batch_rows: backlog.batch_rows.saturating_mul(2).min(BATCH_ROWS_MAX),
         };
         self.backlogs.insert(queue.to_owned(), rest);
+    }
+
+    /// The server's off-site backup has every message that was confirmed over `lag_ms` before the request that began
+    /// at `began_ms`. `None` if the server has no such backup.
+    pub fn note_backup_lag(&mut self, lag_ms: Option<u64>, began_ms: u64) {
+        if !planted::active(Bug::RelayIgnoresBackup) {
+            self.ages.note_backup_lag(lag_ms, began_ms);
+        }
     }
 
     /// The queue has not confirmed the batch. The attempt lasted `took_ms`.

@@ -13,6 +13,7 @@
 //! last row that it stored from each source (a commit log), and drops any row up to that one, so sending one again is
 //! always safe. A row is deleted only after the queue has confirmed it.
 
+mod ages;
 pub mod detect;
 pub mod machine;
 pub mod message;

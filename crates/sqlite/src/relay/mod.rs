@@ -281,7 +281,8 @@ impl Relay {
         let started = Instant::now();
         let options = || ConnectOptions { client: (self.client)(), nodes: self.nodes.get().cloned() };
         match sender.send(&self.outbox.engine, &options, queue, &request, batch.rows.len()) {
-            Ok(()) => {
+            Ok(backup_lag_ms) => {
+                machine.note_backup_lag(backup_lag_ms, view.now_ms);
                 self.sent_rows.fetch_add(batch.rows.len() as u64, SeqCst);
                 machine.sent(queue, batch);
             }

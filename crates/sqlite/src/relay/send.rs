@@ -27,6 +27,7 @@ impl Sender {
     }
 
     /// Makes one attempt at a request of `count` messages. The machine decides when to retry.
+    /// Returns the lag of the server's off-site backup in milliseconds, if it has one.
     pub fn send(
         &mut self,
         engine: &Engine,
@@ -34,7 +35,7 @@ impl Sender {
         queue: &str,
         request: &[u8],
         count: usize,
-    ) -> Result<(), Cause> {
+    ) -> Result<Option<u64>, Cause> {
         let url = engine.binding().url;
         let queues = match self.0.take() {
             Some((connected_to, queues)) if connected_to == url => queues,
@@ -46,7 +47,9 @@ impl Sender {
             self.0 = Some((url, queues));
         }
         match response {
-            Ok(sent) if sent["ids"].as_array().is_some_and(|ids| ids.len() == count) => Ok(()),
+            Ok(sent) if sent["ids"].as_array().is_some_and(|ids| ids.len() == count) => {
+                Ok(sent["offsiteLagMs"].as_u64())
+            }
             Ok(_) => Err(cause("unconfirmed", "the response is not from Highwater's queue API", false)),
             Err(QueueError::Rejected(problem)) => {
                 let rejected = problem.status < 500 && problem.status != 408 && problem.code != "rate_limited";

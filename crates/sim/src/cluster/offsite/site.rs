@@ -11,7 +11,7 @@ use highwater_base::random::SplitMix;
 use highwater_disk::{Disk, SimDisk};
 use highwater_node::data_dir::cluster_file::ClusterFile;
 use highwater_node::offsite::{
-    Backup, Bucket, Error, Key, Kind, OffsiteStatus, Options, Point, Sizes, Uploader, choose,
+    Backup, Bucket, Error, Key, Kind, OffsiteStatus, Options, Point, Sizes, Source as _, Uploader, choose,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -34,6 +34,8 @@ pub(super) struct Site<'a> {
     pub uploaders: BTreeMap<u64, (u64, Uploader)>,
     /// The points that this site wrote, and what each restored then.
     pub written: Vec<(Point, BTreeSet<Item>)>,
+    /// When a step first found each acknowledged item.
+    seen_at: BTreeMap<Item, u64>,
 }
 
 /// A single node that starts on `disk`.
@@ -66,8 +68,8 @@ pub(super) fn served_from(disk: SimDisk) -> Checked<BTreeSet<Item>> {
 
 impl<'a> Site<'a> {
     pub fn new(cluster: &'a mut Cluster, store: Arc<Store>, key: Option<Key>) -> Self {
-        let (shop, clocks, uploaders, written) = Default::default();
-        Self { cluster, shop, store, key, clocks, uploaders, written }
+        let (shop, clocks, uploaders, written, seen_at) = Default::default();
+        Self { cluster, shop, store, key, clocks, uploaders, written, seen_at }
     }
 
     /// The bucket as it is now. Reading it is not counted, and does not fail.
@@ -118,6 +120,8 @@ impl<'a> Site<'a> {
 
     fn step_node(&mut self, node: u64, process: u64) -> Checked<Option<OffsiteStatus>> {
         let acknowledged = self.shop.acknowledged.clone();
+        let began = self.now();
+        self.seen_at = acknowledged.iter().map(|item| (*item, *self.seen_at.get(item).unwrap_or(&began))).collect();
         let before = self.points();
         let mut uploader = match self.uploaders.remove(&node) {
             Some((owner, uploader)) if owner == process => uploader,
@@ -142,6 +146,7 @@ impl<'a> Site<'a> {
             checked: Ok(()),
         };
         let uploads = uploader.step(&mut source).is_some();
+        let wall = source.wall();
         source.checked?;
         let status = uploader.status(self.now());
         self.uploaders.insert(node, (process, uploader));
@@ -155,7 +160,15 @@ impl<'a> Site<'a> {
         }
         let is_saved = self.written.last().is_some_and(|(_, items)| items.is_superset(&acknowledged));
         hold(Invariant::StatusIsHonest, status.lag_ms > 0 || is_saved, || format!("writes are missing: {status:?}"))?;
+        self.check_lag_max(status.lag_ms_max(wall))?;
         Ok(uploads.then_some(status))
+    }
+
+    /// Outboxes delete the rows that are older than this.
+    fn check_lag_max(&self, lag_ms_max: u64) -> Checked {
+        let is_saved = |item| self.written.last().is_some_and(|(_, items)| items.contains(item));
+        let missing = self.seen_at.iter().find(|(item, at)| self.now() - **at > lag_ms_max && !is_saved(*item));
+        hold(Invariant::StatusIsHonest, missing.is_none(), || format!("{missing:?} is older than {lag_ms_max} ms"))
     }
 
     pub fn now(&self) -> u64 {

@@ -2,10 +2,12 @@
 
 use super::{Shop, drained, order};
 use crate::fixture::{ProcessOutput, copy_folder, highwater, text};
+use crate::offsite::{Bucket, append_and_wait};
 use crate::pds::base;
 use crate::session::Session;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 fn back_up(shop: &Shop) {
     highwater(["backup", &base(&shop.server), text(&shop.folder.path().join("backup"))]).ok();
@@ -77,4 +79,29 @@ fn rejoin_overwrites_no_commit_that_the_file_lacks() {
     rejoin(&shop.file, &[]).ok();
     rejoin(&twin, &[]).fails(1, &["since the restore"]);
     shop.assert_matches("jobs", &["first"]);
+}
+
+#[test]
+fn rejoin_sends_the_jobs_that_were_sent_while_the_bucket_was_down() {
+    let (mut shop, mut session) = Shop::start();
+    let bucket = Bucket::new(shop.folder.path());
+    shop.server.terminate();
+    shop.server.options = bucket.flags("100ms").map(str::to_owned).into();
+    shop.server.restart();
+    append_and_wait(&base(&shop.server), "backed up");
+    let away = shop.folder.path().join("away");
+    fs::rename(&bucket.folder, &away).expect("renamed");
+    // Without a backup, a sent row is deleted after two periods of 10 s at most.
+    let names = ["1", "2", "3", "4", "5", "6"];
+    for (name, pause_ms) in names.into_iter().zip([0, 10_100, 0, 10_100, 0, 0]) {
+        std::thread::sleep(Duration::from_millis(pause_ms));
+        order(&mut session, "jobs", name);
+        drained(&mut session, &shop.file);
+    }
+    session.finish();
+    shop.server.kill();
+    fs::rename(&away, &bucket.folder).expect("renamed");
+    bucket.replace(&mut shop.server, &[]);
+    rejoin(&shop.file, &[]).ok();
+    shop.assert_matches("jobs", &names);
 }

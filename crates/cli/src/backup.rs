@@ -8,6 +8,7 @@ use crate::object_store;
 use crate::offsite::arguments::PointArguments;
 use crate::offsite::{self, Selected};
 use crate::output::{self, Progress};
+use crate::setup;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use highwater_base::Digest;
@@ -236,7 +237,10 @@ fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -
     let client = Client::new(Options { patience: timeout, ..Options::from_environment() })
         .context("cannot set up the HTTP client")?;
     let client = BackupClient::new(client, url);
-    let answer = client.begin(except_damaged).map_err(|refused| backup_error(url, &refused))?;
+    let answer = client.begin(except_damaged).or_else(|refused| {
+        setup::check(client.client(), url)?;
+        Err(backup_error(url, &refused))
+    })?;
     let plan: BackupPlan = serde_json::from_slice(&answer).context("the server sent an invalid backup manifest")?;
     let copied = copy(&plan, &Remote { client: &client, id: &plan.id }, to, since);
     if let Err(refused) = client.end(&plan.id) {
@@ -326,9 +330,9 @@ impl Source for Remote<'_> {
 
 fn backup_error(url: &str, refused: &BackupRefused) -> anyhow::Error {
     let (status, words) = match refused.status {
-        0 => (Status::Later, format!("{url}: no response ({refused}); is the server running?")),
+        0 => (Status::Later, format!("{url}: no response ({refused}); {}", setup::NO_RESPONSE)),
         429 | 503 => (Status::Later, format!("{url}: {refused}; no backup was taken")),
-        _ => (Status::Failed, format!("{url}: {refused}; no backup was taken")),
+        status => (Status::Failed, format!("{url}: {refused}; no backup was taken{}", setup::advice(url, status))),
     };
     exit::with(status, words)
 }

@@ -1,19 +1,14 @@
 //! `highwater health`: checks whether a local server is ready, for scripts and container health checks.
 
 use crate::exit::{self, Status};
-use crate::output;
-use anyhow::{Context as _, Result};
-use highwater_client::{Client, Options, TokenSource, Verb};
+use crate::{output, setup};
+use anyhow::Result;
+use highwater_client::{Client, Options, TokenSource, Unanswered, Verb};
 use serde::Serialize;
-use std::io::{Read as _, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
 /// The timeout of the health check.
 const TIMEOUT: Duration = Duration::from_secs(4);
-
-/// The response size limit. A reason is only one line.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Serialize)]
 struct Health {
@@ -26,19 +21,18 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Asks `/readyz` below `url`, for up to `wait_seconds` until the server is ready.
 pub fn run(url: &str, wait_seconds: u64, json: bool) -> Result<()> {
-    let (secure, host) = match url.strip_prefix("https://") {
-        Some(host) => (true, Some(host)),
-        None => (false, url.strip_prefix("http://")),
-    };
-    let host = host.map(|rest| rest.trim_end_matches('/'));
-    let Some(host) = host.filter(|host| !host.is_empty() && !host.contains('/')) else {
+    let url = url.trim_end_matches('/');
+    let host = url.strip_prefix("https://").or(url.strip_prefix("http://"));
+    if host.is_none_or(|host| host.contains('/')) {
         let words = format!("{url} is not a server URL; use a form such as http://127.0.0.1:4437");
         return Err(exit::with(Status::Wrong, words));
-    };
+    }
+    let client = client(url)?;
     let started = Instant::now();
     let response = loop {
-        let response = if secure { get_over_tls(host) } else { get_ready(host) };
-        if matches!(response, Ok((200, _))) || started.elapsed().as_secs() >= wait_seconds {
+        let response = get_ready(&client, url);
+        if matches!(response, Ok((200, _))) || client.mistake().is_some() || started.elapsed().as_secs() >= wait_seconds
+        {
             break response;
         }
         std::thread::sleep(PAUSE);
@@ -59,37 +53,21 @@ pub fn run(url: &str, wait_seconds: u64, json: bool) -> Result<()> {
     }
     match health.reason {
         Some(reason) if !health.ready => {
+            setup::check(&client, url)?;
             Err(exit::with(Status::Later, format!("the server at {url} is not ready: {reason}")))
         }
         _ => Ok(()),
     }
 }
 
-/// As [`get_ready`], over TLS. The endpoint needs no key, so none is sent.
-fn get_over_tls(host: &str) -> Result<(u16, String)> {
-    let options = Options { token: TokenSource::none(), patience: TIMEOUT, ..Options::from_environment() };
-    let client = Client::new(options).context("cannot set up the HTTP client")?;
-    let answer = client.manage(Verb::Get, &format!("https://{host}/readyz"), None, None);
-    let answer = answer.map_err(anyhow::Error::msg)?;
-    Ok((answer.status, String::from_utf8_lossy(&answer.body).into_owned()))
+/// A client for [`get_ready`]. The endpoint needs no key, so none is sent.
+pub fn client(url: &str) -> Result<Client> {
+    let ca_file = Options::from_environment().ca_file.filter(|_| url.starts_with("https:"));
+    Ok(Client::new(Options { token: TokenSource::none(), patience: TIMEOUT, ca_file })?)
 }
 
 /// The status and the body of the response.
-pub fn get_ready(host: &str) -> Result<(u16, String)> {
-    let with_port = if host.rsplit(']').next().is_some_and(|rest| rest.contains(':')) {
-        host.to_owned()
-    } else {
-        format!("{host}:80")
-    };
-    let address = with_port.to_socket_addrs()?.next().context("the host name did not resolve")?;
-    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.set_write_timeout(Some(TIMEOUT))?;
-    write!(stream, "GET /readyz HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").context("the response is not HTTP")?;
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).context("the response is not HTTP")?;
-    Ok((status, body.to_owned()))
+pub fn get_ready(client: &Client, url: &str) -> Result<(u16, String), Unanswered> {
+    let response = client.manage(Verb::Get, &format!("{url}/readyz"), None, None)?;
+    Ok((response.status, String::from_utf8_lossy(&response.body).into_owned()))
 }

@@ -30,6 +30,7 @@ mod platform;
 mod queue;
 mod restore;
 mod serve;
+mod setup;
 mod status;
 mod stderr;
 mod stream;

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 /// Whether a node is ready; `None` if it does not respond.
 pub fn readiness(node: &Node) -> Option<bool> {
-    health::get_ready(&loopback(node.http_port).to_string()).ok().map(|(status, _)| status == 200)
+    let url = format!("http://{}", loopback(node.http_port));
+    health::get_ready(&health::client(&url).ok()?, &url).ok().map(|(status, _)| status == 200)
 }
 
 pub fn server(node: &Node) -> Result<Server> {

@@ -7,10 +7,11 @@ mod key;
 mod plan;
 
 use crate::exit::{self, Status};
-use crate::output;
+use crate::setup::NO_RESPONSE;
+use crate::{output, setup};
 use anyhow::{Context as _, Result};
 use arguments::Target;
-use highwater_client::{Client, Nodes, Options, TokenSource, Unanswered, Verb, Why};
+use highwater_client::{Client, Mistake, Nodes, Options, TokenSource, Unanswered, Verb, Why};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -32,7 +33,7 @@ pub struct Server {
 
 impl Server {
     pub fn new(target: &Target) -> Result<Self> {
-        check_url(&target.url)?;
+        setup::check_url(&target.url)?;
         let mut options = Options::from_environment();
         if let Some(key) = &target.key {
             options.token = TokenSource::fixed(key);
@@ -62,11 +63,12 @@ impl Server {
             let answer = self.client.manage(verb, &url, request_id, text.as_deref().map(str::as_bytes));
             // Nothing was sent, so a retry is safe.
             let waits = matches!(&answer, Err(Unanswered { why: Why::Refused, .. }));
-            if !waits || begun.elapsed() > STARTUP_GRACE {
+            if !waits || self.client.mistake().is_some() || begun.elapsed() > STARTUP_GRACE {
                 break answer;
             }
             std::thread::sleep(PAUSE);
         };
+        setup::check(&self.client, &self.url)?;
         let answer = answer.map_err(|unanswered| no_response_error(verb, &url, &unanswered))?;
         if answer.status == 204 {
             return Ok(Value::Null);
@@ -92,7 +94,7 @@ impl Server {
         let hint = match answer.status {
             401 if path.starts_with("/v1/databases") => "; give a key with the scope read in HIGHWATER_TOKEN",
             401 => "; give a key with the scope admin in HIGHWATER_TOKEN or --key",
-            _ => "",
+            status => setup::advice(&self.url, status),
         };
         Err(exit::with(status, format!("{url}: {said}{hint}")))
     }
@@ -101,21 +103,15 @@ impl Server {
 /// The error for a request without a response: the cause, whether it may have been applied, and advice.
 fn no_response_error(verb: Verb, url: &str, Unanswered { why, said }: &Unanswered) -> anyhow::Error {
     match why {
-        Why::Token => {
-            let file = std::env::var_os("HIGHWATER_TOKEN_FILE").unwrap_or_default();
-            let file = std::path::Path::new(&file).display().to_string();
-            exit::with(Status::Wrong, format!("HIGHWATER_TOKEN_FILE = {file}: {said}; nothing was sent"))
-        }
+        Why::Token => setup::error(url, Mistake::TokenFile, said),
         Why::Refused => {
             let waited_s = STARTUP_GRACE.as_secs();
-            let words =
-                format!("{url}: no response for {waited_s} s ({said}); nothing was sent; is the server running?");
+            let words = format!("{url}: no response for {waited_s} s ({said}); nothing was sent; {NO_RESPONSE}");
             exit::with(Status::Later, words)
         }
-        Why::Unknown if said.contains("certificate") => exit::with(Status::Later, format!("{url}: {said}")),
         Why::Unknown => {
             let known = if verb == Verb::Get { "" } else { "; the outcome is unknown, so check before retrying" };
-            exit::with(Status::Later, format!("{url}: no response ({said}); is the server running?{known}"))
+            exit::with(Status::Later, format!("{url}: no response ({said}); {NO_RESPONSE}{known}"))
         }
     }
 }
@@ -148,12 +144,4 @@ pub fn text(value: &Value) -> String {
         Value::Null => "-".to_owned(),
         other => other.to_string(),
     }
-}
-
-pub fn check_url(url: &str) -> Result<()> {
-    if !url.starts_with("http://") && !url.starts_with("https://") {
-        let words = format!("{url} is not a server URL; it must start with http:// or https://");
-        return Err(exit::with(Status::Wrong, words));
-    }
-    Ok(())
 }

@@ -45,6 +45,7 @@ pub fn run(arguments: &FollowArguments) -> Result<()> {
         follower: Follower::new(Rules::default()),
         counts: Counts::default(),
         unreachable: None,
+        has_connected: false,
     };
     let ended = following.follow();
     following.retry_unverified()?;
@@ -74,6 +75,7 @@ struct Session<'a> {
     counts: Counts,
     /// When the server became unreachable.
     unreachable: Option<Instant>,
+    has_connected: bool,
 }
 
 impl Session<'_> {
@@ -116,8 +118,10 @@ impl Session<'_> {
         let target = cursor.map_or_else(|| socket.clone(), |cursor| format!("{socket}?cursor={cursor}"));
         let options = WebSocketOptions { ca_file: Options::from_environment().ca_file, ..WebSocketOptions::default() };
         let connection = WebSocket::connect(&target, &options).map_err(|error| {
+            if let Some(mistake) = error.mistake().filter(|_| !self.has_connected) {
+                return Disconnect::Final(crate::setup::error(self.url, mistake, &format!("{error}: {mistake}")));
+            }
             let status = match &error {
-                ConnectError::Address(_) => Some(Status::Wrong),
                 ConnectError::Refused { status: 404, .. } => Some(Status::NotFound),
                 // Rate limits and proxy timeouts are transient.
                 ConnectError::Refused { status: 408 | 429, .. } => None,
@@ -130,6 +134,7 @@ impl Session<'_> {
             }
         })?;
         self.follower.follow(SystemClock::new().wall(), Input::Connected { cursor }, &mut self.source);
+        self.has_connected = true;
         Ok(connection)
     }
 

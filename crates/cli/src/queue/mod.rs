@@ -10,6 +10,7 @@ mod task;
 mod work;
 
 use crate::exit::{self, Status};
+use crate::setup;
 use anyhow::{Result, ensure};
 use arguments::{Connection, QueueCommand as Command};
 use clap::Subcommand;
@@ -20,30 +21,35 @@ use std::collections::BTreeMap;
 
 impl<C: Subcommand> Connection<C> {
     pub fn run(self, run: fn(C, &Queues, bool) -> Result<()>) -> Result<()> {
-        crate::manage::check_url(&self.url)?;
+        setup::check_url(&self.url)?;
         self.inner.run(|command, nodes| {
             let mut queues =
                 Queues::new(Client::new(Options::from_environment())?.with_nodes(nodes.clone()), &self.url);
             queues.account = self.account;
-            run(command, &queues, self.json).map_err(with_status)
+            run(command, &queues, self.json).or_else(|error| {
+                setup::check(queues.client(), &self.url)?;
+                Err(with_status(error, &self.url))
+            })
         })
     }
 }
 
-fn with_status(error: anyhow::Error) -> anyhow::Error {
-    let (status, hint) = match error.downcast_ref() {
-        Some(QueueError::NotSent(_)) => (Status::Later, ""),
-        Some(QueueError::Rejected(problem)) => match problem.status {
-            400 | 413 | 422 => (Status::Wrong, ""),
-            401 => (Status::Failed, "; set HIGHWATER_TOKEN"),
-            404 => (Status::NotFound, ""),
-            429 | 503 | 507 => (Status::Later, ""),
-            _ => (Status::Failed, ""),
-        },
+fn with_status(error: anyhow::Error, url: &str) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(QueueError::NotSent(_)) => exit::with(Status::Later, format!("{error:#}; {}", setup::NO_RESPONSE)),
+        Some(QueueError::Rejected(problem)) => {
+            let status = match problem.status {
+                400 | 413 | 422 => Status::Wrong,
+                404 => Status::NotFound,
+                429 | 503 | 507 => Status::Later,
+                _ => Status::Failed,
+            };
+            let advice = if problem.code == "plan_limit" { "" } else { setup::advice(url, problem.status) };
+            exit::with(status, format!("{error:#}{advice}"))
+        }
         // Not `Later`, which tells scripts that nothing was done.
-        Some(QueueError::Unconfirmed(_)) | None => return error,
-    };
-    exit::with(status, format!("{error:#}{hint}"))
+        Some(QueueError::Unconfirmed(_)) | None => error,
+    }
 }
 
 pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {

@@ -147,7 +147,7 @@ fn append_with_retry(
         if matches!(answer.outcome, Outcome::Unknown) && !probing {
             sent.unknown = sent.size(append.body);
         }
-        if !is_transient(&answer) || begun.elapsed() > RETRY_FOR {
+        if !is_transient(stream, &answer) || begun.elapsed() > RETRY_FOR {
             return into_result(stream, answer);
         }
         std::thread::sleep(wait);

@@ -88,7 +88,7 @@ fn read(stream: &Stream, head: &Head, at: Offset) -> Result<ReadResponse> {
     let started = Instant::now();
     loop {
         let (_, answer) = stream.read(&request);
-        if !is_transient(&answer) || started.elapsed() > RETRY_FOR {
+        if !is_transient(stream, &answer) || started.elapsed() > RETRY_FOR {
             let chunk = into_result(stream, answer)?;
             ensure!(chunk.next > at, "{}: no data at offset {}", stream.url(), at.0);
             return Ok(chunk);

@@ -11,7 +11,7 @@ mod read;
 
 use crate::arguments::StreamCommand;
 use crate::exit::{self, Status};
-use crate::{confirm, output};
+use crate::{confirm, output, setup};
 use anyhow::{Context as _, Result};
 use highwater_client::{
     Answer, Append, Client, Create, Expiry, From, Head, Nodes, Options, Outcome, Read, Rejection, Stream, StreamUrl,
@@ -64,6 +64,9 @@ pub fn open(url: &str, nodes: &Nodes) -> Result<Stream> {
 pub fn into_result<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
     let mut message = answer.describe();
     let url = stream.url();
+    if !matches!(answer.outcome, Outcome::Done(_)) {
+        setup::check(stream.client(), url.as_str())?;
+    }
     if let Outcome::Refused(rejection) = &answer.outcome {
         message.push_str(&advice(url.as_str(), rejection));
     }
@@ -80,9 +83,7 @@ pub fn into_result<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
             Err(exit::with(Status::Failed, format!("{url}: redirects are not followed; use the final URL")))
         }
         Outcome::Unknown if answer.status == 0 => {
-            // A certificate error shows that a server is running.
-            let advice = if message.contains("certificate") { "" } else { "; is the server running?" };
-            Err(exit::with(Status::Later, format!("{url}: no response ({message}){advice}")))
+            Err(exit::with(Status::Later, format!("{url}: no response ({message}); {}", setup::NO_RESPONSE)))
         }
         Outcome::Unknown => Err(exit::with(
             Status::Later,
@@ -92,9 +93,9 @@ pub fn into_result<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
 }
 
 /// Whether the same request may succeed later.
-fn is_transient<T>(answer: &Answer<T>) -> bool {
+fn is_transient<T>(stream: &Stream, answer: &Answer<T>) -> bool {
     match &answer.outcome {
-        Outcome::Unknown => true,
+        Outcome::Unknown => stream.client().mistake().is_none(),
         Outcome::Refused(rejection) => matches!(rejection.status, 429 | 503),
         Outcome::Done(_) | Outcome::Redirected => false,
     }
@@ -104,8 +105,13 @@ fn is_transient<T>(answer: &Answer<T>) -> bool {
 fn advice(url: &str, rejection: &Rejection) -> String {
     match (rejection.status, rejection.next) {
         (403 | 404, _) if !url.contains("/v1/stream/") => "; stream URLs contain /v1/stream/".to_owned(),
+        (403 | 404, _) if url.split('/').nth(3) != Some("v1") => {
+            "; the path usually starts with /v1/stream/, so check the URL, --url or HIGHWATER_URL".to_owned()
+        }
         (401, _) => "; set a valid API key in HIGHWATER_TOKEN_FILE or HIGHWATER_TOKEN".to_owned(),
-        (403, _) if rejection.producer.is_none() => "; check the key's scopes and prefixes".to_owned(),
+        (403, _) if rejection.producer.is_none() => {
+            "; check the key's scopes and prefixes (HIGHWATER_TOKEN_FILE or HIGHWATER_TOKEN)".to_owned()
+        }
         (404, _) => "; create the stream or correct the path".to_owned(),
         (410, Some(retained)) => {
             format!("; data before offset {0} is no longer retained; continue with --offset {0}", retained.0)

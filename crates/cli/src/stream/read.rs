@@ -40,7 +40,7 @@ pub fn tail(stream: &Stream, offset: Option<From>, json: bool) -> Result<()> {
         let (_, answer) = stream.read(&read);
         if let (From::Start, Some(retained)) = (read.from, first_retained_offset(&answer)) {
             read.from = From::At(retained);
-        } else if is_transient(&answer) {
+        } else if is_transient(stream, &answer) {
             // A reader changes nothing, so it may retry for ever; the incarnation ID shows whether the stream is still the same.
             eprintln!("highwater: {}: {}; trying again", stream.url(), answer.describe());
             std::thread::sleep(Duration::from_secs(1));

@@ -9,6 +9,7 @@ mod chunks;
 mod cluster;
 mod cold;
 mod command_line;
+mod command_setup;
 mod commands;
 mod content;
 mod copies;

@@ -98,7 +98,7 @@ fn units_short_addresses_and_unescaped_paths_are_accepted() {
     ] {
         run(&server, line, "").fails(2, &[message]);
     }
-    highwater(["stream", "head", &server.url("a").replace("http:", "https:")]).fails(5, &["use an http:// URL"]);
+    highwater(["stream", "head", &server.url("a").replace("http:", "https:")]).fails(2, &["use an http:// URL"]);
 }
 
 #[test]
@@ -137,8 +137,8 @@ fn files_may_have_byte_order_marks_and_the_system_names_trusted_roots() {
     let roots = folder.path().join("roots");
     fs::create_dir(&roots).and_then(|()| fs::write(roots.join("00000000.0"), pair.cert.pem())).expect("written");
     let read = || command(&server, &format!("stream read https://127.0.0.1:{secure}/v1/stream/j"));
-    run(&server, &format!("status :{secure}"), "").fails(5, &["use an https:// URL"]);
-    ProcessOutput::of(&mut read(), b"").fails(5, &["not trusted"]);
+    run(&server, &format!("status :{secure}"), "").fails(2, &["use an https:// URL"]);
+    ProcessOutput::of(&mut read(), b"").fails(2, &["not trusted"]);
     for trust in [("SSL_CERT_FILE", &certificate), ("SSL_CERT_DIR", &roots), ("HIGHWATER_CA_FILE", &certificate)] {
         assert_eq!(ProcessOutput::of(read().envs([trust, ("HIGHWATER_TOKEN_FILE", &token)]), b"").ok(), "\"é\"\n");
     }

@@ -8,9 +8,10 @@ use crate::object_store;
 use crate::offsite::arguments::PointArguments;
 use crate::offsite::{self, Selected};
 use crate::output::{self, Progress};
-use crate::setup;
+use crate::{response, setup};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
+use highwater_api::admin::LeaderVerified;
 use highwater_base::Digest;
 use highwater_client::{BackupClient, BackupRefused, Client, Options, Verb};
 use highwater_disk::{Disk, OsDisk, SystemClock, SystemRandom, system};
@@ -159,8 +160,10 @@ fn replace_corrupt_leaders(url: &str, faults: &[BackupFault]) -> bool {
     let mut replaced = false;
     for partition in BTreeSet::from_iter(partitions) {
         let body = json!({ "partition": partition });
-        match Server::new(&target).and_then(|server| server.change(Verb::Post, "/v1/admin/cluster/verify", &body)) {
-            Ok(response) => replaced |= response["replaced"] == true,
+        let verified =
+            Server::new(&target).and_then(|server| server.change(Verb::Post, "/v1/admin/cluster/verify", &body));
+        match verified.and_then(|verified| response::parse::<LeaderVerified>(&verified)) {
+            Ok(response) => replaced |= response.replaced,
             Err(error) => eprintln!("highwater: cannot look for an intact replica of {partition}: {error}"),
         }
     }

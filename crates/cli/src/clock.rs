@@ -2,9 +2,10 @@
 
 use crate::manage::Server;
 use crate::manage::arguments::Target;
-use crate::output;
+use crate::{output, response};
 use anyhow::Result;
 use clap::Subcommand;
+use highwater_api::admin::ClockAccepted;
 use highwater_client::Verb;
 use highwater_http::problems::skew;
 use serde_json::json;
@@ -23,7 +24,7 @@ pub fn run(Command::Accept { target }: Command) -> Result<()> {
     if target.json {
         return output::json(&accepted);
     }
-    match accepted["step_ms"].as_i64().unwrap_or(0) {
+    match response::parse::<ClockAccepted>(&accepted)?.step_ms {
         0 => println!("The server already follows its system clock."),
         step_ms => println!("The server now follows its system clock, which was {}.", skew(step_ms)),
     }

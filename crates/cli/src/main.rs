@@ -28,6 +28,7 @@ mod offsite;
 mod pds;
 mod platform;
 mod queue;
+mod response;
 mod restore;
 mod serve;
 mod setup;

@@ -3,16 +3,37 @@
 use crate::exit::{self, Status};
 use crate::manage::Server;
 use crate::manage::arguments::Target;
-use crate::{cluster, output, values};
+use crate::{cluster, output, response, values};
 use anyhow::Result;
 use highwater_http::problems;
-use serde_json::{Value, json};
+use highwater_node::api::{NodeHealth, OffsiteStatus};
+use serde::Deserialize;
+use serde_json::json;
+
+/// The fields of [`highwater_node::Status`] that this command shows. An older server lacks many of the others.
+#[derive(Deserialize)]
+struct Node {
+    uptime_ms: u64,
+    wal_bytes: u64,
+    disk_free_bytes: Option<u64>,
+    groups: Vec<Group>,
+    offsite: Option<OffsiteStatus>,
+    #[serde(flatten)]
+    health: Option<NodeHealth>,
+}
+
+#[derive(Deserialize)]
+struct Group {
+    state: String,
+    streams: u64,
+    store_bytes: u64,
+}
 
 pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
     target.url = url.map_or(target.url, values::url);
     let server = Server::new(&target)?;
     let status = server.get("/v1/admin/status")?;
-    let node = &status["node"];
+    let node: Node = response::parse(&status["node"])?;
     let details = problems::node::list(&status, || {
         // The key may have only the metrics scope.
         let unchecked = |error: &_| eprintln!("highwater: other nodes and spools were not checked: {error}");
@@ -20,30 +41,29 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
     });
     let problems = problems::node::messages(&details);
     let health = cluster::status::headline(problems.is_empty(), &details);
-    let groups = || list(&node["groups"]);
-    let sum = |field: &str| groups().filter_map(|group| group[field].as_u64()).sum::<u64>();
-    let serving = groups().filter(|group| group["state"] == "serving").count();
+    let streams: u64 = node.groups.iter().map(|group| group.streams).sum();
+    let store_bytes: u64 = node.groups.iter().map(|group| group.store_bytes).sum();
+    let serving = node.groups.iter().filter(|group| group.state == "serving").count();
     if target.json {
         output::json(&json!({
-            "healthy": problems.is_empty(), "problems": problems, "uptime_ms": node["uptime_ms"],
-            "groups": groups().count(), "groups_serving": serving, "streams": sum("streams"),
-            "store_bytes": sum("store_bytes"), "wal_bytes": node["wal_bytes"], "disk_free_bytes": node["disk_free_bytes"],
-            "clock_skew_ms": node["clock"]["skew_ms"], "details": details, "offsite": node["offsite"],
+            "healthy": problems.is_empty(), "problems": problems, "uptime_ms": node.uptime_ms,
+            "groups": node.groups.len(), "groups_serving": serving, "streams": streams,
+            "store_bytes": store_bytes, "wal_bytes": node.wal_bytes, "disk_free_bytes": node.disk_free_bytes,
+            "clock_skew_ms": node.health.map(|health| health.clock.skew_ms), "details": details, "offsite": node.offsite,
         }))?;
     } else {
-        let bytes = |field: &str| node[field].as_u64().map_or("unknown".to_owned(), output::bytes);
-        let uptime = std::time::Duration::from_secs(node["uptime_ms"].as_u64().unwrap_or(0) / 1_000);
+        let uptime = std::time::Duration::from_secs(node.uptime_ms / 1_000);
         let mut rows = vec![
             ("server", target.url.clone()),
             ("health", health.to_owned()),
             ("uptime", humantime::format_duration(uptime).to_string()),
-            ("groups", format!("{serving} of {} serving", groups().count())),
-            ("streams", sum("streams").to_string()),
-            ("data files", output::bytes(sum("store_bytes"))),
-            ("WAL", bytes("wal_bytes")),
-            ("disk free", bytes("disk_free_bytes")),
+            ("groups", format!("{serving} of {} serving", node.groups.len())),
+            ("streams", streams.to_string()),
+            ("data files", output::bytes(store_bytes)),
+            ("WAL", output::bytes(node.wal_bytes)),
+            ("disk free", node.disk_free_bytes.map_or("unknown".to_owned(), output::bytes)),
         ];
-        rows.extend(offsite(&node["offsite"]).map(|text| ("off-site", text)));
+        rows.extend(node.offsite.as_ref().map(|status| ("off-site", offsite(status))));
         output::table(&rows)?;
         cluster::status::print_problems(&details);
     }
@@ -55,14 +75,10 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
     Err(exit::with(Status::Later, format!("{}: {health}: {}", target.url, worst.join("; "))))
 }
 
-fn offsite(status: &Value) -> Option<String> {
-    let url = status["url"].as_str()?;
-    Some(match status["lag_ms"].as_u64()?.div_ceil(1_000) {
+fn offsite(status: &OffsiteStatus) -> String {
+    let url = &status.url;
+    match status.lag_ms.div_ceil(1_000) {
         0 => format!("{url}, up to date"),
         lag => format!("{url}, {} behind", humantime::format_duration(std::time::Duration::from_secs(lag))),
-    })
-}
-
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
+    }
 }

@@ -3,11 +3,12 @@
 
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
-use crate::output;
+use crate::{output, response};
 use anyhow::Result;
 use clap::Subcommand;
+use highwater_api::subscriptions::{Link, SigningKeys, Subscription, SubscriptionList};
 use highwater_client::{Nodes, Verb};
-use serde_json::{Value, json};
+use serde_json::json;
 
 const ROOT: &str = "/v1/stream/__ds";
 
@@ -127,27 +128,35 @@ pub fn run(command: Command, nodes: &Nodes) -> Result<()> {
     };
     match &command {
         _ if target.json => output::json(&result),
-        Command::List { .. } => list(&result["subscriptions"], &["id", "type", "pattern", "stream_count", "status"]),
+        Command::List { .. } => list(response::parse(&result)?),
         Command::Delete { id, .. } => output::table(&[("deleted", id.clone())]),
-        Command::RotateKey { .. } => output::table(&[("signing key", text(&result["keys"][0]["kid"]))]),
-        _ => show(&result),
+        Command::RotateKey { .. } => {
+            let SigningKeys { keys } = response::parse(&result)?;
+            output::table(&[("signing key", text(&keys.first().map(|key| &key.kid)))])
+        }
+        _ => show(response::parse(&result)?),
     }
 }
 
-fn list(items: &Value, fields: &[&str]) -> Result<()> {
-    let row = |item: &Value| fields.iter().map(|field| text(&item[field])).collect();
-    columns(fields, &Vec::from_iter(items.as_array().into_iter().flatten().map(row)))
+fn list(SubscriptionList { subscriptions }: SubscriptionList) -> Result<()> {
+    let row = |one: Subscription| vec![one.id, one.r#type, text(&one.pattern), text(&one.stream_count), one.status];
+    columns(&["id", "type", "pattern", "stream_count", "status"], &Vec::from_iter(subscriptions.into_iter().map(row)))
 }
 
-fn show(subscription: &Value) -> Result<()> {
-    let fields = ["id", "description", "pattern", "wake_stream", "lease_ttl_ms", "status", "last_error"];
-    let rows = fields
-        .map(|field| (field, &subscription[field]))
-        .into_iter()
-        .chain([("webhook", &subscription["webhook"]["url"])]);
-    output::table(&Vec::from_iter(
-        rows.filter(|(_, value)| !value.is_null()).map(|(field, value)| (field, text(value))),
-    ))?;
+fn show(subscription: Subscription) -> Result<()> {
+    let rows = [
+        ("id", Some(subscription.id)),
+        ("description", subscription.description),
+        ("pattern", subscription.pattern),
+        ("wake_stream", subscription.wake_stream),
+        ("lease_ttl_ms", Some(subscription.lease_ttl_ms.to_string())),
+        ("status", Some(subscription.status)),
+        ("last_error", subscription.last_error),
+        ("webhook", subscription.webhook.map(|webhook| webhook.url)),
+    ];
+    output::table(&Vec::from_iter(rows.into_iter().filter_map(|(name, value)| Some((name, value?)))))?;
     println!();
-    list(&subscription["streams"], &["path", "link_type", "acked_offset", "tail_offset"])
+    let row = |link: Link| vec![link.path, link.link_type, link.acked_offset, link.tail_offset];
+    let rows = Vec::from_iter(subscription.streams.into_iter().flatten().map(row));
+    columns(&["path", "link_type", "acked_offset", "tail_offset"], &rows)
 }

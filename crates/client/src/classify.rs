@@ -6,6 +6,7 @@ use crate::message::Failure;
 use crate::mistake::Mistake;
 use crate::producer::{self, ProducerRejection, Receipt};
 use crate::retry_after::retry_after_ms;
+use highwater_api::Code;
 use highwater_base::{Digest, Incarnation, Offset};
 
 /// The kind of write, which determines the headers that a success must have.
@@ -201,7 +202,7 @@ fn rejection(status: u16, headers: &Headers, code: &str) -> Rejection {
     let code = match producer {
         Some(producer) => producer.code(),
         // A fencing code without the producer headers did not come from the stream server.
-        None if code.is_empty() || (status == 403 && producer::is_fence_code(code)) => "INVALID_REQUEST",
+        None if code.is_empty() || (status == 403 && producer::is_fence_code(code)) => Code::InvalidRequest.name(),
         None => code,
     };
     Rejection {
@@ -221,24 +222,25 @@ fn rejection(status: u16, headers: &Headers, code: &str) -> Rejection {
 #[must_use]
 pub fn proves_rejection(status: u16, code: &str) -> bool {
     const UNAVAILABLE: [&str; 15] = [
-        "NO_LEADER",
-        "WAL_DISK_PRESSURE",
-        "RAFT_LOG_PRESSURE",
-        "INGRESS_BODY_BYTES_LIMIT_REACHED",
-        "COLD_BACKPRESSURE",
-        "RAFT_UNCOMMITTED_BACKPRESSURE",
-        "HISTORY_PENDING",
-        "GROUP_RESTARTING",
-        "APPLY_STOPPED",
-        "JSON_BOUNDARY_UNVERIFIED",
-        "SNAPSHOT_COMMITS_BUSY",
+        Code::NoLeader.name(),
+        Code::WalDiskPressure.name(),
+        Code::RaftLogPressure.name(),
+        Code::IngressBodyBytesLimitReached.name(),
+        Code::ColdBackpressure.name(),
+        Code::RaftUncommittedBackpressure.name(),
+        Code::HistoryPending.name(),
+        Code::GroupRestarting.name(),
+        Code::ApplyStopped.name(),
+        Code::JsonBoundaryUnverified.name(),
+        Code::SnapshotCommitsBusy.name(),
+        // Gateways of the protocol send these.
         "NO_UPSTREAM",
         "UPSTREAM_UNREACHABLE",
         "UPLOAD_BUDGET_EXHAUSTED",
-        "AUTHENTICATION_UNAVAILABLE",
+        Code::AuthenticationUnavailable.name(),
     ];
     match status {
-        408 => code == "BODY_TOO_SLOW",
+        408 => code == Code::BodyTooSlow.name(),
         501 => code == "NO_COLD_STORE",
         503 => UNAVAILABLE.contains(&code) || code == "AUTHORIZATION_UNAVAILABLE",
         _ => false,

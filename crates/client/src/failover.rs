@@ -4,6 +4,7 @@ use crate::error_body::{ERROR_BODY_BYTES_MAX, ErrorBody};
 use crate::head::identity;
 use crate::message::{Failure, Reply, Request, Why};
 use crate::nodes::Nodes;
+use highwater_api::Code;
 use std::collections::VecDeque;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -127,5 +128,5 @@ fn combine(failures: &[Failure], node_count: usize) -> Failure {
 
 /// `NO_LEADER` proves that the write was not proposed.
 fn has_no_leader(reply: &Reply) -> bool {
-    reply.status == 503 && ErrorBody::parse(&reply.body).is_some_and(|body| body.code == "NO_LEADER")
+    reply.status == 503 && ErrorBody::parse(&reply.body).is_some_and(|body| body.code == Code::NoLeader.name())
 }

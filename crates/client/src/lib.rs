@@ -24,7 +24,7 @@
 //! - A token is never logged, printed or stored in an error.
 //!
 //! # Must not depend on
-//! Any workspace crate other than `base`. It is embedded in other programs, so it has no async runtime and starts no
+//! Any workspace crate other than `base` and `api`. It is embedded in other programs, so it has no async runtime and starts no
 //! threads.
 
 pub mod backup;

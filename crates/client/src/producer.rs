@@ -4,6 +4,7 @@
 //! with sequence number 0. It begins a new epoch and closes the previous one, which fences the previous writer.
 
 use crate::headers::{HeaderFault, Headers, producer_number};
+use highwater_api::Code;
 use highwater_base::{Incarnation, Offset};
 
 /// The epoch that a claim closed, and the last sequence number applied in it.
@@ -86,12 +87,12 @@ impl ProducerRejection {
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            Self::EpochClosed { .. } => "PRODUCER_EPOCH_CLOSED",
-            Self::StaleEpoch { .. } => "PRODUCER_EPOCH_STALE",
-            Self::KeyConflict { .. } => "PRODUCER_KEY_CONFLICT",
-            Self::Expired { .. } => "PRODUCER_EXPIRED",
-            Self::SeqGap { .. } => "PRODUCER_SEQ_CONFLICT",
-            Self::EpochNotClaimed => "INVALID_PRODUCER",
+            Self::EpochClosed { .. } => Code::ProducerEpochClosed.name(),
+            Self::StaleEpoch { .. } => Code::ProducerEpochStale.name(),
+            Self::KeyConflict { .. } => Code::ProducerKeyConflict.name(),
+            Self::Expired { .. } => Code::ProducerExpired.name(),
+            Self::SeqGap { .. } => Code::ProducerSeqConflict.name(),
+            Self::EpochNotClaimed => Code::InvalidProducer.name(),
         }
     }
 }
@@ -99,7 +100,10 @@ impl ProducerRejection {
 /// Whether `code` is a fencing error, which is valid at status 403 only with the producer headers.
 #[must_use]
 pub fn is_fence_code(code: &str) -> bool {
-    matches!(code, "PRODUCER_EPOCH_CLOSED" | "PRODUCER_EPOCH_STALE" | "PRODUCER_KEY_CONFLICT" | "PRODUCER_EXPIRED")
+    matches!(
+        Code::parse(code),
+        Some(Code::ProducerEpochClosed | Code::ProducerEpochStale | Code::ProducerKeyConflict | Code::ProducerExpired)
+    )
 }
 
 /// Parses the receipt of a successful keyed write.

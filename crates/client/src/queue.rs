@@ -6,6 +6,8 @@
 use crate::exchange::{Client, Request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use highwater_api::messages::{self as api, Encoding, Received, SentBatch, Settled};
+use highwater_api::queues::Queue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -231,6 +233,18 @@ fn decode<T: DeserializeOwned>(value: &Value) -> Result<T, QueueError> {
     T::deserialize(value).map_err(|error| QueueError::Unconfirmed(format!("unexpected response: {error}")))
 }
 
+fn leased(message: api::Message) -> Result<Message, QueueError> {
+    let api::Message { id, body, attributes, key, group, attempts, sent_at, .. } = message;
+    let Some((lease, lease_expires_at)) = message.lease.zip(message.lease_expires_at) else {
+        return Err(QueueError::Unconfirmed("unexpected response: a message has no lease".to_owned()));
+    };
+    let body = match message.encoding {
+        Encoding::Text => Body::Text(body),
+        Encoding::Base64 => Body::Base64(body),
+    };
+    Ok(Message { id, body, attributes, key, group, attempts, sent_at, lease, lease_expires_at })
+}
+
 impl Queues {
     /// `url` is a server's, such as `http://127.0.0.1:4437`.
     pub fn new(client: impl Into<Arc<Client>>, url: &str) -> Self {
@@ -256,7 +270,7 @@ impl Queues {
             if messages.iter().all(|one| one.key.is_some()) { RetryPolicy::Keyed(queue) } else { RetryPolicy::Never };
         let sent =
             self.retry(&Method::POST, &path(queue, "/messages/batch"), &json!({"messages": messages}), &repeat)?;
-        let (ids, duplicates): (Vec<_>, Vec<_>) = (decode(&sent["ids"])?, decode(&sent["duplicates"])?);
+        let SentBatch { ids, duplicates, .. } = decode(&sent)?;
         Ok(ids.into_iter().zip(duplicates).map(|(id, duplicate)| Sent { id, duplicate }).collect())
     }
 
@@ -270,9 +284,9 @@ impl Queues {
             let wait = left.min(self.wait_seconds()).min(20);
             (body["waitSeconds"], left) = (wait.into(), left - wait);
             let received = self.retry(&Method::POST, &path(queue, "/receive"), &body, &RetryPolicy::Always)?;
-            let messages: Vec<Message> = decode(&received["messages"])?;
+            let Received { messages } = decode(&received)?;
             if left == 0 || !messages.is_empty() {
-                return Ok(messages);
+                return messages.into_iter().map(leased).collect();
             }
         }
     }
@@ -284,9 +298,9 @@ impl Queues {
         let mut operations = vec![json!(how); leases.len()];
         operations.iter_mut().zip(leases).for_each(|(operation, lease)| operation["lease"] = lease.as_ref().into());
         let body = json!({"operations": operations});
-        let results: Vec<Value> =
-            decode(&self.retry(&Method::POST, &path(queue, "/settle"), &body, &RetryPolicy::Always)?["results"])?;
-        Ok(results.iter().map(|result| result["status"] == 204).collect())
+        let Settled { results } =
+            decode(&self.retry(&Method::POST, &path(queue, "/settle"), &body, &RetryPolicy::Always)?)?;
+        Ok(results.iter().map(|result| result.status == 204).collect())
     }
 
     /// Reads any resource of the queue API.
@@ -322,7 +336,8 @@ impl Queues {
             RetryPolicy::Never => false,
             RetryPolicy::Always => true,
             RetryPolicy::Keyed(queue) => {
-                let window = self.get(&path(queue, "")).ok().and_then(|queue| queue["dedupWindowSeconds"].as_u64());
+                let queue = self.get(&path(queue, "")).and_then(|queue| decode::<Queue>(&queue));
+                let window = queue.ok().map(|queue| queue.dedup_window_seconds);
                 window > Some(begun.elapsed().as_secs() + self.wait_seconds() + 1)
             }
         };

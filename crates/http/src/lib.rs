@@ -48,6 +48,7 @@ mod sqs;
 mod streams;
 
 pub use crate::core::{bounded, closing, cors, limiter, mount, network, options, outbound, policy, threads, tls};
+pub use admin::manage::keys::describe as describe_key;
 pub use admin::process::count_dropped_log_line;
 pub use closing::Closing;
 #[doc(hidden)]

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 /// Pure crates (no I/O, clocks or threads), each with the dependencies that it may have besides `highwater-base`.
-const PURE: [(&str, &[&str]); 10] = [
+const PURE: [(&str, &[&str]); 11] = [
+    ("highwater-api", &["serde", "serde_json", "utoipa"]),
     ("highwater-queue", &["blake3", "bytes", "croner", "jiff", "serde", "thiserror"]),
     ("highwater-replica", &["highwater-cluster", "highwater-consensus", "bytes", "serde"]),
     ("highwater-cluster", &["serde", "thiserror", "crc32c"]),
@@ -37,7 +38,8 @@ const PURE: [(&str, &[&str]); 10] = [
 ];
 
 /// From lowest to highest. A crate depends only on those listed before it.
-const LAYERS: [&str; 26] = [
+const LAYERS: [&str; 27] = [
+    "highwater-api",
     "highwater-base",
     "highwater-disk",
     "highwater-stream",

@@ -39,6 +39,7 @@ fn sources() -> Vec<(PathBuf, String)> {
 fn pure_crates_use_no_clock_entropy_thread_or_file() {
     for (path, text) in sources() {
         let pure = [
+            "api",
             "base",
             "stream",
             "control",

@@ -15,11 +15,13 @@ pub(crate) use crate::call::blocking;
 use crate::context::Context;
 use crate::error::{self, Name};
 use axum::body::{Body, to_bytes};
-use axum::http::{StatusCode, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
+use highwater_api::Code;
 use highwater_host::{BackupError, CommitError, Host, ReadError, Refused};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -44,7 +46,7 @@ pub trait Announcer: Send + Sync + 'static {
     /// recently.
     fn announce(&self, host: &Host, force: bool) -> Vec<CrawlOutcome>;
 
-    /// A JSON list describing the relays, for the status.
+    /// A JSON list of [`highwater_api::pds_status::Relay`], for the status.
     fn relays(&self) -> Value;
 }
 
@@ -76,7 +78,7 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/status", allow_only("GET", get(status::status_page)))
         .route("/v1/pds/announce", allow_only("POST", post(status::announce)))
         .route("/v1/pds/backup", allow_only("POST", post(status::backup)))
-        .fallback(async || Failure::new("NOT_FOUND", "unknown path"))
+        .fallback(async || Failure::new(Code::NotFound, "unknown path"))
         .with_state(Operator { context, announcer })
 }
 
@@ -84,7 +86,7 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
 fn allow_only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
     methods.fallback(async move || {
         let mut response =
-            Failure::new("METHOD_NOT_ALLOWED", format!("method not allowed; use {allow}")).into_response();
+            Failure::new(Code::MethodNotAllowed, format!("method not allowed; use {allow}")).into_response();
         response.headers_mut().insert(header::ALLOW, axum::http::HeaderValue::from_static(allow));
         response
     })
@@ -93,7 +95,7 @@ fn allow_only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: Me
 /// A management API error.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    code: &'static str,
+    code: Code,
     message: String,
 }
 
@@ -113,24 +115,16 @@ pub const CODES: [(&str, u16); 11] = [
 ];
 
 impl Failure {
-    pub(crate) fn new(code: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 }
 
-/// Transient errors: nothing was changed, and the request can be retried.
-const TRANSIENT: [&str; 2] = ["PDS_BUSY", "WAL_DISK_PRESSURE"];
-const RETRY_S: u64 = 1;
-
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let status = CODES.iter().find(|(code, _)| *code == self.code).map_or(500, |(_, status)| *status);
-        let body = Json(json!({ "error": { "code": self.code, "message": self.message } }));
-        let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let mut response = (status, [(header::CACHE_CONTROL, "no-store")], body).into_response();
-        if TRANSIENT.contains(&self.code) {
-            response.headers_mut().insert(header::RETRY_AFTER, RETRY_S.into());
-        }
+        let mut response = highwater_http::Error::new(self.code, self.message).into_response();
+        // The metrics count only the errors of the node's own routes by code.
+        response.extensions_mut().remove::<Code>();
         response
     }
 }
@@ -138,9 +132,9 @@ impl IntoResponse for Failure {
 impl From<CommitError> for Failure {
     fn from(why: CommitError) -> Self {
         let code = match why {
-            CommitError::Full => "WAL_DISK_PRESSURE",
-            CommitError::Overtaken | CommitError::Busy | CommitError::NotLeader => "PDS_BUSY",
-            CommitError::Stopped(_) | CommitError::Numbers => "PDS_UNAVAILABLE",
+            CommitError::Full => Code::WalDiskPressure,
+            CommitError::Overtaken | CommitError::Busy | CommitError::NotLeader => Code::PdsBusy,
+            CommitError::Stopped(_) | CommitError::Numbers => Code::PdsUnavailable,
         };
         Self::new(code, why.to_string())
     }
@@ -153,21 +147,21 @@ fn corrupt(message: String) -> Failure {
         message,
         "an admin request read corrupt PDS data; restore a backup"
     );
-    Failure::new("STORED_BYTES_DAMAGED", message)
+    Failure::new(Code::StoredBytesDamaged, message)
 }
 
 impl From<Refused> for Failure {
     fn from(refused: Refused) -> Self {
         let message = refused.to_string();
         match refused {
-            Refused::NoAccount => Self::new("ACCOUNT_NOT_FOUND", message),
-            Refused::Invalid(_) => Self::new("INVALID_REQUEST", message),
-            Refused::Read(ReadError::Unavailable(_)) => Self::new("PDS_BUSY", message),
+            Refused::NoAccount => Self::new(Code::AccountNotFound, message),
+            Refused::Invalid(_) => Self::new(Code::InvalidRequest, message),
+            Refused::Read(ReadError::Unavailable(_)) => Self::new(Code::PdsBusy, message),
             Refused::Turn(highwater_pds::Refused::HeadBlock(_)) | Refused::Read(_) => corrupt(message),
-            Refused::Turn(highwater_pds::Refused::Stale(_)) => Self::new("PDS_BUSY", message),
-            Refused::Turn(_) | Refused::Withdrawn(_) => Self::new("ACCOUNT_STATE", message),
-            Refused::Undrawn(_) => Self::new("INTERNAL", message),
-            Refused::Taken(_) => Self::new("ALREADY_EXISTS", message),
+            Refused::Turn(highwater_pds::Refused::Stale(_)) => Self::new(Code::PdsBusy, message),
+            Refused::Turn(_) | Refused::Withdrawn(_) => Self::new(Code::AccountState, message),
+            Refused::Undrawn(_) => Self::new(Code::Internal, message),
+            Refused::Taken(_) => Self::new(Code::AlreadyExists, message),
             Refused::Unsettled(why) => why.into(),
         }
     }
@@ -176,9 +170,9 @@ impl From<Refused> for Failure {
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
         let code = match error {
-            BackupError::NotEmpty(_) => "INVALID_REQUEST",
-            BackupError::Checkpoint(_) => "PDS_UNAVAILABLE",
-            BackupError::Io { .. } => "INTERNAL",
+            BackupError::NotEmpty(_) => Code::InvalidRequest,
+            BackupError::Checkpoint(_) => Code::PdsUnavailable,
+            BackupError::Io { .. } => Code::Internal,
         };
         Self::new(code, error.to_string())
     }
@@ -187,10 +181,10 @@ impl From<BackupError> for Failure {
 impl From<error::Error> for Failure {
     fn from(error: error::Error) -> Self {
         let code = match error.name() {
-            Name::NotEnoughResources | Name::UpstreamFailure => "PDS_BUSY",
-            Name::AccountTakedown | Name::AccountDeactivated | Name::ExpiredToken => "ACCOUNT_STATE",
-            Name::InternalServerError => "INTERNAL",
-            _ => "INVALID_REQUEST",
+            Name::NotEnoughResources | Name::UpstreamFailure => Code::PdsBusy,
+            Name::AccountTakedown | Name::AccountDeactivated | Name::ExpiredToken => Code::AccountState,
+            Name::InternalServerError => Code::Internal,
+            _ => Code::InvalidRequest,
         };
         Self::new(code, error.message())
     }
@@ -198,18 +192,18 @@ impl From<error::Error> for Failure {
 
 pub(crate) type Outcome<T = Response> = Result<T, Failure>;
 
-pub(crate) fn json_response(value: &Value) -> Response {
-    ([(header::CACHE_CONTROL, "no-store")], Json(value)).into_response()
+pub(crate) fn json_response(value: &impl Serialize) -> Response {
+    ([(header::CACHE_CONTROL, "no-store")], Json(json!(value))).into_response()
 }
 
 /// Reads a JSON body. Unknown fields are rejected.
 pub(crate) async fn read<T: DeserializeOwned>(body: Body) -> Outcome<T> {
     let bytes = to_bytes(body, BODY_BYTES_MAX).await;
     let bytes =
-        bytes.map_err(|error| Failure::new("INVALID_REQUEST", format!("cannot read the request body: {error}")))?;
+        bytes.map_err(|error| Failure::new(Code::InvalidRequest, format!("cannot read the request body: {error}")))?;
     let json: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
     serde_json::from_slice(json)
-        .map_err(|error| Failure::new("INVALID_REQUEST", format!("invalid request body: {error}")))
+        .map_err(|error| Failure::new(Code::InvalidRequest, format!("invalid request body: {error}")))
 }
 
 // Hidden aliases keep released names working.

@@ -4,8 +4,9 @@ use super::arguments::Addresses;
 use super::status;
 use crate::exit::{self, Status};
 use crate::manage::Server;
-use crate::{output, serve, values};
+use crate::{output, response, serve, values};
 use anyhow::{Context as _, Result};
+use highwater_api::admin::SingleCopyAccepted;
 use highwater_client::Verb;
 use highwater_disk::OsDisk;
 use highwater_node::data_dir::member;
@@ -49,7 +50,7 @@ pub fn accept_single_copy(server: &Server, json: bool) -> Result<()> {
     }
     println!(
         "{} spools confirm writes with one copy. Each gets its numSync back when it has enough copies.",
-        response["spools"]
+        response::parse::<SingleCopyAccepted>(&response)?.spools
     );
     Ok(())
 }

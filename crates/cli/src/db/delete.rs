@@ -3,11 +3,12 @@
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, segment, text};
-use crate::{confirm, nodes, output, stream};
+use crate::{confirm, nodes, output, response, stream};
 use anyhow::Result;
+use highwater_api::databases::{Database, DatabasePage};
 use highwater_client::Nodes;
 use percent_encoding::percent_decode_str;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// Branches that a message names. `--json` has all of them.
 const NAMES_MAX: usize = 20;
@@ -20,19 +21,20 @@ pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()>
     let path = percent_decode_str(path).decode_utf8()?;
     let server = Server::new(&Target { url: server.to_owned(), key: None, json })?.with_nodes(&nodes);
     // The server lists only the branches that the key may read.
-    let describe = || -> Result<Value> {
-        Ok(server.get(&format!("/v1/databases?path={}", segment(&path)))?["databases"][0].clone())
+    let describe = || -> Result<Option<Database>> {
+        let page: DatabasePage = response::parse(&server.get(&format!("/v1/databases?path={}", segment(&path)))?)?;
+        Ok(page.databases.into_iter().next())
     };
 
     let database = describe()?;
-    if database["deleted"] == true {
-        return Err(exit::with(Status::NotFound, format!("{url} is already deleted. {}", kept_for(&database))));
+    if let Some(database) = database.as_ref().filter(|database| database.deleted) {
+        return Err(exit::with(Status::NotFound, format!("{url} is already deleted. {}", kept_for(database))));
     }
     let head = stream::fetch_head(&stream);
-    if database.is_null() {
+    let Some(database) = database else {
         let advice = if head.is_ok() { "; `highwater stream delete` deletes other streams" } else { "" };
         return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {url}{advice}")));
-    }
+    };
     // A database that is replaced while the question waits is not deleted.
     let incarnation = head?.incarnation;
     if !yes {
@@ -41,39 +43,33 @@ pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()>
     stream::into_result(&stream, stream.delete(Some(incarnation)).1)?;
 
     // If the server has gone since, the deletion still succeeded.
-    let remaining = describe().unwrap_or(database);
-    let is_kept = remaining["deleted"] == true || !branches(&remaining).is_empty();
+    let remaining = describe().unwrap_or(Some(database));
+    let kept = remaining.filter(|database| database.deleted || !database.branches.is_empty());
     if json {
-        return output::json(&json!({ "url": url, "branches": branches(&remaining), "data_kept": is_kept }));
+        let branches = Vec::from_iter(kept.iter().flat_map(|database| &database.branches));
+        return output::json(&json!({ "url": url, "branches": branches, "data_kept": kept.is_some() }));
     }
     println!("{url} is deleted");
-    if is_kept {
+    if let Some(remaining) = kept {
         println!("{}", kept_for(&remaining));
     }
     Ok(())
 }
 
-fn ask(url: &str, database: &Value) -> Result<()> {
-    let size = database["stored_bytes"].as_u64().map(|bytes| format!(" ({} stored)", output::bytes(bytes)));
-    let last = text(&database["last"]["commit"]);
-    eprintln!(
-        "This deletes {url}{} with its history, up to commit {last}. It cannot be undone.",
-        size.unwrap_or_default()
-    );
+fn ask(url: &str, database: &Database) -> Result<()> {
+    let size = output::bytes(database.stored_bytes);
+    let last = text(&database.contents.as_ref().and_then(|contents| Some(contents.last.as_ref()?.commit)));
+    eprintln!("This deletes {url} ({size} stored) with its history, up to commit {last}. It cannot be undone.");
     eprintln!("Local files stay, but stop replicating. Jobs that are already in a queue stay there.");
-    if !branches(database).is_empty() {
+    if !database.branches.is_empty() {
         eprintln!("Its branches keep working. {}", kept_for(database));
     }
     let name = url.rsplit('/').next().unwrap_or(url);
     confirm::by_typing(&format!("Type {name} to delete it:"), name, "nothing was deleted")
 }
 
-fn branches(database: &Value) -> &[Value] {
-    database["branches"].as_array().map_or(&[], Vec::as_slice)
-}
-
-fn kept_for(database: &Value) -> String {
-    let branches = branches(database);
+fn kept_for(database: &Database) -> String {
+    let branches = &database.branches;
     if branches.is_empty() {
         return "Its data and path stay for branches that this key may not read".to_owned();
     }

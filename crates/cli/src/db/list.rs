@@ -4,11 +4,12 @@ use super::times::show_window;
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
-use crate::{nodes, output, values};
+use crate::{nodes, output, response, values};
 use anyhow::Result;
+use highwater_api::databases::{Database, DatabasePage, Point};
 use highwater_client::Nodes;
 use percent_encoding::percent_decode_str;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// Explains a 404, which means that the server has no route for listing databases.
 fn explain(error: anyhow::Error) -> anyhow::Error {
@@ -29,42 +30,44 @@ pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
     for pages in 1.. {
         let path = format!("/v1/databases?prefix={}&cursor={cursor}", segment(&prefix));
         let page = server.get(&path).map_err(explain)?;
-        databases.extend(page["databases"].as_array().into_iter().flatten().cloned());
-        let Some(next) = page["cursor"].as_str() else { break };
-        cursor = segment(next);
+        let page: DatabasePage = response::parse(&page)?;
+        databases.extend(page.databases);
+        let Some(next) = page.cursor else { break };
+        cursor = segment(&next);
         if pages % 10 == 0 {
             eprintln!("listing: {} databases found", databases.len());
         }
     }
-    databases.sort_by(|a, b| a["path"].as_str().cmp(&b["path"].as_str()));
+    databases.sort_by(|a, b| a.path.cmp(&b.path));
     if json {
         return output::json(&json!({ "databases": databases }));
     }
     let heading =
         ["PATH", "SIZE", "STORED", "LAST COMMIT", "RESTORABLE FROM", "WINDOW", "BRANCHES", "BRANCH OF", "EXPIRES"];
     columns(&heading, &Vec::from_iter(databases.iter().map(row)))?;
-    for database in databases.iter().filter(|database| !database["error"].is_null()) {
-        eprintln!("{}: {}", text(&database["path"]), text(&database["error"]));
+    for database in databases.iter().filter(|database| database.error.is_some()) {
+        eprintln!("{}: {}", text(&database.path), text(&database.error));
     }
     Ok(())
 }
 
-fn row(database: &Value) -> Vec<String> {
-    let size = |name: &str| database[name].as_u64().map_or_else(|| "-".to_owned(), output::bytes);
-    let point = |name: &str| match database[name]["time_ms"].as_u64() {
-        Some(ms) => format!("{} ({})", database[name]["commit"], output::time(ms)),
-        None => text(&database[name]["commit"]),
+fn row(database: &Database) -> Vec<String> {
+    let point = |point: &Point| match point.time_ms {
+        Some(ms) => format!("{} ({})", point.commit, output::time(ms)),
+        None => point.commit.to_string(),
     };
-    let has_window = !database["last"].is_null();
-    vec![
-        text(&database["path"]),
-        if database["deleted"] == true { "deleted".to_owned() } else { size("database_bytes") },
-        size("stored_bytes"),
-        point("last"),
-        point("oldest"),
-        if has_window { show_window(database["retention_ms"].as_u64()) } else { "-".to_owned() },
-        database["branches"].as_array().map_or(0, Vec::len).to_string(),
-        text(&database["source"]),
-        database["expires_at_ms"].as_u64().map_or_else(|| "-".to_owned(), output::time),
-    ]
+    let contents = database.contents.as_ref();
+    let size = contents.and_then(|contents| contents.database_bytes).map(output::bytes);
+    let cells = [
+        Some(database.path.clone()),
+        if database.deleted { Some("deleted".to_owned()) } else { size },
+        Some(output::bytes(database.stored_bytes)),
+        contents.and_then(|contents| contents.last.as_ref()).map(point),
+        contents.and_then(|contents| contents.oldest.as_ref()).map(point),
+        contents.filter(|contents| contents.last.is_some()).map(|contents| show_window(contents.retention_ms)),
+        Some(database.branches.len().to_string()),
+        database.source.clone(),
+        contents.and_then(|contents| contents.expires_at_ms).map(output::time),
+    ];
+    cells.iter().map(text).collect()
 }

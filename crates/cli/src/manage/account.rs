@@ -3,8 +3,10 @@
 
 use super::arguments::AccountCommand;
 use super::{Server, columns, joined, segment, text};
-use crate::output;
+use crate::{output, response};
 use anyhow::Result;
+use highwater_api::access::{Account, Accounts};
+use highwater_api::usage::{ResourceUsage, Usage};
 use highwater_client::{Nodes, Verb};
 use serde_json::{Value, json};
 
@@ -38,7 +40,7 @@ pub fn run(command: AccountCommand, nodes: &Nodes) -> Result<()> {
             if target.json {
                 return output::json(&account);
             }
-            println!("the account {} is deleted", text(&account["name"]));
+            println!("the account {} is deleted", response::parse::<Account>(&account)?.name);
             Ok(())
         }
         AccountCommand::Usage { name, target } => {
@@ -47,11 +49,11 @@ pub fn run(command: AccountCommand, nodes: &Nodes) -> Result<()> {
             if target.json {
                 return output::json(&usage);
             }
-            let row = |resource: &Value| {
-                let limit = resource["limit"].as_u64().map_or_else(|| "none".to_owned(), |limit| limit.to_string());
-                vec![text(&resource["name"]), text(&resource["used"]), limit]
+            let row = |resource: &ResourceUsage| {
+                let limit = resource.limit.map_or_else(|| "none".to_owned(), |limit| limit.to_string());
+                vec![text(&resource.name), text(&resource.used), limit]
             };
-            let rows: Vec<_> = usage["resources"].as_array().into_iter().flatten().map(row).collect();
+            let rows: Vec<_> = response::parse::<Usage>(&usage)?.resources.iter().map(row).collect();
             columns(&["RESOURCE", "USED", "LIMIT"], &rows)
         }
         AccountCommand::List { target } => {
@@ -59,13 +61,11 @@ pub fn run(command: AccountCommand, nodes: &Nodes) -> Result<()> {
             if target.json {
                 return output::json(&answer);
             }
-            let stored =
-                |account: &Value| account["stored_bytes"].as_u64().map_or_else(|| "-".to_owned(), output::bytes);
-            let row = |account: &Value| {
-                let (name, plan, state) = (text(&account["name"]), text(&account["plan"]), text(&account["state"]));
-                vec![name, plan, state, stored(account), joined(&account["buckets"], "-")]
+            let row = |account: &Account| {
+                let (name, plan, state) = (text(&account.name), text(&account.plan), text(&account.state));
+                vec![name, plan, state, output::bytes(account.stored_bytes), joined(&account.buckets, "-")]
             };
-            let rows: Vec<_> = answer["accounts"].as_array().into_iter().flatten().map(row).collect();
+            let rows: Vec<_> = response::parse::<Accounts>(&answer)?.accounts.iter().map(row).collect();
             columns(&["NAME", "PLAN", "STATE", "STORED", "BUCKETS"], &rows)
         }
     }
@@ -75,10 +75,7 @@ fn print_account(account: &Value, json: bool) -> Result<()> {
     if json {
         return output::json(account);
     }
-    let (name, plan, state) = (text(&account["name"]), text(&account["plan"]), text(&account["state"]));
-    println!(
-        "the account {name} is {state}, on the plan {plan}, with the buckets {}",
-        joined(&account["buckets"], "none")
-    );
+    let Account { name, plan, state, buckets, .. } = response::parse(account)?;
+    println!("the account {name} is {state}, on the plan {plan}, with the buckets {}", joined(&buckets, "none"));
     Ok(())
 }

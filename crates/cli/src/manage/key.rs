@@ -4,9 +4,10 @@ use super::arguments::{KeyCommand, Target};
 use super::{Server, columns, joined, segment, text};
 use crate::arguments::ServeArguments;
 use crate::exit::{self, Status};
-use crate::output;
+use crate::{output, response};
 use crate::{serve, values};
 use anyhow::{Context as _, Result, bail};
+use highwater_api::access::{Key, Keys};
 use highwater_base::{Clock as _, Millis, Random as _};
 use highwater_client::{Nodes, Verb};
 use highwater_control::{Command, CreateKey, Credential, KeyId, Machine, Operation, Outcome, Scope, Scopes};
@@ -150,13 +151,8 @@ impl NewKey {
 /// A new key, as the server would describe it.
 fn describe(credential: &Credential, outcome: Outcome) -> Result<Value> {
     let Outcome::Key(key) = outcome else { bail!("unexpected result while creating the key") };
-    let scopes: Vec<&str> = key.scopes.iter().map(|scope| scope.name()).collect();
-    let spelled = credential.clone().with_id(key.id).reveal();
-    Ok(json!({
-        "id": key.id.to_string(), "key": spelled, "scopes": scopes, "prefixes": key.prefixes,
-        "account": key.account, "note": key.note, "state": "active", "created_ms": key.created.0,
-        "expires_ms": key.expires.map(|at| at.0), "revoked_ms": null, "sqs_access_key_id": null,
-    }))
+    let secret = credential.clone().with_id(key.id).reveal();
+    Ok(json!(Key { key: Some(secret), ..highwater_http::describe_key(&key, key.created) }))
 }
 
 fn create(new: &NewKey, target: &Target, nodes: &Nodes) -> Result<()> {
@@ -172,12 +168,13 @@ fn show(created: &Value, json: bool) -> Result<()> {
     if json {
         return output::json(created);
     }
-    println!("{}", text(&created["key"]));
+    let created: Key = response::parse(created)?;
+    println!("{}", text(&created.key));
     eprintln!(
         "highwater: the key {} may {} {}; it is shown only once",
-        text(&created["id"]),
-        joined(&created["scopes"], "nothing"),
-        describe_paths(created)
+        text(&created.id),
+        joined(&created.scopes, "nothing"),
+        describe_paths(&created)
     );
     Ok(())
 }
@@ -187,20 +184,21 @@ fn show_sqs(key: &Value, json: bool) -> Result<()> {
     if json {
         return output::json(key);
     }
-    println!("AWS_ACCESS_KEY_ID={}", text(&key["sqs_access_key_id"]));
-    println!("AWS_SECRET_ACCESS_KEY={}", text(&key["sqs_secret_access_key"]));
+    let key: Key = response::parse(key)?;
+    println!("AWS_ACCESS_KEY_ID={}", text(&key.sqs_access_key_id));
+    println!("AWS_SECRET_ACCESS_KEY={}", text(&key.sqs_secret_access_key));
     eprintln!(
         "highwater: this replaces any earlier SQS credential of the key {}; the secret is shown only once",
-        text(&key["id"])
+        text(&key.id)
     );
     Ok(())
 }
 
 /// Describes the paths that a key covers.
-fn describe_paths(key: &Value) -> String {
-    let prefixes = joined(&key["prefixes"], "");
+fn describe_paths(key: &Key) -> String {
+    let prefixes = joined(&key.prefixes, "");
     let below = if prefixes.is_empty() { "everywhere".to_owned() } else { format!("at and below {prefixes}") };
-    match key["account"].as_str() {
+    match &key.account {
         Some(account) if prefixes.is_empty() => format!("in the buckets of the account {account}"),
         Some(account) => format!("{below}, within the buckets of the account {account}"),
         None => below,
@@ -212,20 +210,20 @@ fn list(target: &Target, nodes: &Nodes) -> Result<()> {
     if target.json {
         return output::json(&answer);
     }
-    let row = |key: &Value| {
-        let note = text(&key["note"]);
+    let row = |key: &Key| {
+        let note = text(&key.note);
         vec![
-            text(&key["id"]),
-            text(&key["state"]),
-            joined(&key["scopes"], "-"),
-            joined(&key["prefixes"], if key["account"].is_null() { "everywhere" } else { "its buckets" }),
-            text(&key["account"]),
-            key["expires_ms"].as_u64().map_or_else(|| "never".to_owned(), output::time),
-            text(&key["sqs_access_key_id"]),
+            text(&key.id),
+            text(&key.state),
+            joined(&key.scopes, "-"),
+            joined(&key.prefixes, if key.account.is_none() { "everywhere" } else { "its buckets" }),
+            text(&key.account),
+            key.expires_ms.map_or_else(|| "never".to_owned(), output::time),
+            text(&key.sqs_access_key_id),
             note,
         ]
     };
-    let rows: Vec<_> = answer["keys"].as_array().into_iter().flatten().map(row).collect();
+    let rows: Vec<_> = response::parse::<Keys>(&answer)?.keys.iter().map(row).collect();
     columns(&["ID", "STATE", "SCOPES", "PREFIXES", "ACCOUNT", "EXPIRES", "SQS ACCESS KEY", "NOTE"], &rows)
 }
 
@@ -233,8 +231,9 @@ fn print_change(key: &Value, what: &str, json: bool) -> Result<()> {
     if json {
         return output::json(key);
     }
-    let end = key["expires_ms"].as_u64().map_or(String::new(), |ms| format!(" (expires: {})", output::time(ms)));
-    println!("the key {} {what}{end}", text(&key["id"]));
+    let key: Key = response::parse(key)?;
+    let end = key.expires_ms.map_or(String::new(), |ms| format!(" (expires: {})", output::time(ms)));
+    println!("the key {} {what}{end}", text(&key.id));
     Ok(())
 }
 

@@ -11,8 +11,11 @@ use crate::setup::NO_RESPONSE;
 use crate::{output, setup};
 use anyhow::{Context as _, Result};
 use arguments::Target;
+use highwater_client::error_body::ErrorBody;
+use highwater_client::queue::Problem;
 use highwater_client::{Client, Mistake, Nodes, Options, TokenSource, Unanswered, Verb, Why};
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 pub use account::run as account;
@@ -77,14 +80,13 @@ impl Server {
             return serde_json::from_slice(&answer.body)
                 .with_context(|| format!("{url}: the response is not JSON; check that this is a Highwater server"));
         }
-        let said: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         // The queue API responds with problem details.
-        let code = said["error"]["code"].as_str().or(said["code"].as_str());
-        let message = said["error"]["message"].as_str().or(said["detail"].as_str()).map(output::escape);
-        let said = match (code, message) {
-            (Some(code), Some(message)) => format!("{code}: {message}"),
-            (Some(code), None) => code.to_owned(),
-            _ => format!("status {}", answer.status),
+        let problem = serde_json::from_slice(&answer.body)
+            .map(|Problem { code, detail, .. }| ErrorBody { code, message: detail });
+        let said = match ErrorBody::parse(&answer.body).or(problem.ok()) {
+            Some(ErrorBody { code, message }) if message.is_empty() => code,
+            Some(ErrorBody { code, message }) => format!("{code}: {}", output::escape(&message)),
+            None => format!("status {}", answer.status),
         };
         let status = match answer.status {
             404 => Status::NotFound,
@@ -132,15 +134,14 @@ pub fn columns(heading: &[&str], rows: &[Vec<String>]) -> Result<()> {
 }
 
 /// The texts of a list, joined for a column.
-fn joined(list: &Value, none: &str) -> String {
-    let texts: Vec<&str> = list.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+fn joined(texts: &[String], none: &str) -> String {
     if texts.is_empty() { none.to_owned() } else { texts.join(",") }
 }
 
 /// A value as one line that is safe to print.
-pub fn text(value: &Value) -> String {
-    match value {
-        Value::String(text) => output::escape(text),
+pub fn text(value: &impl Serialize) -> String {
+    match json!(value) {
+        Value::String(text) => output::escape(&text),
         Value::Null => "-".to_owned(),
         other => other.to_string(),
     }

@@ -3,8 +3,9 @@
 use super::arguments::{Limits, PlanCommand};
 use super::{Server, columns, segment, text};
 use crate::exit::{self, Status};
-use crate::{output, values};
+use crate::{output, response, values};
 use anyhow::Result;
+use highwater_api::access::{Plan, Plans};
 use highwater_client::{Nodes, Verb};
 use highwater_control::Resource;
 use serde_json::{Value, json};
@@ -12,6 +13,11 @@ use serde_json::{Value, json};
 /// The limits without a default, as the server names them.
 const LIMITS: [&str; 5] =
     ["storage_bytes_max", "requests_per_second", "requests_burst", "append_bytes_per_second", "replicas"];
+
+/// The values of [`LIMITS`].
+fn limits(plan: &Plan) -> [Option<u64>; 5] {
+    [plan.storage_bytes_max, plan.requests_per_second, plan.requests_burst, plan.append_bytes_per_second, plan.replicas]
+}
 
 /// Runs one command.
 pub fn run(command: PlanCommand, nodes: &Nodes) -> Result<()> {
@@ -34,7 +40,7 @@ pub fn run(command: PlanCommand, nodes: &Nodes) -> Result<()> {
             if target.json {
                 return output::json(&plan);
             }
-            println!("the plan {} is deleted", text(&plan["name"]));
+            println!("the plan {} is deleted", response::parse::<Plan>(&plan)?.name);
             Ok(())
         }
         PlanCommand::List { target } => {
@@ -42,12 +48,12 @@ pub fn run(command: PlanCommand, nodes: &Nodes) -> Result<()> {
             if target.json {
                 return output::json(&answer);
             }
-            let row = |plan: &Value| {
+            let row = |plan: &Plan| {
                 let counts = changed_counts(plan).collect::<Vec<_>>().join(", ");
                 let counts = if counts.is_empty() { "defaults".to_owned() } else { counts };
-                std::iter::once("name").chain(LIMITS).map(|name| text(&plan[name])).chain([counts]).collect()
+                std::iter::once(plan.name.clone()).chain(limits(plan).iter().map(text)).chain([counts]).collect()
             };
-            let rows: Vec<Vec<String>> = answer["plans"].as_array().into_iter().flatten().map(row).collect();
+            let rows: Vec<Vec<String>> = response::parse::<Plans>(&answer)?.plans.iter().map(row).collect();
             columns(
                 &["NAME", "STORAGE BYTES", "REQUESTS/S", "BURST", "APPEND BYTES/S", "REPLICAS", "OTHER LIMITS"],
                 &rows,
@@ -76,9 +82,9 @@ impl Limits {
 }
 
 /// The limits of counted resources that differ from their defaults.
-fn changed_counts(plan: &Value) -> impl Iterator<Item = String> {
+fn changed_counts(plan: &Plan) -> impl Iterator<Item = String> {
     Resource::ALL.iter().filter_map(|resource| {
-        let limit = plan.get(resource.field()).filter(|limit| **limit != resource.default_limit())?;
+        let limit = plan.counts.get(resource.field()).filter(|limit| **limit != resource.default_limit())?;
         Some(format!("{} {}", resource.field(), if limit.is_null() { "none".to_owned() } else { text(limit) }))
     })
 }
@@ -87,9 +93,10 @@ fn print_plan(plan: &Value, json: bool) -> Result<()> {
     if json {
         return output::json(plan);
     }
-    let set = LIMITS.iter().filter(|name| !plan[**name].is_null()).map(|name| format!("{name} {}", plan[*name]));
+    let plan: &Plan = &response::parse(plan)?;
+    let set = LIMITS.iter().zip(limits(plan)).filter_map(|(name, limit)| Some(format!("{name} {}", limit?)));
     let set: Vec<String> = set.chain(changed_counts(plan)).collect();
     let set = if set.is_empty() { "the default limits".to_owned() } else { set.join(", ") };
-    println!("the plan {}: {set}", text(&plan["name"]));
+    println!("the plan {}: {set}", plan.name);
     Ok(())
 }

@@ -5,8 +5,9 @@ use super::{identity, import, repair};
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
-use crate::output;
+use crate::{output, response};
 use anyhow::{Context as _, Result};
+use highwater_api::pds::{Account, Accounts, CreatedAccount, Position, Verification};
 use highwater_client::Verb;
 use serde_json::{Value, json};
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
@@ -63,31 +64,31 @@ fn create(handle: Option<String>, password: Option<String>, activate: bool, targ
     if target.json {
         return output::json(&created);
     }
+    let created: CreatedAccount = response::parse(&created)?;
     output::table(&[
-        ("did", text(&created["did"])),
-        ("handle", text(&created["handle"])),
-        ("password", text(&created["password"])),
+        ("did", text(&created.did)),
+        ("handle", text(&created.handle)),
+        ("password", text(&created.password)),
     ])?;
     // The public URL may differ from the one that the operator used.
-    let service = text(&created["service"]);
+    let service = text(&created.service);
     eprintln!("highwater: the password is shown only once; use it to log in at {service}");
-    if created["verification"].is_object() {
-        let [name, value, url] = ["txt_name", "txt_value", "url"].map(|field| text(&created["verification"][field]));
+    if let Some(Verification { txt_name: name, txt_value: value, url }) = &created.verification {
         eprintln!(
             "highwater: the account is inactive until its handle is verified. Add the DNS record\n  {name} TXT \"{value}\"\n\
          or serve the DID at {url}, then run\n  highwater pds account activate {}",
-            text(&created["handle"])
+            text(&created.handle)
         );
     }
     Ok(())
 }
 
 /// Formats an account's status (`position` in the API): `active`, or why it is not.
-pub fn position(value: &Value) -> String {
-    match (value["active"].as_bool(), value["status"].as_str()) {
-        (Some(true), _) => "active".to_owned(),
-        (Some(false), Some(status)) => status.to_owned(),
-        _ => "-".to_owned(),
+pub fn position(position: &Option<Position>) -> String {
+    match position {
+        Some(position) if position.active => "active".to_owned(),
+        Some(position) => text(&position.status),
+        None => "-".to_owned(),
     }
 }
 
@@ -96,18 +97,11 @@ fn list(target: &Target) -> Result<()> {
     if target.json {
         return output::json(&answer);
     }
-    let row = |account: &Value| {
-        let (now, announced) = (position(&account["position"]), announcement(account));
-        vec![
-            text(&account["handle"]),
-            text(&account["did"]),
-            text(&account["state"]),
-            now,
-            announced,
-            text(&account["rev"]),
-        ]
+    let row = |account: &Account| {
+        let (now, announced) = (position(&account.position), announcement(account));
+        vec![text(&account.handle), text(&account.did), text(&account.state), now, announced, text(&account.rev)]
     };
-    let rows: Vec<_> = answer["accounts"].as_array().into_iter().flatten().map(row).collect();
+    let rows: Vec<_> = response::parse::<Accounts>(&answer)?.accounts.iter().map(row).collect();
     columns(&["HANDLE", "DID", "STATE", "POSITION", "ANNOUNCED", "REV"], &rows)
 }
 
@@ -116,22 +110,23 @@ fn show(one: &AccountArguments) -> Result<()> {
     if one.target.json {
         return output::json(&account);
     }
+    let account: Account = response::parse(&account)?;
     output::table(&[
-        ("handle", text(&account["handle"])),
-        ("did", text(&account["did"])),
-        ("state", text(&account["state"])),
-        ("position", position(&account["position"])),
+        ("handle", text(&account.handle)),
+        ("did", text(&account.did)),
+        ("state", text(&account.state)),
+        ("position", position(&account.position)),
         ("announced", announcement(&account)),
-        ("head", text(&account["head"])),
-        ("rev", text(&account["rev"])),
-        ("blobs", output::bytes(account["blob_bytes"].as_u64().unwrap_or(0))),
-        ("created", output::time(account["created_ms"].as_u64().unwrap_or(0))),
+        ("head", text(&account.head)),
+        ("rev", text(&account.rev)),
+        ("blobs", text(&account.blob_bytes.map(output::bytes))),
+        ("created", output::time(account.created_ms)),
     ])
 }
 
 /// Describes the status last announced on the firehose, and whether a newer one is waiting to be announced.
-fn announcement(account: &Value) -> String {
-    let (now, announced) = (position(&account["position"]), position(&account["announced"]));
+fn announcement(account: &Account) -> String {
+    let (now, announced) = (position(&account.position), position(&account.announced));
     if now == announced { announced } else { format!("{announced} (announcement pending)") }
 }
 
@@ -154,12 +149,13 @@ fn print_result(account: &Value, target: &Target) -> Result<()> {
     if target.json {
         return output::json(account);
     }
-    let (handle, did, state) = (text(&account["handle"]), text(&account["did"]), text(&account["state"]));
+    let account: Account = response::parse(account)?;
+    let (handle, did, state) = (text(&account.handle), text(&account.did), text(&account.state));
     println!("{handle} ({did}) is {state}");
-    if account["changed"] == false {
+    if account.changed == Some(false) {
         eprintln!("highwater: nothing was changed: the account was already in that state");
     }
-    if account["position"] != account["announced"] {
+    if account.position != account.announced {
         eprintln!(
             "highwater: the change applies, but the WAL had no space to announce it; it is announced with the next \
              change or restart"
@@ -170,8 +166,8 @@ fn print_result(account: &Value, target: &Target) -> Result<()> {
 
 fn decommission(one: &AccountArguments, yes: bool) -> Result<()> {
     let server = Server::new(&one.target)?;
-    let account = server.get(&account_path(&one.account))?;
-    let (handle, did) = (text(&account["handle"]), text(&account["did"]));
+    let account: Account = response::parse(&server.get(&account_path(&one.account))?)?;
+    let (handle, did) = (text(&account.handle), text(&account.did));
     if !yes {
         eprintln!("{handle} ({did}) will no longer be served. This cannot be undone.");
         super::confirm(&handle, "nothing was changed")?;
@@ -182,8 +178,8 @@ fn decommission(one: &AccountArguments, yes: bool) -> Result<()> {
 
 fn erase(one: &AccountArguments, yes: bool) -> Result<()> {
     let server = Server::new(&one.target)?;
-    let account = server.get(&account_path(&one.account))?;
-    let (handle, did) = (text(&account["handle"]), text(&account["did"]));
+    let account: Account = response::parse(&server.get(&account_path(&one.account))?)?;
+    let (handle, did) = (text(&account.handle), text(&account.did));
     if !yes {
         eprintln!("{handle} ({did}) will permanently lose its records, blobs and signing key.");
         super::confirm(&handle, "nothing was erased")?;

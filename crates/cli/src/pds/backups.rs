@@ -4,7 +4,7 @@ use super::restored::{self, Lost};
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, text};
-use crate::output;
+use crate::{output, response};
 use anyhow::{Context as _, Result};
 use highwater_base::Random as _;
 use highwater_client::Verb;
@@ -26,10 +26,11 @@ pub fn backup(to: &Path, target: &Target) -> Result<()> {
     if target.json {
         return output::json(&created);
     }
+    let created: highwater_api::pds::Backup = response::parse(&created)?;
     output::table(&[
-        ("backup", text(&created["backup"])),
-        ("files", text(&created["files"])),
-        ("bytes", output::bytes(created["bytes"].as_u64().unwrap_or(0))),
+        ("backup", text(&created.backup)),
+        ("files", text(&created.files)),
+        ("bytes", output::bytes(created.bytes)),
     ])
 }
 

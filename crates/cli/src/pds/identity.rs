@@ -4,43 +4,47 @@ use super::account::{account_path, path};
 use super::arguments::AccountArguments;
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, text};
-use crate::output;
+use crate::{output, response};
 use anyhow::Result;
+use highwater_api::pds::{Account, Invite, RevokedSession, RotatedKey, Session, Sessions, Token};
 use highwater_client::Verb;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// Posts a request, and prints the response or one of its fields.
-fn post(target: &Target, path: &str, body: &Value, field: &str) -> Result<()> {
+fn post<T: DeserializeOwned>(target: &Target, path: &str, body: &Value, field: fn(T) -> String) -> Result<()> {
     let response = Server::new(target)?.change(Verb::Post, path, body)?;
     if target.json {
         return output::json(&response);
     }
-    println!("{}", text(&response[field]));
+    println!("{}", text(&field(response::parse(&response)?)));
     Ok(())
 }
 
 pub fn invite(uses: u64, target: &Target) -> Result<()> {
-    post(target, "/v1/pds/invites", &json!({ "uses": uses }), "code")
+    post(target, "/v1/pds/invites", &json!({ "uses": uses }), |invite: Invite| text(&invite.code))
 }
 
 pub fn token(one: &AccountArguments, purpose: &str) -> Result<()> {
-    post(&one.target, &path(&one.account, "token"), &json!({ "purpose": purpose }), "token")
+    post(&one.target, &path(&one.account, "token"), &json!({ "purpose": purpose }), |issued: Token| issued.token)
 }
 
 pub fn set_handle(one: &AccountArguments, handle: &str) -> Result<()> {
-    post(&one.target, &path(&one.account, "handle"), &json!({ "handle": handle }), "handle")
+    post(&one.target, &path(&one.account, "handle"), &json!({ "handle": handle }), |account: Account| account.handle)
 }
 
 pub fn rotate_key(one: &AccountArguments) -> Result<()> {
-    post(&one.target, &path(&one.account, "rotate-key"), &json!({}), "key")
+    post(&one.target, &path(&one.account, "rotate-key"), &json!({}), |rotated: RotatedKey| rotated.key)
 }
 
 pub fn disable_two_factor(one: &AccountArguments) -> Result<()> {
-    post(&one.target, &path(&one.account, "disable-2fa"), &json!({}), "handle")
+    post(&one.target, &path(&one.account, "disable-2fa"), &json!({}), |account: Account| account.handle)
 }
 
 pub fn revoke(one: &AccountArguments, session: &str) -> Result<()> {
-    post(&one.target, &path(&one.account, "revoke"), &json!({ "session": session }), "revoked")
+    post(&one.target, &path(&one.account, "revoke"), &json!({ "session": session }), |session: RevokedSession| {
+        session.revoked
+    })
 }
 
 pub fn sessions(one: &AccountArguments) -> Result<()> {
@@ -48,7 +52,7 @@ pub fn sessions(one: &AccountArguments) -> Result<()> {
     if one.target.json {
         return output::json(&response);
     }
-    let row = |session: &Value| ["id", "refreshed", "client", "scope"].map(|field| text(&session[field])).to_vec();
-    let rows: Vec<Vec<String>> = response["sessions"].as_array().into_iter().flatten().map(row).collect();
+    let row = |session: Session| vec![session.id, session.refreshed, session.client, session.scope];
+    let rows: Vec<Vec<String>> = response::parse::<Sessions>(&response)?.sessions.into_iter().map(row).collect();
     columns(&["SESSION", "REFRESHED", "CLIENT", "SCOPE"], &rows)
 }

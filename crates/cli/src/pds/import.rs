@@ -7,8 +7,9 @@ mod remote;
 use super::arguments::ImportArguments;
 use crate::exit::{self, Status};
 use crate::manage::{Server, segment, text};
-use crate::output;
+use crate::{output, response};
 use anyhow::{Context as _, Result, bail};
+use highwater_api::pds::{ImportState, Invite, Reclaimed};
 use highwater_client::Verb;
 use remote::{Rejected, Remote};
 use serde_json::{Value, json};
@@ -52,7 +53,7 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
     if !did.starts_with("did:plc:") {
         return Err(exit::with(Status::Wrong, format!("only a did:plc can move, and this account is {did}")));
     }
-    let mut new = Remote::new(&text(&server.get("/v1/pds/status")?["public_url"]));
+    let mut new = Remote::new(&super::status::fetch(&server)?.public_url);
     if new.get("server.describeServer", &[])?["did"] == old.get("server.describeServer", &[])?["did"] {
         return Err(exit::with(Status::Wrong, "--from names this server"));
     }
@@ -133,12 +134,12 @@ fn reclaim(
         return Ok(None);
     }
     let lost = json!({ "did": session["did"], "from": old.url, "handle": handle, "email": session["email"], "password": password });
-    let response = server.change(Verb::Post, "/v1/pds/reclaim", &lost)?;
-    if response["session"].is_object() {
+    let response: Reclaimed = response::parse(&server.change(Verb::Post, "/v1/pds/reclaim", &lost)?)?;
+    if let Some(session) = response.session {
         eprintln!("the account has another password here, and keeps it");
-        return Ok(Some(response["session"].clone()));
+        return Ok(Some(json!(session)));
     }
-    if response["reclaimed"] != true {
+    if !response.reclaimed {
         return Ok(None);
     }
     eprintln!("the DID already names this server, which lost the account; writes made here since the move are lost");
@@ -167,8 +168,8 @@ fn create_account(
     let granted = old.get("server.getServiceAuth", &query);
     let granted = granted.context("a move needs the account's own password, not an app password")?;
     let token = granted["token"].as_str().map(str::to_owned);
-    let invite = server.change(Verb::Post, "/v1/pds/invites", &json!({}))?;
-    let account = json!({ "did": session["did"], "handle": handle, "email": session["email"], "password": password, "inviteCode": invite["code"] });
+    let invite: Invite = response::parse(&server.change(Verb::Post, "/v1/pds/invites", &json!({}))?)?;
+    let account = json!({ "did": session["did"], "handle": handle, "email": session["email"], "password": password, "inviteCode": invite.code });
     let mut as_mover = new.clone();
     as_mover.token = token;
     as_mover.post("server.createAccount", &account).map_err(|error| {
@@ -188,7 +189,7 @@ impl Move {
     /// Refuses to overwrite a repository that has been active here, unless the old server is the DID's current host.
     fn check_replaceable(&self) -> Result<()> {
         let state = self.server.get(&format!("/v1/pds/accounts/{}/import", segment(&self.did)))?;
-        if state["is_copy"] == true || hosts_did(&self.old)? {
+        if response::parse::<ImportState>(&state)?.is_copy || hosts_did(&self.old)? {
             return Ok(());
         }
         let (did, url) = (&self.did, &self.old.url);

@@ -4,8 +4,9 @@ use super::arguments::RecoverArguments;
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, text};
-use crate::output;
+use crate::{output, response};
 use anyhow::Result;
+use highwater_api::pds::{Account, RepairPage};
 use highwater_client::Verb;
 use serde_json::json;
 
@@ -15,24 +16,23 @@ pub fn run(from: Option<&str>, dry_run: bool, target: &Target) -> Result<()> {
     let mut accounts = Vec::new();
     let mut checked = 0;
     loop {
-        let page = server.change(Verb::Post, "/v1/pds/repair", &request)?;
-        checked += page["checked"].as_u64().unwrap_or(0);
-        for account in page["accounts"].as_array().into_iter().flatten() {
+        let page: RepairPage = response::parse(&server.change(Verb::Post, "/v1/pds/repair", &request)?)?;
+        checked += page.checked;
+        for account in page.accounts {
             if !target.json {
-                let lines = account["actions"].as_array().into_iter().flatten().chain([&account["problem"]]);
-                for line in lines.filter(|line| line.is_string()) {
-                    println!("{} ({}): {}", text(&account["handle"]), text(&account["did"]), text(line));
+                for line in account.actions.iter().chain(&account.problem) {
+                    println!("{} ({}): {}", text(&account.handle), text(&account.did), text(line));
                 }
             }
-            accounts.push(account.clone());
+            accounts.push(account);
         }
-        if page["cursor"].is_null() {
+        if page.cursor.is_none() {
             break;
         }
         eprintln!("checked {checked} accounts");
-        request["cursor"] = page["cursor"].clone();
+        request["cursor"] = page.cursor.into();
     }
-    let remaining = accounts.iter().filter(|account| account["problem"].is_string()).count();
+    let remaining = accounts.iter().filter(|account| account.problem.is_some()).count();
     if target.json {
         output::json(&json!({ "checked": checked, "accounts": accounts }))?;
     } else {
@@ -51,7 +51,8 @@ pub fn recover(arguments: &RecoverArguments) -> Result<()> {
     if target.json {
         return output::json(&account);
     }
-    output::table(&["did", "handle", "state", "password"].map(|field| (field, text(&account[field]))))?;
+    let Account { did, handle, state, password, .. } = response::parse(&account)?;
+    output::table(&[("did", did), ("handle", handle), ("state", state), ("password", text(&password))])?;
     eprintln!("highwater: the password is shown only once, and gives control of this identity");
     Ok(())
 }

@@ -10,12 +10,16 @@ mod task;
 mod work;
 
 use crate::exit::{self, Status};
-use crate::setup;
+use crate::{output, response, setup};
 use anyhow::{Result, ensure};
 use arguments::{Connection, QueueCommand as Command};
 use clap::Subcommand;
+use highwater_api::messages::MessagePage;
+use highwater_api::problem::Kind;
+use highwater_api::queues::QueuePage;
 use highwater_client::queue::{Method, QueueError, Queues, Receive, Settle, path, segment};
 use highwater_client::{Client, Options};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -44,7 +48,7 @@ fn with_status(error: anyhow::Error, url: &str) -> anyhow::Error {
                 429 | 503 | 507 => Status::Later,
                 _ => Status::Failed,
             };
-            let advice = if problem.code == "plan_limit" { "" } else { setup::advice(url, problem.status) };
+            let advice = if problem.code == Kind::PlanLimit.name() { "" } else { setup::advice(url, problem.status) };
             exit::with(status, format!("{error:#}{advice}"))
         }
         // Not `Later`, which tells scripts that nothing was done.
@@ -71,29 +75,16 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         Command::Delete { name } => request(Method::DELETE, &name, "", Value::Null)?,
         Command::List { prefix } => {
             let target = format!("/v1/queues?prefix={}", segment(&prefix.unwrap_or_default()));
-            let columns = [
-                "name",
-                "spool",
-                "stats/ready",
-                "stats/delayed",
-                "stats/leased",
-                "stats/dead",
-                "stats/bytes",
-                "paused",
-            ];
-            return print::list("queues", &pages(queues, &target, "queues", usize::MAX)?, &columns, json);
+            let all = pages(queues, &target, "queues", usize::MAX, |page: QueuePage| page.cursor)?;
+            return response::print(&all, json, |all: QueuePage| print::queues(all.queues));
         }
         Command::Send(send) => return send::run(send, queues, json),
         Command::Work(work) => return work::run(&work, queues),
         Command::Receive { name, max, wait_seconds, lease } => {
             let receive =
                 Receive { max: Some(max), wait_seconds, lease_seconds: lease.lease_seconds, groups: lease.group };
-            return print::list(
-                "messages",
-                &json!(queues.receive(&name, &receive)?),
-                &["id", "attempts", "lease", "body"],
-                json,
-            );
+            let messages = queues.receive(&name, &receive)?;
+            return if json { output::json(&json!({ "messages": messages })) } else { print::received(&messages) };
         }
         Command::Ack { name, lease } => settle(&name, lease, Settle::Ack)?,
         Command::Nack { name, lease, delay_seconds, reason } => {
@@ -104,12 +95,8 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         Command::DeadLetter { name, lease, reason } => settle(&name, lease, Settle::DeadLetter { reason })?,
         Command::Browse { name, state, limit } => {
             let target = path(&name, "/messages?") + &state.map(|state| format!("state={state}")).unwrap_or_default();
-            let messages = pages(queues, &target, "messages", limit)?;
-            let mut columns = vec!["id", "state", "attempts", "sentAt", "reason", "body"];
-            if messages.as_array().is_some_and(|all| all.iter().any(|message| message["sourceQueue"].is_string())) {
-                columns.splice(4..4, ["sourceQueue", "sourceAttempts"]);
-            }
-            return print::list("messages", &messages, &columns, json);
+            let all = pages(queues, &target, "messages", limit, |page: MessagePage| page.cursor)?;
+            return response::print(&all, json, |all: MessagePage| print::messages(&all.messages));
         }
         Command::DeleteMessage { name, id } => request(Method::DELETE, &name, &format!("/messages/{id}"), Value::Null)?,
         Command::Purge { name, clear_dedup } => {
@@ -126,8 +113,7 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         }
         Command::Schedules { name } => {
             let listed = queues.get(&path(&name, "/schedules"))?;
-            let columns = ["name", "cron", "timeZone", "nextAt", "lastAt", "body"];
-            return print::list("schedules", &listed["schedules"], &columns, json);
+            return response::print(&listed, json, print::schedules);
         }
         Command::Unschedule { name, schedule } => {
             request(Method::DELETE, &name, &format!("/schedules/{}", segment(&schedule)), Value::Null)?
@@ -148,12 +134,7 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         }
         Command::Tasks { name } => {
             let listed = queues.get(&path(&name, "/tasks"))?;
-            return print::list(
-                "tasks",
-                &listed["tasks"],
-                &["id", "kind", "state", "to", "moved", "total", "reason"],
-                json,
-            );
+            return response::print(&listed, json, print::tasks);
         }
         Command::Task { id, cancel } => {
             let method = if cancel { Method::DELETE } else { Method::GET };
@@ -163,13 +144,20 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
     print::fields(&result, json)
 }
 
-fn pages(queues: &Queues, target: &str, field: &str, limit: usize) -> Result<Value> {
+/// Joins the lists named `field` into one page, and keeps their items as they came.
+fn pages<P: DeserializeOwned>(
+    queues: &Queues,
+    target: &str,
+    field: &str,
+    limit: usize,
+    cursor_of: fn(P) -> Option<String>,
+) -> Result<Value> {
     let mut all = Vec::new();
     let mut cursor = Some(String::new());
     while let Some(from) = cursor.filter(|_| all.len() < limit) {
         let page = queues.get(&format!("{target}&limit={}{from}", (limit - all.len()).min(100)))?;
         all.extend(page[field].as_array().into_iter().flatten().cloned());
-        cursor = page["cursor"].as_str().map(|next| format!("&cursor={}", segment(next)));
+        cursor = cursor_of(response::parse(&page)?).map(|next| format!("&cursor={}", segment(&next)));
     }
-    Ok(all.into())
+    Ok(json!({ field: all }))
 }

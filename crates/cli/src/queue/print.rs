@@ -2,11 +2,16 @@
 
 use crate::{manage, output};
 use anyhow::Result;
-use serde_json::{Value, json};
+use highwater_api::messages::{Encoding, Message, Schedule, Schedules};
+use highwater_api::queues::{ListedQueue, Tasks};
+use highwater_api::spools::{Spool, Spools};
+use highwater_client::queue::{self, Body};
+use serde::Serialize;
+use serde_json::Value;
 
 const CELL_CHARS_MAX: usize = 200;
 
-fn cell(value: &Value) -> String {
+fn cell(value: &impl Serialize) -> String {
     let text = manage::text(value);
     match text.char_indices().nth(CELL_CHARS_MAX) {
         Some((end, _)) => format!("{}... (see --json)", &text[..end]),
@@ -14,7 +19,7 @@ fn cell(value: &Value) -> String {
     }
 }
 
-/// The fields of an object, then those of its `stats`. Lists are left to [`list`].
+/// The fields of an object, then those of its `stats`. Lists are left out.
 pub fn fields(value: &Value, json: bool) -> Result<()> {
     if json {
         return output::json(value);
@@ -24,18 +29,132 @@ pub fn fields(value: &Value, json: bool) -> Result<()> {
     output::table(&Vec::from_iter(shown.map(|(name, value)| (name.as_str(), cell(value)))))
 }
 
-/// One row per item. A column is a path into the item, such as `stats/ready`.
-pub fn list(name: &str, items: &Value, columns: &[&str], json: bool) -> Result<()> {
-    if json {
-        return output::json(&json!({name: items}));
+/// A heading, and the function that gives each row's cell.
+type Column<T> = (&'static str, fn(&T) -> String);
+
+fn table<T>(items: &[T], columns: &[Column<T>]) -> Result<()> {
+    let row = |item| columns.iter().map(|(_, cell)| cell(item)).collect();
+    let heading = Vec::from_iter(columns.iter().map(|(heading, _)| *heading));
+    manage::columns(&heading, &Vec::from_iter(items.iter().map(row)))
+}
+
+pub fn queues(queues: Vec<ListedQueue>) -> Result<()> {
+    let heading = ["name", "spool", "ready", "delayed", "leased", "dead", "bytes", "paused"];
+    let row = |queue| match queue {
+        ListedQueue::Available(queue) => {
+            let stats = queue.stats;
+            let counts = [stats.ready, stats.delayed, stats.leased, stats.dead, stats.bytes];
+            [queue.name, queue.spool].into_iter().chain(counts.iter().map(cell)).chain([cell(&queue.paused)]).collect()
+        }
+        ListedQueue::Unavailable(queue) => {
+            let mut row = vec![queue.name, queue.spool];
+            row.resize(heading.len(), "-".to_owned());
+            row
+        }
+    };
+    manage::columns(&heading, &Vec::from_iter(queues.into_iter().map(row)))
+}
+
+pub fn received(messages: &[queue::Message]) -> Result<()> {
+    fn body(message: &queue::Message) -> (Encoding, &String) {
+        match &message.body {
+            Body::Text(text) => (Encoding::Text, text),
+            Body::Base64(text) => (Encoding::Base64, text),
+        }
     }
-    let mut columns = columns.to_vec();
-    let has_binary = items.as_array().into_iter().flatten().any(|item| item["encoding"] == "base64");
-    if let Some(body) = columns.iter().position(|path| *path == "body").filter(|_| has_binary) {
-        columns.insert(body, "encoding");
+    let mut columns: Vec<Column<queue::Message>> =
+        vec![("id", |row| cell(&row.id)), ("attempts", |row| cell(&row.attempts)), ("lease", |row| cell(&row.lease))];
+    if messages.iter().any(|message| body(message).0 == Encoding::Base64) {
+        columns.push(("encoding", |row| cell(&body(row).0)));
     }
-    let row =
-        |item: &Value| columns.iter().map(|path| cell(path.split('/').fold(item, |at, name| &at[name]))).collect();
-    let heading = Vec::from_iter(columns.iter().filter_map(|path| path.rsplit('/').next()));
-    manage::columns(&heading, &Vec::from_iter(items.as_array().into_iter().flatten().map(row)))
+    columns.push(("body", |row| cell(body(row).1)));
+    table(messages, &columns)
+}
+
+pub fn messages(messages: &[Message]) -> Result<()> {
+    let mut columns: Vec<Column<Message>> = vec![
+        ("id", |row| cell(&row.id)),
+        ("state", |row| cell(&row.state)),
+        ("attempts", |row| cell(&row.attempts)),
+        ("sentAt", |row| cell(&row.sent_at)),
+    ];
+    if messages.iter().any(|message| message.source_queue.is_some()) {
+        columns.push(("sourceQueue", |row| cell(&row.source_queue)));
+        columns.push(("sourceAttempts", |row| cell(&row.source_attempts)));
+    }
+    columns.push(("reason", |row| cell(&row.reason)));
+    if messages.iter().any(|message| message.encoding == Encoding::Base64) {
+        columns.push(("encoding", |row| cell(&row.encoding)));
+    }
+    columns.push(("body", |row| cell(&row.body)));
+    table(messages, &columns)
+}
+
+pub fn schedules(Schedules { schedules }: Schedules) -> Result<()> {
+    let mut columns: Vec<Column<Schedule>> = vec![
+        ("name", |row| cell(&row.name)),
+        ("cron", |row| cell(&row.cron)),
+        ("timeZone", |row| cell(&row.time_zone)),
+        ("nextAt", |row| cell(&row.next_at)),
+        ("lastAt", |row| cell(&row.last_at)),
+    ];
+    if schedules.iter().any(|schedule| schedule.encoding == Encoding::Base64) {
+        columns.push(("encoding", |row| cell(&row.encoding)));
+    }
+    columns.push(("body", |row| cell(&row.body)));
+    table(&schedules, &columns)
+}
+
+pub fn tasks(Tasks { tasks }: Tasks) -> Result<()> {
+    table(
+        &tasks,
+        &[
+            ("id", |row| cell(&row.id)),
+            ("kind", |row| cell(&row.kind)),
+            ("state", |row| cell(&row.state)),
+            ("to", |row| cell(&row.to)),
+            ("moved", |row| cell(&row.moved)),
+            ("total", |row| cell(&row.total)),
+            ("reason", |row| cell(&row.reason)),
+        ],
+    )
+}
+
+pub fn spools(Spools { spools }: Spools) -> Result<()> {
+    table(
+        &spools,
+        &[
+            ("name", |row| cell(&row.name)),
+            ("numReplicas", |row| cell(&row.num_replicas)),
+            ("numSync", |row| cell(&row.num_sync)),
+            ("state", |row| cell(&row.state)),
+            ("writable", |row| cell(&row.writable)),
+            ("primary", |row| cell(&row.primary)),
+            ("epoch", |row| cell(&row.epoch)),
+        ],
+    )
+}
+
+/// The lists that [`fields`] leaves out of a spool.
+pub fn copies_and_history(spool: &Spool) -> Result<()> {
+    println!();
+    table(
+        &spool.copies,
+        &[
+            ("node", |row| cell(&row.node)),
+            ("role", |row| cell(&row.role)),
+            ("state", |row| cell(&row.state)),
+            ("lag", |row| cell(&row.lag)),
+        ],
+    )?;
+    println!();
+    table(
+        &spool.history,
+        &[
+            ("epoch", |row| cell(&row.epoch)),
+            ("primary", |row| cell(&row.primary)),
+            ("at", |row| cell(&row.at)),
+            ("possibleLoss", |row| cell(&row.possible_loss)),
+        ],
+    )
 }

@@ -2,7 +2,7 @@
 
 use super::arguments::SpoolCommand as Command;
 use super::print;
-use crate::output;
+use crate::{output, response};
 use anyhow::{Context as _, Result};
 use highwater_client::queue::{Body, Method, NewMessage, Queues, segment};
 use highwater_disk::OsDisk;
@@ -28,10 +28,7 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
             eprintln!("If a node is lost, {}.", durability_guarantee(replicas, sync));
             created
         }
-        Command::List => {
-            let columns = ["name", "numReplicas", "numSync", "state", "writable", "primary", "epoch"];
-            return print::list("spools", &queues.get("/v1/spools")?["spools"], &columns, json);
-        }
+        Command::List => return response::print(&queues.get("/v1/spools")?, json, print::spools),
         Command::Show { name } => queues.get(&path(&name))?,
         Command::Delete { name } => {
             return print::fields(&queues.request(Method::DELETE, &path(&name), &Value::Null)?, json);
@@ -46,12 +43,7 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         }
     };
     print::fields(&spool, json)?;
-    let tables =
-        [("copies", ["node", "role", "state", "lag"]), ("history", ["epoch", "primary", "at", "possibleLoss"])];
-    tables.iter().filter(|_| !json).try_for_each(|(name, columns)| {
-        println!();
-        print::list(name, &spool[name], columns, false)
-    })
+    if json { Ok(()) } else { print::copies_and_history(&response::parse(&spool)?) }
 }
 
 fn durability_guarantee(replicas: u8, sync: u8) -> &'static str {

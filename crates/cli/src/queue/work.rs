@@ -3,7 +3,9 @@
 use super::arguments::Work;
 use crate::exit::{self, Status};
 use crate::guard::Guarded;
+use crate::response;
 use anyhow::{Context as _, Result};
+use highwater_api::queues::Queue;
 use highwater_client::queue::{Message, Queues, Receive, Settle, path};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind};
@@ -50,7 +52,7 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
             "--timeout-seconds must be at least 1; omit it for no timeout".to_owned(),
         ));
     }
-    let default = queues.get(&path(&work.name, ""))?["leaseSeconds"].as_u64().context("unexpected response")?;
+    let default = settings(queues, &work.name)?.lease_seconds;
     let worker = Worker { work, queues, lease_seconds: work.lease.lease_seconds.unwrap_or(default) };
     watch_signals()?;
     thread::scope(|scope| {
@@ -67,6 +69,10 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
         }
         threads.into_iter().try_for_each(|thread| thread.join().ok().context("a worker panicked")?)
     })
+}
+
+fn settings(queues: &Queues, name: &str) -> Result<Queue> {
+    response::parse(&queues.get(&path(name, ""))?)
 }
 
 fn watch_signals() -> Result<()> {
@@ -206,8 +212,8 @@ impl Worker<'_> {
     fn fail(&self, message: &Message, reason: String) -> Settle {
         eprintln!("highwater: message {} failed on attempt {}: {reason}", message.id, message.attempts);
         // Read each time, because the setting can change while the worker runs.
-        let settings = self.queues.get(&path(&self.work.name, ""));
-        let has_retry_delay = settings.is_ok_and(|settings| settings["retryDelay"].is_object());
+        let settings = settings(self.queues, &self.work.name);
+        let has_retry_delay = settings.is_ok_and(|settings| settings.retry_delay.is_some());
         let random = RandomState::new().hash_one(&message.lease);
         let delay_seconds = (!has_retry_delay).then(|| backoff_seconds(message.attempts, random));
         Settle::Nack { delay_seconds, reason: Some(reason) }

@@ -2,6 +2,7 @@
 
 use crate::exit::{self, Status};
 use highwater_disk::{Disk as _, OpenMode, OsDisk};
+use highwater_http::problems::node::RUNS_ON_NODE;
 use highwater_node::OpenError;
 use highwater_node::data_dir::cluster_file::ClusterFile;
 use highwater_node::data_dir::member::{self, Member};
@@ -37,7 +38,7 @@ pub fn check_single(data: &Path) -> anyhow::Result<()> {
 /// The reason why node `node` must not open or create the PDS in this directory, if there is one.
 pub fn pds_absent(data: &Path, node: u64) -> std::io::Result<Option<String>> {
     if let Some(member) = Member::read(&OsDisk::new(), data)?.filter(|member| member.pds_node != node) {
-        return Ok(Some(format!("the PDS runs on node {}", member.pds_node)));
+        return Ok(Some(format!("{RUNS_ON_NODE} {}", member.pds_node)));
     }
     let present =
         OsDisk::new().list(&data.join(highwater_node::backup::pds::PREFIX)).is_ok_and(|names| !names.is_empty());

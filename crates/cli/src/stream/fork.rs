@@ -4,8 +4,9 @@
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
-use crate::output;
+use crate::{output, response};
 use anyhow::Result;
+use highwater_api::admin::Forks;
 use highwater_client::{Nodes, Stream};
 use serde_json::Value;
 
@@ -41,24 +42,21 @@ fn family(stream: &Stream, nodes: &Nodes) -> Result<Value> {
     server.get(&format!("/v1/admin/forks?path={}", segment(&path)))
 }
 
-fn forks(family: &Value) -> impl Iterator<Item = String> {
-    family["forks"].as_array().into_iter().flatten().map(text)
-}
-
 pub fn list(stream: &Stream, nodes: &Nodes, json: bool) -> Result<()> {
     let family = family(stream, nodes)?;
     if json {
         return output::json(&family);
     }
-    let source = family["source"].as_str().map(|path| vec![path.to_owned(), "source".to_owned()]);
-    let forks = forks(&family).map(|path| vec![path, "fork".to_owned()]);
+    let Forks { source, forks } = response::parse(&family)?;
+    let source = source.map(|path| vec![path, "source".to_owned()]);
+    let forks = forks.into_iter().map(|path| vec![path, "fork".to_owned()]);
     columns(&["PATH", "RELATION"], &Vec::from_iter(source.into_iter().chain(forks)))
 }
 
 /// After a deletion, names the forks that keep the stream's data and path. Only an admin may ask for them.
 pub fn report_remaining(stream: &Stream, nodes: &Nodes) {
-    let Ok(family) = family(stream, nodes) else { return };
-    let forks = Vec::from_iter(forks(&family));
+    let Ok(Forks { forks, .. }) = family(stream, nodes).and_then(|family| response::parse(&family)) else { return };
+    let forks = Vec::from_iter(forks.iter().map(text));
     if !forks.is_empty() {
         eprintln!("Its data and path stay until these forks are deleted: {}", forks.join(", "));
     }

@@ -2,10 +2,11 @@
 
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
-use crate::{output, values};
+use crate::{output, response, values};
 use anyhow::Result;
+use highwater_api::admin::{ListedStream, StreamPage};
 use highwater_client::Nodes;
-use serde_json::{Value, json};
+use serde_json::json;
 
 pub fn run(prefix: &str, mut target: Target, nodes: &Nodes) -> Result<()> {
     let mut prefix = values::url(prefix);
@@ -18,19 +19,21 @@ pub fn run(prefix: &str, mut target: Target, nodes: &Nodes) -> Result<()> {
     let (mut streams, mut cursor) = (Vec::new(), String::new());
     for thousands in 1.. {
         let page = server.get(&format!("/v1/admin/streams?limit=1000&cursor={cursor}"))?;
-        let listed = page["streams"].as_array().into_iter().flatten();
+        let page: StreamPage = response::parse(&page)?;
         streams
-            .extend(listed.filter(|stream| text(&stream["path"]).starts_with(prefix.trim_start_matches('/'))).cloned());
-        let Some(next) = page["cursor"].as_str() else { break };
-        cursor = segment(next);
+            .extend(page.streams.into_iter().filter(|stream| stream.path.starts_with(prefix.trim_start_matches('/'))));
+        let Some(next) = page.cursor else { break };
+        cursor = segment(&next);
         if thousands % 100 == 0 {
             eprintln!("listing: {thousands},000 streams read");
         }
     }
-    streams.sort_by(|a, b| a["path"].as_str().cmp(&b["path"].as_str()));
+    streams.sort_by(|a, b| a.path.cmp(&b.path));
     if target.json {
         return output::json(&json!({ "streams": streams }));
     }
-    let row = |stream: &Value| ["path", "bytes", "closed", "content_type"].map(|name| text(&stream[name])).to_vec();
+    let row = |stream: &ListedStream| {
+        vec![text(&stream.path), text(&stream.bytes), text(&stream.closed), text(&stream.content_type)]
+    };
     columns(&["PATH", "BYTES", "CLOSED", "CONTENT TYPE"], &Vec::from_iter(streams.iter().map(row)))
 }

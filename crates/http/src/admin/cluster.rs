@@ -11,10 +11,10 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::{get, post};
+use highwater_api::admin::{ClockAccepted, LeaderVerified, SingleCopyAccepted};
 use highwater_node::Handle;
 use highwater_node::handle::cluster::{ClusterError, ClusterStatus, NodeInfo, NodeState, NodeStatus, Rejection};
 use serde::Deserialize;
-use serde_json::json;
 
 type App = State<Context<Handle>>;
 
@@ -96,11 +96,11 @@ struct Verify {
 async fn verify(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     let Verify { partition } = read(&app, &head, body).await?;
     let replaced = app.service.replace_corrupt_leader(&partition).await?;
-    Ok(json_response(StatusCode::OK, &json!({ "replaced": replaced })))
+    Ok(json_response(StatusCode::OK, &LeaderVerified { replaced }))
 }
 
 async fn status(app: App) -> Result<Response, Error> {
-    Ok(json_response(StatusCode::OK, &json!(app.service.cluster_status().await?)))
+    Ok(json_response(StatusCode::OK, &app.service.cluster_status().await?))
 }
 
 async fn init(app: App, head: Parts, body: Body) -> Result<Response, Error> {
@@ -134,7 +134,7 @@ async fn invite(app: App, head: Parts, body: Body) -> Result<Response, Error> {
         by = caller_label(&head),
         "admitted a node"
     );
-    Ok(json_response(StatusCode::CREATED, &json!(invitation)))
+    Ok(json_response(StatusCode::CREATED, &invitation))
 }
 
 async fn set_address(app: App, head: Parts, body: Body) -> Result<Response, Error> {
@@ -185,7 +185,7 @@ async fn accept_single_copy(app: App, head: Parts) -> Result<Response, Error> {
         by = caller_label(&head),
         "spools confirm writes with one copy"
     );
-    Ok(json_response(StatusCode::OK, &json!({ "spools": spools })))
+    Ok(json_response(StatusCode::OK, &SingleCopyAccepted { spools }))
 }
 
 async fn drain(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Result<Response, Error> {
@@ -215,7 +215,7 @@ fn node_id(text: &str) -> Result<u64, Error> {
 async fn accept_clock(app: App, head: Parts) -> Result<Response, Error> {
     let step_ms = app.service.accept_clock().await.map_err(rejected)?;
     tracing::info!(event = "clock_accepted", step_ms, by = caller_label(&head), "the server follows its system clock");
-    Ok(json_response(StatusCode::OK, &json!({ "step_ms": step_ms })))
+    Ok(json_response(StatusCode::OK, &ClockAccepted { step_ms }))
 }
 
 fn rejected(error: ClusterError) -> Error {

@@ -3,7 +3,7 @@
 mod backup;
 pub(crate) mod cluster;
 mod history;
-mod manage;
+pub(crate) mod manage;
 mod offsite;
 pub(crate) mod process;
 mod queues;

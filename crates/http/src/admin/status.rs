@@ -14,6 +14,7 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use highwater_api::admin::Certificate;
 use highwater_base::Millis;
 use highwater_node::api::{ClockState, NodeHealth, Problem, Severity};
 use highwater_node::problems::{NodeFacts, ServiceFacts, assess, kind};
@@ -182,14 +183,14 @@ async fn query_mounted<S, T: Send + 'static>(
 }
 
 /// A certificate in use, for the status.
-fn certificate(tls: &Tls, now: Millis) -> Value {
+fn certificate(tls: &Tls, now: Millis) -> Certificate {
     let validity = tls.validity();
-    json!({
-        "file": tls.certificate().display().to_string(),
-        "state": validity.map(|validity| validity.at(now).name()),
-        "from_ms": validity.map(|validity| validity.from.0),
-        "until_ms": validity.map(|validity| validity.until.0),
-    })
+    Certificate {
+        file: tls.certificate().display().to_string(),
+        state: validity.map(|validity| validity.at(now).name().to_owned()),
+        from_ms: validity.map(|validity| validity.from.0),
+        until_ms: validity.map(|validity| validity.until.0),
+    }
 }
 
 /// Renders each certificate's expiry time. Two listeners may share a file.

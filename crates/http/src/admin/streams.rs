@@ -9,9 +9,10 @@ use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::get;
+use highwater_api::admin::{Forks, ListedStream, StreamPage};
 use highwater_node::Handle;
+use highwater_stream::machine::Listed;
 use serde::Deserialize;
-use serde_json::json;
 
 /// A search reads this many pages at most, and then returns a cursor even if it has found nothing.
 const SEARCH_PAGES_MAX: usize = 200;
@@ -48,15 +49,19 @@ async fn list(app: State<Context<Handle>>, uri: Uri) -> Result<Response, Error> 
     for _ in 0..SEARCH_PAGES_MAX {
         let Some(from) = next.filter(|_| streams.len() < limit) else { break };
         let (found, after) = app.service.list_streams(from, limit - streams.len()).await?;
-        streams.extend(found.into_iter().filter(|stream| stream.path.contains(&page.contains)));
+        streams.extend(found.into_iter().filter(|stream| stream.path.contains(&page.contains)).map(describe));
         next = after;
     }
-    Ok(json_response(StatusCode::OK, &json!({ "streams": streams, "cursor": next.map(page_cursor::render) })))
+    Ok(json_response(StatusCode::OK, &StreamPage { streams, cursor: next.map(page_cursor::render) }))
+}
+
+fn describe(Listed { path, content_type, bytes, closed }: Listed) -> ListedStream {
+    ListedStream { path, content_type, bytes, closed }
 }
 
 async fn forks(app: State<Context<Handle>>, uri: Uri) -> Result<Response, Error> {
     let Query(OneStream { path }) =
         Query::try_from_uri(&uri).map_err(|_| invalid("the parameter is path".to_owned()))?;
     let family = app.service.family(&path).await??;
-    Ok(json_response(StatusCode::OK, &json!({ "source": family.source, "forks": family.forks })))
+    Ok(json_response(StatusCode::OK, &Forks { source: family.source, forks: family.forks }))
 }

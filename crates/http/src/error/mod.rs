@@ -1,11 +1,10 @@
 //! HTTP errors. This is the only place where errors become responses.
 
 mod map;
-mod table;
 #[cfg(test)]
 mod tests;
 
-pub use table::{Code, Row, TABLE};
+pub use highwater_api::code::{Code, Row, TABLE};
 
 use crate::names;
 use axum::body::Body;

@@ -14,7 +14,7 @@ const WRITE: &str = "HIGHWATER_WRITE_DOCS";
 fn page() -> String {
     let mut page = String::from(
         "# Error codes\n\n\
-         <!-- Made from the table in crates/http/src/error/table.rs; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater-http \
+         <!-- Made from the table in crates/api/src/code.rs; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater-http \
          writes it. -->\n\n\
          Every error of the stream interface has this body, `Content-Type: application/json` and `Cache-Control: no-store`:\n\n\
          ```json\n{\"error\":{\"code\":\"STREAM_NOT_FOUND\",\"message\":\"there is no stream at this path\"}}\n```\n\n\

@@ -1,6 +1,7 @@
-//! The problems in a node's status, and the health model's inputs. The status is read as untyped JSON, because the
-//! command line also queries older servers.
+//! The problems in a node's status, and the health model's inputs.
 
+use highwater_api::admin::Certificate;
+use highwater_api::{pds_status, subscriptions};
 use highwater_node::GroupState;
 use highwater_node::api::{NodeHealth, Problem, Severity};
 use highwater_node::handle::cluster::ClusterStatus;
@@ -11,6 +12,9 @@ use serde_json::Value;
 /// The reason given for an absent PDS when `pds.zone` is not set and no listener is local-only.
 pub const NO_ZONE: &str =
     "it is not configured. Set pds.zone to host AT Protocol accounts, or pds.enabled = false to turn it off";
+
+/// Starts the reason given for a PDS on another node. The status has no field that always says so.
+pub const RUNS_ON_NODE: &str = "the PDS runs on node";
 
 fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
@@ -38,6 +42,7 @@ pub fn problems(status: &Value) -> Vec<String> {
     messages(&list(status, || None))
 }
 
+/// Only for servers without a list of problems, whose status no longer changes.
 fn node_facts(status: &Value) -> NodeFacts {
     let node = &status["node"];
     let mut facts = NodeFacts::default();
@@ -67,27 +72,28 @@ fn node_facts(status: &Value) -> NodeFacts {
 /// Reads the parts `http`, `subscriptions` and `pds` of a status.
 pub(crate) fn service_facts(status: &Value) -> ServiceFacts {
     let mut facts = ServiceFacts::default();
-    for certificate in items(&status["http"]["certificates"]) {
-        if let Some("expired" | "not_yet") = certificate["state"].as_str() {
-            facts.invalid_certificates.push(text(&certificate["file"]));
+    for certificate in Vec::<Certificate>::deserialize(&status["http"]["certificates"]).unwrap_or_default() {
+        if let Some("expired" | "not_yet") = certificate.state.as_deref() {
+            facts.invalid_certificates.push(certificate.file);
         }
     }
-    for subscription in items(&status["subscriptions"]["problems"]) {
-        let [id, state, reason] = ["id", "state", "reason"].map(|field| text(&subscription[field]));
+    let summary = subscriptions::Summary::deserialize(&status["subscriptions"]).unwrap_or_default();
+    for subscriptions::Fault { id, state, reason, .. } in summary.problems {
         facts.subscriptions.push(SubscriptionFault { id, state: state.replace('_', " its "), reason });
     }
-    let pds = &status["pds"];
-    let first_text = |values: [&Value; 2]| values.into_iter().find_map(Value::as_str).map(str::to_owned);
-    let reason = first_text([&pds["reason"], &pds["failed"]]).filter(|_| pds["serving"] == false);
-    // A PDS that runs on another member, or has no zone, is absent by configuration.
-    facts.pds.unavailable = reason.filter(|why| !why.contains("the PDS runs on node") && !why.contains(NO_ZONE));
-    facts.pds.cannot_lead = pds["cannot_lead"].as_str().map(str::to_owned);
-    facts.pds.write_error = first_text([&pds["store"]["checkpoint_error"], &pds["witness"]["error"]]);
-    facts.pds.email_error = pds["email_error"].as_str().map(str::to_owned);
-    facts.pds.faults = pds["scrub"]["faults"].as_u64().unwrap_or(0);
-    facts.pds.identity_warnings = items(&pds["warnings"]).map(text).collect();
-    if pds["restore"].is_object() {
-        facts.pds.unannounced = pds["accounts"]["unannounced"].as_u64().unwrap_or(0);
+    if let Ok(pds) = pds_status::Status::deserialize(&status["pds"]) {
+        facts.pds.unavailable = pds.failed;
+        facts.pds.write_error = pds.store.checkpoint_error.or(pds.witness.error);
+        facts.pds.email_error = pds.email_error;
+        facts.pds.faults = pds.scrub.faults;
+        facts.pds.identity_warnings = pds.warnings;
+        if pds.restore.is_some() {
+            facts.pds.unannounced = pds.accounts.unannounced;
+        }
+    } else if let Ok(pds) = pds_status::NotLeading::deserialize(&status["pds"]) {
+        // A PDS that runs on another member, or has no zone, is absent by configuration.
+        facts.pds.unavailable = pds.reason.filter(|why| !why.contains(RUNS_ON_NODE) && !why.contains(NO_ZONE));
+        facts.pds.cannot_lead = pds.cannot_lead;
     }
     facts
 }

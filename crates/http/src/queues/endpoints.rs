@@ -9,6 +9,7 @@ use crate::error::{Code, Error};
 use axum::body::Body;
 use axum::http::{Method, header};
 use axum::response::Response;
+use highwater_api as api;
 use highwater_control::Scope;
 use std::pin::Pin;
 use utoipa::ToSchema;
@@ -75,85 +76,85 @@ macro_rules! endpoints {
 
 endpoints! {
     /// Send a message. A duplicate returns 200.
-    POST "/v1/queues/{queue}/messages" [Send] messages::send(messages::NewMessage) -> messages::Sent, 201 200;
+    POST "/v1/queues/{queue}/messages" [Send] messages::send(messages::NewMessage) -> api::messages::Sent, 201 200;
     /// Lease messages, optionally waiting for the first.
-    POST "/v1/queues/{queue}/receive" [Receive] leases::receive(leases::Receive) -> leases::Received, 200;
+    POST "/v1/queues/{queue}/receive" [Receive] leases::receive(leases::Receive) -> api::messages::Received, 200;
     /// Delete a leased message.
     POST "/v1/queues/{queue}/ack" [Receive] leases::ack(leases::Lease) -> Empty, 204;
     /// Send up to 100 messages atomically.
-    POST "/v1/queues/{queue}/messages/batch" [Send] messages::send_batch(messages::NewBatch) -> messages::SentBatch, 201;
+    POST "/v1/queues/{queue}/messages/batch" [Send] messages::send_batch(messages::NewBatch) -> api::messages::SentBatch, 201;
     /// Settle up to 100 leases, each with its own result.
-    POST "/v1/queues/{queue}/settle" [Receive] leases::settle(leases::Operations) -> leases::Settled, 200;
+    POST "/v1/queues/{queue}/settle" [Receive] leases::settle(leases::Operations) -> api::messages::Settled, 200;
     /// Count a failed attempt and deliver the message again.
     POST "/v1/queues/{queue}/nack" [Receive] leases::nack(leases::Nack) -> Empty, 204;
     /// Return a message without counting an attempt.
     POST "/v1/queues/{queue}/release" [Receive] leases::release(leases::Lease) -> Empty, 204;
     /// Set a new end for a lease.
-    POST "/v1/queues/{queue}/extend" [Receive] leases::extend(leases::Extend) -> leases::Extended, 200;
+    POST "/v1/queues/{queue}/extend" [Receive] leases::extend(leases::Extend) -> api::messages::Extended, 200;
     /// Give up on a leased message.
     POST "/v1/queues/{queue}/dead-letter" [Receive] leases::dead_letter(leases::DeadLetter) -> Empty, 204;
     /// List messages without leasing them.
-    GET "/v1/queues/{queue}/messages" [Receive Manage] messages::browse(messages::Browse) -> messages::MessagePage, 200;
+    GET "/v1/queues/{queue}/messages" [Receive Manage] messages::browse(messages::Browse) -> api::messages::MessagePage, 200;
     /// Read one message without leasing it.
-    GET "/v1/queues/{queue}/messages/{id}" [Receive Manage] messages::peek(Empty) -> messages::Message, 200;
+    GET "/v1/queues/{queue}/messages/{id}" [Receive Manage] messages::peek(Empty) -> api::messages::Message, 200;
     /// Delete one message.
     DELETE "/v1/queues/{queue}/messages/{id}" [Manage] messages::delete_message(Empty) -> Empty, 204;
     /// List queues by name.
-    GET "/v1/queues" [Send Receive Manage] manage::list_queues(manage::List) -> manage::QueuePage, 200;
+    GET "/v1/queues" [Send Receive Manage] manage::list_queues(manage::List) -> api::queues::QueuePage, 200;
     /// Create a queue. Returns 200 if it exists with the same settings.
-    PUT "/v1/queues/{queue}" [Manage] manage::create_queue(manage::QueueSettings) -> manage::Queue, 201 200;
+    PUT "/v1/queues/{queue}" [Manage] manage::create_queue(manage::QueueSettings) -> api::queues::Queue, 201 200;
     /// Read a queue's settings and statistics.
-    GET "/v1/queues/{queue}" [Send Receive Manage] manage::get_queue(Empty) -> manage::Queue, 200;
+    GET "/v1/queues/{queue}" [Send Receive Manage] manage::get_queue(Empty) -> api::queues::Queue, 200;
     /// Change settings.
-    PATCH "/v1/queues/{queue}" [Manage] manage::update_queue(manage::QueueSettings) -> manage::Queue, 200;
+    PATCH "/v1/queues/{queue}" [Manage] manage::update_queue(manage::QueueSettings) -> api::queues::Queue, 200;
     /// Delete a queue and its messages.
     DELETE "/v1/queues/{queue}" [Manage] manage::delete_queue(Empty) -> Empty, 204;
     /// Read a queue's statistics.
-    GET "/v1/queues/{queue}/stats" [Send Receive Manage] manage::stats(Empty) -> manage::Stats, 200;
+    GET "/v1/queues/{queue}/stats" [Send Receive Manage] manage::stats(Empty) -> api::queues::Stats, 200;
     /// Delete all messages, including leased ones.
-    POST "/v1/queues/{queue}/purge" [Manage] manage::purge(manage::Purge) -> manage::Purged, 200;
+    POST "/v1/queues/{queue}/purge" [Manage] manage::purge(manage::Purge) -> api::queues::Purged, 200;
     /// Stop delivering messages. Sends and settles go on.
-    POST "/v1/queues/{queue}/pause" [Manage] manage::pause(Empty) -> manage::Queue, 200;
+    POST "/v1/queues/{queue}/pause" [Manage] manage::pause(Empty) -> api::queues::Queue, 200;
     /// Deliver messages again.
-    POST "/v1/queues/{queue}/resume" [Manage] manage::resume(Empty) -> manage::Queue, 200;
+    POST "/v1/queues/{queue}/resume" [Manage] manage::resume(Empty) -> api::queues::Queue, 200;
     /// List a queue's schedules.
-    GET "/v1/queues/{queue}/schedules" [Manage] schedules::list_schedules(Empty) -> schedules::Schedules, 200;
+    GET "/v1/queues/{queue}/schedules" [Manage] schedules::list_schedules(Empty) -> api::messages::Schedules, 200;
     /// Send a message at each tick of a cron expression. Also needs the scope send.
-    PUT "/v1/queues/{queue}/schedules/{name}" [Manage] schedules::put_schedule(schedules::NewSchedule) -> schedules::Schedule, 201 200;
+    PUT "/v1/queues/{queue}/schedules/{name}" [Manage] schedules::put_schedule(schedules::NewSchedule) -> api::messages::Schedule, 201 200;
     /// Read a schedule and its next tick.
-    GET "/v1/queues/{queue}/schedules/{name}" [Manage] schedules::get_schedule(Empty) -> schedules::Schedule, 200;
+    GET "/v1/queues/{queue}/schedules/{name}" [Manage] schedules::get_schedule(Empty) -> api::messages::Schedule, 200;
     /// Delete a schedule.
     DELETE "/v1/queues/{queue}/schedules/{name}" [Manage] schedules::delete_schedule(Empty) -> Empty, 204;
     /// Make dead messages deliverable again.
-    POST "/v1/queues/{queue}/redrive" [Manage] tasks::redrive(tasks::Redrive) -> tasks::Task, 202;
+    POST "/v1/queues/{queue}/redrive" [Manage] tasks::redrive(tasks::Redrive) -> api::queues::Task, 202;
     /// Move a queue to another spool while it is in use.
-    POST "/v1/queues/{queue}/move" [Manage] tasks::move_queue(tasks::Move) -> tasks::Task, 202;
+    POST "/v1/queues/{queue}/move" [Manage] tasks::move_queue(tasks::Move) -> api::queues::Task, 202;
     /// List a queue's recent redrives and moves.
-    GET "/v1/queues/{queue}/tasks" [Manage] tasks::list_tasks(Empty) -> tasks::Tasks, 200;
+    GET "/v1/queues/{queue}/tasks" [Manage] tasks::list_tasks(Empty) -> api::queues::Tasks, 200;
     /// Read the progress of a redrive or a move.
-    GET "/v1/tasks/{id}" [Manage] tasks::get_task(Empty) -> tasks::Task, 200;
+    GET "/v1/tasks/{id}" [Manage] tasks::get_task(Empty) -> api::queues::Task, 200;
     /// Cancel a redrive or a move.
-    DELETE "/v1/tasks/{id}" [Manage] tasks::cancel_task(Empty) -> tasks::Task, 200;
+    DELETE "/v1/tasks/{id}" [Manage] tasks::cancel_task(Empty) -> api::queues::Task, 200;
     /// List spools.
-    GET "/v1/spools" [Send Receive Manage] spools::list_spools(Empty) -> spools::Spools, 200;
+    GET "/v1/spools" [Send Receive Manage] spools::list_spools(Empty) -> api::spools::Spools, 200;
     /// Create a spool.
-    POST "/v1/spools" [Manage] spools::create_spool(spools::NewSpool) -> spools::Spool, 201;
+    POST "/v1/spools" [Manage] spools::create_spool(spools::NewSpool) -> api::spools::Spool, 201;
     /// Read a spool's state, copies and elections.
-    GET "/v1/spools/{spool}" [Send Receive Manage] spools::get_spool(Empty) -> spools::Spool, 200;
+    GET "/v1/spools/{spool}" [Send Receive Manage] spools::get_spool(Empty) -> api::spools::Spool, 200;
     /// Returns 409 for `numReplicas` or `numSync`: a spool cannot change them.
-    PATCH "/v1/spools/{spool}" [Manage] spools::update_spool(spools::SpoolPatch) -> spools::Spool, 200;
+    PATCH "/v1/spools/{spool}" [Manage] spools::update_spool(spools::SpoolPatch) -> api::spools::Spool, 200;
     /// Delete a spool that has no queues.
     DELETE "/v1/spools/{spool}" [Manage] spools::delete_spool(Empty) -> Empty, 204;
     /// Make another copy the primary, without loss.
-    POST "/v1/admin/spools/{spool}/handover" [Admin] spools::handover(spools::Target) -> spools::Spool, 202;
+    POST "/v1/admin/spools/{spool}/handover" [Admin] spools::handover(spools::Target) -> api::spools::Spool, 202;
     /// Elect a primary from the copies that remain, accepting loss.
-    POST "/v1/admin/spools/{spool}/promote" [Admin] spools::promote(spools::Promote) -> spools::Spool, 202;
+    POST "/v1/admin/spools/{spool}/promote" [Admin] spools::promote(spools::Promote) -> api::spools::Spool, 202;
     /// Move a copy to another node.
-    POST "/v1/admin/spools/{spool}/copies/{node}/replace" [Admin] spools::replace_copy(spools::Target) -> spools::Spool, 202;
+    POST "/v1/admin/spools/{spool}/copies/{node}/replace" [Admin] spools::replace_copy(spools::Target) -> api::spools::Spool, 202;
     /// Read the limits of the server and of the account's plan.
-    GET "/v1/limits" [Send Receive Manage] usage::limits(Empty) -> usage::Limits, 200;
+    GET "/v1/limits" [Send Receive Manage] usage::limits(Empty) -> api::usage::Limits, 200;
     /// Read what the account uses.
-    GET "/v1/usage" [Send Receive Manage] usage::usage(Empty) -> usage::Usage, 200;
+    GET "/v1/usage" [Send Receive Manage] usage::usage(Empty) -> api::usage::Usage, 200;
 }
 
 impl Endpoint {

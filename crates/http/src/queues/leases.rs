@@ -3,9 +3,10 @@
 
 use super::call::{Call, Reply, no_content, reply};
 use super::input::Empty;
-use super::messages::Message;
+use super::messages::render_message;
 use super::problem::{Kind, Problem, Retry};
 use crate::core::date;
+use highwater_api::messages::{Extended, Received, SettleResult, Settled};
 use highwater_base::Millis;
 use highwater_queue::api::{self, Settle};
 use highwater_queue::limits::{BATCH_MAX, LABEL_CHARS_MAX};
@@ -35,12 +36,6 @@ pub(super) struct Receive {
 fn groups() -> ArrayBuilder {
     let group = ObjectBuilder::new().schema_type(Type::String).min_length(Some(1)).max_length(Some(LABEL_CHARS_MAX));
     ArrayBuilder::new().items(group).max_items(Some(BATCH_MAX)).description(Some("Only messages of these groups."))
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Received {
-    messages: Vec<Message>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -76,14 +71,6 @@ pub(super) struct Extend {
     lease_seconds: u64,
 }
 
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Extended {
-    lease: String,
-    #[schema(format = DateTime)]
-    lease_expires_at: String,
-}
-
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 enum Op {
@@ -116,21 +103,6 @@ pub(super) struct Operations {
     operations: Vec<Operation>,
 }
 
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Settled {
-    results: Vec<SettleResult>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct SettleResult {
-    /// 204 or 410.
-    status: u16,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    code: Option<Kind>,
-}
-
 pub(super) async fn receive(call: &mut Call<'_>, requested: Receive) -> Reply<Received> {
     let Receive { max, wait_seconds, lease_seconds, receive_id, groups } = requested;
     let max = max.unwrap_or(1);
@@ -140,7 +112,7 @@ pub(super) async fn receive(call: &mut Call<'_>, requested: Receive) -> Reply<Re
     let Response::Messages(found, _) = call.run(request).await? else { return Err(Problem::unexpected()) };
     let releases = releases(&found);
     let now = call.node.wall();
-    let messages = found.into_iter().map(|one| Message::new(one, now)).collect();
+    let messages = found.into_iter().map(|one| render_message(one, now)).collect();
     deliver(call, releases, Received { messages }).await
 }
 

@@ -3,25 +3,16 @@
 use super::call::{Call, Reply, no_content, reply};
 use super::input::{self, Empty};
 use super::problem::{Kind, Problem};
+use highwater_api::queues::{ListedQueue, Purged, Queue, QueuePage, RetryDelay, Stats, UnavailableQueue};
 use highwater_node::handle::queues::DEFAULT_SPOOL;
 use highwater_queue::api::{Description, Manage};
 use highwater_queue::{Request, Response, Setting, Settings};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
 use utoipa::ToSchema;
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
-
-/// Seconds of delay after the first nack, and the limit up to which it doubles.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct RetryDelay {
-    #[schema(minimum = 0, maximum = 1209600)]
-    min: u64,
-    #[schema(minimum = 0, maximum = 1209600)]
-    max: u64,
-}
 
 /// Null clears `deadLetter`, `retryDelay`, `maxMessages` and `maxBytes`.
 #[derive(Deserialize, ToSchema)]
@@ -59,63 +50,6 @@ pub(super) struct QueueSettings {
     receive_without_majority: Option<bool>,
 }
 
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Queue {
-    name: String,
-    spool: String,
-    ordered: bool,
-    lease_seconds: u64,
-    retention_seconds: u64,
-    delay_seconds: u64,
-    max_attempts: u64,
-    dedup_window_seconds: u64,
-    dead_letter: Option<String>,
-    retry_delay: Option<RetryDelay>,
-    max_messages: Option<u64>,
-    max_bytes: Option<u64>,
-    dead_letter_expired: bool,
-    receive_without_majority: bool,
-    paused: bool,
-    stats: Stats,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Stats {
-    ready: u64,
-    /// Ready messages that wait for an earlier one of their group.
-    blocked: u64,
-    delayed: u64,
-    leased: u64,
-    dead: u64,
-    bytes: u64,
-    oldest_ready_seconds: u64,
-    sent: u64,
-    acked: u64,
-    /// Messages whose retention or time to live ended.
-    expired: u64,
-    /// Messages that are older than the retention, and stay because an outage does not count toward it.
-    overdue: u64,
-    /// Writes of the whole spool that wait for a sync or for confirmations.
-    waiting_writes: u64,
-}
-
-/// A queue whose spool has no primary.
-#[derive(Serialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct UnavailableQueue {
-    name: String,
-    spool: String,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(untagged)]
-enum ListedQueue {
-    Available(Box<Queue>),
-    Unavailable(UnavailableQueue),
-}
-
 #[derive(Deserialize, ToSchema)]
 pub(super) struct List {
     #[serde(default)]
@@ -126,27 +60,11 @@ pub(super) struct List {
     limit: Option<usize>,
 }
 
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct QueuePage {
-    queues: Vec<ListedQueue>,
-    /// Null on the last page.
-    cursor: Option<String>,
-}
-
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Purge {
     #[serde(default)]
     clear_dedup: bool,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Purged {
-    purged: u64,
-    /// Later messages have a higher `sequence`.
-    up_to: u64,
 }
 
 impl QueueSettings {
@@ -169,41 +87,39 @@ impl QueueSettings {
     }
 }
 
-impl Queue {
-    fn new(spool: String, queue: Description) -> Self {
-        let stats = Stats {
-            ready: queue.ready,
-            blocked: queue.blocked,
-            delayed: queue.delayed,
-            leased: queue.leased,
-            dead: queue.dead,
-            bytes: queue.bytes,
-            oldest_ready_seconds: queue.oldest_ready_seconds,
-            sent: queue.sent,
-            acked: queue.acked,
-            expired: queue.expired,
-            overdue: queue.overdue,
-            waiting_writes: queue.waiting_writes,
-        };
-        let settings = queue.settings;
-        Self {
-            name: queue.name,
-            spool,
-            ordered: settings.ordered,
-            lease_seconds: settings.lease_seconds,
-            retention_seconds: settings.retention_seconds,
-            delay_seconds: settings.delay_seconds,
-            max_attempts: settings.max_attempts,
-            dedup_window_seconds: settings.dedup_window_seconds,
-            dead_letter: settings.dead_letter,
-            retry_delay: settings.retry_delay.map(|(min, max)| RetryDelay { min, max }),
-            max_messages: settings.max_messages,
-            max_bytes: settings.max_bytes,
-            dead_letter_expired: settings.dead_letter_expired,
-            receive_without_majority: settings.receive_without_majority,
-            paused: queue.paused,
-            stats,
-        }
+fn render_queue(spool: String, queue: Description) -> Queue {
+    let stats = Stats {
+        ready: queue.ready,
+        blocked: queue.blocked,
+        delayed: queue.delayed,
+        leased: queue.leased,
+        dead: queue.dead,
+        bytes: queue.bytes,
+        oldest_ready_seconds: queue.oldest_ready_seconds,
+        sent: queue.sent,
+        acked: queue.acked,
+        expired: queue.expired,
+        overdue: queue.overdue,
+        waiting_writes: queue.waiting_writes,
+    };
+    let settings = queue.settings;
+    Queue {
+        name: queue.name,
+        spool,
+        ordered: settings.ordered,
+        lease_seconds: settings.lease_seconds,
+        retention_seconds: settings.retention_seconds,
+        delay_seconds: settings.delay_seconds,
+        max_attempts: settings.max_attempts,
+        dedup_window_seconds: settings.dedup_window_seconds,
+        dead_letter: settings.dead_letter,
+        retry_delay: settings.retry_delay.map(|(min, max)| RetryDelay { min, max }),
+        max_messages: settings.max_messages,
+        max_bytes: settings.max_bytes,
+        dead_letter_expired: settings.dead_letter_expired,
+        receive_without_majority: settings.receive_without_majority,
+        paused: queue.paused,
+        stats,
     }
 }
 
@@ -211,7 +127,7 @@ async fn describe(call: &mut Call<'_>, request: Request) -> Result<Queue, Proble
     let (spool, Response::Queue(queue, _)) = call.run_in_spool(request).await? else {
         return Err(Problem::unexpected());
     };
-    Ok(Queue::new(call.spool_name(spool), *queue))
+    Ok(render_queue(call.spool_name(spool), *queue))
 }
 
 pub(super) async fn create_queue(call: &mut Call<'_>, mut given: QueueSettings) -> Reply<Queue> {
@@ -229,14 +145,14 @@ pub(super) async fn create_queue(call: &mut Call<'_>, mut given: QueueSettings) 
         served => served?,
     };
     let (_, Response::Queue(queue, created)) = call.served(served) else { return Err(Problem::unexpected()) };
-    reply(if created { 201 } else { 200 }, Queue::new(spool, *queue))
+    reply(if created { 201 } else { 200 }, render_queue(spool, *queue))
 }
 
 /// Adds the settings in which the existing queue differs from the requested one.
 async fn name_conflicts(call: &mut Call<'_>, mut problem: Problem, spool: String, settings: Settings) -> Problem {
     let Ok((number, Response::Queue(found, _))) = call.run_in_spool(Request::Describe).await else { return problem };
-    let requested = json!(Queue::new(spool, Description { settings, ..(*found).clone() }));
-    let existing = json!(Queue::new(call.spool_name(number), *found));
+    let requested = json!(render_queue(spool, Description { settings, ..(*found).clone() }));
+    let existing = json!(render_queue(call.spool_name(number), *found));
     for (name, value) in existing.as_object().into_iter().flatten().filter(|(name, value)| requested[name] != **value) {
         problem.detail += &format!("; its {name} is {value}, not {}", requested[name]);
     }
@@ -304,7 +220,7 @@ pub(super) async fn list_queues(call: &mut Call<'_>, List { prefix, cursor, limi
     let queues = Vec::from_iter(page.into_iter().map(|(name, number)| {
         let spool = call.spool_name(*number);
         match described.get_mut(number).and_then(|queues| queues.remove(name)) {
-            Some(queue) => ListedQueue::Available(Box::new(Queue::new(spool, queue))),
+            Some(queue) => ListedQueue::Available(Box::new(render_queue(spool, queue))),
             None => ListedQueue::Unavailable(UnavailableQueue { name: name.clone(), spool }),
         }
     }));

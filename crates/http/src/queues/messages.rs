@@ -9,23 +9,17 @@ use crate::error::Code;
 use axum::http::HeaderName;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use highwater_api::messages::{Encoding, Message, MessagePage, MessageState, Origin, Sent, SentBatch};
 use highwater_base::Millis;
 use highwater_queue::api::{Delivery, Manage, State};
 use highwater_queue::limits::{BATCH_MAX, RETENTION_SECONDS_MAX};
 use highwater_queue::message::TypedValue;
 use highwater_queue::{Batch, Content, Error, Request, Response};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-
-#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Encoding {
-    Text,
-    Base64,
-}
 
 /// Decodes a message body into a `Content` whose other fields are defaults.
 pub(super) fn decode_body(body: String, encoding: Option<Encoding>) -> Result<Content, Problem> {
@@ -60,15 +54,6 @@ pub(crate) fn attribute_text(typed: &TypedValue) -> String {
     String::from_utf8_lossy(&typed.value).into_owned()
 }
 
-#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-enum MessageState {
-    Ready,
-    Delayed,
-    Leased,
-    Dead,
-}
-
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct NewMessage {
@@ -96,80 +81,12 @@ pub(super) struct NewMessage {
     origin: Option<Origin>,
 }
 
-/// A position in a sender's own order, such as a row of a database's outbox. A queue stores a message only if its
-/// sequence is above all earlier ones of its source. Any other is a duplicate, whose ID is 0.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Origin {
-    #[schema(min_length = 1, max_length = 128)]
-    source: String,
-    /// Compared first by the first number. For an outbox they are the commit and the row.
-    #[schema(value_type = Vec<u64>, min_items = 2, max_items = 2)]
-    sequence: [u64; 2],
-}
-
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct NewBatch {
     #[serde(deserialize_with = "input::batch")]
     #[schema(min_items = 1, max_items = 100)]
     messages: Vec<NewMessage>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Sent {
-    id: String,
-    /// Rises within a queue, with gaps.
-    sequence: u64,
-    /// Absent for a duplicate.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(format = DateTime)]
-    sent_at: Option<String>,
-    duplicate: bool,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct SentBatch {
-    ids: Vec<String>,
-    duplicates: Vec<bool>,
-    /// For messages with an origin, if the server has an off-site backup: it has every write older than this.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    offsite_lag_ms: Option<u64>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Message {
-    id: String,
-    sequence: u64,
-    body: String,
-    encoding: Encoding,
-    attributes: BTreeMap<String, String>,
-    key: Option<String>,
-    group: Option<String>,
-    priority: u8,
-    /// A lower bound on the deliveries so far.
-    attempts: u64,
-    state: MessageState,
-    /// Why it last failed.
-    reason: Option<String>,
-    /// For a dead letter: the queue in which it failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    source_queue: Option<String>,
-    /// For a dead letter: its attempts in that queue.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    source_attempts: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    origin: Option<Origin>,
-    #[schema(format = DateTime)]
-    sent_at: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lease: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(format = DateTime)]
-    lease_expires_at: Option<String>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -180,14 +97,6 @@ pub(super) struct Browse {
     cursor: Option<u64>,
     #[schema(nullable = false, minimum = 1, maximum = 100)]
     limit: Option<usize>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct MessagePage {
-    messages: Vec<Message>,
-    /// Null on the last page. Earlier pages may be empty.
-    cursor: Option<String>,
 }
 
 impl NewMessage {
@@ -225,40 +134,38 @@ impl NewMessage {
     }
 }
 
-impl Message {
-    pub fn new(delivery: Delivery, now: Millis) -> Self {
-        let Delivery { id, state, attempts, reason, lease, content, failure, .. } = delivery;
-        let (body, encoding) = encode_body(&content);
-        let (lease, lease_expires_at) = lease.map(|(token, ms)| (token, date::render(Millis(now.0 + ms)))).unzip();
-        let state = match state {
-            State::Ready => MessageState::Ready,
-            State::Delayed => MessageState::Delayed,
-            State::Leased => MessageState::Leased,
-            State::Dead => MessageState::Dead,
-        };
-        let Content { mut attributes, key, group, priority, sent_at, sqs, origin, .. } = content;
-        for (name, typed) in sqs.iter().flat_map(|sqs| &sqs.attributes) {
-            attributes.insert(name.clone(), attribute_text(typed));
-        }
-        Self {
-            id: id.to_string(),
-            sequence: id,
-            body,
-            encoding,
-            attributes,
-            key,
-            group,
-            priority,
-            attempts,
-            state,
-            reason,
-            source_attempts: failure.as_ref().and_then(|failure| failure.attempts),
-            source_queue: failure.map(|failure| failure.queue),
-            origin: origin.map(|origin| Origin { source: origin.source, sequence: origin.sequence.into() }),
-            sent_at: date::render(sent_at),
-            lease,
-            lease_expires_at,
-        }
+pub(super) fn render_message(delivery: Delivery, now: Millis) -> Message {
+    let Delivery { id, state, attempts, reason, lease, content, failure, .. } = delivery;
+    let (body, encoding) = encode_body(&content);
+    let (lease, lease_expires_at) = lease.map(|(token, ms)| (token, date::render(Millis(now.0 + ms)))).unzip();
+    let state = match state {
+        State::Ready => MessageState::Ready,
+        State::Delayed => MessageState::Delayed,
+        State::Leased => MessageState::Leased,
+        State::Dead => MessageState::Dead,
+    };
+    let Content { mut attributes, key, group, priority, sent_at, sqs, origin, .. } = content;
+    for (name, typed) in sqs.iter().flat_map(|sqs| &sqs.attributes) {
+        attributes.insert(name.clone(), attribute_text(typed));
+    }
+    Message {
+        id: id.to_string(),
+        sequence: id,
+        body,
+        encoding,
+        attributes,
+        key,
+        group,
+        priority,
+        attempts,
+        state,
+        reason,
+        source_attempts: failure.as_ref().and_then(|failure| failure.attempts),
+        source_queue: failure.map(|failure| failure.queue),
+        origin: origin.map(|origin| Origin { source: origin.source, sequence: origin.sequence.into() }),
+        sent_at: date::render(sent_at),
+        lease,
+        lease_expires_at,
     }
 }
 
@@ -312,7 +219,7 @@ pub(super) async fn send_batch(call: &mut Call<'_>, batch: NewBatch) -> Reply<Se
 
 async fn page(call: &mut Call<'_>, request: Request) -> Result<MessagePage, Problem> {
     let Response::Messages(found, cursor) = call.run(request).await? else { return Err(Problem::unexpected()) };
-    let messages = found.into_iter().map(|delivery| Message::new(delivery, call.node.wall())).collect();
+    let messages = found.into_iter().map(|delivery| render_message(delivery, call.node.wall())).collect();
     Ok(MessagePage { messages, cursor: cursor.map(|id| id.to_string()) })
 }
 

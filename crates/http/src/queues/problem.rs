@@ -8,64 +8,9 @@ use highwater_node::Unavailable;
 use highwater_node::handle::cluster::{ClusterError, Rejection};
 use highwater_node::handle::queues::QueueError;
 use highwater_queue::ItemError;
-use serde::Serialize;
 use serde_json::json;
-use utoipa::ToSchema;
 
-macro_rules! kinds {
-    ($($status:literal $($kind:ident)+;)+) => {
-        /// What went wrong.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
-        #[serde(rename_all = "snake_case")]
-        #[schema(as = ErrorCode)]
-        pub(crate) enum Kind { $($($kind,)+)+ }
-
-        /// The codes of each status.
-        pub(super) const KINDS: &[(u16, &[Kind])] = &[$(($status, &[$(Kind::$kind),+])),+];
-
-        impl Kind {
-            fn status(self) -> u16 {
-                match self { $($(Self::$kind)|+ => $status,)+ }
-            }
-        }
-    };
-}
-
-kinds! {
-    400 InvalidRequest;
-    401 Unauthorized;
-    403 Forbidden PlanLimit;
-    404 NotFound AccountNotFound SpoolNotFound QueueNotFound MessageNotFound TaskNotFound ScheduleNotFound;
-    405 MethodNotAllowed;
-    408 RequestTimeout;
-    409 QueueExists SpoolExists Immutable SpoolNotEmpty Conflict;
-    410 StaleToken;
-    413 MessageTooLarge;
-    415 UnsupportedMediaType;
-    421 MisdirectedRequest;
-    422 InvalidMessage InvalidSpool NotEnoughNodes NoDedupWindow DedupKeyMismatch DeadLetterOtherSpool;
-    429 RateLimited TooManyLeases QueueFull;
-    431 HeadersTooLarge;
-    500 Internal DataCorrupt;
-    503 NoPrimary Draining ControlUnavailable Overloaded;
-    504 OperationUnconfirmed;
-    507 StorageFull;
-}
-
-impl Kind {
-    pub fn name(self) -> String {
-        json!(self).as_str().unwrap_or_default().to_owned()
-    }
-}
-
-/// Whether an unconfirmed request can be repeated: a send with the `same_key`, a settle with the `same_lease`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Retry {
-    SameKey,
-    SameLease,
-    Never,
-}
+pub(crate) use highwater_api::problem::{KINDS, Kind, ProblemDetails, Retry};
 
 #[derive(Debug)]
 pub(crate) struct Problem {
@@ -77,29 +22,6 @@ pub(crate) struct Problem {
     pub index: Option<usize>,
     /// The error of a shared layer, whose headers and metric are kept.
     source: Option<Box<Error>>,
-}
-
-/// An error. After 500 or 504 a write may have taken effect; after any other status it has not.
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct ProblemDetails {
-    r#type: String,
-    title: String,
-    status: u16,
-    detail: String,
-    instance: String,
-    code: Kind,
-    request_id: String,
-    /// Whether repeating the same request is safe and may succeed.
-    retryable: bool,
-    /// The field at fault.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    field: Option<String>,
-    /// The message of a batch that is at fault.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    index: Option<usize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    retry: Option<Retry>,
 }
 
 impl Problem {

@@ -2,14 +2,15 @@
 
 use super::call::{Call, Reply, no_content, reply};
 use super::input::{self, Empty};
-use super::messages::{Encoding, decode_body, encode_body};
+use super::messages::{decode_body, encode_body};
 use super::problem::Problem;
 use crate::core::date;
+use highwater_api::messages::{Encoding, Schedule, Schedules};
 use highwater_control::Scope;
 use highwater_queue::api::Manage;
 use highwater_queue::schedule::{self, Definition};
 use highwater_queue::{Content, Error, Request, Response};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
@@ -37,40 +38,13 @@ pub(super) struct NewSchedule {
     ttl_seconds: Option<u64>,
 }
 
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Schedule {
-    name: String,
-    cron: String,
-    time_zone: String,
-    body: String,
-    encoding: Encoding,
-    priority: u8,
-    group: Option<String>,
-    attributes: BTreeMap<String, String>,
-    ttl_seconds: Option<u64>,
-    /// The next tick. It is in the past while the queue, the plan's storage or the disk is full.
-    #[schema(format = DateTime)]
-    next_at: Option<String>,
-    /// The latest tick that was sent.
-    #[schema(format = DateTime)]
-    last_at: Option<String>,
-}
-
-#[derive(Serialize, ToSchema)]
-pub(super) struct Schedules {
-    schedules: Vec<Schedule>,
-}
-
-impl Schedule {
-    fn new(name: String, schedule: schedule::Schedule) -> Self {
-        let Definition { cron, time_zone, content, ttl_seconds } = schedule.definition;
-        let (body, encoding) = encode_body(&content);
-        let Content { priority, group, attributes, .. } = content;
-        let next_at = schedule.next.map(date::render);
-        let last_at = schedule.last.map(date::render);
-        Self { name, cron, time_zone, body, encoding, priority, group, attributes, ttl_seconds, next_at, last_at }
-    }
+fn render_schedule(name: String, schedule: schedule::Schedule) -> Schedule {
+    let Definition { cron, time_zone, content, ttl_seconds } = schedule.definition;
+    let (body, encoding) = encode_body(&content);
+    let Content { priority, group, attributes, .. } = content;
+    let next_at = schedule.next.map(date::render);
+    let last_at = schedule.last.map(date::render);
+    Schedule { name, cron, time_zone, body, encoding, priority, group, attributes, ttl_seconds, next_at, last_at }
 }
 
 async fn all(call: &mut Call<'_>) -> Result<BTreeMap<String, schedule::Schedule>, Problem> {
@@ -81,13 +55,13 @@ async fn all(call: &mut Call<'_>) -> Result<BTreeMap<String, schedule::Schedule>
 }
 
 pub(super) async fn list_schedules(call: &mut Call<'_>, _: Empty) -> Reply<Schedules> {
-    let schedules = all(call).await?.into_iter().map(|(name, schedule)| Schedule::new(name, schedule)).collect();
+    let schedules = all(call).await?.into_iter().map(|(name, schedule)| render_schedule(name, schedule)).collect();
     call.large_reply(Schedules { schedules }).await
 }
 
 pub(super) async fn get_schedule(call: &mut Call<'_>, _: Empty) -> Reply<Schedule> {
     let (name, schedule) = all(call).await?.remove_entry(call.item).ok_or(Error::ScheduleNotFound)?;
-    reply(200, Schedule::new(name, schedule))
+    reply(200, render_schedule(name, schedule))
 }
 
 pub(super) async fn put_schedule(call: &mut Call<'_>, given: NewSchedule) -> Reply<Schedule> {
@@ -106,7 +80,7 @@ pub(super) async fn put_schedule(call: &mut Call<'_>, given: NewSchedule) -> Rep
     else {
         return Err(Problem::unexpected());
     };
-    reply(if created { 201 } else { 200 }, Schedule::new(name, *schedule))
+    reply(if created { 201 } else { 200 }, render_schedule(name, *schedule))
 }
 
 pub(super) async fn delete_schedule(call: &mut Call<'_>, _: Empty) -> Reply<Empty> {

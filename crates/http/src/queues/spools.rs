@@ -7,9 +7,10 @@ use super::call::{Call, Reply, no_content, reply};
 use super::input::Empty;
 use super::problem::{Kind, Problem};
 use crate::core::date;
+use highwater_api::spools::{CopyRole, CopyState, Election, Spool, SpoolCopy, SpoolState, Spools};
 use highwater_node::handle::cluster::SpoolChange;
 use highwater_node::handle::queues::{self, CopyStatus, DEFAULT_SPOOL, REPLICAS_MAX, SpoolStatus};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use utoipa::ToSchema;
 
 #[derive(Deserialize, ToSchema)]
@@ -46,133 +47,56 @@ pub(super) struct Promote {
     accept_loss: bool,
 }
 
-/// A default spool is `idle`, without copies, until it gets its first queue.
-#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-enum SpoolState {
-    Idle,
-    Serving,
-    Electing,
-    WaitingForCopies,
-}
-
-#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-enum CopyRole {
-    Primary,
-    Copy,
-}
-
-#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-enum CopyState {
-    Active,
-    Rebuilding,
-    Corrupt,
-    Unreachable,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Spool {
-    name: String,
-    num_replicas: usize,
-    num_sync: usize,
-    epoch: u64,
-    primary: Option<u64>,
-    state: SpoolState,
-    /// Copies needed for writes or, without a primary, for an election.
-    need_copies: usize,
-    have_copies: usize,
-    writable: bool,
-    /// It still waits for copies, or for a `numSync`, that the cluster has the nodes for.
-    growing: bool,
-    copies: Vec<SpoolCopy>,
-    history: Vec<Election>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct SpoolCopy {
-    node: u64,
-    role: CopyRole,
-    state: CopyState,
-    confirmed_lsn: u64,
-    /// Acknowledged writes that this copy has not confirmed.
-    lag: u64,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Election {
-    epoch: u64,
-    primary: u64,
-    #[schema(format = DateTime)]
-    at: String,
-    /// The last write that the new primary had.
-    lsn: u64,
-    /// Whether later acknowledged writes may have been lost.
-    possible_loss: bool,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Spools {
-    spools: Vec<Spool>,
-}
-
-impl From<SpoolStatus> for Spool {
-    fn from(SpoolStatus { spool, primary, need_copies, have_copies, growing, copies }: SpoolStatus) -> Self {
-        let state = match primary {
-            _ if spool.epoch == 0 => SpoolState::Idle,
-            Some(_) => SpoolState::Serving,
-            None if have_copies >= need_copies => SpoolState::Electing,
-            None => SpoolState::WaitingForCopies,
+fn render_spool(SpoolStatus { spool, primary, need_copies, have_copies, growing, copies }: SpoolStatus) -> Spool {
+    let state = match primary {
+        _ if spool.epoch == 0 => SpoolState::Idle,
+        Some(_) => SpoolState::Serving,
+        None if have_copies >= need_copies => SpoolState::Electing,
+        None => SpoolState::WaitingForCopies,
+    };
+    let copies = copies.into_iter().map(|CopyStatus { node, state, confirmed_lsn, lag }| {
+        let state = match state {
+            queues::CopyState::Active => CopyState::Active,
+            queues::CopyState::Rebuilding => CopyState::Rebuilding,
+            queues::CopyState::Corrupt => CopyState::Corrupt,
+            queues::CopyState::Unreachable => CopyState::Unreachable,
         };
-        let copies = copies.into_iter().map(|CopyStatus { node, state, confirmed_lsn, lag }| {
-            let state = match state {
-                queues::CopyState::Active => CopyState::Active,
-                queues::CopyState::Rebuilding => CopyState::Rebuilding,
-                queues::CopyState::Corrupt => CopyState::Corrupt,
-                queues::CopyState::Unreachable => CopyState::Unreachable,
-            };
-            let role = if primary == Some(node) { CopyRole::Primary } else { CopyRole::Copy };
-            SpoolCopy { node, role, state, confirmed_lsn, lag }
-        });
-        let history = spool.history.iter().map(|past| Election {
-            epoch: past.epoch,
-            primary: past.primary.node(),
-            at: date::render(past.at),
-            lsn: past.lsn,
-            possible_loss: past.possible_loss,
-        });
-        Self {
-            name: spool.name,
-            num_replicas: spool.replicas,
-            num_sync: spool.sync,
-            epoch: spool.epoch,
-            primary,
-            state,
-            need_copies,
-            have_copies,
-            writable: state == SpoolState::Idle || primary.is_some() && have_copies >= need_copies,
-            growing,
-            copies: copies.collect(),
-            history: history.collect(),
-        }
+        let role = if primary == Some(node) { CopyRole::Primary } else { CopyRole::Copy };
+        SpoolCopy { node, role, state, confirmed_lsn, lag }
+    });
+    let history = spool.history.iter().map(|past| Election {
+        epoch: past.epoch,
+        primary: past.primary.node(),
+        at: date::render(past.at),
+        lsn: past.lsn,
+        possible_loss: past.possible_loss,
+    });
+    Spool {
+        name: spool.name,
+        num_replicas: spool.replicas,
+        num_sync: spool.sync,
+        epoch: spool.epoch,
+        primary,
+        state,
+        need_copies,
+        have_copies,
+        writable: state == SpoolState::Idle || primary.is_some() && have_copies >= need_copies,
+        growing,
+        copies: copies.collect(),
+        history: history.collect(),
     }
 }
 
 async fn show(call: &mut Call<'_>, status: u16, name: &str) -> Reply<Spool> {
     call.require_spool(name)?;
-    let spool = Spool::from(call.spool(name).await?);
+    let spool = render_spool(call.spool(name).await?);
     call.epoch = Some(spool.epoch);
     reply(status, spool)
 }
 
 pub(super) async fn list_spools(call: &mut Call<'_>, _: Empty) -> Reply<Spools> {
     let all = call.node.spools(call.account).await?.into_iter();
-    let spools = all.filter(|status| call.require_spool(&status.spool.name).is_ok()).map(Spool::from).collect();
+    let spools = all.filter(|status| call.require_spool(&status.spool.name).is_ok()).map(render_spool).collect();
     call.large_reply(Spools { spools }).await
 }
 

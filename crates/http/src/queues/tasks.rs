@@ -4,10 +4,11 @@
 use super::call::{Call, Reply, reply};
 use super::input::{self, Empty};
 use super::problem::Problem;
+use highwater_api::queues::{Task, TaskKind, TaskState, Tasks};
 use highwater_queue::api::{self, Manage};
 use highwater_queue::task::TaskDetails;
 use highwater_queue::{Error, Request, Response};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use utoipa::ToSchema;
 
 #[derive(Deserialize, ToSchema)]
@@ -36,46 +37,6 @@ pub(super) struct Move {
     /// Also move its dead-letter queue, and every other queue that dead-letter settings link to it.
     #[serde(default)]
     linked: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-enum TaskKind {
-    Redrive,
-    Move,
-}
-
-#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-enum TaskState {
-    Running,
-    Switching,
-    Done,
-    Cancelled,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Task {
-    id: String,
-    kind: TaskKind,
-    queue: String,
-    state: TaskState,
-    /// The target queue of a redrive, or the target spool of a move.
-    to: Option<String>,
-    /// Messages redriven or copied so far.
-    moved: u64,
-    /// Messages that it had to cover at its start.
-    total: u64,
-    /// Dead letters that a redrive left where they were.
-    skipped: u64,
-    /// Why messages were skipped, none was moved, a move is held up, or the task was cancelled.
-    reason: Option<String>,
-}
-
-#[derive(Serialize, ToSchema)]
-pub(super) struct Tasks {
-    tasks: Vec<Task>,
 }
 
 fn task(call: &Call<'_>, status: u16, (spool, response): (u32, Response)) -> Reply<Task> {

@@ -2,71 +2,11 @@
 
 use super::call::{Call, Reply, reply};
 use super::input::Empty;
+use highwater_api::usage::{Limits, Plan, ResourceUsage, Usage};
 use highwater_control::Resource;
 use highwater_node::api::usage::Count;
 use highwater_node::handle::queues::REPLICAS_MAX;
 use highwater_queue::limits as max;
-use serde::Serialize;
-use utoipa::ToSchema;
-
-/// The highest value of each.
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Limits {
-    plan: Option<Plan>,
-    data_nodes: usize,
-    /// For a new spool, given the plan and the data nodes.
-    num_replicas: usize,
-    message_bytes: usize,
-    batch_messages: usize,
-    attributes: usize,
-    /// Of a key, a group, a receive ID or an attribute name.
-    label_characters: usize,
-    name_characters: usize,
-    lease_seconds: u64,
-    retention_seconds: u64,
-    delay_seconds: u64,
-    dedup_window_seconds: u64,
-    wait_seconds: u64,
-    leases_per_queue: usize,
-    dedup_keys_per_queue: usize,
-}
-
-/// Null means unlimited.
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Plan {
-    name: String,
-    replicas: Option<u64>,
-    storage_bytes: Option<u64>,
-    requests_per_second: Option<u64>,
-    requests_burst: Option<u64>,
-    bytes_per_second: Option<u64>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Usage {
-    account: Option<String>,
-    spools: usize,
-    queues: usize,
-    /// Null while a spool has no primary.
-    queue_bytes: Option<u64>,
-    /// Null without an account.
-    stream_bytes: Option<u64>,
-    /// What counts against the plan. Empty without an account.
-    resources: Vec<ResourceUsage>,
-}
-
-#[derive(Serialize, ToSchema)]
-pub(super) struct ResourceUsage {
-    /// With `_max`, the name of its limit in a plan.
-    name: String,
-    /// Null while a spool or a group does not respond.
-    used: Option<u64>,
-    /// Null means unlimited.
-    limit: Option<u64>,
-}
 
 pub(super) async fn limits(call: &mut Call<'_>, _: Empty) -> Reply<Limits> {
     let (view, data_nodes) = (&call.authority.view, call.node.data_nodes());

@@ -1,6 +1,8 @@
 //! Requests a branch from the server.
 
 use crate::replicator::{ConnectOptions, StreamError};
+use highwater_api::Code;
+use highwater_api::databases::Branch;
 use highwater_base::Millis;
 use highwater_client::classify::proves_rejection;
 use highwater_client::error_body::ErrorBody;
@@ -137,7 +139,8 @@ pub fn create_with(
     loop {
         let response = client.manage(Verb::Post, &endpoint, None, Some(request.to_string().as_bytes()));
         if !is_temporary(&response) || started.elapsed() > RETRY_FOR {
-            return Ok(Created { url: url.to_string(), ..outcome(server, response)? });
+            let Branch { commit, time_ms, expires_at_ms, replaced, .. } = outcome(server, response)?;
+            return Ok(Created { url: url.to_string(), commit, time_ms, expires_at_ms, replaced });
         }
         std::thread::sleep(PAUSE);
     }
@@ -153,7 +156,7 @@ fn is_temporary(response: &Result<Managed, Unanswered>) -> bool {
     }
 }
 
-fn outcome(server: &str, response: Result<Managed, Unanswered>) -> Result<Created, BranchError> {
+fn outcome(server: &str, response: Result<Managed, Unanswered>) -> Result<Branch, BranchError> {
     const UNKNOWN: &str = "; the branch may exist, see `highwater db list`";
     let Managed { status, body } = response.map_err(|Unanswered { why, said }| {
         let unknown = if matches!(why, Why::Unknown) { UNKNOWN } else { "" };
@@ -163,13 +166,15 @@ fn outcome(server: &str, response: Result<Managed, Unanswered>) -> Result<Create
         return Ok(created);
     }
     let (name, message) = ErrorBody::parse(&body).map(|error| (error.code, error.message)).unwrap_or_default();
-    Err(match (status, name.as_str()) {
-        (_, "STREAM_ALREADY_EXISTS_CONFLICT") => BranchError::new("exists", message),
-        (_, "COMMIT_NOT_FOUND") => BranchError::new("not_found", message),
-        (_, "STREAM_NOT_FOUND" | "STREAM_GONE") => BranchError::new("not_found", format!("the source: {message}")),
-        (_, "INVALID_STREAM_ID") => BranchError::new("url", message),
+    Err(match (status, Code::parse(&name)) {
+        (_, Some(Code::StreamAlreadyExistsConflict)) => BranchError::new("exists", message),
+        (_, Some(Code::CommitNotFound)) => BranchError::new("not_found", message),
+        (_, Some(Code::StreamNotFound | Code::StreamGone)) => {
+            BranchError::new("not_found", format!("the source: {message}"))
+        }
+        (_, Some(Code::InvalidStreamId)) => BranchError::new("url", message),
         (200..300 | 404 | 405, _) => BranchError::new("unsupported", format!("{server} does not create branches")),
-        (_, "UNSUPPORTED") => BranchError::new("unsupported", message),
+        (_, Some(Code::Unsupported)) => BranchError::new("unsupported", message),
         (401, _) => BranchError::new("unauthorized", message),
         (402, _) => BranchError::new("payment_required", message),
         (403, _) => BranchError::new("forbidden", message),

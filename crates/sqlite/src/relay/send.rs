@@ -4,6 +4,8 @@ use crate::branch::split_url;
 use crate::engine::Engine;
 use crate::outbox::machine::Cause;
 use crate::replicator::ConnectOptions;
+use highwater_api::messages::SentBatch;
+use highwater_api::problem::Kind;
 use highwater_client::Options;
 use highwater_client::queue::{self, QueueError, Queues};
 use std::time::Duration;
@@ -46,13 +48,12 @@ impl Sender {
         if !matches!(&response, Err(QueueError::Rejected(problem)) if problem.status == 401) {
             self.0 = Some((url, queues));
         }
-        match response {
-            Ok(sent) if sent["ids"].as_array().is_some_and(|ids| ids.len() == count) => {
-                Ok(sent["offsiteLagMs"].as_u64())
-            }
+        match response.map(serde_json::from_value::<SentBatch>) {
+            Ok(Ok(sent)) if sent.ids.len() == count => Ok(sent.offsite_lag_ms),
             Ok(_) => Err(cause("unconfirmed", "the response is not from Highwater's queue API", false)),
             Err(QueueError::Rejected(problem)) => {
-                let rejected = problem.status < 500 && problem.status != 408 && problem.code != "rate_limited";
+                let rejected =
+                    problem.status < 500 && problem.status != 408 && problem.code != Kind::RateLimited.name();
                 Err(cause(&problem.code, &problem.detail, rejected))
             }
             Err(QueueError::NotSent(text)) => Err(cause("unreachable", &text, false)),

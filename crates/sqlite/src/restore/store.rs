@@ -5,6 +5,7 @@ use crate::batch::chunks::{Chunk, ChunkId, Chunked, chunk_id, decode_index};
 use crate::replicator::StreamError;
 use crate::replicator::connect::Remote;
 use bytes::Bytes;
+use highwater_api::Code;
 use highwater_base::{Digest, Offset};
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{Answer, Outcome};
@@ -70,7 +71,7 @@ impl ChunkStore<'_> {
         let mut corrupt_reads = 0;
         let read = self.remote.request(|| {
             let mut answer = request().map(Some);
-            corrupt_reads += u32::from(answer.code == "STORED_BYTES_DAMAGED");
+            corrupt_reads += u32::from(answer.code == Code::StoredBytesDamaged.name());
             if corrupt_reads == CORRUPT_READS_MAX {
                 answer.outcome = Outcome::Done(None);
             }

@@ -7,9 +7,10 @@ use crate::error::{Error, Result};
 use crate::findings::Finding;
 use crate::handles::{self, MISMATCH};
 use crate::plc;
+use highwater_api::pds::{RepairPage, Repaired};
 use highwater_pds::identity::Update;
 use highwater_pds::{Account, AccountId};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 /// A page ends after this long, so that its response arrives well within the client's timeout.
 const PAGE_MS: u64 = 2_000;
@@ -25,36 +26,20 @@ pub(crate) struct Request {
     cursor: u64,
 }
 
-/// An account that disagreed with its document.
-#[derive(Serialize)]
-struct Outcome {
-    did: String,
-    handle: String,
-    actions: Vec<&'static str>,
-    /// What is still wrong.
-    problem: Option<String>,
-}
-
-#[derive(Serialize, Default)]
-pub(crate) struct Page {
-    checked: u64,
-    accounts: Vec<Outcome>,
-    cursor: Option<u64>,
-}
-
 /// Repairs the accounts from the request's cursor on, for as long as a page lasts.
-pub(crate) async fn page(context: &Context, request: &Request) -> Result<Page> {
+pub(crate) async fn page(context: &Context, request: &Request) -> Result<RepairPage> {
     let ids: Vec<AccountId> =
         context.host.state(|state| audited(state).map(|row| row.id).filter(|id| id.0 >= request.cursor).collect());
     let end_ms = context.clock.monotonic() + PAGE_MS;
-    let mut page = Page::default();
+    let mut page = RepairPage::default();
     for id in ids {
         let mut actions = Vec::new();
         let problem = repair(context, id, request, &mut actions).await.err().map(|error| error.message().to_owned());
         page.checked += 1;
         if problem.is_some() || !actions.is_empty() {
             let row = context.account(id)?;
-            page.accounts.push(Outcome { did: row.did.to_string(), handle: row.handle.to_string(), actions, problem });
+            let actions = actions.into_iter().map(str::to_owned).collect();
+            page.accounts.push(Repaired { did: row.did.to_string(), handle: row.handle.to_string(), actions, problem });
         }
         if context.clock.monotonic() >= end_ms {
             page.cursor = Some(id.0 + 1);

@@ -80,7 +80,7 @@ fn login_form(call: &Received, identifier: &str, attempt: Option<&Incomplete>) -
 fn overview(context: &Context, visitor: &Visitor, outcome: Outcome<String>) -> Outcome {
     let row = context.account(visitor.caller.account)?;
     let mut sessions = sessions::list(&row);
-    sessions.sort_by(|a, b| b["refreshed"].as_str().cmp(&a["refreshed"].as_str()));
+    sessions.sort_by(|a, b| b.refreshed.cmp(&a.refreshed));
     let app_passwords = row.credentials.app_passwords.iter();
     let app_passwords =
         Vec::from_iter(app_passwords.map(|(name, kept)| json!({ "name": name, "privileged": kept.privileged })));

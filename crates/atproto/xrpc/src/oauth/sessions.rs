@@ -3,12 +3,12 @@
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::request::oauth::Consent;
+use highwater_api::pds as api;
 use highwater_pds::credentials::{Change, Grant, Session, SessionId};
 use highwater_pds::{Account, Caller};
-use serde_json::{Value, json};
 
 /// The account's sessions of every kind.
-pub(crate) fn list(row: &Account) -> Vec<Value> {
+pub(crate) fn list(row: &Account) -> Vec<api::Session> {
     let describe = |(id, session): (&SessionId, &Session)| {
         let (kind, client, scope) = match (Consent::of(session), &session.grant) {
             (Some(consent), _) => ("oauth", consent.client_id, consent.scope),
@@ -16,7 +16,7 @@ pub(crate) fn list(row: &Account) -> Vec<Value> {
             (None, _) => ("password", "account password".to_owned(), String::new()),
         };
         let (created, refreshed) = (session.opened.to_string(), session.newest().at.to_string());
-        json!({ "id": id.to_string(), "kind": kind, "client": client, "scope": scope, "created": created, "refreshed": refreshed })
+        api::Session { id: id.to_string(), kind: kind.to_owned(), client, scope, created, refreshed }
     };
     row.credentials.sessions.iter().map(describe).collect()
 }

@@ -8,13 +8,13 @@ use crate::quota::Party;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::Response;
+use highwater_api::{Code, pds as api};
 use highwater_host::{Change, Host, NewAccount};
 use highwater_pds::credentials::Grant;
 use highwater_pds::{Account, AccountId, Authority, Position, StatusFlags};
 use highwater_repo::key::Curve;
 use highwater_repo::syntax::Handle;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 /// The alphabet of generated passwords, without look-alike characters.
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
@@ -33,45 +33,47 @@ fn state(flags: StatusFlags) -> &'static str {
     }
 }
 
-fn position(position: Option<Position>) -> Value {
-    match position {
-        None => Value::Null,
-        Some(Position::Active) => json!({ "active": true, "status": null }),
-        Some(Position::Inactive(status)) => json!({ "active": false, "status": status.as_str() }),
-    }
-}
-
-/// The JSON description of an account.
-fn describe(account: &Account) -> Value {
-    json!({
-        "did": account.did.as_str(),
-        "handle": account.handle.as_str(),
-        "state": state(account.standing),
-        "position": position(account.position()),
-        "announced": position(account.announced),
-        "head": account.head.map(|head| head.commit.to_string()),
-        "rev": account.head.map(|head| head.rev.to_string()),
-        "created_ms": account.created.0 / 1_000,
+fn position(position: Option<Position>) -> Option<api::Position> {
+    Some(match position? {
+        Position::Active => api::Position { active: true, status: None },
+        Position::Inactive(status) => api::Position { active: false, status: Some(status.as_str().to_owned()) },
     })
 }
 
+/// The JSON description of an account.
+fn describe(account: &Account) -> api::Account {
+    api::Account {
+        did: account.did.to_string(),
+        handle: account.handle.to_string(),
+        state: state(account.standing).to_owned(),
+        position: position(account.position()),
+        announced: position(account.announced),
+        head: account.head.map(|head| head.commit.to_string()),
+        rev: account.head.map(|head| head.rev.to_string()),
+        created_ms: account.created.0 / 1_000,
+        blob_bytes: None,
+        changed: None,
+        password: None,
+    }
+}
+
 /// As [`describe`], and shows whether the account is deactivated only until the PLC directory responds.
-pub(super) fn describe_in(state: &highwater_pds::State, account: &Account) -> Value {
+pub(super) fn describe_in(state: &highwater_pds::State, account: &Account) -> api::Account {
     let mut description = describe(account);
-    if description["state"] == "deactivated" && crate::directory::is_pending(state, account.id) {
-        description["state"] = "waiting for the PLC directory".into();
+    if description.state == "deactivated" && crate::directory::is_pending(state, account.id) {
+        description.state = "waiting for the PLC directory".into();
     }
     description
 }
 
 /// `GET /v1/pds/accounts`
 pub(super) async fn list(State(operator): State<Operator>) -> Response {
-    let accounts: Vec<Value> = operator.context.host.state(|state| {
+    let accounts = operator.context.host.state(|state| {
         // A DID that was erased and has moved here again also has the row of its erased account.
         let is_latest = |row: &&Account| state.by_did(row.did.as_str()).is_some_and(|latest| latest.id == row.id);
         state.accounts.values().filter(is_latest).map(|account| describe_in(state, account)).collect()
     });
-    json_response(&json!({ "accounts": accounts }))
+    json_response(&api::Accounts { accounts })
 }
 
 /// Finds an account by its DID, its handle or the first label of its handle.
@@ -79,14 +81,14 @@ pub(super) fn find(host: &Host, name: &str) -> Outcome<AccountId> {
     let full_name = if name.contains(['.', ':']) { name.to_owned() } else { format!("{name}.{}", host.zone().host()) };
     let found = host.state(|state| state.named(&full_name).map(|account| account.id));
     found.ok_or_else(|| {
-        Failure::new("ACCOUNT_NOT_FOUND", format!("there is no account {name}; see `highwater pds account list`"))
+        Failure::new(Code::AccountNotFound, format!("there is no account {name}; see `highwater pds account list`"))
     })
 }
 
-pub(super) fn row(host: &Host, id: AccountId) -> Outcome<Value> {
+pub(super) fn row(host: &Host, id: AccountId) -> Outcome<api::Account> {
     let row = host.state(|state| state.accounts.get(&id).map(|account| describe_in(state, account)));
-    let mut row = row.ok_or_else(|| Failure::new("ACCOUNT_NOT_FOUND", "account not found"))?;
-    row["blob_bytes"] = host.state(|state| state.blob_usage(id).stored_bytes).into();
+    let mut row = row.ok_or_else(|| Failure::new(Code::AccountNotFound, "account not found"))?;
+    row.blob_bytes = Some(host.state(|state| state.blob_usage(id).stored_bytes));
     Ok(row)
 }
 
@@ -107,7 +109,7 @@ pub(super) async fn change(State(operator): State<Operator>, Path((name, what)):
         "untakedown" => Change::Restore,
         "erase" => Change::Erase,
         "decommission" => Change::Decommission,
-        other => return Err(Failure::new("NOT_FOUND", format!("unknown account action {other}"))),
+        other => return Err(Failure::new(Code::NotFound, format!("unknown account action {other}"))),
     };
     let id = find(&host, &name)?;
     if matches!(change, Change::Activate(_)) {
@@ -126,8 +128,8 @@ pub(super) async fn change(State(operator): State<Operator>, Path((name, what)):
         operator.context.store_private(id.into(), vec![(TAKEDOWN_REF, String::new())]).await?;
     }
     let mut row = row(&host, id)?;
-    row["changed"] = changed.into();
-    tracing::info!(event = "account_changed", did = row["did"].as_str(), what, changed, "PDS account changed");
+    row.changed = Some(changed);
+    tracing::info!(event = "account_changed", did = row.did.as_str(), what, changed, "PDS account changed");
     Ok(json_response(&row))
 }
 
@@ -143,7 +145,7 @@ async fn verify_handle(context: &Context, id: AccountId) -> Outcome<()> {
         Err(why) => why,
     };
     let advice = format!("Set the DNS TXT record _atproto.{handle} to did={did} and try again");
-    Err(Failure::new("ACCOUNT_STATE", format!("cannot verify the handle {handle} ({why}). {advice}")))
+    Err(Failure::new(Code::AccountState, format!("cannot verify the handle {handle} ({why}). {advice}")))
 }
 
 #[derive(Debug, Deserialize)]
@@ -165,11 +167,11 @@ pub(super) fn handle(host: &Host, text: &str) -> Outcome<Handle> {
     let full_name = if text.contains('.') { text } else { format!("{text}.{}", host.zone().host()) };
     let zone = host.zone();
     if zone.is_reserved(&full_name) {
-        return Err(Failure::new("INVALID_REQUEST", format!("the handle {full_name} is reserved; choose another")));
+        return Err(Failure::new(Code::InvalidRequest, format!("the handle {full_name} is reserved; choose another")));
     }
     zone.custom_handle(&full_name)
         .map_or_else(|| zone.handle(&full_name), Ok)
-        .map_err(|error| Failure::new("INVALID_REQUEST", error.to_string()))
+        .map_err(|error| Failure::new(Code::InvalidRequest, error.to_string()))
 }
 
 /// A password of twenty letters and digits, in four groups: 100 random bits.
@@ -195,29 +197,30 @@ pub(super) async fn create(State(operator): State<Operator>, body: Body) -> Outc
     let making = host.clone();
     let id = blocking(move || making.create_account(new)).await?.await?;
     let row = row(&host, id)?;
-    let did = row["did"].as_str().unwrap_or_default();
+    let did = row.did.as_str();
     // An account cannot have sessions before activation.
     let tokens = if activate { Some(context.open_session(did, Grant::Full, Authority::Server).await?.1) } else { None };
     let (access, refresh) = tokens.map(|tokens| (tokens.access, tokens.refresh)).unzip();
-    tracing::info!(event = "account_created", did = row["did"].as_str(), activate, "PDS account created");
-    Ok(json_response(&json!({
-        "did": row["did"],
-        "handle": row["handle"],
-        "service": context.options.public_url,
-        "password": password,
-        "accessJwt": access,
-        "refreshJwt": refresh,
-        "verification": custom.map(|handle| json!({
-            "txt_name": format!("_atproto.{handle}"),
-            "txt_value": format!("did={did}"),
-            "url": format!("https://{handle}/.well-known/atproto-did"),
-        })),
-    })))
+    tracing::info!(event = "account_created", did = row.did.as_str(), activate, "PDS account created");
+    Ok(json_response(&api::CreatedAccount {
+        did: row.did.clone(),
+        handle: row.handle,
+        service: context.options.public_url.clone(),
+        password,
+        access_jwt: access,
+        refresh_jwt: refresh,
+        verification: custom.map(|handle| api::Verification {
+            txt_name: format!("_atproto.{handle}"),
+            txt_value: format!("did={did}"),
+            url: format!("https://{handle}/.well-known/atproto-did"),
+        }),
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn state_names_the_strongest_flag() {
@@ -227,9 +230,9 @@ mod tests {
         assert_eq!(state(StatusFlags { suspended: true, ..active }), "locked");
         assert_eq!(state(StatusFlags { suspended: true, taken_down: true, ..active }), "taken down");
         assert_eq!(state(StatusFlags { erased: true, taken_down: true, ..active }), "erased");
-        assert_eq!(position(active.position())["active"], true);
+        assert_eq!(json!(position(active.position()))["active"], true);
         let locked = StatusFlags { suspended: true, ..active };
-        assert_eq!(position(locked.position()), json!({ "active": false, "status": "suspended" }));
-        assert_eq!(position(None), Value::Null);
+        assert_eq!(json!(position(locked.position())), json!({ "active": false, "status": "suspended" }));
+        assert_eq!(position(None), None);
     }
 }

@@ -7,8 +7,8 @@ use crate::tokens::{self, Purpose};
 use crate::{directory, invites, plc, two_factor};
 use axum::body::Body;
 use axum::extract::{Path, State};
+use highwater_api::pds as api;
 use serde::Deserialize;
-use serde_json::json;
 
 /// `POST /v1/pds/invites`
 pub(super) async fn invite(State(Operator { context, .. }): State<Operator>, body: Body) -> Outcome {
@@ -19,7 +19,7 @@ pub(super) async fn invite(State(Operator { context, .. }): State<Operator>, bod
     }
     let uses = read::<Input>(body).await?.uses.unwrap_or(1);
     let codes = invites::create(&context, vec![None], uses).await?;
-    Ok(json_response(&json!({ "code": codes.first(), "uses": uses, "service": context.options.public_url })))
+    Ok(json_response(&api::Invite { code: codes.first().cloned(), uses, service: context.options.public_url.clone() }))
 }
 
 /// `POST /v1/pds/accounts/{account}/token`
@@ -39,7 +39,7 @@ pub(super) async fn token(
     let token = tokens::issue(&context, id.into(), purpose).await?;
     let did = context.account(id)?.did;
     tracing::info!(event = "token_issued", account = did.as_str(), ?purpose, "the operator issued a token");
-    Ok(json_response(&json!({ "token": token, "expires_in_s": tokens::TOKEN_MINUTES * 60 })))
+    Ok(json_response(&api::Token { token, expires_in_s: tokens::TOKEN_MINUTES * 60 }))
 }
 
 /// `POST /v1/pds/accounts/{account}/disable-2fa`
@@ -50,11 +50,7 @@ pub(super) async fn disable_two_factor(
     let id = context.find_account(&name).map_or_else(|| find(&context.host, &name), |row| Ok(row.id))?;
     context.store_private(id.into(), vec![(two_factor::FACTOR, String::new())]).await?;
     let row = row(&context.host, id)?;
-    tracing::info!(
-        event = "two_factor_disabled",
-        did = row["did"].as_str(),
-        "the operator turned off two-factor login"
-    );
+    tracing::info!(event = "two_factor_disabled", did = row.did.as_str(), "the operator turned off two-factor login");
     Ok(json_response(&row))
 }
 
@@ -81,7 +77,7 @@ pub(super) async fn rotate_key(State(Operator { context, .. }): State<Operator>,
     let id = find(&context.host, &name)?;
     directory::rotate_key(&context, id).await?;
     let row = context.account(id)?;
-    Ok(json_response(&json!({ "did": row.did.as_str(), "key": format!("did:key:{}", row.key.public) })))
+    Ok(json_response(&api::RotatedKey { did: row.did.to_string(), key: format!("did:key:{}", row.key.public) }))
 }
 
 /// `GET /v1/pds/accounts/{account}/sessions`
@@ -90,7 +86,7 @@ pub(super) async fn list_sessions(
     Path(name): Path<String>,
 ) -> Outcome {
     let row = context.account(find(&context.host, &name)?)?;
-    Ok(json_response(&json!({ "sessions": sessions::list(&row) })))
+    Ok(json_response(&api::Sessions { sessions: sessions::list(&row) }))
 }
 
 /// `POST /v1/pds/accounts/{account}/revoke`
@@ -106,18 +102,18 @@ pub(super) async fn revoke(
     }
     let Input { session } = read(body).await?;
     sessions::revoke(&context, find(&context.host, &name)?.into(), &session).await?;
-    Ok(json_response(&json!({ "revoked": session })))
+    Ok(json_response(&api::RevokedSession { revoked: session }))
 }
 
 /// `GET /v1/pds/accounts/{account}/document`: what the PLC directory has now.
 pub(super) async fn document(State(Operator { context, .. }): State<Operator>, Path(name): Path<String>) -> Outcome {
     let row = context.account(find(&context.host, &name)?)?;
     let current = plc::current(&context.services, row.did.as_str()).await?;
-    Ok(json_response(&json!(current.document)))
+    Ok(json_response(&current.document))
 }
 
 /// `POST /v1/pds/repair`
 pub(super) async fn repair(State(Operator { context, .. }): State<Operator>, body: Body) -> Outcome {
     let request = read(body).await?;
-    Ok(json_response(&json!(directory::repair::page(&context, &request).await?)))
+    Ok(json_response(&directory::repair::page(&context, &request).await?))
 }

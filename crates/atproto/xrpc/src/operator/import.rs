@@ -7,16 +7,17 @@ use crate::directory::lost::{self, LostAccount};
 use crate::{directory, plc};
 use axum::body::Body;
 use axum::extract::{Path, State};
+use highwater_api::Code;
+use highwater_api::pds::{ImportState, Login, Reclaimed};
 use highwater_pds::Authority;
 use highwater_pds::credentials::Grant;
 use highwater_repo::syntax::Did;
 use serde::Deserialize;
-use serde_json::json;
 
 /// `GET /v1/pds/accounts/{account}/import`: whether an import can replace the repository without losing a write.
 pub(super) async fn state(State(Operator { context, .. }): State<Operator>, Path(name): Path<String>) -> Outcome {
     let row = context.account(find(&context.host, &name)?)?;
-    Ok(json_response(&json!({ "is_copy": directory::is_copy(&context, &row) })))
+    Ok(json_response(&ImportState { is_copy: directory::is_copy(&context, &row) }))
 }
 
 #[derive(Deserialize)]
@@ -35,17 +36,17 @@ struct Lost {
 pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, body: Body) -> Outcome {
     let lost: Lost = read(body).await?;
     let (services, url) = (&context.services, &context.options.public_url);
-    let invalid = |message: String| Failure::new("INVALID_REQUEST", message);
+    let invalid = |message: String| Failure::new(Code::InvalidRequest, message);
     let did: Did = lost.did.parse().map_err(|_| invalid("invalid DID".into()))?;
     let _exclusive = context.lock_account(lost::LOCK).await;
     let current = plc::current(services, &lost.did).await?;
     if !current.document.is_hosted_at(url) {
-        return Ok(json_response(&json!({ "reclaimed": false })));
+        return Ok(json_response(&Reclaimed { reclaimed: false, session: None }));
     }
     let existing = context.find_account(&lost.did);
     if let Some(row) = existing.as_ref().filter(|row| row.standing.erased || !directory::is_copy(&context, row)) {
         let what = if row.standing.erased { "its account was erased" } else { "its account has another password" };
-        return Err(Failure::new("ALREADY_EXISTS", format!("{did} has already moved here, and {what}")));
+        return Err(Failure::new(Code::AlreadyExists, format!("{did} has already moved here, and {what}")));
     }
     // Check the DID's history, because the server in `from` could claim a DID that it never hosted.
     match plc::previous_host(services, &lost.did, url).await? {
@@ -55,13 +56,13 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
     }
     if let Some(row) = existing {
         let (_, tokens) = context.open_session(&lost.did, Grant::Full, Authority::Server).await?;
-        let session = json!({ "handle": row.handle.as_str(), "accessJwt": tokens.access });
-        return Ok(json_response(&json!({ "reclaimed": false, "session": session })));
+        let session = Login { handle: row.handle.to_string(), access_jwt: tokens.access };
+        return Ok(json_response(&Reclaimed { reclaimed: false, session: Some(session) }));
     }
     let handle = full_handle(&context, lost.handle)?;
     let account = LostAccount { did: lost.did, handle, email: lost.email, password: lost.password };
     lost::recreate(&context, account, &current, Vec::new()).await?;
-    Ok(json_response(&json!({ "reclaimed": true })))
+    Ok(json_response(&Reclaimed { reclaimed: true, session: None }))
 }
 
 fn full_handle(context: &Context, text: Option<String>) -> Outcome<Option<String>> {
@@ -87,6 +88,6 @@ pub(super) async fn recover(State(Operator { context, .. }): State<Operator>, bo
     // The password must be shown even if the activation has to be retried in the background.
     drop(directory::reconcile(&context, id).await);
     let mut row = accounts::row(&context.host, id)?;
-    row["password"] = password.into();
+    row.password = Some(password);
     Ok(json_response(&row))
 }

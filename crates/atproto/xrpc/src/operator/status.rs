@@ -5,6 +5,8 @@ use crate::context::Context;
 use crate::{directory, handles};
 use axum::body::Body;
 use axum::extract::State;
+use highwater_api::pds::{self, Announced, Crawl, Unannounced};
+use highwater_api::{Code, pds_status as api};
 use highwater_host::partition::Link;
 use highwater_host::{Backup, BackupError, Host, Refused, Subscriber};
 use highwater_pds::restore::REV_AHEAD_MICROS_MAX;
@@ -21,6 +23,10 @@ const POSITIONS: [&str; 6] = ["active", "suspended", "takendown", "deactivated",
 
 /// The status document.
 pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
+    json!(describe(context, announcer))
+}
+
+fn describe(context: &Context, announcer: &dyn Announcer) -> api::Status {
     let host = &context.host;
     let status = host.status();
     let (gaps, events, unannounced, due) = host.state(|state| {
@@ -36,11 +42,7 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
         let gaps: Vec<[u64; 2]> = state.sequence.gaps().map(|(below, end)| [below, end]).collect();
         (gaps, state.events.count - oldest, listed.collect::<Vec<_>>(), due.len())
     });
-    let by_position: Value = POSITIONS
-        .iter()
-        .map(|word| ((*word).to_owned(), json!(status.accounts.get(word).copied().unwrap_or(0))))
-        .collect::<serde_json::Map<_, _>>()
-        .into();
+    let by_position = POSITIONS.map(|word| (word.to_owned(), status.accounts.get(word).copied().unwrap_or(0))).into();
     let (hourly, busiest) = host.hourly_events();
     let handle = busiest.and_then(|(id, _)| host.state(|state| Some(state.accounts.get(&id)?.handle.to_string())));
     let scrub = host.last_scrub().unwrap_or_default();
@@ -50,67 +52,76 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
     let mismatches = handles::mismatches(context);
     warnings.extend(mismatches.iter().take(LISTED_MAX).map(|(row, published)| handles::warning(row, published)));
     warnings.extend(future_revisions(host));
-    json!({
-        "serving": status.ended.is_none(),
-        "failed": status.ended,
-        "warnings": warnings,
-        "email_error": context.services.mailer.as_ref().and_then(crate::mail::Mailer::outage),
-        "zone": host.zone().to_string(),
-        "public_url": context.options.public_url,
-        "accounts": {
-            "count": status.accounts.values().sum::<u64>(),
-            "active": status.accounts.get("active").copied().unwrap_or(0),
-            "by_position": by_position,
-            "limit": host.options().account_limit,
-            "unannounced": due,
-            "unannounced_listed": unannounced,
+    api::Status {
+        serving: status.ended.is_none(),
+        failed: status.ended,
+        warnings,
+        email_error: context.services.mailer.as_ref().and_then(crate::mail::Mailer::outage),
+        zone: host.zone().to_string(),
+        public_url: context.options.public_url.clone(),
+        accounts: api::Accounts {
+            count: status.accounts.values().sum::<u64>(),
+            active: status.accounts.get("active").copied().unwrap_or(0),
+            by_position,
+            limit: host.options().account_limit,
+            unannounced: due as u64,
+            unannounced_listed: unannounced,
         },
-        "stream": {
-            "oldest": status.oldest.map(|oldest| oldest.seq),
-            "oldest_ms": status.oldest.map(|oldest| oldest.at.0 / 1_000),
-            "newest": status.seq,
-            "ceiling": status.ceiling,
-            "gaps": gaps,
-            "events": events,
-            "bytes": status.events_bytes,
-            "memory_events": status.ring.frames,
-            "memory_bytes": status.ring.bytes,
+        stream: api::Firehose {
+            oldest: status.oldest.map(|oldest| oldest.seq),
+            oldest_ms: status.oldest.map(|oldest| oldest.at.0 / 1_000),
+            newest: status.seq,
+            ceiling: status.ceiling,
+            gaps,
+            events,
+            bytes: status.events_bytes,
+            memory_events: status.ring.frames,
+            memory_bytes: status.ring.bytes,
         },
-        "subscribers": status.subscribers.iter().map(|one| subscriber(context, one)).collect::<Vec<_>>(),
-        "log": {
-            "newest": status.lsn,
-            "bytes": status.log.log_bytes,
-            "syncs": status.log.syncs,
-            "refused": status.turns_refused,
+        subscribers: status.subscribers.iter().map(|one| subscriber(context, one)).collect::<Vec<_>>(),
+        log: api::Log {
+            newest: status.lsn,
+            bytes: status.log.log_bytes,
+            syncs: status.log.syncs,
+            refused: status.turns_refused,
         },
-        "memory_bytes": status.memory_bytes,
-        "store": {
-            "bytes": status.store.file_bytes,
-            "dead_bytes": status.store.dead_bytes,
-            "index_bytes": status.store.index_bytes,
-            "applied": status.store.applied,
-            "checkpoints": status.checkpoints,
-            "checkpoint_error": status.checkpoint_error,
-            "compactions": status.compactions,
-            "blobs_expired": status.blobs_expired,
-            "disk_free_bytes": status.disk_free_bytes,
+        memory_bytes: status.memory_bytes,
+        store: api::Store {
+            bytes: status.store.file_bytes,
+            dead_bytes: status.store.dead_bytes,
+            index_bytes: status.store.index_bytes,
+            applied: status.store.applied,
+            checkpoints: status.checkpoints,
+            checkpoint_error: status.checkpoint_error,
+            compactions: status.compactions,
+            blobs_expired: status.blobs_expired,
+            disk_free_bytes: status.disk_free_bytes,
         },
-        "restore": status.restore.map(|restore| json!({
-            "id": format!("{:016x}", restore.id), "accounts": restore.accounts, "done": restore.done, "report": report,
-        })),
-        "scrub": {
-            "ended_ms": Some(scrub.ended_ms).filter(|ms| *ms > 0), "bytes": scrub.bytes, "faults": scrub.faults, "listed": scrub.listed,
+        restore: status.restore.map(|restore| api::Restore {
+            id: format!("{:016x}", restore.id),
+            accounts: restore.accounts,
+            done: restore.done,
+            report,
+        }),
+        scrub: api::Scrub {
+            ended_ms: Some(scrub.ended_ms).filter(|ms| *ms > 0),
+            bytes: scrub.bytes,
+            faults: scrub.faults,
+            listed: scrub.listed,
         },
-        "witness": { "path": status.witness, "error": status.witness_error },
-        "relay_budget": {
-            "limit": highwater_pds::relay::events_per_hour(host.options().account_limit),
-            "events": hourly,
-            "busiest_handle": handle,
-            "busiest_events": busiest.map(|(_, events)| events),
+        witness: api::Witness {
+            path: status.witness.map(|path| path.display().to_string()),
+            error: status.witness_error,
         },
-        "poke_pending": status.relay_poke_pending,
-        "relays": announcer.relays(),
-    })
+        relay_budget: api::RelayBudget {
+            limit: highwater_pds::relay::events_per_hour(host.options().account_limit),
+            events: hourly,
+            busiest_handle: handle,
+            busiest_events: busiest.map(|(_, events)| events),
+        },
+        poke_pending: status.relay_poke_pending,
+        relays: serde_json::from_value(announcer.relays()).unwrap_or_default(),
+    }
 }
 
 /// A warning about accounts that wrote while the clock was ahead. Their revisions cannot go back with it.
@@ -129,14 +140,13 @@ fn future_revisions(host: &Host) -> Option<String> {
     })
 }
 
-/// Describes a subscriber. Its `state` is `replay` while it reads from disk, then `live`.
-fn subscriber(context: &Context, one: &Subscriber) -> Value {
-    json!({
-        "address": context.subscriber_addresses.address(one.id).map(|address| address.to_string()),
-        "at": one.at,
-        "behind": one.behind,
-        "state": if one.live { "live" } else { "replay" },
-    })
+fn subscriber(context: &Context, one: &Subscriber) -> api::Subscriber {
+    api::Subscriber {
+        address: context.subscriber_addresses.address(one.id).map(|address| address.to_string()),
+        at: one.at,
+        behind: one.behind,
+        state: if one.live { "live" } else { "replay" }.to_owned(),
+    }
 }
 
 /// `GET /v1/pds/status`
@@ -157,7 +167,7 @@ struct Announcement {
 pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Outcome {
     let Announcement { resync, force } = read(body).await?;
     let host = operator.context.host.clone();
-    let mut report = ResyncReport::default();
+    let mut report = Announced::default();
     if resync {
         let resyncing = host.clone();
         report = blocking(move || resync_all(&resyncing)).await?;
@@ -165,25 +175,11 @@ pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Ou
         tracing::info!(event = "resync", frames, failed, "announced all active accounts again");
     }
     let outcomes = blocking(move || operator.announcer.announce(&host, force)).await?;
-    let relays: Vec<Value> = outcomes
+    report.relays = outcomes
         .into_iter()
-        .map(|CrawlOutcome { url, outcome, message }| json!({ "url": url, "outcome": outcome, "message": message }))
+        .map(|CrawlOutcome { url, outcome, message }| Crawl { url, outcome: outcome.to_owned(), message })
         .collect();
-    let listed: Vec<Value> =
-        report.failed_listed.into_iter().map(|(did, message)| json!({ "did": did, "message": message })).collect();
-    Ok(json_response(
-        &json!({ "frames": report.frames, "failed": report.failed, "failed_listed": listed, "relays": relays }),
-    ))
-}
-
-/// The result of announcing every active account again.
-#[derive(Default)]
-struct ResyncReport {
-    frames: u64,
-    /// The number of accounts that could not be announced.
-    failed: u64,
-    /// The first failures, with their reasons.
-    failed_listed: Vec<(String, String)>,
+    Ok(json_response(&report))
 }
 
 /// A resync sends `#account` and `#sync`.
@@ -191,10 +187,10 @@ const FRAMES_EACH: u64 = 2;
 /// Accounts resynced concurrently, far fewer than would fill the write queue.
 const RESYNC_BATCH_MAX: usize = 256;
 
-fn resync_all(host: &Host) -> ResyncReport {
+fn resync_all(host: &Host) -> Announced {
     let live: Vec<(AccountId, String)> =
         host.state(|state| boot::live(state).map(|account| (account.id, account.did.to_string())).collect());
-    let mut report = ResyncReport::default();
+    let mut report = Announced::default();
     for some in live.chunks(RESYNC_BATCH_MAX) {
         let waiting: Vec<_> = some.iter().map(|(account, _)| host.resync(*account)).collect();
         for ((_, did), waiting) in some.iter().zip(waiting) {
@@ -211,7 +207,7 @@ fn resync_all(host: &Host) -> ResyncReport {
                     tracing::warn!(event = "resync_failed", did, %refused, "cannot announce this account again");
                     report.failed += 1;
                     if report.failed_listed.len() < LISTED_MAX {
-                        report.failed_listed.push((did.clone(), refused.to_string()));
+                        report.failed_listed.push(Unannounced { did: did.clone(), message: refused.to_string() });
                     }
                 }
             }
@@ -244,14 +240,17 @@ async fn write_backup(
     let BackupRequest { to } = read(body).await?;
     if !to.is_absolute() {
         return Err(Failure::new(
-            "INVALID_REQUEST",
+            Code::InvalidRequest,
             "the backup directory must be an absolute path on the server's machine",
         ));
     }
     let folder = to.clone();
     let summary = blocking(move || write(&folder)).await??;
     tracing::info!(event = "pds_backup", to = %to.display(), files = summary.files, bytes = summary.bytes, "PDS backup complete");
-    Ok(json_response(
-        &json!({ "backup": to, "applied": summary.applied, "files": summary.files, "bytes": summary.bytes }),
-    ))
+    Ok(json_response(&pds::Backup {
+        backup: to.display().to_string(),
+        applied: summary.applied,
+        files: summary.files,
+        bytes: summary.bytes,
+    }))
 }

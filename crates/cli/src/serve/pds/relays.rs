@@ -4,6 +4,7 @@
 //! it to subscribe with `requestCrawl`.
 
 use crate::config::PdsSettings;
+use highwater_api::pds_status;
 use highwater_base::Clock as _;
 use highwater_client::{Client, Options, TokenSource, Verb};
 use highwater_disk::SystemClock;
@@ -229,17 +230,17 @@ impl Announcer for Relays {
             let absent = self.host.status().subscribers.is_empty().then(|| "not connected".to_owned());
             let state = relay.lock_state();
             let failure = state.outcome.as_ref().and_then(|last| last.message.clone());
-            json!({
-                "url": relay.url,
-                "status": state.report.status,
-                "accounts": state.report.accounts,
-                "seq": state.report.seq,
-                "checked_ms": state.checked_ms,
-                "asked_ms": state.accepted_ms,
-                "outcome": state.outcome.as_ref().map(|last| last.outcome),
-                "message": failure.or(state.unreachable.clone()).or(absent),
-            })
+            pds_status::Relay {
+                url: relay.url.clone(),
+                status: state.report.status.clone(),
+                accounts: state.report.accounts,
+                seq: state.report.seq,
+                checked_ms: state.checked_ms,
+                asked_ms: state.accepted_ms,
+                outcome: state.outcome.as_ref().map(|last| last.outcome.to_owned()),
+                message: failure.or(state.unreachable.clone()).or(absent),
+            }
         };
-        self.relays.iter().map(describe).collect()
+        json!(Vec::from_iter(self.relays.iter().map(describe)))
     }
 }

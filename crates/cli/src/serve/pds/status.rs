@@ -1,8 +1,10 @@
 //! The PDS section of the status page and the metrics.
 
 use super::relays::Relays;
+use highwater_api::pds_status::NotLeading;
 use highwater_host::Host;
 use highwater_http::mount::{Number, StatusSource};
+use highwater_http::problems::node::RUNS_ON_NODE;
 use highwater_xrpc::gateway::Gateway;
 use highwater_xrpc::{Context, operator};
 use serde_json::{Value, json};
@@ -53,10 +55,10 @@ impl StatusSource for Source {
             return page.status();
         }
         let leader = self.gateway.remote_leader();
-        let reason = leader.map(|node| format!("the PDS runs on node {node}, to which this node forwards requests"));
+        let reason = leader.map(|node| format!("{RUNS_ON_NODE} {node}, to which this node forwards requests"));
         let reason = reason.or_else(|| self.gateway.unavailable());
         let cannot_lead = leader.and_then(|_| self.gateway.problem());
-        json!({ "serving": false, "reason": reason, "leader": leader, "cannot_lead": cannot_lead })
+        json!(NotLeading { serving: false, reason, leader, cannot_lead })
     }
 
     fn numbers(&self) -> Vec<Number> {

@@ -8,11 +8,11 @@ use crate::service::Service;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use highwater_api::access;
 use highwater_control::{Account, CreateAccount, Operation, Outcome, PatchAccount};
 use highwater_node::handle::cluster::SpoolChange;
 use highwater_node::handle::queues::DEFAULT_SPOOL;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -34,8 +34,8 @@ struct Changes {
 /// GET `/v1/accounts`.
 pub(crate) async fn list<S: Service>(State(app): State<Admin<S>>) -> Result<Response, Error> {
     let view = app.guard.view()?;
-    let accounts: Vec<Value> = view.accounts().map(|account| describe(&app, account)).collect();
-    Ok(json_response(StatusCode::OK, &json!({ "accounts": accounts })))
+    let accounts = view.accounts().map(|account| describe(&app, account)).collect();
+    Ok(json_response(StatusCode::OK, &access::Accounts { accounts }))
 }
 
 /// GET `/v1/accounts/{name}`.
@@ -98,7 +98,7 @@ pub(crate) async fn remove<S: Service>(
     }
     tracing::info!(event = "account_deleted", account = account.name, by = caller_label(&head), "account deleted");
     let mut was = describe(&app, &account);
-    was["state"] = "deleted".into();
+    was.state = "deleted".into();
     Ok(write_response(StatusCode::OK, &was, durability))
 }
 
@@ -124,14 +124,14 @@ async fn commit_and_respond<S: Service>(app: &Admin<S>, operation: Operation, by
     Ok(write_response(status, &describe(app, &account), durability))
 }
 
-fn describe<S: Service>(app: &Admin<S>, account: &Account) -> Value {
-    json!({
-        "name": account.name,
-        "plan": account.plan,
-        "buckets": account.buckets,
-        "state": if account.revoked.is_some() { "revoked" } else { "active" },
-        "stored_bytes": app.service.stored_bytes(&account.buckets),
-        "created_ms": account.created.0,
-        "revoked_ms": account.revoked.map(|at| at.0),
-    })
+fn describe<S: Service>(app: &Admin<S>, account: &Account) -> access::Account {
+    access::Account {
+        name: account.name.clone(),
+        plan: account.plan.clone(),
+        buckets: account.buckets.clone(),
+        state: if account.revoked.is_some() { "revoked" } else { "active" }.to_owned(),
+        stored_bytes: app.service.stored_bytes(&account.buckets),
+        created_ms: account.created.0,
+        revoked_ms: account.revoked.map(|at| at.0),
+    }
 }

@@ -8,10 +8,10 @@ use axum::body::Body;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use highwater_api::access;
 use highwater_base::Millis;
 use highwater_control::{CreateKey, Credential, Key, KeyId, Operation, Outcome, Scope, Scopes, SqsCredential};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The header that makes key creation idempotent.
@@ -50,8 +50,8 @@ pub(crate) struct Revocation {
 /// GET `/v1/keys`.
 pub(crate) async fn list<S: Service>(State(app): State<Admin<S>>) -> Result<Response, Error> {
     let (view, now) = (app.guard.view()?, app.service.wall());
-    let keys: Vec<Value> = view.keys().map(|key| describe(key, now)).collect();
-    Ok(json_response(StatusCode::OK, &json!({ "keyed": view.is_keyed(), "keys": keys })))
+    let keys = view.keys().map(|key| describe(key, now)).collect();
+    Ok(json_response(StatusCode::OK, &access::Keys { keyed: view.is_keyed(), keys }))
 }
 
 /// GET `/v1/keys/{id}`.
@@ -99,7 +99,7 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
             let by = caller_label(&head);
             tracing::info!(event = "key_created", key = %key.id, scopes = %key.scopes, by, "API key created");
             let mut value = describe(&key, now);
-            value["key"] = credential.with_id(key.id).reveal().into();
+            value.key = Some(credential.with_id(key.id).reveal());
             Ok(write_response(StatusCode::CREATED, &value, durability))
         }
         Outcome::KeyRepeated(key) => Ok(write_response(StatusCode::OK, &describe(&key, now), durability)),
@@ -122,7 +122,7 @@ pub(crate) async fn create_sqs<S: Service>(
     let (Outcome::Key(key), durability) = ordered(&app, operation).await? else { return Err(internal()) };
     tracing::info!(event = "key_sqs_created", key = %key.id, by = caller_label(&head), "SQS credential created");
     let mut value = describe(&key, app.service.wall());
-    value["sqs_secret_access_key"] = credential.secret().into();
+    value.sqs_secret_access_key = Some(credential.secret().to_owned());
     Ok(write_response(StatusCode::CREATED, &value, durability))
 }
 
@@ -167,23 +167,27 @@ async fn commit_and_respond<S: Service>(
 }
 
 /// Describes a key without its secret or hash.
-fn describe(key: &Key, now: Millis) -> Value {
-    json!({
-        "id": key.id.to_string(),
-        "scopes": key.scopes.iter().map(Scope::name).collect::<Vec<_>>(),
-        "prefixes": key.prefixes,
-        "account": key.account,
-        "note": key.note,
-        "sqs_access_key_id": key.sqs.as_ref().map(|sqs| &sqs.access_key_id),
-        "state": match () {
+#[must_use]
+pub fn describe(key: &Key, now: Millis) -> access::Key {
+    access::Key {
+        id: key.id.to_string(),
+        scopes: key.scopes.iter().map(|scope| scope.name().to_owned()).collect(),
+        prefixes: key.prefixes.clone(),
+        account: key.account.clone(),
+        note: key.note.clone(),
+        sqs_access_key_id: key.sqs.as_ref().map(|sqs| sqs.access_key_id.clone()),
+        state: match () {
             () if key.revoked.is_some() => "revoked",
             () if key.is_expired(now) => "expired",
             () => "active",
-        },
-        "created_ms": key.created.0,
-        "expires_ms": key.expires.map(|at| at.0),
-        "revoked_ms": key.revoked.map(|at| at.0),
-    })
+        }
+        .to_owned(),
+        created_ms: key.created.0,
+        expires_ms: key.expires.map(|at| at.0),
+        revoked_ms: key.revoked.map(|at| at.0),
+        key: None,
+        sqs_secret_access_key: None,
+    }
 }
 
 fn scopes(names: &[String]) -> Result<Scopes, Error> {

@@ -4,7 +4,7 @@
 //! already authorized the request.
 
 mod accounts;
-mod keys;
+pub(crate) mod keys;
 mod plans;
 
 use crate::admin::state::Admin;
@@ -23,9 +23,10 @@ use axum::routing::{MethodRouter, get, post};
 use highwater_control::{Operation, Outcome};
 use highwater_node::Durability;
 use hyper::body::Body as _;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
+use serde_json::json;
 
 /// The body limit. It fits an account with 256 buckets of the longest names.
 const BODY_BYTES_MAX: u64 = 512 << 10;
@@ -97,15 +98,15 @@ pub(super) fn caller_label(head: &Parts) -> String {
     key.map_or_else(|| "open mode".to_owned(), |id| id.to_string())
 }
 
-fn write_response(status: StatusCode, value: &Value, durability: Durability) -> Response {
+fn write_response(status: StatusCode, value: &impl Serialize, durability: Durability) -> Response {
     let mut response = json_response(status, value);
     headers::durability(response.headers_mut(), durability);
     response
 }
 
-pub(super) fn json_response(status: StatusCode, value: &Value) -> Response {
+pub(super) fn json_response(status: StatusCode, value: &impl Serialize) -> Response {
     let kind = (header::CONTENT_TYPE, axum::http::HeaderValue::from_static("application/json"));
-    (status, [kind, (header::CACHE_CONTROL, names::NO_STORE)], format!("{value}\n")).into_response()
+    (status, [kind, (header::CACHE_CONTROL, names::NO_STORE)], format!("{}\n", json!(value))).into_response()
 }
 
 pub(crate) fn invalid(message: String) -> Error {

@@ -7,8 +7,9 @@ use crate::service::Service;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use highwater_api::access;
 use highwater_control::{Change, Operation, Outcome, Plan, PlanChanges, Resource};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 /// Parses the limits in a body. An absent limit is unchanged, and `null` removes it.
 fn changes(fields: Map<String, Value>) -> Result<PlanChanges, Error> {
@@ -42,8 +43,8 @@ fn changes(fields: Map<String, Value>) -> Result<PlanChanges, Error> {
 /// GET `/v1/plans`.
 pub(crate) async fn list<S: Service>(State(app): State<Admin<S>>) -> Result<Response, Error> {
     let view = app.guard.view()?;
-    let plans: Vec<Value> = view.plans().map(|plan| describe(plan)).collect();
-    Ok(json_response(StatusCode::OK, &json!({ "plans": plans })))
+    let plans = view.plans().map(|plan| describe(plan)).collect();
+    Ok(json_response(StatusCode::OK, &access::Plans { plans }))
 }
 
 /// GET `/v1/plans/{name}`.
@@ -99,19 +100,17 @@ async fn commit_and_respond<S: Service>(app: &Admin<S>, operation: Operation, by
     Ok(write_response(status, &describe(&plan), durability))
 }
 
-fn describe(plan: &Plan) -> Value {
+fn describe(plan: &Plan) -> access::Plan {
     let limits = plan.limits;
-    let mut described = json!({
-        "name": plan.name,
-        "storage_bytes_max": limits.storage_bytes_max,
-        "requests_per_second": limits.requests_per_second,
-        "requests_burst": limits.requests_burst,
-        "append_bytes_per_second": limits.append_bytes_per_second,
-        "replicas": limits.replicas,
-        "created_ms": plan.created.0,
-    });
-    for resource in Resource::ALL {
-        described[resource.field()] = limits.limit(*resource).into();
+    let count = |resource: &Resource| (resource.field().to_owned(), limits.limit(*resource).into());
+    access::Plan {
+        name: plan.name.clone(),
+        storage_bytes_max: limits.storage_bytes_max,
+        requests_per_second: limits.requests_per_second,
+        requests_burst: limits.requests_burst,
+        append_bytes_per_second: limits.append_bytes_per_second,
+        replicas: limits.replicas,
+        created_ms: plan.created.0,
+        counts: Resource::ALL.iter().map(count).collect(),
     }
-    described
 }

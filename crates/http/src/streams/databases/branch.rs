@@ -11,13 +11,13 @@ use crate::streams::create::reserve;
 use crate::streams::path::{self, Target};
 use axum::body::Body;
 use axum::http::request::Parts;
+use highwater_api::databases::Branch;
 use highwater_base::{Incarnation, Millis};
 use highwater_control::Scope;
 use highwater_node::{Handle, InheritedSnapshot};
 use highwater_stream::fork::{Progress, Request};
 use highwater_stream::{Expiry, ForkError, Operation, Outcome, StreamRejection};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::num::NonZeroU64;
 
 /// The limit on attempts. One fails if the source's snapshot or retention changes between reading the source and
@@ -44,7 +44,7 @@ pub(super) async fn branch(
     databases: &Databases,
     head: &Parts,
     body: Body,
-) -> Result<Value, Error> {
+) -> Result<Branch, Error> {
     let authority = Authority::of(head)?;
     authority.permit_anywhere(Scope::Create)?;
     let request: NewBranch = serde_json::from_slice(&app.read_body(body, head).await?.bytes)
@@ -115,10 +115,7 @@ pub(super) async fn branch(
                 let time_ms = start.time.map(|time| time.0);
                 // A fork without an expiry of its own takes its source's.
                 let expires_at_ms = expires_at_ms(expiry.or(opened.head.expiry));
-                return Ok(json!({
-                    "path": path, "source": source, "commit": commit, "time_ms": time_ms,
-                    "expires_at_ms": expires_at_ms, "replaced": replaced,
-                }));
+                return Ok(Branch { path, source, commit, time_ms, expires_at_ms, replaced });
             }
             Ok(_) | Err(StreamRejection::AlreadyExists) => return Err(exists(&path)),
             Err(

@@ -44,7 +44,7 @@ pub struct BranchStart {
 
 /// Reads databases. An error of the kind `NotFound` means that the stream has no such commit.
 pub trait DatabaseFormat: Debug + Send + Sync {
-    /// The fields of a listing that come from the stream's contents.
+    /// The fields of a listing that come from the stream, as a serialized [`highwater_api::databases::Contents`].
     /// # Errors
     /// The stream is unreadable or malformed.
     fn describe(&self, database: &StoredDatabase<'_>) -> io::Result<serde_json::Value>;

@@ -8,10 +8,10 @@ use crate::error::{Code, Error};
 use crate::streams::head::DATABASE_CONTENT_TYPE;
 use axum::extract::Query;
 use axum::http::request::Parts;
+use highwater_api::databases::{Contents, Database, DatabasePage};
 use highwater_control::Scope;
 use highwater_node::Handle;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 /// Databases in one page. Each takes up to three reads.
 const LIMIT_MAX: usize = 100;
@@ -34,7 +34,7 @@ struct Page {
     path: Option<String>,
 }
 
-pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Parts) -> Result<Value, Error> {
+pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Parts) -> Result<DatabasePage, Error> {
     let authority = Authority::of(head)?;
     authority.permit_anywhere(Scope::Read)?;
     let invalid = || {
@@ -47,7 +47,7 @@ pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Pa
         authority.permit(&[Scope::Read], path)?;
         let is_database = is_database(&app.service, path).await?;
         let found = if is_database { entry(&app.service, databases, authority, path).await? } else { None };
-        return Ok(json!({ "databases": found.as_slice(), "cursor": null }));
+        return Ok(DatabasePage { databases: Vec::from_iter(found), cursor: None });
     }
     let limit = Some(page.limit.unwrap_or(LIMIT_MAX)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
     let limit = limit.ok_or_else(invalid)?;
@@ -69,7 +69,7 @@ pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Pa
             }
         }
     }
-    Ok(json!({ "databases": listed, "cursor": next.map(page_cursor::render) }))
+    Ok(DatabasePage { databases: listed, cursor: next.map(page_cursor::render) })
 }
 
 /// The deleted ancestors to list with this database. A scan does not return deleted streams, so each is listed with its
@@ -107,28 +107,35 @@ async fn entry(
     databases: &Databases,
     authority: &Authority,
     path: &str,
-) -> Result<Option<Value>, Error> {
+) -> Result<Option<Database>, Error> {
     let Ok(family) = node.family(path).await? else { return Ok(None) };
     let deleted = !family.forks.is_empty() && node.head(path).await?.is_err();
-    let mut entry = if deleted {
-        json!({ "error": "deleted; its data stays until its branches are deleted" })
+    let (contents, error) = if deleted {
+        (None, Some("deleted; its data stays until its branches are deleted".to_owned()))
     } else {
-        // One corrupt database must not hide the others.
-        describe(node, databases, path).await.unwrap_or_else(|error| json!({ "error": error.message() }))
+        match describe(node, databases, path).await {
+            Ok(contents) => (Some(contents), None),
+            // One corrupt database must not hide the others.
+            Err(error) => (None, Some(error.message().to_owned())),
+        }
     };
-    entry["deleted"] = deleted.into();
     let readable = family.forks.iter().filter(|fork| authority.permit(&[Scope::Read], fork).is_ok());
-    entry["owner"] = json!(authority.view.owner_of(path).map(|account| &account.name));
-    entry["source"] = json!(family.source);
-    entry["branches"] = json!(Vec::from_iter(readable));
-    entry["stored_bytes"] = family.stored_bytes.into();
-    entry["path"] = path.into();
-    Ok(Some(entry))
+    Ok(Some(Database {
+        path: path.to_owned(),
+        owner: authority.view.owner_of(path).map(|account| account.name.clone()),
+        source: family.source,
+        branches: readable.cloned().collect(),
+        stored_bytes: family.stored_bytes,
+        deleted,
+        error,
+        contents,
+    }))
 }
 
-async fn describe(node: &Handle, databases: &Databases, path: &str) -> Result<Value, Error> {
+async fn describe(node: &Handle, databases: &Databases, path: &str) -> Result<Contents, Error> {
     let opened = Opened::new(node, path).await?;
-    let mut description = databases.parse(node, &opened, |format, database| format.describe(database)).await?;
-    description["expires_at_ms"] = json!(expires_at_ms(opened.head.expiry));
-    Ok(description)
+    let description = databases.parse(node, &opened, |format, database| format.describe(database)).await?;
+    let contents =
+        serde_json::from_value(description).map_err(|error| Error::new(Code::Internal, error.to_string()))?;
+    Ok(Contents { expires_at_ms: expires_at_ms(opened.head.expiry), ..contents })
 }

@@ -16,6 +16,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_node::Handle;
+use serde_json::json;
 
 /// Serves an authenticated request.
 pub(crate) async fn serve(
@@ -27,8 +28,8 @@ pub(crate) async fn serve(
     let databases = databases.ok_or_else(|| Error::unsupported("database routes"))?;
     let app = require_support(node)?;
     let (status, value) = match head.method {
-        Method::GET | Method::HEAD => (StatusCode::OK, list::list(app, databases, head).await?),
-        Method::POST => (StatusCode::CREATED, branch::branch(app, databases, head, body).await?),
+        Method::GET | Method::HEAD => (StatusCode::OK, json!(list::list(app, databases, head).await?)),
+        Method::POST => (StatusCode::CREATED, json!(branch::branch(app, databases, head, body).await?)),
         _ => return Err(Error::method_not_allowed("GET, HEAD, POST")),
     };
     let content_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

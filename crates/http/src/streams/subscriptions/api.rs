@@ -19,6 +19,7 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use highwater_api::subscriptions::{SigningKeys, SubscriptionList};
 use highwater_base::Offset;
 use highwater_control::Scope;
 use highwater_node::ReadRequest;
@@ -132,7 +133,7 @@ impl Call<'_> {
 
     fn jwks(&self) -> Response {
         let keys = Vec::from_iter(self.app.keys().iter().map(signing::jwk));
-        let mut response = Json(json!({ "keys": keys })).into_response();
+        let mut response = Json(json!(SigningKeys { keys: keys.clone() })).into_response();
         set(response.headers_mut(), header::CONTENT_TYPE, "application/jwk-set+json");
         set(
             response.headers_mut(),
@@ -156,7 +157,7 @@ impl Call<'_> {
         let listed = Vec::from_iter(
             visible.map(|(id, found)| wire::summary(id, found, self.app.problem(found), key_id.as_deref(), &server)),
         );
-        Ok(Json(json!({ "subscriptions": listed })).into_response())
+        Ok(Json(json!(SubscriptionList { subscriptions: listed })).into_response())
     }
 
     fn show(&self, status: StatusCode) -> Result<Response, Error> {
@@ -168,8 +169,8 @@ impl Call<'_> {
                 Vec::from_iter(found.cursors()),
             ))
         })?;
-        body["streams"] = wire::cursors(cursors);
-        Ok((status, Json(body)).into_response())
+        body.streams = Some(wire::cursors(cursors));
+        Ok((status, Json(json!(body))).into_response())
     }
 
     async fn get(&self) -> Result<Response, Error> {

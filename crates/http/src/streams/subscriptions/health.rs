@@ -2,6 +2,7 @@
 
 use crate::core::metrics::{family, label};
 use crate::error::Error;
+use highwater_api::subscriptions::{Fault, Summary};
 use highwater_stream::subscription::Subscription;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -84,10 +85,13 @@ impl Health {
     }
 
     pub fn status(&self) -> Value {
-        let problems = self.problems().map(|(id, Problem { state, account, reason })| {
-            json!({ "id": id, "state": state.name(), "account": account, "reason": reason })
+        let problems = self.problems().map(|(id, Problem { state, account, reason })| Fault {
+            id: id.clone(),
+            state: state.name().to_owned(),
+            account: account.clone(),
+            reason: reason.clone(),
         });
-        json!({ "count": self.0.len(), "problems": Vec::from_iter(problems) })
+        json!(Summary { count: self.0.len(), problems: problems.collect() })
     }
 
     /// Appends the subscription metrics. Like those of queues, they are omitted while there are no subscriptions.

@@ -3,10 +3,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use highwater_api::subscriptions::Jwk;
 use highwater_base::Millis;
 use highwater_control::KeyId;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
-use serde_json::{Value, json};
 
 fn key_pair(seed: &[u8; 32]) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a seed")
@@ -22,8 +22,15 @@ pub(super) fn key_id(seed: &[u8; 32]) -> String {
     format!("ds_{}", BASE64.encode(ring::digest::digest(&ring::digest::SHA256, members.as_bytes())))
 }
 
-pub(super) fn jwk(seed: &[u8; 32]) -> Value {
-    json!({ "kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "use": "sig", "kid": key_id(seed), "x": public_key(seed) })
+pub(super) fn jwk(seed: &[u8; 32]) -> Jwk {
+    Jwk {
+        kty: "OKP".to_owned(),
+        crv: "Ed25519".to_owned(),
+        alg: "EdDSA".to_owned(),
+        r#use: "sig".to_owned(),
+        kid: key_id(seed),
+        x: public_key(seed),
+    }
 }
 
 /// The value of `Webhook-Signature`.

@@ -5,11 +5,11 @@ use super::signing;
 use crate::core::date;
 use crate::error::{Code, Error};
 use crate::streams::{path, snapshot};
+use highwater_api::subscriptions as api;
 use highwater_base::Offset;
 use highwater_stream::subscription::{Cursor, Pattern, Settings, Subscription, Target};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 pub(super) const ROOT: &str = "/v1/stream/__ds/";
@@ -139,15 +139,13 @@ pub(super) fn wake_id(wake: u64) -> String {
     format!("w_{wake:016x}")
 }
 
-pub(super) fn cursors(cursors: impl IntoIterator<Item = Cursor>) -> Value {
-    let render = |cursor: Cursor| {
-        json!({
-            "path": cursor.path,
-            "link_type": if cursor.explicit { "explicit" } else { "glob" },
-            "acked_offset": cursor.acked.to_string(),
-            "tail_offset": cursor.tail.to_string(),
-            "has_pending": cursor.acked < cursor.tail,
-        })
+pub(super) fn cursors(cursors: impl IntoIterator<Item = Cursor>) -> Vec<api::Link> {
+    let render = |cursor: Cursor| api::Link {
+        path: cursor.path,
+        link_type: if cursor.explicit { "explicit" } else { "glob" }.to_owned(),
+        acked_offset: cursor.acked.to_string(),
+        tail_offset: cursor.tail.to_string(),
+        has_pending: cursor.acked < cursor.tail,
     };
     cursors.into_iter().map(render).collect()
 }
@@ -159,31 +157,36 @@ pub(super) fn summary(
     problem: Option<Problem>,
     key_id: Option<&str>,
     server: &str,
-) -> Value {
+) -> api::Subscription {
     let settings = &subscription.settings;
     let (kind, webhook, wake_stream) = match &settings.target {
         Target::Webhook(url) => {
-            let signing = json!({ "alg": "ed25519", "kid": key_id, "jwks_url": format!("{server}{ROOT}jwks.json") });
-            ("webhook", json!({ "url": url, "signing": signing }), None)
+            let signing = api::Signing {
+                alg: "ed25519".to_owned(),
+                kid: key_id.map(str::to_owned),
+                jwks_url: format!("{server}{ROOT}jwks.json"),
+            };
+            ("webhook", Some(api::Webhook { url: url.clone(), signing }), None)
         }
-        Target::WakeStream(path) => ("pull-wake", Value::Null, Some(path)),
+        Target::WakeStream(path) => ("pull-wake", None, Some(path.clone())),
     };
     let error = problem.map(|problem| problem.reason);
-    json!({
-        "id": id,
-        "subscription_id": id,
-        "type": kind,
-        "pattern": settings.pattern,
-        "webhook": webhook,
-        "wake_stream": wake_stream,
-        "lease_ttl_ms": settings.lease_ms,
-        "description": settings.description,
-        "created_at": date::render(subscription.created),
-        "status": if error.is_some() { "failed" } else { "active" },
-        "last_error": error,
-        "generation": subscription.generation,
-        "stream_count": subscription.cursors().len(),
-    })
+    api::Subscription {
+        id: id.to_owned(),
+        subscription_id: id.to_owned(),
+        r#type: kind.to_owned(),
+        pattern: settings.pattern.as_ref().map(|pattern| pattern.0.clone()),
+        webhook,
+        wake_stream,
+        lease_ttl_ms: settings.lease_ms,
+        description: settings.description.clone(),
+        created_at: date::render(subscription.created),
+        status: if error.is_some() { "failed" } else { "active" }.to_owned(),
+        last_error: error,
+        generation: subscription.generation,
+        stream_count: subscription.cursors().len(),
+        streams: None,
+    }
 }
 
 /// Runs the parsers of this API on any input, for fuzzers.

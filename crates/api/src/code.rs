@@ -31,6 +31,18 @@ macro_rules! codes {
             pub fn row(self) -> &'static Row {
                 &TABLE[self as usize]
             }
+
+            /// Its name in a response.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)+ }
+            }
+
+            /// The code with this name. A newer server or a proxy may send others.
+            #[must_use]
+            pub fn parse(name: &str) -> Option<Self> {
+                match name { $($name => Some(Self::$variant),)+ _ => None }
+            }
         }
 
         /// Every code, in the order of [`Code`].

@@ -5,10 +5,9 @@
 use crate::content::{SHELL, stock};
 use crate::fixture::{ProcessOutput, Server, folder, highwater, program, signal, text, wait_for};
 use crate::session::{Session, bound, published};
+use crate::tcp_proxy::{self, Verdict};
 use rustix::process::Signal;
 use serde_json::Value;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::sync::Arc;
@@ -132,39 +131,23 @@ pub fn hide_chunks(response: &mut [u8]) {
 /// A proxy that decrements `left` for each response, and drops the response that brings it to zero. While `left` is
 /// negative, it corrupts large snapshot responses.
 fn proxy(port: u16, left: Arc<AtomicI64>, takes_chunks: bool) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let url = format!("http://{}/v1/stream/apps/app", listener.local_addr().expect("an address"));
-    let relay = move |mut client: TcpStream, left: Arc<AtomicI64>| -> std::io::Result<()> {
-        let mut server = TcpStream::connect(("127.0.0.1", port))?;
-        client.set_nodelay(true).and(server.set_nodelay(true))?;
-        let (mut from, mut to, mut buffer) = (client.try_clone()?, server.try_clone()?, vec![0; 1 << 16]);
-        std::thread::spawn(move || std::io::copy(&mut from, &mut to));
-        let mut is_snapshot = false;
-        loop {
-            let read = server.read(&mut buffer)?;
-            let starts = buffer[..read].starts_with(b"HTTP/1.1");
-            if read == 0 || (starts && left.fetch_sub(1, SeqCst) == 1) {
-                return Ok(());
+    let respond = move |is_snapshot: &mut bool, bytes: &mut [u8]| {
+        if bytes.starts_with(b"HTTP/1.1") {
+            if left.fetch_sub(1, SeqCst) == 1 {
+                return Verdict::Stall;
             }
-            if starts {
-                is_snapshot = String::from_utf8_lossy(&buffer[..read.min(2_000)]).contains("application/octet-stream");
+            *is_snapshot =
+                String::from_utf8_lossy(&bytes[..bytes.len().min(2_000)]).contains("application/octet-stream");
+            if !takes_chunks {
+                hide_chunks(bytes);
             }
-            if starts && !takes_chunks {
-                hide_chunks(&mut buffer[..read]);
-            }
-            if is_snapshot && read > 4_000 && left.load(SeqCst) < 0 {
-                buffer[read / 2] ^= 1;
-            }
-            client.write_all(&buffer[..read])?;
         }
+        if *is_snapshot && bytes.len() > 4_000 && left.load(SeqCst) < 0 {
+            bytes[bytes.len() / 2] ^= 1;
+        }
+        Verdict::Pass
     };
-    std::thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let left = left.clone();
-            std::thread::spawn(move || relay(client, left));
-        }
-    });
-    url
+    format!("http://127.0.0.1:{}/v1/stream/apps/app", tcp_proxy::start(port, |_, _| Verdict::Pass, respond))
 }
 
 #[test]

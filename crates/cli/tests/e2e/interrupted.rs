@@ -1,9 +1,11 @@
 //! Tests commands that are interrupted part way, and a server that runs out of file descriptors.
 
 use crate::fixture::{Server, WAIT_TIMEOUT, folder, highwater, highwater_with, program, wait_for};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use crate::tcp_proxy::{self, Verdict};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 #[test]
 fn an_append_that_fails_part_way_reports_exactly_what_was_appended() {
@@ -34,23 +36,16 @@ fn tail_prints_what_was_appended_while_its_first_long_poll_was_lost() {
     let server = Server::start(folder.path());
     let url = &server.url("quiet/a");
     highwater(["stream", "create", url]).ok();
-    let proxy = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let proxied = format!("http://{}/v1/stream/quiet/a", proxy.local_addr().expect("an address"));
-    let (url, port) = (url.clone(), server.port);
-    std::thread::spawn(move || {
-        let mut lost = false;
-        for mut client in proxy.incoming().map_while(Result::ok) {
-            let head: Vec<_> =
-                BufReader::new(&client).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-            if head[0].contains("long-poll") && !std::mem::replace(&mut lost, true) {
-                highwater_with(["stream", "append", &url, "--close"], b"meanwhile").ok();
-                continue;
-            }
-            let mut upstream = TcpStream::connect(("127.0.0.1", port)).expect("connects");
-            write!(upstream, "{}\r\nconnection: close\r\n\r\n", head.join("\r\n")).expect("sent");
-            std::io::copy(&mut upstream, &mut client).expect("relayed");
+    let (url, lost) = (url.clone(), AtomicBool::new(false));
+    let lose_first_poll = move |_: &mut (), request: &mut [u8]| {
+        if !String::from_utf8_lossy(request).contains("long-poll") || lost.swap(true, SeqCst) {
+            return Verdict::Pass;
         }
-    });
+        highwater_with(["stream", "append", &url, "--close"], b"meanwhile").ok();
+        Verdict::Close
+    };
+    let port = tcp_proxy::start(server.port, lose_first_poll, |_, _| Verdict::Pass);
+    let proxied = format!("http://127.0.0.1:{port}/v1/stream/quiet/a");
     assert_eq!(highwater(["stream", "tail", &proxied]).ok(), "meanwhile");
 }
 

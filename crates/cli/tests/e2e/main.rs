@@ -51,6 +51,7 @@ mod shim;
 mod stress;
 mod subscriptions;
 mod switched;
+mod tcp_proxy;
 mod tenants;
 mod unreachable;
 mod upgrade;

@@ -5,9 +5,8 @@ use crate::content::stock;
 use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text, wait_for};
 use crate::history::{Background, hide_chunks};
 use crate::session::{PYTHON, Session, bound, published, uri};
+use crate::tcp_proxy::{self, Verdict};
 use serde_json::Value;
-use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -28,35 +27,21 @@ fn editing_proxy(
     before_request: impl Fn(&str) + Send + Sync + 'static,
     edit_response: fn(&mut [u8]),
 ) -> (String, Arc<AtomicUsize>) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let base = format!("http://{}", listener.local_addr().expect("an address"));
-    let (hook, received) = (Arc::new(before_request), Arc::new(AtomicUsize::new(0)));
+    let received = Arc::new(AtomicUsize::new(0));
     let count = received.clone();
-    let pump = |mut from: TcpStream, mut to: TcpStream, each: &dyn Fn(&mut [u8])| {
-        let mut buffer = vec![0; 1 << 16];
-        while let Ok(read @ 1..) = from.read(&mut buffer) {
-            each(&mut buffer[..read]);
-            if to.write_all(&buffer[..read]).is_err() {
-                break;
-            }
-        }
-        drop(to.shutdown(std::net::Shutdown::Both));
-    };
-    std::thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let Ok(server) = TcpStream::connect(("127.0.0.1", port)) else { continue };
-            client.set_nodelay(true).and(server.set_nodelay(true)).expect("a socket");
-            let (near, far) = (client.try_clone().expect("a socket"), server.try_clone().expect("a socket"));
-            let (hook, count) = (hook.clone(), count.clone());
-            std::thread::spawn(move || pump(near, far, &|bytes| hook(&String::from_utf8_lossy(bytes))));
-            let respond = move |bytes: &mut [u8]| {
-                edit_response(bytes);
-                count.fetch_add(bytes.len(), SeqCst);
-            };
-            std::thread::spawn(move || pump(server, client, &respond));
-        }
-    });
-    (base, received)
+    let port = tcp_proxy::start(
+        port,
+        move |(), request| {
+            before_request(&String::from_utf8_lossy(request));
+            Verdict::Pass
+        },
+        move |(), response| {
+            edit_response(response);
+            count.fetch_add(response.len(), SeqCst);
+            Verdict::Pass
+        },
+    );
+    (format!("http://127.0.0.1:{port}"), received)
 }
 
 /// Waits for a reader's next large snapshot request, and holds it until the returned sender is used.

@@ -3,8 +3,9 @@
 use crate::content::assert_same;
 use crate::fixture::{Server, folder, highwater, text, wait_for};
 use crate::session::{Session, bound};
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use crate::tcp_proxy::{self, Verdict};
+use std::io::Read as _;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -162,37 +163,12 @@ impl Drop for SilentServer {
     }
 }
 
-/// A proxy limited to 20 KB per second in each direction.
-fn slow_link(port: u16, to: u16) {
-    let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
-    let pump = |mut from: TcpStream, mut to: TcpStream| {
-        let mut chunk = [0; 1000];
-        while let Ok(length @ 1..) = from.read(&mut chunk) {
-            if to.write_all(&chunk[..length]).is_err() {
-                break;
-            }
-            thread::sleep(Duration::from_millis(50));
-        }
-        // If this fails, the thread for the other direction notices too.
-        drop(to.shutdown(Shutdown::Both));
-    };
-    thread::spawn(move || {
-        for inward in listener.incoming().flatten() {
-            let Ok(outward) = TcpStream::connect(("127.0.0.1", to)) else { continue };
-            let (inward_too, outward_too) = (inward.try_clone().expect("a copy"), outward.try_clone().expect("a copy"));
-            thread::spawn(move || pump(inward, outward));
-            thread::spawn(move || pump(outward_too, inward_too));
-        }
-    });
-}
-
 /// The timeout applies only to stalls: a transfer that makes progress must not time out, however long it takes.
 #[test]
 fn slow_link_does_not_time_out() {
     let folder = folder();
     let server = Server::start(folder.path());
-    let port = crate::fixture::free_port();
-    slow_link(port, server.port);
+    let port = tcp_proxy::start(server.port, |(), _| Verdict::Trickle, |(), _| Verdict::Trickle);
     let url = &format!("http://127.0.0.1:{port}/v1/stream/apps/slow");
     let file = &bound(folder.path(), url);
     let mut session = Session::on(file);

@@ -1,9 +1,7 @@
 //! A TCP proxy that can break stream requests and queue requests separately. The two kinds never share a connection.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use crate::tcp_proxy::{self, Verdict};
 use std::sync::{Arc, Mutex};
-use std::thread;
 
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub enum Link {
@@ -28,16 +26,17 @@ pub struct Proxy {
 
 impl Proxy {
     pub fn to(server_port: u16) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let proxy = Self { port: listener.local_addr().expect("bound").port(), links: Arc::default() };
-        let links = proxy.links.clone();
-        thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let links = links.clone();
-                thread::spawn(move || serve(&client, server_port, &links));
-            }
-        });
-        proxy
+        let links = Arc::<Mutex<Links>>::default();
+        let (inward, outward) = (links.clone(), links.clone());
+        let port = tcp_proxy::start(
+            server_port,
+            move |is_queues: &mut Option<bool>, request| {
+                is_queues.get_or_insert(request.starts_with(b"POST /v1/queues"));
+                Verdict::pass_if(link(&inward, *is_queues) != Link::Cut)
+            },
+            move |is_queues, _| Verdict::pass_if(link(&outward, *is_queues) == Link::Up),
+        );
+        Self { port, links }
     }
 
     pub fn set_streams(&self, link: Link) {
@@ -49,27 +48,7 @@ impl Proxy {
     }
 }
 
-fn serve(client: &TcpStream, server_port: u16, links: &Mutex<Links>) {
-    let mut start = [0; 16];
-    let (Ok(_), Ok(server)) = (client.peek(&mut start), TcpStream::connect(("127.0.0.1", server_port))) else { return };
-    let link = || {
-        let links = links.lock().expect("no holder panics");
-        if start.starts_with(b"POST /v1/queues") { links.queues } else { links.streams }
-    };
-    thread::scope(|scope| {
-        scope.spawn(|| copy(client, &server, || link() != Link::Cut));
-        copy(&server, client, || link() == Link::Up);
-    });
-}
-
-fn copy(mut from: &TcpStream, mut to: &TcpStream, passes: impl Fn() -> bool) {
-    drop(to.set_nodelay(true));
-    let mut buffer = [0; 16 << 10];
-    while let Ok(count @ 1..) = from.read(&mut buffer) {
-        if !passes() || to.write_all(&buffer[..count]).is_err() {
-            break;
-        }
-    }
-    drop(from.shutdown(Shutdown::Both));
-    drop(to.shutdown(Shutdown::Both));
+fn link(links: &Mutex<Links>, is_queues: Option<bool>) -> Link {
+    let links = links.lock().expect("no holder panics");
+    if is_queues == Some(true) { links.queues } else { links.streams }
 }

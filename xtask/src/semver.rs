@@ -15,6 +15,8 @@ pub fn check(baseline: Option<&str>) -> Result<()> {
     ensure!(known, "{baseline} is not a commit of this repository. In a shallow clone, run `git fetch --unshallow`");
     // Without a release type, version 0.x would permit any break.
     let mut arguments = vec!["semver-checks", "--release-type=minor", "--baseline-rev", baseline];
+    // Without the feature `full-docs`, most modules are hidden, which counts as removed.
+    arguments.push("--all-features");
     for name in LIBRARIES {
         arguments.extend(["--package", name]);
     }

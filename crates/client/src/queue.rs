@@ -262,6 +262,13 @@ impl Queues {
         &self.client
     }
 
+    /// Creates a queue with the default settings, or confirms that it exists.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn create(&self, queue: &str) -> Result<(), QueueError> {
+        self.request(Method::PUT, &path(queue, ""), &json!({})).map(drop)
+    }
+
     /// Sends up to 100 messages atomically.
     /// # Errors
     /// After `Unconfirmed`, sending again can create duplicates.

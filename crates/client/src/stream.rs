@@ -56,10 +56,17 @@ pub struct Create<'a> {
     pub body: Option<&'a [u8]>,
 }
 
+impl Default for Create<'_> {
+    fn default() -> Self {
+        Self { content_type: "application/octet-stream", expiry: None, close: false, body: None }
+    }
+}
+
 /// Where a read starts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum From {
     /// At the first retained byte.
+    #[default]
     Start,
     /// At the tail.
     Now,
@@ -68,7 +75,7 @@ pub enum From {
 }
 
 /// A read of a range.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Read {
     /// Where it starts.
     pub from: From,
@@ -108,20 +115,7 @@ pub struct HeadAnswer {
     pub answer: Answer<Head>,
 }
 
-/// A handle to one stream.
-///
-/// ```no_run
-/// use highwater_client::{Client, From, Options, Outcome, Read, Stream, StreamUrl};
-/// use std::sync::Arc;
-///
-/// let client = Arc::new(Client::new(Options::from_environment())?);
-/// let stream = Stream::new(client, StreamUrl::parse("http://127.0.0.1:4437/v1/stream/demo")?);
-/// let (_, answer) = stream.read(&Read { from: From::Start, bytes_max: None, leader: true, incarnation: None, wait_ms: None });
-/// if let Outcome::Done(response) = answer.outcome {
-///     println!("{} bytes, then {}", response.body.len(), response.next);
-/// }
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
+/// Requests to one stream, with every detail of their responses. [`crate::DurableStream`] is simpler.
 #[derive(Debug, Clone)]
 pub struct Stream {
     client: Arc<Client>,

@@ -4,4 +4,5 @@ mod cycles;
 mod dependencies;
 mod http_layers;
 mod imports;
+mod rust_page;
 mod sources;

@@ -45,6 +45,7 @@ mod replicas;
 mod reports;
 mod restored;
 mod rollback;
+mod rust;
 mod server;
 mod session;
 mod shim;

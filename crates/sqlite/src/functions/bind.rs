@@ -74,7 +74,7 @@ impl Options {
         }
     }
 
-    pub(super) fn client(self) -> ConnectOptions {
+    pub(crate) fn client(self) -> ConnectOptions {
         let mut options = ClientOptions::from_environment();
         if let Some(token) = self.token {
             options.token = TokenSource::fixed(token);

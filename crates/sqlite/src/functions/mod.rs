@@ -3,10 +3,10 @@
 //! All but those in the outbox's schema are `SQLITE_DIRECTONLY`: a view or trigger in an untrusted schema cannot call
 //! them to bind a file or to wait.
 
-mod bind;
+pub(crate) mod bind;
 mod branch;
 mod outbox;
-mod synced;
+pub(crate) mod synced;
 mod wait;
 
 use crate::engine::{Engine, Layout, inspect};

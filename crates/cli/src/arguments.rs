@@ -220,6 +220,13 @@ pub struct ServeArguments {
     pub flags: BTreeMap<String, String>,
 }
 
+impl ServeArguments {
+    /// The settings of the flags, the environment and the file.
+    pub fn settings(&self) -> anyhow::Result<config::Settings> {
+        highwater_server::serve::settings(self.config.as_deref(), &self.flags)
+    }
+}
+
 impl Args for ServeArguments {
     fn augment_args(command: Command) -> Command {
         let file = Arg::new("config").long("config").value_name("FILE").help("TOML configuration file");

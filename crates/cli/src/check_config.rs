@@ -66,7 +66,7 @@ struct CertificateReport {
 
 /// Checks the settings and prints what would be served.
 pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
-    let settings = serve::settings(arguments)?;
+    let settings = arguments.settings()?;
     serve::log::filter(&settings).map_err(exit::usage_error)?;
     settings.log_is_json().map_err(exit::usage_error)?;
     settings.log_requests().map_err(exit::usage_error)?;

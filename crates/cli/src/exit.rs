@@ -2,51 +2,10 @@
 
 use highwater_client::{SetupError, UrlError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use std::fmt;
 use std::io::ErrorKind;
 use std::process::ExitCode;
 
-/// The exit statuses. Clap also exits with 2 for a usage error.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Status {
-    /// The operation failed.
-    Failed = 1,
-    /// The command line or the settings are wrong; nothing was done.
-    Wrong = 2,
-    /// The requested object does not exist.
-    NotFound = 3,
-    /// The data differs from what it was compared with.
-    Differs = 4,
-    /// A temporary failure, such as a network error, a lock or a timeout. The command can be retried.
-    Later = 5,
-    /// The command skipped some parts, as requested. The message names them.
-    Partly = 6,
-}
-
-/// An error with its own exit status.
-#[derive(Debug)]
-pub struct WithStatus {
-    status: Status,
-    message: String,
-}
-
-impl fmt::Display for WithStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for WithStatus {}
-
-/// An error that ends the program with `status`.
-pub fn with(status: Status, message: impl Into<String>) -> anyhow::Error {
-    WithStatus { status, message: message.into() }.into()
-}
-
-/// Marks an error as a usage or settings error, unless it already has a status.
-pub fn usage_error(error: anyhow::Error) -> anyhow::Error {
-    if error.downcast_ref::<WithStatus>().is_some() { error } else { with(Status::Wrong, format!("{error:#}")) }
-}
+pub use highwater_server::exit::{Status, status_of, usage_error, with};
 
 /// Maps an error code of the extension's library to an exit status.
 pub fn of<E: std::error::Error + Send + Sync + 'static>(code: fn(&E) -> &str) -> impl Fn(E) -> anyhow::Error {
@@ -89,11 +48,11 @@ pub fn report(error: &anyhow::Error) -> ExitCode {
     }
     eprintln!("highwater: {error:#}");
     let default = if error.is::<SetupError>() || error.is::<UrlError>() { Status::Wrong } else { Status::Failed };
-    let status = error.downcast_ref::<WithStatus>().map_or(default, |error| error.status);
+    let status = status_of(error).unwrap_or(default);
     ExitCode::from(status as u8)
 }
 
 /// Whether an error ends the program with `status`.
 pub fn is(error: &anyhow::Error, status: Status) -> bool {
-    error.downcast_ref::<WithStatus>().is_some_and(|error| error.status == status)
+    status_of(error) == Some(status)
 }

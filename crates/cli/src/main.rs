@@ -10,7 +10,6 @@ mod backup;
 mod check_config;
 mod clock;
 mod cluster;
-mod config;
 mod confirm;
 mod db;
 mod exit;
@@ -23,23 +22,21 @@ mod lab;
 mod manage;
 mod mark_restored;
 mod nodes;
-mod object_store;
 mod offsite;
 mod pds;
 mod platform;
 mod queue;
 mod response;
 mod restore;
-mod serve;
 mod setup;
 mod status;
-mod stderr;
 mod stream;
 mod subscription;
 mod values;
 
-use arguments::{Arguments, Tool};
+use arguments::{Arguments, ServeArguments, Tool};
 use clap::FromArgMatches as _;
+use highwater_server::{config, object_store, serve, stderr};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -57,10 +54,7 @@ fn main() -> ExitCode {
     }
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match arguments.tool {
-        Tool::Serve(settings) => {
-            highwater_allocator::disable_huge_pages();
-            serve::run(&settings)
-        }
+        Tool::Serve(arguments) => run_server(&arguments),
         Tool::Health { url, wait, json } => health::run(&url, wait, json),
         Tool::Status { server, target } => status::run(server.as_deref(), target),
         Tool::Extension(command) => install::extension(&command),
@@ -89,4 +83,14 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => exit::report(&error),
     }
+}
+
+fn run_server(arguments: &ServeArguments) -> anyhow::Result<()> {
+    highwater_allocator::disable_huge_pages();
+    let settings = arguments.settings()?;
+    if arguments.print_config {
+        print!("{}", settings.print());
+        return Ok(());
+    }
+    serve::run(&settings)
 }

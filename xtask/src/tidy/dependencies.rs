@@ -38,7 +38,7 @@ const PURE: [(&str, &[&str]); 11] = [
 ];
 
 /// From lowest to highest. A crate depends only on those listed before it.
-const LAYERS: [&str; 27] = [
+const LAYERS: [&str; 28] = [
     "highwater-api",
     "highwater-base",
     "highwater-disk",
@@ -60,6 +60,7 @@ const LAYERS: [&str; 27] = [
     "highwater-host",
     "highwater-http",
     "highwater-xrpc",
+    "highwater-server",
     "highwater-sim",
     "highwater-allocator",
     "highwater",

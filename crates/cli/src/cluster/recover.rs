@@ -2,7 +2,6 @@
 //! and `highwater cluster export-lost`.
 
 use super::arguments::Recover;
-use crate::arguments::ServeArguments;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use crate::serve;
@@ -26,7 +25,7 @@ pub fn run(Recover { data, from, config, accept_loss, json }: Recover) -> Result
         }
     }
     let flags = [("data".to_owned(), data.display().to_string())].into();
-    let config = serve::config(&serve::settings(&ServeArguments { config, flags, print_config: false })?)?;
+    let config = serve::config(&serve::settings(config.as_deref(), &flags)?)?;
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(&data));
     eprintln!("verifying and comparing the survivors' replicas");
     let plan = Plan::new(&config, &from, &disk, &mut SystemRandom)?;

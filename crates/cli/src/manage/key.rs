@@ -2,7 +2,6 @@
 
 use super::arguments::{KeyCommand, Target};
 use super::{Server, columns, joined, segment, text};
-use crate::arguments::ServeArguments;
 use crate::exit::{self, Status};
 use crate::{output, response};
 use crate::{serve, values};
@@ -112,7 +111,7 @@ impl NewKey {
             return self.queue_for_next_start(data);
         }
         let flags = [("data".to_owned(), data.display().to_string())].into();
-        let config = serve::config(&serve::settings(&ServeArguments { flags, ..ServeArguments::default() })?)?;
+        let config = serve::config(&serve::settings(None, &flags)?)?;
         let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
         runtime.block_on(async {
             let node = serve::open(config, data).await?;

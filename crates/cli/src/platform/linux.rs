@@ -2,7 +2,6 @@
 
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions};
-use socket2::Socket;
 use std::ffi::c_int;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::process::CommandExt as _;
@@ -77,8 +76,4 @@ fn parent_of(pid: Pid) -> Option<Pid> {
 pub(crate) fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     let directory = fs::File::open(directory)?;
     action(format!("/proc/self/fd/{}", directory.as_raw_fd()).as_ref())
-}
-
-pub(crate) fn is_listening(socket: &Socket) -> bool {
-    socket.is_listener().unwrap_or(false)
 }

@@ -1,4 +1,4 @@
-//! Process and socket calls that differ between Linux and macOS. Both modules have the same functions.
+//! Calls that differ between Linux and macOS. Both modules have the same functions.
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;

@@ -1,7 +1,6 @@
 //! The calls for macOS. They use only POSIX, so the feature `portable` can run them on Linux.
 
 use rustix::process::{self, Pid, Signal};
-use socket2::Socket;
 use std::ffi::c_int;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
@@ -49,9 +48,4 @@ pub(crate) fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) ->
     let link = temporary.path().join("link");
     std::os::unix::fs::symlink(directory.canonicalize()?, &link)?;
     action(&link)
-}
-
-/// macOS does not report `SO_ACCEPTCONN`, so this only rules out a connected socket.
-pub(crate) fn is_listening(socket: &Socket) -> bool {
-    socket.peer_addr().is_err()
 }

@@ -8,40 +8,38 @@ mod exposure;
 pub mod log;
 pub mod offsite;
 pub mod pds;
+mod pds_backup;
 mod supervisor;
 
 pub use exposure::PlannedListener;
+pub use pds_backup::include_pds;
 
-use crate::arguments::ServeArguments;
 use crate::config::Settings;
 use crate::exit::{self, Status};
+use crate::stderr;
 use anyhow::{Context as _, Result, bail};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_http::{ConnectionThreads, HttpOptions, Server, Tls};
 use highwater_node::{Config, Handle, Node};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Runs the server until a signal or a failure ends it.
-pub fn run(arguments: &ServeArguments) -> Result<()> {
-    let settings = settings(arguments)?;
-    if arguments.print_config {
-        print!("{}", settings.print());
-        return Ok(());
-    }
-    log::start(&settings).map_err(exit::usage_error)?;
+pub fn run(settings: &Settings) -> Result<()> {
+    log::start(settings).map_err(exit::usage_error)?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
-    let served = runtime.block_on(serve(&settings));
+    let served = runtime.block_on(serve(settings));
     // Abandon tasks that still block, such as a certificate read on a hung mount.
     runtime.shutdown_timeout(BACKGROUND_SHUTDOWN_TIMEOUT);
     served
 }
 
 /// The settings of a command line.
-pub fn settings(arguments: &ServeArguments) -> Result<Settings> {
-    let file = arguments.config.as_deref().map(Settings::load_file).transpose().map_err(exit::usage_error)?;
-    Settings::resolve(&arguments.flags, |name| std::env::var(name).ok(), file.as_ref()).map_err(exit::usage_error)
+pub fn settings(file: Option<&Path>, flags: &BTreeMap<String, String>) -> Result<Settings> {
+    let file = file.map(Settings::load_file).transpose().map_err(exit::usage_error)?;
+    Settings::resolve(flags, |name| std::env::var(name).ok(), file.as_ref()).map_err(exit::usage_error)
 }
 
 /// The node's settings.
@@ -140,7 +138,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     // Open the PDS before the first request, so that its startup events are durable when relays connect.
     let mut accounts = pds::open(settings, &config, local, &handle).await?;
     let host = accounts.as_ref().map(pds::PdsService::host);
-    crate::backup::include_pds(&handle, &data, move || host.as_ref().and_then(|host| host()));
+    include_pds(&handle, &data, move || host.as_ref().and_then(|host| host()));
     let offsite = offsite.map(|offsite| offsite.start(&handle)).transpose()?;
     // Until here SIGTERM and SIGINT end the process at once, so that a long recovery can be interrupted.
     let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -241,9 +239,9 @@ fn announce_ready(listeners: &[highwater_http::Listener], data: &Path, handle: &
     let cluster = &handle.identity().cluster_id;
     tracing::info!(event = "ready", urls, console, data = %data.display(), cluster, version = env!("CARGO_PKG_VERSION"), "serving");
     if !json {
-        eprintln!("highwater: serving {urls} from {} (ready: /readyz)", data.display());
+        stderr::write_line(format!("highwater: serving {urls} from {} (ready: /readyz)\n", data.display()).as_bytes());
         if let Some(console) = console {
-            eprintln!("highwater: console at {console}");
+            stderr::write_line(format!("highwater: console at {console}\n").as_bytes());
         }
     }
     supervisor::ready(&format!("serving {urls}"));

@@ -1,7 +1,7 @@
 //! The settings of the off-site backup.
 
 use super::{Key, Settings};
-use crate::values;
+use crate::units;
 use anyhow::{Context as _, Result, bail};
 use highwater_node::offsite::{Bucket, Options, Sizes};
 use std::path::Path;
@@ -54,7 +54,7 @@ impl Settings {
             return Ok(None);
         }
         let key_file = Some(self.text("offsite_key_file")).filter(|path| !path.is_empty()).map(Path::new);
-        let bucket = crate::offsite::open_for_writing(location, key_file, is_unencrypted)?;
+        let bucket = crate::bucket::open_for_writing(location, key_file, is_unencrypted)?;
         let data = std::path::absolute(self.data())?;
         if bucket.url().strip_prefix("file://").is_some_and(|folder| Path::new(folder).starts_with(data)) {
             bail!("offsite = {location:?} is inside the data directory, and would be lost with it");
@@ -64,6 +64,6 @@ impl Settings {
 
     fn milliseconds(&self, name: &str) -> Result<u64> {
         let text = self.text(name);
-        values::duration(text, ("milliseconds", 1)).map_err(|why| anyhow::anyhow!("{name} = {text:?}: {why}"))
+        units::duration(text, ("milliseconds", 1)).map_err(|why| anyhow::anyhow!("{name} = {text:?}: {why}"))
     }
 }

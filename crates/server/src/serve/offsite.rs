@@ -3,9 +3,9 @@
 //! A bucket that has never worked for this data directory is a mistake in the settings, and stops the start. One that
 //! has worked may only be down, which must not keep the server down too.
 
+use crate::bucket::failure;
 use crate::config::Settings;
 use crate::exit;
-use crate::offsite::failure;
 use anyhow::{Context as _, Result};
 use highwater_disk::OsDisk;
 use highwater_node::Handle;
@@ -19,7 +19,7 @@ const KNOWN_URL: &str = "offsite";
 const NEW_BUCKET_TIMEOUT: Duration = Duration::from_secs(30);
 const KNOWN_BUCKET_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub struct Offsite {
+pub(super) struct Offsite {
     bucket: Bucket,
     options: Options,
     /// Where to record the URL, if it is new.

@@ -117,6 +117,7 @@ const KEYS: [Key; 20] = [
 const HOT_METADATA_BYTES_MIN: u64 = 4 << 20;
 
 impl Key {
+    /// Whether its flag needs no value.
     pub fn is_boolean(&self) -> bool {
         matches!(self.default, "true" | "false")
     }
@@ -218,7 +219,7 @@ impl Settings {
 
     fn number<T: TryFrom<u64>>(&self, name: &str) -> Result<T> {
         let (value, origin) = self.values.get(name).with_context(|| format!("unknown setting {name}"))?;
-        let number = crate::values::number(name, value);
+        let number = crate::units::number(name, value);
         let number = number.and_then(|number| T::try_from(number).map_err(|_| "it is too large".to_owned()));
         number.map_err(|why| anyhow::anyhow!("{name} = {value:?} (from the {origin}): {why}"))
     }

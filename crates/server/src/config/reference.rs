@@ -78,7 +78,7 @@ witness_path = \"/var/lib/highwater-witness/pds.witness\"
 
 A remote listener requires API keys, and TLS or a proxy. See [Deploy a server](../operations/deploy.md).
 
-<!-- Generated. To update, run `cargo test -p highwater reference` with HIGHWATER_WRITE_DOCS=1. -->
+<!-- Generated. To update, run `cargo test -p highwater-server reference` with HIGHWATER_WRITE_DOCS=1. -->
 ";
 
 fn path() -> PathBuf {

@@ -43,6 +43,17 @@ pub fn inherited_sockets(planned: &[PlannedListener]) -> Result<BTreeMap<SocketA
 }
 
 fn listening_address(socket: &Socket) -> Option<SocketAddr> {
-    let is_listening = socket.r#type().ok()? == Type::STREAM && crate::platform::is_listening(socket);
+    let is_listening = socket.r#type().ok()? == Type::STREAM && is_listening(socket);
     socket.local_addr().ok()?.as_socket().filter(|_| is_listening)
+}
+
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+fn is_listening(socket: &Socket) -> bool {
+    socket.is_listener().unwrap_or(false)
+}
+
+/// macOS does not report `SO_ACCEPTCONN`, so this only rules out a connected socket.
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+fn is_listening(socket: &Socket) -> bool {
+    socket.peer_addr().is_err()
 }

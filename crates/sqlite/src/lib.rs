@@ -18,6 +18,7 @@
 // - `functions`: the SQL functions
 // - `engine`: one open database: its log, checkpoints, recovery
 // - `record`, `log`, `meta`: the local file formats
+// - `types`, `layout`: what the engine and those formats share
 // - `bind`: how a database gets a stream
 // - `batch`, `replicator`, `push`: the batch format and replication
 // - `restore`, `verify`: a database from its stream, and against it
@@ -73,6 +74,7 @@ pub mod handover;
 pub mod host;
 #[doc(hidden)]
 pub mod journal_format;
+mod layout;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod log;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
@@ -105,6 +107,7 @@ mod shared;
 pub mod snapshot;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod spawn;
+mod types;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod verify;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]

@@ -89,6 +89,18 @@ fn import_cycles_stay_within_a_module_and_its_children() {
 }
 
 #[test]
+fn sqlite_engine_and_log_are_in_no_cycle() {
+    let graph = graph(&crates()["crates/sqlite"]);
+    let is_in = |module: &ItemPath, name: &str| module.first().is_some_and(|first| first == name);
+    for module in graph.keys().filter(|module| is_in(module, "engine") || is_in(module, "log")) {
+        let imported = reachable(&graph, module);
+        assert!(!imported.contains_key(module), "{module:?} is in a cycle with {:?}", imported[module]);
+        let imports_engine = imported.keys().any(|other| is_in(other, "engine"));
+        assert!(is_in(module, "engine") || !imports_engine, "{module:?} must not import the engine");
+    }
+}
+
+#[test]
 fn cycle_through_a_reexport_is_reported_with_its_imports() {
     let cycles = |files: &[(&str, &str)]| {
         let path = |module: &str| module.split_terminator("::").map(str::to_owned).collect();

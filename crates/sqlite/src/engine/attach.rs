@@ -2,6 +2,7 @@
 
 use super::file_locks::{Locks, busy, lock_attach, lock_database, lock_folder, lock_process};
 use super::open::{self, Opened};
+use super::state::Identity;
 use super::{Engine, Layout, OpenError, OpenOptions};
 use crate::log::Log;
 use crate::meta::{Meta, MetaFile};
@@ -16,9 +17,6 @@ use std::time::Duration;
 /// A dying process releases its locks one by one, so a conflict is retried briefly.
 const ATTEMPTS: u32 = 20;
 const RETRY: Duration = Duration::from_millis(10);
-
-/// Device and inode of the database file and of `meta`.
-pub(super) type Identity = [Option<(u64, u64)>; 2];
 
 pub(super) fn identity(layout: &Layout) -> Identity {
     [&layout.database, &layout.meta].map(|path| path.metadata().ok().map(|found| (found.dev(), found.ino())))

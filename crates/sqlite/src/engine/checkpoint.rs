@@ -2,9 +2,10 @@
 //!
 //! The log is kept until its commits are both synced in the database file and acknowledged by the stream.
 
-use super::{Engine, LogPosition, StopCode, StopReason, lock};
+use super::{Engine, LogPosition, StopCode, StopReason};
 use crate::engine::apply::Applier;
 use crate::engine::open::{self, fingerprint};
+use crate::guard::lock;
 use crate::record::pages_of;
 use crate::shared::{Lock, Word};
 use highwater_disk::File;

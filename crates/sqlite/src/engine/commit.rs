@@ -3,13 +3,13 @@
 //! A record is logged before SQLite publishes its commit, and is unconfirmed until then. It is confirmed if the commit
 //! succeeds, and cut from the log otherwise. Admission rejects writes while too many bytes are unreplicated.
 
-use super::{
-    AppendFailed, CommitShape, Engine, LogPosition, PageNumber, Refused, StopCode, StopReason, Synchronous, lock,
-};
+use super::state::CommitState;
+use super::{AppendFailed, CommitShape, Engine, LogPosition, PageNumber, Refused, StopCode, StopReason, Synchronous};
 use crate::engine::current::PageLookup;
 use crate::engine::hashes::Hashes;
 use crate::engine::pages::Change;
 use crate::engine::role::{REPLICA_WRITE, Role};
+use crate::guard::lock;
 use crate::log::{Appending, Entry};
 use crate::record::{Encoder, Header, lock_page, page_hash};
 use crate::shared::{Lock, Word};
@@ -28,14 +28,6 @@ const RESERVE_BYTES: u64 = 256 << 10;
 pub(super) const PLAIN_BACKLOG_DIVISOR: u64 = 8;
 /// A smaller chunk gains too little from compression.
 const COMPRESS_BYTES_MIN: usize = 1 << 10;
-
-/// This process's unconfirmed record.
-#[derive(Default)]
-pub(super) struct CommitState {
-    pub staged: Option<Change>,
-    /// SQLite requested a sync for it.
-    pub synced_by_host: bool,
-}
 
 /// Which of a commit's pages go into its record: a range of the page list, without the lock-byte page.
 struct LoggedPages {

@@ -1,8 +1,8 @@
 //! Computes the page hashes that a database file would have after recovery, without writing to it.
 
 use super::pages::{Change, PageTable};
-use super::types::PageNumber;
 use crate::record::{Event, PreviousPage, page_hash, pages_of};
+use crate::types::PageNumber;
 use highwater_disk::File;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

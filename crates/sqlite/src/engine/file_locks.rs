@@ -9,8 +9,8 @@
 //! | database | one of SQLite's reader bytes | every process; stock SQLite needs them all |
 
 use super::error::OpenError;
-use super::layout::Layout;
 use crate::guard::lock;
+use crate::layout::Layout;
 use crate::shared::PROCESSES_MAX;
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;

@@ -4,10 +4,10 @@
 //! the file, and the next checkpoint zeroes it.
 
 use super::pages::Change;
-use super::types::{LogPosition, PageNumber};
 use crate::meta::Checkpoint;
 use crate::record::{is_zero, lock_page, page_hash};
 use crate::shared::{Shared, Table, Word};
+use crate::types::{LogPosition, PageNumber};
 use highwater_disk::File;
 use std::io;
 use std::sync::atomic::Ordering::{Acquire, Release};

@@ -5,12 +5,12 @@
 
 use super::error::OpenError;
 use super::file_locks::{has_member, read_pid};
-use super::layout::Layout;
 use super::open::Recovery;
 use super::role::Role;
-use super::types::{LogPosition, StatusParts};
+use crate::layout::Layout;
 use crate::meta::{Meta, MetaFile};
 use crate::outbox::{self, schema::Stamp};
+use crate::types::{LogPosition, StatusParts};
 use highwater_base::{Clock, Millis};
 use highwater_disk::{Disk, OpenMode, SystemClock};
 use serde_json::{Value, json};

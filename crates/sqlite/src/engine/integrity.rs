@@ -6,7 +6,8 @@
 use super::checked::{UNKNOWN, checksum};
 use super::open::remove_if_exists;
 use super::pages::PageTable;
-use super::{Engine, LogPosition, OpenError, StopCode, StopReason, lock};
+use super::{Engine, LogPosition, OpenError, StopCode, StopReason};
+use crate::guard::lock;
 use crate::meta::Checkpoint;
 use crate::record::Decoder;
 use crate::shared::{Text, Word};

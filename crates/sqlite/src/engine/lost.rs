@@ -1,7 +1,7 @@
 //! Database files that were set aside in `lost/`, because they hold commits that the stream never received.
 
 use super::inspect::read_json;
-use super::layout::Layout;
+use crate::layout::Layout;
 use highwater_disk::Disk;
 use serde::{Deserialize, Serialize};
 use std::fmt;

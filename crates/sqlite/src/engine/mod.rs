@@ -18,112 +18,58 @@ pub(crate) mod file_locks;
 mod hashes;
 pub(crate) mod inspect;
 mod integrity;
-pub mod layout;
 pub(crate) mod lost;
 pub(crate) mod open;
 pub(crate) mod pages;
+mod recent;
 mod replication;
 pub(crate) mod role;
 pub(crate) mod standby;
+mod state;
 mod status;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timer;
-pub mod types;
 pub(crate) mod wal;
 
+pub use crate::layout::Layout;
+pub use crate::types::*;
 pub use error::OpenError;
 pub use inspect::{StatusRead, inspect, read_status};
 pub use integrity::decode_checksum_cache;
-pub use layout::Layout;
 pub use role::Role;
+pub use state::{Drain, Engine, OpenOptions};
 pub(crate) use status::wall;
-pub use types::*;
+
+/// The paths of a database's files.
+pub mod layout {
+    pub use crate::layout::*;
+}
+
+/// The types of the engine's interface.
+pub mod types {
+    pub use crate::types::*;
+}
 
 use crate::guard::lock;
-use crate::log::{Log, SEGMENT_BYTES, is_out_of_descriptors};
+use crate::log::is_out_of_descriptors;
 use crate::meta::{Meta, MetaFile};
 use crate::outbox::detect::may_have_outbox;
-use crate::record::Decoder;
 use crate::shared::{Lock, Shared, Table, Text, Word};
 use checked::{CheckedFile, Geometry};
-use commit::CommitState;
-use current::RecentPages;
 use highwater_base::Millis;
 use highwater_disk::{Disk, File, OpenMode};
+use recent::RecentPages;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// Milliseconds after which the log of a `synchronous=NORMAL` database is synced in the background.
 ///
 /// This is a durability guarantee: a power loss takes at most this window of unreplicated commits.
 pub const BACKGROUND_SYNC_MS: u64 = 200;
-
-/// How a database is opened.
-#[derive(Debug, Clone)]
-pub struct OpenOptions {
-    /// Bytes of commits that may wait for the stream before a write is refused; 64 MiB by default.
-    pub max_pending_bytes: u64,
-    /// Milliseconds that `close` waits for replication.
-    pub sync_close_ms: u64,
-    /// Whether background threads sync the log, publish the status page and help with checkpoints. Simulations call
-    /// [`Engine::tick`] instead.
-    pub timer: bool,
-    /// Bytes after which a log segment takes no further record.
-    pub segment_bytes: u64,
-}
-
-impl Default for OpenOptions {
-    fn default() -> Self {
-        Self { max_pending_bytes: 64 << 20, sync_close_ms: 5_000, timer: true, segment_bytes: SEGMENT_BYTES }
-    }
-}
-
-/// The hook that `close` calls first. It waits for replication up to a timeout, and returns whether nothing is pending.
-pub type Drain = Box<dyn Fn(Duration) -> bool + Send + Sync>;
-
-/// One bound database, open. Shared; every method takes `&self` and locks what it needs.
-pub struct Engine {
-    pub(crate) disk: Arc<dyn Disk>,
-    layout: Layout,
-    options: OpenOptions,
-    binding: Binding,
-    pub(crate) shared: Arc<Shared>,
-    identity: attach::Identity,
-    database: Arc<CheckedFile>,
-    wal: Mutex<Option<Arc<dyn File>>>,
-    /// How far a record that spans several batches has been verified.
-    partly_verified: Mutex<Option<(LogPosition, Decoder)>>,
-    log: Log,
-    commit: Mutex<CommitState>,
-    /// Locked under the commit lock.
-    recent: Mutex<RecentPages>,
-    /// `None` while the database is idle.
-    meta_file: Mutex<Option<Arc<dyn File>>>,
-    /// A decoded copy of the shared `meta`, and its version.
-    meta: Mutex<Meta>,
-    meta_version: AtomicU64,
-    locks: Mutex<Option<file_locks::Locks>>,
-    /// Whether the database was not closed yet; held while a status page is published.
-    owned: Mutex<bool>,
-    stopped: AtomicBool,
-    stop: Mutex<Option<StopReason>>,
-    synchronous: AtomicU8,
-    wake: Mutex<Option<Arc<dyn Fn() + Send + Sync>>>,
-    drain: Mutex<Option<Drain>>,
-    status: Mutex<status::PublishSchedule>,
-    scheduled: AtomicBool,
-    /// The time that commits carry if there is no timer.
-    simulated_time: Mutex<Option<Millis>>,
-    /// SQLite synced the last confirmed commit, as under `synchronous=FULL`.
-    commits_synced: AtomicBool,
-    /// How much of a commit may be logged uncompressed, as of the last write that was admitted.
-    plain_bytes: AtomicU64,
-    this: Weak<Engine>,
-}
 
 impl Engine {
     /// Opens a bound database exclusively. On return, the database file is synced and contains every complete record,
@@ -195,7 +141,7 @@ impl Engine {
             synchronous: AtomicU8::new(Synchronous::default() as u8),
             wake: Mutex::new(None),
             drain: Mutex::new(None),
-            status: Mutex::new(status::PublishSchedule::default()),
+            status: Mutex::default(),
             scheduled: AtomicBool::new(false),
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),

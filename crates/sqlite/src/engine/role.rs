@@ -1,6 +1,6 @@
 //! The part that a file plays when an application runs on several machines.
 
-use super::layout::Layout;
+use crate::layout::Layout;
 use highwater_disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 use std::io;

@@ -4,7 +4,8 @@
 //! had made it. Readers then keep their snapshots. The caller holds the write lock.
 
 use super::role::Role;
-use super::{AppendFailed, CommitShape, Engine, PageNumber, lock};
+use super::{AppendFailed, CommitShape, Engine, PageNumber};
+use crate::guard::lock;
 use crate::meta::Meta;
 use crate::outbox::detect::mentions_outbox;
 use crate::record::Header;

@@ -1,7 +1,8 @@
 //! Builds the status page, a JSON document, and publishes it in `status.json` for other processes to read.
 
 use super::inspect::{WRITE_FAILED, page};
-use super::{Engine, Role, StatusParts, StatusSource, StopCode, StopReason, Synchronous, lock};
+use super::{Engine, Role, StatusParts, StatusSource, StopCode, StopReason, Synchronous};
+use crate::guard::lock;
 use crate::shared::{Lock, Word};
 use highwater_base::Millis;
 use highwater_disk::OpenMode;
@@ -14,14 +15,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// Timer ticks by which publishing is delayed if only the commit counts changed. Replacing the file costs a disk write,
 /// and `read_status` takes the counts from the log anyway.
 const COUNTS_TICKS: u8 = 25;
-
-/// When the status page is next published. The timer's period is the rate limit.
-#[derive(Default)]
-pub(super) struct PublishSchedule {
-    source: Option<StatusSource>,
-    /// Ticks until the page is due.
-    due_in: Option<u8>,
-}
 
 pub(crate) fn wall() -> Millis {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

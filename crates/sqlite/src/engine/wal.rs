@@ -5,7 +5,8 @@
 
 use super::checked::{CheckedFile, Geometry};
 use super::pages::Change;
-use super::{Engine, LogPosition, lock};
+use super::{Engine, LogPosition};
+use crate::guard::lock;
 use crate::record::{Event, page_hash};
 use crate::shared::wal_index::Index;
 use crate::shared::{Lock, Table, Word};

@@ -1,7 +1,7 @@
 //! An index of the log's records: their positions, and the database's size and checksum after each.
 
-use crate::engine::{LogPosition, PageNumber};
 use crate::meta::Checkpoint;
+use crate::types::{LogPosition, PageNumber};
 use std::collections::VecDeque;
 
 /// One record.

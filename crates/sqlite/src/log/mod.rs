@@ -15,11 +15,12 @@ pub(crate) use scan::read_blocks;
 pub use scan::{ScanError, Scanned, read_records, read_records_onto, scan};
 pub use segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
-use crate::engine::{Layout, LogPosition};
 use crate::guard::lock;
+use crate::layout::Layout;
 use crate::meta::Checkpoint;
 use crate::record::{Event, PreviousPage};
 use crate::shared::{Lock, Position, Shared, Word};
+use crate::types::LogPosition;
 use highwater_base::planted::{Bug, active};
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;

@@ -4,9 +4,10 @@
 //! had been synced. Then it is corruption, and the log is rejected.
 
 use super::{Entry, Index, SEGMENT_HEADER_BYTES, SegmentHeader};
-use crate::engine::{Layout, LogPosition};
+use crate::layout::Layout;
 use crate::meta::Checkpoint;
 use crate::record::{Decoder, Event, HEADER_BYTES, Header, PreviousPage, RecordError};
+use crate::types::LogPosition;
 use highwater_disk::{Disk, File, OpenMode};
 use std::collections::VecDeque;
 use std::io;

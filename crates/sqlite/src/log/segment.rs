@@ -1,7 +1,7 @@
 //! The header of a segment, which is one file of the commit log.
 
-use crate::engine::LogPosition;
 use crate::record::RecordError;
+use crate::types::LogPosition;
 
 /// Bytes before a segment's first record.
 pub const SEGMENT_HEADER_BYTES: u64 = 64;

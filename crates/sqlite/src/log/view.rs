@@ -3,11 +3,11 @@
 use super::index::{Entry, Index};
 use super::scan;
 use super::segment::SEGMENT_HEADER_BYTES;
-use crate::engine::layout::Layout;
-use crate::engine::types::LogPosition;
+use crate::layout::Layout;
 use crate::meta::Checkpoint;
 use crate::record::{Decoder, Event};
 use crate::shared::{Position, Shared, Word};
+use crate::types::LogPosition;
 use highwater_disk::{Disk, File, OpenMode};
 use std::collections::VecDeque;
 use std::io;

@@ -8,7 +8,7 @@ mod tests;
 
 pub use file::{MetaError, MetaFile, SLOT_BYTES};
 
-use crate::engine::types::{Binding, InFlightBatch, LogPosition, PageNumber, StopCode, StopReason};
+use crate::types::{Binding, InFlightBatch, LogPosition, PageNumber, StopCode, StopReason};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{Digest, Incarnation, Offset};

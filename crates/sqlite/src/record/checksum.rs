@@ -1,6 +1,6 @@
 //! Page hashes. The database checksum is the XOR of the hashes of all pages.
 
-use crate::engine::types::PageNumber;
+use crate::types::PageNumber;
 
 /// The byte of a database file at which SQLite locks; the page around it is never written.
 const LOCK_BYTE: u32 = 0x4000_0000;

@@ -4,7 +4,7 @@ use super::{
     BODY_PLAIN, BODY_ZSTD, CHECKSUM_BYTES, CHUNK_HEAD_BYTES, HEADER_BYTES, Header, TRAILER_BYTES, TRAILER_MAGIC,
     VERSION_RANGES, lock_page, ranges,
 };
-use crate::engine::types::PageNumber;
+use crate::types::PageNumber;
 use highwater_base::Millis;
 use highwater_disk::File;
 use std::io;

@@ -4,7 +4,7 @@ use super::{
     BODY_PLAIN, BODY_ZSTD, CHUNK_BYTES_MAX, COMPRESSION_LEVEL, FAST_LEVEL, FAST_PAGES_MAX, Header, TRAILER_MAGIC,
     VERSION, VERSION_RANGES, VERSION_TIMED, lock_page, page_hash, ranges,
 };
-use crate::engine::types::PageNumber;
+use crate::types::PageNumber;
 use highwater_base::Millis;
 use std::io;
 use std::sync::Mutex;

@@ -19,9 +19,9 @@ pub(crate) use decode::{chunk_extent, trailer_checksum};
 pub(crate) use encode::encode_image;
 pub use encode::{Encoder, Sink};
 
-use crate::engine::types::PageNumber;
 use crate::record::decode::field_u32 as u32_at;
 use crate::record::decode::field_u64 as u64_at;
+use crate::types::PageNumber;
 use highwater_base::Millis;
 
 /// The version of a record without a commit time.

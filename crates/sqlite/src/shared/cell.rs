@@ -4,8 +4,8 @@
 //! death leaves the old value or the new one.
 
 use super::memory::{HEADER_WORDS, POSITIONS, Shared, TEXTS};
-use crate::engine::types::LogPosition;
 use crate::meta::{Checkpoint, SLOT_BYTES};
+use crate::types::LogPosition;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release, SeqCst};
 

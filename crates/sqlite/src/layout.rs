@@ -1,6 +1,6 @@
 //! The paths of the files that belong to a bound (replicated) database.
 
-use crate::engine::LogPosition;
+use crate::types::LogPosition;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 

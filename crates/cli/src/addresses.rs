@@ -19,6 +19,14 @@ const STREAM_GROUPS: [&str; 2] = ["stream", "db"];
 /// The commands whose positional argument is the server.
 const SERVER_COMMANDS: [&str; 3] = ["health", "db list", "pds follow"];
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Swapped {
+    #[error("this looks like a file. Check the order of the arguments, or give the stream's whole URL")]
+    FileForStream,
+    #[error("this is a URL, but a file belongs here. Check the order of the arguments")]
+    UrlForFile,
+}
+
 /// Adds `--url` to the commands that name their server in a positional argument.
 pub fn add_flag(command: Command) -> Command {
     values::map_commands(command, &|name, command| {
@@ -74,7 +82,7 @@ fn is_stream(command: &str, arg: &Arg) -> bool {
 }
 
 /// A stream's URL, from a URL or from a path as `stream list` prints it.
-fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, String> {
+fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, Swapped> {
     let text = values::url(text);
     if text.starts_with(STREAM_ROOT) {
         return Ok(format!("{server}{text}"));
@@ -86,16 +94,14 @@ fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, String>
         return Ok(text);
     }
     if beside_file && is_file_name(&text) {
-        return Err(
-            "this looks like a file. Check the order of the arguments, or give the stream's whole URL".to_owned()
-        );
+        return Err(Swapped::FileForStream);
     }
     let segments = Vec::from_iter(text.trim_matches('/').split('/').map(segment));
     Ok(format!("{server}{STREAM_ROOT}{}", segments.join("/")))
 }
 
 /// Like [`stream`], but a final slash limits the prefix to whole segments.
-fn prefix(text: &str, server: &str) -> Result<String, String> {
+fn prefix(text: &str, server: &str) -> Result<String, Swapped> {
     let url = stream(text, server, false)?;
     Ok(if text.ends_with('/') && !url.ends_with('/') { url + "/" } else { url })
 }
@@ -106,9 +112,9 @@ fn is_file_name(text: &str) -> bool {
     is_local || Path::new(text).is_file() || (has_extension && (text.starts_with('/') || !text.contains('/')))
 }
 
-fn file(path: PathBuf) -> Result<PathBuf, &'static str> {
+fn file(path: PathBuf) -> Result<PathBuf, Swapped> {
     if path.starts_with("http:") || path.starts_with("https:") {
-        return Err("this is a URL, but a file belongs here. Check the order of the arguments");
+        return Err(Swapped::UrlForFile);
     }
     Ok(path)
 }

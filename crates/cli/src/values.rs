@@ -5,7 +5,7 @@ use highwater_client::Nodes;
 use std::any::TypeId;
 use std::net::SocketAddr;
 
-pub use highwater_server::units::{SECONDS, duration, number, size, time_unit};
+pub use highwater_server::units::{Invalid, SECONDS, duration, number, size, time_unit};
 
 /// Chooses every argument's parser from its name and type, so that all commands accept the same units.
 pub fn apply(command: Command) -> Command {
@@ -24,7 +24,9 @@ pub fn map_commands(command: Command, change: &dyn Fn(&str, Command) -> Command)
 fn parser(arg: Arg) -> Arg {
     let (name, kind) = (arg.get_id().to_string(), arg.get_value_parser().type_id());
     match name.as_str() {
-        "url" if kind == TypeId::of::<String>() => arg.value_parser(|text: &str| Ok::<_, String>(url(text))),
+        "url" if kind == TypeId::of::<String>() => {
+            arg.value_parser(|text: &str| Ok::<_, std::convert::Infallible>(url(text)))
+        }
         _ if kind == TypeId::of::<Nodes>() => {
             arg.value_parser(|text: &str| Vec::from_iter(text.split(',').map(url)).join(",").parse::<Nodes>())
         }
@@ -32,7 +34,7 @@ fn parser(arg: Arg) -> Arg {
             arg.value_parser(move |text: &str| number(&name, text))
         }
         "page_size" if kind == TypeId::of::<u32>() => {
-            arg.value_parser(|text: &str| u32::try_from(size(text)?).map_err(|error| error.to_string()))
+            arg.value_parser(|text: &str| u32::try_from(size(text)?).map_err(|_| Invalid::TooLarge))
         }
         _ => arg,
     }

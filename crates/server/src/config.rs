@@ -220,7 +220,7 @@ impl Settings {
     fn number<T: TryFrom<u64>>(&self, name: &str) -> Result<T> {
         let (value, origin) = self.values.get(name).with_context(|| format!("unknown setting {name}"))?;
         let number = crate::units::number(name, value);
-        let number = number.and_then(|number| T::try_from(number).map_err(|_| "it is too large".to_owned()));
+        let number = number.and_then(|number| T::try_from(number).map_err(|_| crate::units::Invalid::TooLarge));
         number.map_err(|why| anyhow::anyhow!("{name} = {value:?} (from the {origin}): {why}"))
     }
 

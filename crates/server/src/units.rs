@@ -1,11 +1,32 @@
 //! Parses sizes and durations, in settings and in command-line arguments.
 
+/// Why a value was rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Invalid {
+    /// It is not a number.
+    #[error("expected a whole number")]
+    Number,
+    /// It is not a duration.
+    #[error("expected a duration such as 45s, 1h30m or 90d")]
+    Duration,
+    /// It is not a size.
+    #[error("expected a size such as 65536, 64MB or 64 MiB")]
+    Size,
+    /// It is finer than this unit.
+    #[error("expected a whole number of {0}")]
+    Fraction(&'static str),
+    /// It does not fit the setting.
+    #[error("it is too large")]
+    TooLarge,
+}
+
 /// A whole number, or a size or duration if `name` has such a unit.
-pub fn number(name: &str, text: &str) -> Result<u64, String> {
+pub fn number(name: &str, text: &str) -> Result<u64, Invalid> {
     text.trim().parse().or_else(|_| match time_unit(name) {
         _ if name.contains("bytes") => size(text),
         Some(unit) => duration(text, unit),
-        None => Err("expected a whole number".to_owned()),
+        None => Err(Invalid::Number),
     })
 }
 
@@ -27,20 +48,19 @@ pub fn time_unit(name: &str) -> Option<Unit> {
 }
 
 /// A duration, as a whole number of a unit.
-pub fn duration(text: &str, (unit, unit_ms): Unit) -> Result<u64, String> {
+pub fn duration(text: &str, (unit, unit_ms): Unit) -> Result<u64, Invalid> {
     // The library reads M as months, where people may mean minutes.
     let parsed = humantime::parse_duration(text.trim()).ok().filter(|_| !text.contains('M'));
-    let (ns, unit_ns) =
-        (parsed.ok_or("expected a duration such as 45s, 1h30m or 90d")?.as_nanos(), unit_ms * 1_000_000);
-    u64::try_from(ns / unit_ns).ok().filter(|_| ns % unit_ns == 0).ok_or(format!("expected a whole number of {unit}"))
+    let (ns, unit_ns) = (parsed.ok_or(Invalid::Duration)?.as_nanos(), unit_ms * 1_000_000);
+    u64::try_from(ns / unit_ns).ok().filter(|_| ns % unit_ns == 0).ok_or(Invalid::Fraction(unit))
 }
 
 /// A size in bytes.
-pub fn size(text: &str) -> Result<u64, String> {
+pub fn size(text: &str) -> Result<u64, Invalid> {
     // "1.000" may mean a thousand, and would be read as one byte.
     let ambiguous = text.contains('.') && !text.contains(char::is_alphabetic);
     let parsed = parse_size::parse_size(text.trim()).ok().filter(|_| !ambiguous);
-    parsed.ok_or_else(|| "expected a size such as 65536, 64MB or 64 MiB".to_owned())
+    parsed.ok_or(Invalid::Size)
 }
 
 #[cfg(test)]

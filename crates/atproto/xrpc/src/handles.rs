@@ -33,7 +33,7 @@ pub(crate) async fn parse_and_check(context: &Context, text: &str, did: Option<&
     let why = match identity::handle_at_domain(&context.services, &text).await {
         Ok(found) if found == did => return Ok(handle),
         Ok(found) => format!("it resolves to {found}"),
-        Err(why) => why,
+        Err(why) => why.to_string(),
     };
     let advice = format!("Set the DNS TXT record _atproto.{handle} to did={did} and try again");
     Err(Error::invalid(format!("cannot verify the handle {handle} ({why}). {advice}")))

@@ -2,6 +2,7 @@
 //!
 //! Source: atproto handle and DID specifications.
 
+use crate::lookup_error::LookupError;
 use crate::services::Services;
 use axum::body::Body;
 use axum::http::{Request, Response, Uri, header};
@@ -26,7 +27,7 @@ const ENDPOINT_BYTES_MAX: usize = 512;
 const REDIRECTS_MAX: usize = 3;
 
 /// What a name resolved to, or why it did not.
-pub(crate) type Resolved = Result<String, String>;
+pub(crate) type Resolved = Result<String, LookupError>;
 /// When a lookup started, and its result.
 type Entry = Arc<(u64, OnceCell<Resolved>)>;
 
@@ -56,25 +57,25 @@ impl Cache {
     }
 }
 
-pub(crate) async fn fetch(client: &Outbound, url: &str) -> Result<Response<Bytes>, String> {
-    let request = Request::get(url).body(Body::empty()).map_err(|error| error.to_string())?;
-    client.fetch(request, LOOKUP).await.map_err(|error| error.to_string())
+pub(crate) async fn fetch(client: &Outbound, url: &str) -> Result<Response<Bytes>, LookupError> {
+    let request = Request::get(url).body(Body::empty()).map_err(Arc::new)?;
+    client.fetch(request, LOOKUP).await.map_err(LookupError::Outbound)
 }
 
-fn successful_body(response: Response<Bytes>) -> Result<Bytes, String> {
-    if response.status().is_success() { Ok(response.into_body()) } else { Err(format!("status {}", response.status())) }
+fn successful_body(response: Response<Bytes>) -> Result<Bytes, LookupError> {
+    if response.status().is_success() { Ok(response.into_body()) } else { Err(LookupError::Status(response.status())) }
 }
 
 /// Fetches a file over HTTPS. The client checks the address of every redirect as it does the first.
-async fn get_following_redirects(client: &Outbound, mut url: String) -> Result<Bytes, String> {
+async fn get_following_redirects(client: &Outbound, mut url: String) -> Result<Bytes, LookupError> {
     for _ in 0..=REDIRECTS_MAX {
         let response = fetch(client, &url).await?;
         let location = response.headers().get(header::LOCATION).filter(|_| response.status().is_redirection());
         let Some(location) = location else { return successful_body(response) };
         let next = location.to_str().ok().and_then(|location| redirect_target(&url, location));
-        url = next.ok_or("it redirects to something other than an HTTPS URL")?;
+        url = next.ok_or(LookupError::InsecureRedirect)?;
     }
-    Err(format!("it redirects more than {REDIRECTS_MAX} times"))
+    Err(LookupError::Redirects(REDIRECTS_MAX))
 }
 
 /// The HTTPS URL that a `Location` header in the response for `url` names.
@@ -92,13 +93,12 @@ fn redirect_target(url: &str, location: &str) -> Option<String> {
     (target.parse::<Uri>().ok()?.scheme_str() == Some("https")).then_some(target)
 }
 
-pub(crate) async fn get_json(client: &Outbound, url: &str) -> Result<Value, String> {
-    serde_json::from_slice(&successful_body(fetch(client, url).await?)?)
-        .map_err(|_| "the response is not JSON".to_owned())
+pub(crate) async fn get_json(client: &Outbound, url: &str) -> Result<Value, LookupError> {
+    serde_json::from_slice(&successful_body(fetch(client, url).await?)?).map_err(|_| LookupError::NotJson)
 }
 
 pub(crate) fn did(text: Option<&str>) -> Resolved {
-    text.filter(|text| is_did(text)).map(str::to_owned).ok_or_else(|| "the response is not a DID".to_owned())
+    text.filter(|text| is_did(text)).map(str::to_owned).ok_or(LookupError::NotDid)
 }
 
 /// The DID of a handle according to the AppView, or else to its domain.
@@ -115,21 +115,21 @@ pub(crate) async fn handle(services: &Services, handle: &str) -> Resolved {
 /// The DID that a domain names in DNS, or else over HTTPS.
 pub(crate) async fn handle_at_domain(services: &Services, handle: &str) -> Resolved {
     if !is_resolvable(handle) {
-        return Err("its top-level domain is reserved".to_owned());
+        return Err(LookupError::ReservedDomain);
     }
     let records = services.dns.txt(&format!("_atproto.{handle}")).await;
     let dids: BTreeSet<&str> = records.iter().flatten().filter_map(|text| text.trim().strip_prefix("did=")).collect();
     match dids.len() {
         0 => {}
         1 => return did(dids.first().copied()),
-        _ => return Err("its TXT records name several DIDs".to_owned()),
+        _ => return Err(LookupError::SeveralDids),
     }
     let dns = records.map_or_else(|error| error.to_string(), |_| "no TXT record".to_owned());
     let file = get_following_redirects(&services.outbound, format!("https://{handle}/.well-known/atproto-did"));
     let file =
-        tokio::time::timeout(LOOKUP.timeout, file).await.unwrap_or_else(|_| Err(OutboundError::Timeout.to_string()));
+        tokio::time::timeout(LOOKUP.timeout, file).await.unwrap_or(Err(LookupError::Outbound(OutboundError::Timeout)));
     let found = file.and_then(|file| did(highwater_base::text::decode(file.into()).ok().as_deref().map(str::trim)));
-    found.map_err(|https| format!("DNS: {dns}; HTTPS: {https}"))
+    found.map_err(|https| LookupError::Handle { dns, https: Box::new(https) })
 }
 
 /// The URL of the service `#id` in a DID's document.
@@ -137,19 +137,19 @@ pub(crate) async fn endpoint(services: &Services, did: &str, id: &str) -> Resolv
     service(&document(services, did).await?, did, id)
 }
 
-pub(crate) async fn document(services: &Services, did: &str) -> Result<Value, String> {
+pub(crate) async fn document(services: &Services, did: &str) -> Result<Value, LookupError> {
     let (client, url) = if crate::plc::is_plc(did) {
-        (&services.configured, format!("{}/{did}", services.plc_url.as_ref().ok_or("pds.plc_url is not set")?))
+        (&services.configured, format!("{}/{did}", services.plc_url.as_ref().ok_or(LookupError::NoDirectory)?))
     } else if let Some(port) = did.strip_prefix("did:web:localhost%3A").and_then(|port| port.parse::<u16>().ok()) {
         (&services.outbound, format!("http://localhost:{port}/.well-known/did.json"))
     } else if let Some(host) = did.strip_prefix("did:web:").filter(|host| is_resolvable(host)) {
         (&services.outbound, format!("https://{host}/.well-known/did.json"))
     } else {
-        return Err("it is neither a did:plc nor the did:web of a public host name".to_owned());
+        return Err(LookupError::UnsupportedDid);
     };
     let document = get_json(client, &url).await?;
     if document["id"] != did {
-        return Err("the document belongs to another DID".to_owned());
+        return Err(LookupError::OtherDid);
     }
     Ok(document)
 }
@@ -158,9 +158,9 @@ pub(crate) async fn document(services: &Services, did: &str) -> Result<Value, St
 pub(crate) fn service(document: &Value, did: &str, id: &str) -> Resolved {
     let mut listed = document["service"].as_array().into_iter().flatten();
     let service = listed.find(|service| service["id"] == format!("#{id}") || service["id"] == format!("{did}#{id}"));
-    let url = service.ok_or("the DID document has no such service")?["serviceEndpoint"].as_str();
+    let url = service.ok_or(LookupError::NoService)?["serviceEndpoint"].as_str();
     let uri = url.filter(|url| url.len() <= ENDPOINT_BYTES_MAX).and_then(|url| url.parse::<Uri>().ok());
     // Only the origin counts, so a document cannot steer requests to another path.
     let origin = uri.and_then(|uri| Some(format!("{}://{}", uri.scheme()?, uri.authority()?)));
-    origin.ok_or_else(|| "the service endpoint is not a URL".to_owned())
+    origin.ok_or(LookupError::InvalidEndpoint)
 }

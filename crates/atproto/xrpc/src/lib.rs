@@ -54,6 +54,7 @@ mod invites;
 pub mod jose;
 pub mod lexicons;
 pub mod limits;
+mod lookup_error;
 pub mod mail;
 pub mod methods;
 mod migration;

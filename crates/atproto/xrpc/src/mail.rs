@@ -84,13 +84,12 @@ impl Mailer {
         })
     }
 
-    pub(crate) async fn send(&self, to: &str, subject: &str, text: &str) -> Result<(), String> {
+    pub(crate) async fn send(&self, to: &str, subject: &str, text: &str) -> Result<(), mail_send::Error> {
         let message = MessageBuilder::new().from(self.from.as_str()).to(to).subject(subject).text_body(text);
-        let sent = match self.connect_and_send(Some(message)).await {
+        match self.connect_and_send(Some(message)).await {
             rejected @ Err(mail_send::Error::UnexpectedReply(_)) => rejected,
             other => self.record_connection(other),
-        };
-        sent.map_err(|error| error.to_string())
+        }
     }
 
     /// Why the server cannot be used. A message that it rejects is no outage, since anyone can mistype an address.

@@ -7,6 +7,7 @@ use crate::call::Call;
 use crate::context::{Context, server_did};
 use crate::error::{Error, Name, Result};
 use crate::identity::{self, Resolved};
+use crate::lookup_error::LookupError;
 use crate::options::Options;
 use crate::pages;
 use crate::plc::Document;
@@ -114,7 +115,7 @@ pub async fn resolve_handle(call: Call) -> Result {
     // The zone's own domain can also be the handle of an account on another server.
     let is_allocated_here = host.zone().contains(&handle) && handle != host.zone().host();
     let did = if is_allocated_here || host.state(|state| state.by_handle(&handle).is_some_and(verified)) {
-        resolve(&call.context, &handle).ok_or_else(|| "no account on this server has it".to_owned())
+        resolve(&call.context, &handle).ok_or(LookupError::NoAccount)
     } else {
         resolve_remote(&call.context, call.party(), &handle).await?
     };

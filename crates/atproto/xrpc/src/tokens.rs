@@ -134,7 +134,11 @@ pub(crate) async fn send(context: &Arc<Context>, caller: Caller, purpose: Purpos
 
 pub(crate) async fn deliver(mailer: &crate::mail::Mailer, to: &str, subject: &str, text: &str) -> Result<()> {
     mailer.send(to, subject, text).await.map_err(|error| {
-        tracing::error!(event = "email_failed", error, "cannot send email; check pds.smtp_url_file");
+        tracing::error!(
+            event = "email_failed",
+            error = error.to_string(),
+            "cannot send email; check pds.smtp_url_file"
+        );
         undelivered()
     })
 }

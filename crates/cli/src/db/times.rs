@@ -8,35 +8,45 @@ use std::time::Duration;
 
 const MILLISECONDS: (&str, u128) = ("milliseconds", 1);
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Invalid {
+    #[error(transparent)]
+    Duration(#[from] values::Invalid),
+    #[error("{0}, or forever")]
+    Window(values::Invalid),
+    #[error("a branch must expire after at least 1 second and at most 3650 days")]
+    Lifetime,
+    #[error("that time is in the future; it is {now} now, and a time without a zone is UTC")]
+    Future { now: String },
+    #[error("expected a time such as \"2026-03-01 14:30\" (UTC), 2026-03-01T14:30:00+01:00 or \"10m ago\"")]
+    Time,
+}
+
 /// A retention window in milliseconds. `None` keeps history forever.
 #[derive(Debug, Clone, Copy)]
 pub struct Window(pub Option<u64>);
 
-pub fn window(text: &str) -> Result<Window, String> {
+pub fn window(text: &str) -> Result<Window, Invalid> {
     match text.trim() {
         "0" => Ok(Window(Some(0))),
         text if text.eq_ignore_ascii_case("forever") => Ok(Window(None)),
-        text => values::duration(text, MILLISECONDS).map(|ms| Window(Some(ms))).map_err(|error| error + ", or forever"),
+        text => values::duration(text, MILLISECONDS).map(|ms| Window(Some(ms))).map_err(Invalid::Window),
     }
 }
 
 /// The lifetime of a branch in seconds, within the server's limits.
-pub fn lifetime(text: &str) -> Result<u64, String> {
+pub fn lifetime(text: &str) -> Result<u64, Invalid> {
     let seconds = values::duration(text, ("seconds", 1_000))?;
-    if (1..=3_650 * 86_400).contains(&seconds) {
-        Ok(seconds)
-    } else {
-        Err("a branch must expire after at least 1 second and at most 3650 days".into())
-    }
+    if (1..=3_650 * 86_400).contains(&seconds) { Ok(seconds) } else { Err(Invalid::Lifetime) }
 }
 
 /// Like [`time()`], but not in the future, which usually means a missing time zone.
-pub fn past_time(text: &str) -> Result<Millis, String> {
+pub fn past_time(text: &str) -> Result<Millis, Invalid> {
     let at = time(text)?;
     let now = SystemClock::new().wall();
     if at > now {
         let now = show(Some(now)).unwrap_or_default();
-        return Err(format!("that time is in the future; it is {now} now, and a time without a zone is UTC"));
+        return Err(Invalid::Future { now });
     }
     Ok(at)
 }
@@ -46,7 +56,7 @@ pub fn show_window(ms: Option<u64>) -> String {
 }
 
 /// Parses an absolute time, or a relative one such as `10m ago`. A time without a zone is UTC.
-pub fn time(text: &str) -> Result<Millis, String> {
+pub fn time(text: &str) -> Result<Millis, Invalid> {
     if let Some(ago) = text.trim().strip_suffix("ago") {
         return Ok(Millis(SystemClock::new().wall().0.saturating_sub(values::duration(ago, MILLISECONDS)?)));
     }
@@ -62,8 +72,7 @@ pub fn time(text: &str) -> Result<Millis, String> {
             .try_into()
             .ok()
     };
-    let expected = "expected a time such as \"2026-03-01 14:30\" (UTC), 2026-03-01T14:30:00+01:00 or \"10m ago\"";
-    ["%F %T%.f", "%F %R"].into_iter().find_map(parse).map(Millis).ok_or_else(|| expected.into())
+    ["%F %T%.f", "%F %R"].into_iter().find_map(parse).map(Millis).ok_or(Invalid::Time)
 }
 
 pub fn show(time: Option<Millis>) -> Option<String> {

@@ -51,17 +51,14 @@ pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Requ
     let mut facts = node_facts(&app, &status);
     facts.is_unready = !app.service.ready();
     // A cluster member forwards requests, so it needs no serving Raft group of its own.
-    let result = if facts.is_unready || !(facts.is_member || is_serving(&status)) {
+    let (code, body) = if facts.is_unready || !(facts.is_member || is_serving(&status)) {
         let problems = assess(&facts, &ServiceFacts::default(), None);
         let causes = messages(problems.iter().filter(|problem| problem.severity <= Severity::Degraded));
-        Err(format!("{}\n", reason(&arrival, &causes.join("; "))))
+        (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", reason(&arrival, &causes.join("; "))))
     } else {
         pds_readiness(&app, &arrival)
     };
-    match result {
-        Ok(body) => (no_store, body).into_response(),
-        Err(body) => (StatusCode::SERVICE_UNAVAILABLE, no_store, body).into_response(),
-    }
+    (code, no_store, body).into_response()
 }
 
 fn node_facts<S: Service>(app: &Admin<S>, status: &Status) -> NodeFacts {
@@ -70,17 +67,17 @@ fn node_facts<S: Service>(app: &Admin<S>, status: &Status) -> NodeFacts {
 
 /// The PDS's part of readiness. An unavailable PDS makes only a listener without other services unready. Elsewhere it
 /// just adds a message.
-fn pds_readiness<S>(app: &Admin<S>, arrival: &Arrival) -> Result<String, String> {
+fn pds_readiness<S>(app: &Admin<S>, arrival: &Arrival) -> (StatusCode, String) {
     let unavailable =
         |mounted: &Mounted| mounted.routers.as_ref().err().cloned().or_else(|| mounted.told.unavailable());
     let Some(why) = app.mounted.as_deref().and_then(unavailable) else {
-        return Ok("ready\n".to_owned());
+        return (StatusCode::OK, "ready\n".to_owned());
     };
     let (services, why) = (arrival.front.services, reason(arrival, &why));
     if services.xrpc && !services.streams && !services.admin {
-        return Err(format!("{why}\n"));
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
     }
-    Ok(format!("ready; the PDS is unavailable: {why}\n"))
+    (StatusCode::OK, format!("ready; the PDS is unavailable: {why}\n"))
 }
 
 /// `/readyz` needs no key and a reason may name files, so only a local client of an admin listener gets it.

@@ -63,7 +63,8 @@ async fn fetch(call: &Received, url: &str) -> Outcome<Value> {
     if !url.starts_with("https://") {
         return Err(invalid(format!("{url} is not an HTTPS URL")));
     }
-    let response = identity::fetch(&call.context.services.outbound, url).await.map_err(unavailable)?;
+    let response =
+        identity::fetch(&call.context.services.outbound, url).await.map_err(|error| unavailable(error.to_string()))?;
     if response.status() != StatusCode::OK {
         return Err(unavailable(format!("status {}", response.status())));
     }

@@ -5,6 +5,7 @@ use super::stored_sets::{self, Set};
 use super::{Outcome, failure};
 use crate::call::Received;
 use crate::identity::{self, Resolved};
+use crate::lookup_error::LookupError;
 use crate::plc;
 use crate::scope::Permission;
 use crate::services::Services;
@@ -14,6 +15,7 @@ use highwater_repo::key::PublicKey;
 use highwater_repo::{Commit, Tree, car};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 const SCHEMAS: &str = "com.atproto.lexicon.schema";
 const SETS_MAX: usize = 16;
@@ -61,12 +63,12 @@ async fn resolve(call: &Received, nsid: &str) -> Outcome<String> {
 fn definition(nsid: &str, schema: &Value) -> Resolved {
     let set = &schema["defs"]["main"];
     if schema["id"] != nsid || set["type"] != "permission-set" {
-        return Err("its schema is not a permission set".to_owned());
+        return Err(LookupError::NotPermissionSet);
     }
     let title: String = set["title"].as_str().unwrap_or_default().chars().take(TITLE_CHARS_MAX).collect();
     let definition = json!({ "title": title, "permissions": set["permissions"] }).to_string();
     if definition.len() > PERMISSIONS_BYTES_MAX {
-        return Err(format!("it exceeds {PERMISSIONS_BYTES_MAX} bytes"));
+        return Err(LookupError::TooLarge(PERMISSIONS_BYTES_MAX));
     }
     Ok(definition)
 }
@@ -104,11 +106,11 @@ fn summary(permissions: &[Permission]) -> String {
 }
 
 /// Fetches a schema from the repository that its domain names.
-async fn schema(services: &Services, nsid: &str) -> Result<Value, String> {
+async fn schema(services: &Services, nsid: &str) -> Result<Value, LookupError> {
     let domain = nsid.rsplit('.').skip(1).collect::<Vec<_>>().join(".").to_ascii_lowercase();
-    let records = services.dns.txt(&format!("_lexicon.{domain}")).await.map_err(|error| error.to_string())?;
+    let records = services.dns.txt(&format!("_lexicon.{domain}")).await.map_err(Arc::new)?;
     let dids: Vec<&str> = records.iter().filter_map(|text| text.trim().strip_prefix("did=")).collect();
-    let [did] = dids[..] else { return Err(format!("_lexicon.{domain} needs exactly one TXT record with a DID")) };
+    let [did] = dids[..] else { return Err(LookupError::NoPublisher { domain }) };
     let document = identity::document(services, did).await?;
     let key = signing_key(services, did, &document).await?;
     let pds = identity::service(&document, did, "atproto_pds")?;
@@ -118,20 +120,21 @@ async fn schema(services: &Services, nsid: &str) -> Result<Value, String> {
     let response =
         identity::fetch(&services.outbound, &format!("{pds}/xrpc/com.atproto.sync.getRecord?{query}")).await?;
     let record = proven_record(response.body(), did, &key, &format!("{SCHEMAS}/{nsid}"));
-    let record = record.ok_or("its server sent no valid proof of the schema record")?;
-    serde_json::to_value(Encoded(record)).map_err(|error| error.to_string())
+    let record = record.ok_or(LookupError::NoProof)?;
+    serde_json::to_value(Encoded(record)).map_err(|_| LookupError::NotJson)
 }
 
 async fn signing_key(services: &Services, did: &str, document: &Value) -> Resolved {
     // Older directories render keys in a legacy form. An operation always has a did:key.
     if plc::is_plc(did) {
-        let current = plc::current(services, did).await.map_err(|error| error.message().to_owned())?;
-        return current.document.key().map(str::to_owned).ok_or_else(|| "its DID has no signing key".to_owned());
+        let current =
+            plc::current(services, did).await.map_err(|error| LookupError::Directory(error.message().to_owned()))?;
+        return current.document.key().map(str::to_owned).ok_or(LookupError::NoSigningKey);
     }
     let mut methods = document["verificationMethod"].as_array().into_iter().flatten();
     let method = methods.find(|method| method["id"].as_str().is_some_and(|id| id.ends_with("#atproto")));
     let key = method.and_then(|method| method["publicKeyMultibase"].as_str());
-    key.map(str::to_owned).ok_or_else(|| "its DID document has no signing key".to_owned())
+    key.map(str::to_owned).ok_or(LookupError::NoSigningKey)
 }
 
 /// The record at `path`, if the CAR file proves that the DID's key signed it.

@@ -142,7 +142,7 @@ async fn verify_handle(context: &Context, id: AccountId) -> Outcome<()> {
     let why = match identity::handle_at_domain(&context.services, handle.as_str()).await {
         Ok(found) if found == did.as_str() => return Ok(()),
         Ok(found) => format!("it resolves to {found}"),
-        Err(why) => why,
+        Err(why) => why.to_string(),
     };
     let advice = format!("Set the DNS TXT record _atproto.{handle} to did={did} and try again");
     Err(Failure::new(Code::AccountState, format!("cannot verify the handle {handle} ({why}). {advice}")))

@@ -29,6 +29,22 @@ const IDLE_PERIOD: Duration = Duration::from_millis(500);
 
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
+#[derive(Debug, thiserror::Error)]
+enum Undelivered {
+    #[error("{}", health::stopped_reason(.0))]
+    Stopped(Error),
+    #[error("there is no signing key")]
+    NoKey,
+    #[error(transparent)]
+    Request(#[from] axum::http::Error),
+    #[error(transparent)]
+    Outbound(#[from] crate::core::outbound::OutboundError),
+    #[error("the webhook responded with {0}")]
+    Status(axum::http::StatusCode),
+    #[error("cannot append to the wake stream: {}", .0.message())]
+    Append(Error),
+}
+
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
     Observe(u32),
@@ -130,8 +146,8 @@ impl Subscriptions {
             ))
         })?;
         let result = match (permitted, target, self.keys().first()) {
-            (Err(error), ..) => Err(health::stopped_reason(&error)),
-            (_, _, None) => Err("there is no signing key".to_owned()),
+            (Err(error), ..) => Err(Undelivered::Stopped(error)),
+            (_, _, None) => Err(Undelivered::NoKey),
             (_, Target::Webhook(url), Some(seed)) => {
                 let body = json!({
                     "subscription_id": id,
@@ -151,12 +167,11 @@ impl Subscriptions {
                     "generation": generation,
                     "ts": self.context.service.wall().0,
                 });
-                self.announce(path, format!("{event}\n"))
-                    .await
-                    .map_err(|error| format!("cannot append to the wake stream: {}", error.message()))
+                self.announce(path, format!("{event}\n")).await.map_err(Undelivered::Append)
             }
         };
-        act(Action::Delivered(generation, result.unwrap_or_else(Delivery::Failed))).await.map(drop)
+        let delivery = result.unwrap_or_else(|error| Delivery::Failed(error.to_string()));
+        act(Action::Delivered(generation, delivery)).await.map(drop)
     }
 
     async fn post(
@@ -166,16 +181,15 @@ impl Subscriptions {
         seed: &[u8; 32],
         body: String,
         timeout: Duration,
-    ) -> Result<Delivery, String> {
+    ) -> Result<Delivery, Undelivered> {
         let request = Request::post(url)
             .header(header::CONTENT_TYPE, "application/json")
             .header("webhook-signature", signing::signature(seed, self.context.service.wall(), &body))
-            .body(Body::from(body))
-            .map_err(|error| error.to_string())?;
+            .body(Body::from(body))?;
         let limits = Limits { timeout, response_bytes_max: RESPONSE_BYTES_MAX };
-        let response = self.outbound(owner).fetch(request, limits).await.map_err(|error| error.to_string())?;
+        let response = self.outbound(owner).fetch(request, limits).await?;
         if !response.status().is_success() {
-            return Err(format!("the webhook responded with {}", response.status()));
+            return Err(Undelivered::Status(response.status()));
         }
         let done = wire::parse(response.body()).is_ok_and(|body: Value| body["done"] == true);
         Ok(if done { Delivery::Done } else { Delivery::Accepted })

@@ -146,14 +146,26 @@ pub async fn open(
     Ok(Some(PdsService { mounted, node, first, stopping: watch::Sender::new(false), supervisor: None }))
 }
 
+#[derive(Debug, thiserror::Error)]
+enum CannotServe {
+    #[error("{NO_ZONE}")]
+    NoZone,
+    /// Its data is not on this node.
+    #[error("{0}")]
+    Absent(String),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("{0}")]
+    Failed(String),
+}
+
 impl PdsNode {
     /// The zone in which this node would serve, or why it cannot.
-    fn zone(&self) -> Result<Zone, String> {
+    fn zone(&self) -> Result<Zone, CannotServe> {
         if !self.link.is_replicated()
-            && let Some(why) =
-                super::data::pds_absent(&self.config.data, self.link.node()).map_err(|error| error.to_string())?
+            && let Some(why) = super::data::pds_absent(&self.config.data, self.link.node())?
         {
-            return Err(why);
+            return Err(CannotServe::Absent(why));
         }
         let shared = self.link.inspect(|replica| replica.machine.group.identity.clone()).flatten();
         let shared =
@@ -161,8 +173,8 @@ impl PdsNode {
         match (&self.settings.zone, shared) {
             // Login sessions name the zone, so every node of a local cluster must use the same port in it.
             (None, Some(zone)) if zone.host() == "localhost" && self.local.is_some() => Ok(zone),
-            (None, Some(_)) => Err(NO_ZONE.to_owned()),
-            _ => self.settings.zone_at(self.local).ok_or_else(|| NO_ZONE.to_owned()),
+            (None, Some(_)) => Err(CannotServe::NoZone),
+            _ => self.settings.zone_at(self.local).ok_or(CannotServe::NoZone),
         }
     }
 
@@ -176,13 +188,13 @@ impl PdsNode {
         let started = self.zone().and_then(|zone| {
             // Before the startup work, during which the replica must not hand over.
             self.link.set_hosting(self.gateway.problem().is_none());
-            self.start(&zone).map_err(|error| self.report_failure(&error))
+            self.start(&zone).map_err(|error| CannotServe::Failed(self.report_failure(&error)))
         });
         self.link.set_hosting(started.is_ok());
         match started {
             Ok(Some(open)) => return Some(open),
             Ok(None) => self.gateway.follow(None),
-            Err(why) => self.gateway.follow(Some(why)),
+            Err(why) => self.gateway.follow(Some(why.to_string())),
         }
         None
     }

@@ -6,7 +6,7 @@
 use crate::config::PdsSettings;
 use highwater_api::pds_status;
 use highwater_base::Clock as _;
-use highwater_client::{Client, Options, TokenSource, Verb};
+use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Verb};
 use highwater_disk::SystemClock;
 use highwater_host::Host;
 use highwater_pds::Fact;
@@ -23,6 +23,16 @@ const TICK: Duration = Duration::from_secs(1);
 const RELAY_TIMEOUT: Duration = Duration::from_secs(7);
 /// Characters that are kept of a relay's text, which reaches terminals and logs.
 const TEXT_CHARS_MAX: usize = 200;
+
+#[derive(Debug, thiserror::Error)]
+enum RelayError {
+    #[error(transparent)]
+    Setup(#[from] Arc<SetupError>),
+    #[error(transparent)]
+    Unanswered(#[from] Unanswered),
+    #[error("status {0}")]
+    Status(u16),
+}
 
 #[derive(Default)]
 struct RelayState {
@@ -53,7 +63,7 @@ pub struct Relays {
     /// This server's host name, as relays know it.
     hostname: String,
     pub check_on_boot: bool,
-    client: Result<Client, String>,
+    client: Result<Client, Arc<SetupError>>,
     clock: SystemClock,
 }
 
@@ -75,7 +85,7 @@ impl Relays {
             host,
             hostname: public_url.rsplit('/').next().unwrap_or_default().to_owned(),
             check_on_boot: settings.check_on_boot && !settings.relays.is_empty(),
-            client: Client::new(options).map_err(|error| error.to_string()),
+            client: Client::new(options).map_err(Arc::new),
             clock: SystemClock::new(),
         }
     }
@@ -101,16 +111,13 @@ impl Relays {
         Local { now: self.clock.monotonic(), seq: self.host.state(|state| state.sequence.ceiling()), subscribed }
     }
 
-    fn call(&self, relay: &Relay, method: &str, body: Option<String>) -> Result<(u16, Value), String> {
+    fn call(&self, relay: &Relay, method: &str, body: Option<String>) -> Result<(u16, Value), RelayError> {
         let (verb, url) = (
             if body.is_some() { Verb::Post } else { Verb::Get },
             format!("{}/xrpc/com.atproto.sync.{method}", relay.url),
         );
-        let response = self
-            .client
-            .as_ref()?
-            .manage(verb, &url, None, body.as_deref().map(str::as_bytes))
-            .map_err(|why| why.said)?;
+        let response =
+            self.client.as_ref().map_err(Arc::clone)?.manage(verb, &url, None, body.as_deref().map(str::as_bytes))?;
         Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
     }
 
@@ -123,18 +130,23 @@ impl Relays {
                 seq: body["seq"].as_u64(),
                 accounts: body["accountCount"].as_u64(),
             }),
-            _ if is_transient(status) => Err(format!("status {status}")),
+            _ if is_transient(status) => Err(RelayError::Status(status)),
             _ => Ok(Report::default()),
         });
         let mut state = relay.lock_state();
         match &report {
             Ok(report) => self.log_changes(&relay.url, &state.report, report),
             Err(why) => {
-                tracing::warn!(event = "relay_unreachable", relay = relay.url, why, "relay did not respond; retrying")
+                tracing::warn!(
+                    event = "relay_unreachable",
+                    relay = relay.url,
+                    why = why.to_string(),
+                    "relay did not respond; retrying"
+                )
             }
         }
         let crawl = state.monitor.checked(local, report.as_ref().ok());
-        state.unreachable = report.clone().err();
+        state.unreachable = report.as_ref().err().map(ToString::to_string);
         state.checked_ms = Some(self.clock.wall().0);
         state.report = report.unwrap_or_default();
         if !crawl && local.subscribed && state.report.status.as_deref() == Some("active") {
@@ -171,7 +183,7 @@ impl Relays {
                     let why = text(&body["message"]).or_else(|| text(&body["error"])).unwrap_or_default();
                     (Crawl::of(status, body["error"].as_str()), format!("status {status}: {why}"))
                 }
-                Err(why) => (Crawl::Failed, why),
+                Err(why) => (Crawl::Failed, why.to_string()),
             };
         let (outcome, message) = match result {
             Crawl::Accepted => ("asked", None),

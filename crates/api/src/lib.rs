@@ -10,7 +10,7 @@
 //! - [`pds`], [`pds_status`]: the PDS's management routes
 //!
 //! # Invariants
-//! A client reads servers of the previous release, so a new field is an `Option` or has `#[serde(default)]`.
+//! A client reads servers of earlier releases, so a new field is an `Option` or has `#[serde(default)]`.
 //!
 //! # Must not depend on
 //! Any other workspace crate.

@@ -29,8 +29,14 @@ pub struct Queue {
     pub retry_delay: Option<RetryDelay>,
     pub max_messages: Option<u64>,
     pub max_bytes: Option<u64>,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub dead_letter_expired: bool,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub receive_without_majority: bool,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub paused: bool,
     pub stats: Stats,
 }
@@ -41,6 +47,8 @@ pub struct Queue {
 pub struct Stats {
     pub ready: u64,
     /// Ready messages that wait for an earlier one of their group.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub blocked: u64,
     pub delayed: u64,
     pub leased: u64,
@@ -50,6 +58,8 @@ pub struct Stats {
     pub sent: u64,
     pub acked: u64,
     /// Messages whose retention or time to live ended.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub expired: u64,
     /// Messages that are older than the retention, and stay because an outage does not count toward it.
     #[serde(default)]
@@ -125,8 +135,12 @@ pub struct Task {
     /// Messages redriven or copied so far.
     pub moved: u64,
     /// Messages that it had to cover at its start.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub total: u64,
     /// Dead letters that a redrive left where they were.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub skipped: u64,
     /// Why messages were skipped, none was moved, a move is held up, or the task was cancelled.
     pub reason: Option<String>,

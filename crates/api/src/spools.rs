@@ -46,6 +46,8 @@ pub struct Spool {
     pub have_copies: usize,
     pub writable: bool,
     /// It still waits for copies, or for a `numSync`, that the cluster has the nodes for.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub growing: bool,
     pub copies: Vec<SpoolCopy>,
     pub history: Vec<Election>,

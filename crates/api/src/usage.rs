@@ -51,6 +51,8 @@ pub struct Usage {
     /// Null without an account.
     pub stream_bytes: Option<u64>,
     /// What counts against the plan. Empty without an account.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub resources: Vec<ResourceUsage>,
 }
 

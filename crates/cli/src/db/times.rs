@@ -95,7 +95,7 @@ mod tests {
         ] {
             assert_eq!(show(time(text).ok()).as_deref(), Some("2026-03-01T00:00:00.000Z"), "{text}");
         }
-        assert!(time("1h30m ago") < time("10 minutes ago"));
+        assert!(time("1h30m ago").unwrap() < time("10 minutes ago").unwrap());
         for text in ["", "14:30", "03/01/2026", "2026-02-30", "2026-03-01 00:00 CET", "1969-01-01", "ago"] {
             assert!(time(text).is_err(), "{text}");
         }

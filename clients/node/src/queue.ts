@@ -1,5 +1,6 @@
 // A queue client.
 
+import { ACK, Batcher, SEND } from "./batcher.js";
 import { receive, settle, type ReceiveOptions } from "./leases.js";
 import { BATCH_MAX, decodeMessage, encodeMessage, encodeSettlement } from "./messages.js";
 import type { Encoded, LeasedMessage, Message, NewMessage, SendOptions, Settlement } from "./messages.js";
@@ -87,10 +88,14 @@ const ONCE: Retries = { mayRepeat: async () => false };
 export class Queue {
   readonly #name: string;
   readonly #transport: Transport;
+  readonly #sends: Batcher;
+  readonly #acks: Batcher;
 
   constructor(name: string, options: QueueOptions = {}) {
     this.#name = name;
     this.#transport = new Transport(`/v1/queues/${encodeURIComponent(name)}`, options);
+    this.#sends = new Batcher(this.#transport, SEND);
+    this.#acks = new Batcher(this.#transport, ACK);
   }
 
   /** Creates the queue. Repeating it with the same settings is harmless. */
@@ -124,7 +129,7 @@ export class Queue {
   /** Stores a message and returns its ID. */
   async send(body: string | Uint8Array, options: SendOptions = {}): Promise<string> {
     const retries = options.key ? this.withinDedupWindow() : ONCE;
-    return (await this.#transport.request<Message>("POST", "/messages", encodeMessage({ ...options, body }), retries)).id;
+    return (await this.#sends.request<Message>(encodeMessage({ ...options, body }), retries)).id;
   }
 
   /** Stores up to 100 messages atomically and returns their IDs. */
@@ -165,8 +170,8 @@ export class Queue {
   }
 
   /** Deletes a received message. Like the other single settles, fails with `stale_token` if its lease has ended. */
-  ack(message: LeasedMessage | string): Promise<void> {
-    return this.settleOne({ message, op: "ack" });
+  async ack(message: LeasedMessage | string): Promise<void> {
+    await this.#acks.request({ lease: typeof message === "string" ? message : message.lease });
   }
 
   /** Counts a failed attempt. The message returns after `delaySeconds` or the queue's retry delay. */
@@ -241,7 +246,8 @@ export class Queue {
   }
 
   /** Closes the connections. Idle ones never keep a process alive, so this is optional. */
-  close(): Promise<void> {
-    return this.#transport.close();
+  async close(): Promise<void> {
+    await Promise.all([this.#sends.idle(), this.#acks.idle()]);
+    await this.#transport.close();
   }
 }

@@ -66,14 +66,18 @@ export class Transport {
     this.#options = options;
   }
 
-  async request<T>(method: string, path: string, body?: object, { signal, cancel, mayRepeat }: Retries = {}): Promise<T> {
+  async request<T>(method: string, path: string, body?: object, retries: Retries = {}): Promise<T> {
+    const text = body && encodeBody(body);
+    return this.retry((server) => this.attempt(server, method, path, text, retries.cancel), retries);
+  }
+
+  async retry<T>(attempt: (server: string) => Promise<unknown>, { signal, cancel, mayRepeat }: Retries = {}): Promise<T> {
     const deadline = performance.now() + (this.#options.retryForMs ?? 30_000);
-    const text = JSON.stringify(body, rejectNonFinite);
     let unconfirmed: QueueError | undefined;
     for (;;) {
       const current = this.#current;
       try {
-        return (await this.attempt(this.#servers[current], method, this.root + path, text, cancel)) as T;
+        return (await attempt(this.#servers[current])) as T;
       } catch (error) {
         if (!(error instanceof QueueError)) throw unconfirmed ?? error;
         if (error.unconfirmed) unconfirmed = error;
@@ -94,7 +98,7 @@ export class Transport {
     await (await agent)?.close();
   }
 
-  private async attempt(server: string, method: string, path: string, body?: string, signal?: AbortSignal): Promise<unknown> {
+  async attempt(server: string, method: string, path: string, body?: string, signal?: AbortSignal): Promise<unknown> {
     const token = this.#options.token || read("HIGHWATER_TOKEN_FILE") || process.env.HIGHWATER_TOKEN;
     const headers: Record<string, string> = { "content-type": "application/json", prefer: `wait=${WAIT_SECONDS}` };
     if (token) headers.authorization = `Bearer ${token.trim()}`;
@@ -104,7 +108,7 @@ export class Transport {
     let response: Dispatcher.ResponseData;
     let data: string;
     try {
-      response = await agent.request({ origin, path: pathname.replace(/\/$/, "") + path, method, headers, body, signal });
+      response = await agent.request({ origin, path: pathname.replace(/\/$/, "") + this.root + path, method, headers, body, signal });
       data = await response.body.text();
     } catch (error) {
       const { message, code } = error as NodeJS.ErrnoException;
@@ -175,6 +179,10 @@ function read(variable: string): string {
   if (!path) return "";
   const data = readFileSync(path);
   return new TextDecoder(data[0] === 0xff ? "utf-16le" : data[0] === 0xfe ? "utf-16be" : "utf-8").decode(data);
+}
+
+export function encodeBody(body: object): string {
+  return JSON.stringify(body, rejectNonFinite);
 }
 
 /** JSON turns such a number into null, which the server takes for a missing field. */

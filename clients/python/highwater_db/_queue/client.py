@@ -3,10 +3,12 @@
 import math
 import time
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Literal, Unpack
 from urllib.parse import urlencode
 
+from .batchers import Batcher, ThreadBatcher
+from .batches import ACK, BATCH_MAX, SEND
 from .messages import (
     Json,
     Message,
@@ -20,8 +22,6 @@ from .messages import (
     json_fields,
 )
 from .transport import WAIT_SECONDS, QueueError, Transport, segment
-
-BATCH_MAX = 100
 
 
 async def _never() -> bool:
@@ -40,8 +40,10 @@ def receive_request(count: int, wait_seconds: int, lease_seconds: int | None, gr
 
 
 class Client:
-    def __init__(self, transport: Transport) -> None:
+    def __init__(self, transport: Transport, batcher: type[Batcher] = ThreadBatcher) -> None:
         self._request = transport.request
+        self._sends = batcher(transport, SEND)
+        self._acks = batcher(transport, ACK)
 
     async def create(self, **settings: Unpack[Settings]) -> Json:
         """Creates the queue. Repeating it with the same settings is harmless."""
@@ -89,7 +91,7 @@ class Client:
             ttl_seconds=ttl_seconds,
             attributes=attributes,
         )
-        sent = await self._store("/messages", encode_message(message), keyed=key is not None)
+        sent = await self._sends.request(encode_message(message), self._may_repeat(keyed=key is not None))
         return str(sent["id"])
 
     async def send_batch(self, messages: Iterable[NewMessage | str | bytes]) -> list[str]:
@@ -99,10 +101,11 @@ class Client:
         batch = [encode_message(one if isinstance(one, NewMessage) else NewMessage(one)) for one in messages]
         if not batch:
             return []
-        sent = await self._store("/messages/batch", {"messages": batch}, keyed=all("key" in one for one in batch))
+        may_repeat = self._may_repeat(keyed=all("key" in one for one in batch))
+        sent = await self._request("POST", "/messages/batch", {"messages": batch}, may_repeat=may_repeat)
         return list(sent["ids"])
 
-    async def _store(self, path: str, body: Json, keyed: bool) -> Json:
+    def _may_repeat(self, keyed: bool) -> Callable[[], Awaitable[bool]]:
         begun = time.monotonic()
 
         async def within_dedup_window() -> bool:
@@ -112,7 +115,7 @@ class Client:
                 return False
             return time.monotonic() - begun + WAIT_SECONDS < window
 
-        return await self._request("POST", path, body, may_repeat=within_dedup_window if keyed else _never)
+        return within_dedup_window if keyed else _never
 
     async def receive(
         self, max: int = 1, *, wait_seconds: float = 0, lease_seconds: int | None = None, groups: Sequence[str] = ()
@@ -141,7 +144,7 @@ class Client:
 
     async def ack(self, message: Message | str) -> None:
         """Deletes a received message. Like the other single settles, fails with `stale_token` if its lease ended."""
-        await self._settle_one(Settlement(message))
+        await self._acks.request({"lease": encode_settlement(Settlement(message))["lease"]})
 
     async def nack(
         self, message: Message | str, *, delay_seconds: float | None = None, reason: str | None = None

@@ -7,6 +7,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from .._connection import Connection
 from . import sigterm
+from .batchers import TaskBatcher
 from .client import Client
 from .inbox import Inbox, OwnConnections
 from .messages import Message
@@ -127,7 +128,7 @@ class AsyncQueue(Client):
     ) -> None:
         self._network = AsyncNetwork()
         self._worker_transport = Transport(BlockingNetwork(), name, url, token, nodes, retry_for)
-        super().__init__(Transport(self._network, name, url, token, nodes, retry_for))
+        super().__init__(Transport(self._network, name, url, token, nodes, retry_for), TaskBatcher)
 
     async def work(
         self,

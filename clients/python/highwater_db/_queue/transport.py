@@ -60,12 +60,21 @@ class Transport:
         may_repeat: Callable[[], Awaitable[bool]] | None = None,
         give_up: Callable[[], bool] = lambda: False,
     ) -> dict[str, Any]:
+        data = None if body is None else json.dumps(body).encode()
+        return await self.retry(lambda server: self.attempt(server, method, path, data), may_repeat, give_up)
+
+    async def retry(
+        self,
+        attempt: Callable[[SplitResult], Awaitable[dict[str, Any]]],
+        may_repeat: Callable[[], Awaitable[bool]] | None = None,
+        give_up: Callable[[], bool] = lambda: False,
+    ) -> dict[str, Any]:
         """`may_repeat` is asked after an unknown outcome. `give_up` ends the retries, but not an attempt."""
         deadline, unconfirmed = time.monotonic() + self._retry_for, None
         while True:
             current = self._current
             try:
-                return await self._attempt(self._servers[current], method, path, body)
+                return await attempt(self._servers[current])
             except QueueError as error:
                 failure = error
             if failure.unconfirmed:
@@ -80,12 +89,11 @@ class Transport:
         # A later rejection says nothing about an earlier attempt.
         raise unconfirmed or failure
 
-    async def _attempt(self, server: SplitResult, method: str, path: str, body: object) -> dict[str, Any]:
+    async def attempt(self, server: SplitResult, method: str, path: str, data: bytes | None) -> dict[str, Any]:
         headers = {"Content-Type": "application/json", "Prefer": f"wait={WAIT_SECONDS}"}
         token_file = self._token_file or os.environ.get("HIGHWATER_TOKEN_FILE")
         if token := self._token or read_text(token_file) or os.environ.get("HIGHWATER_TOKEN"):
             headers["Authorization"] = f"Bearer {token.strip()}"
-        data = None if body is None else json.dumps(body).encode()
         request = Request(method, server.geturl() + self._path + path, headers, data, 2 * WAIT_SECONDS)
         try:
             response = await self._network.exchange(request)

@@ -14,7 +14,8 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Protocol
 
-from .client import BATCH_MAX, receive_request
+from .batches import BATCH_MAX
+from .client import receive_request
 from .messages import Json, Message, PermanentFailure, RetryAfter, Settlement, decode_message, encode_settlement
 from .network import complete
 from .transport import QueueError, Transport

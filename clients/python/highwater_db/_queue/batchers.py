@@ -1,0 +1,136 @@
+"""Lets threads or tasks share requests. Only an attempt is shared: each call keeps its own deadline and retries."""
+
+import json
+import os
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+from urllib.parse import SplitResult
+
+from .batches import Batches, Call, Endpoint
+from .messages import Json
+from .transport import Transport
+
+if TYPE_CHECKING:
+    import asyncio
+
+
+class Batcher(ABC):
+    def __init__(self, transport: Transport, endpoint: Endpoint) -> None:
+        self._transport = transport
+        self._endpoint = endpoint
+
+    async def request(self, value: Json, may_repeat: Callable[[], Awaitable[bool]] | None = None) -> Json:
+        body = json.dumps(value).encode()
+
+        async def attempt(server: SplitResult) -> Json:
+            call = Call(server, body)
+            await self._run(call)
+            if isinstance(call.outcome, Exception):
+                raise call.outcome
+            assert call.outcome is not None
+            return call.outcome
+
+        return await self._transport.retry(attempt, may_repeat=may_repeat)
+
+    @abstractmethod
+    async def _run(self, call: Call) -> None:
+        """Returns once the call has its outcome."""
+
+
+@dataclass
+class _Threads:
+    batches: Batches
+    changed: threading.Condition = field(default_factory=threading.Condition)
+    callers: set[int] = field(default_factory=set)
+    sender: int | None = None
+
+
+class ThreadBatcher(Batcher):
+    """The callers take turns to send, so there is no thread to start or stop."""
+
+    def __init__(self, transport: Transport, endpoint: Endpoint) -> None:
+        super().__init__(transport, endpoint)
+        # A forked child must neither send its parent's calls nor wait for its parent's threads.
+        self._by_process: dict[int, _Threads] = {}
+
+    async def _run(self, call: Call) -> None:
+        thread = threading.get_ident()
+        shared = self._by_process.get(os.getpid()) or self._by_process.setdefault(os.getpid(), self._new_state())
+        if thread in shared.callers:
+            # A signal handler cannot wait for the call that it interrupted.
+            shared = self._new_state()
+        try:
+            shared.callers.add(thread)
+            shared.batches.waiting.append(call)
+            with shared.changed:
+                shared.changed.wait_for(lambda: shared.sender is None or call.outcome is not None)
+                if call.outcome is None:
+                    shared.sender = thread
+            while call.outcome is None:
+                await shared.batches.send_next()
+                if call.outcome is None:
+                    # That batch held earlier calls.
+                    with shared.changed:
+                        shared.changed.notify_all()
+        finally:
+            call.abandoned = True
+            with shared.changed:
+                if shared.sender == thread:
+                    shared.sender = None
+                    shared.changed.notify_all()
+            shared.callers.discard(thread)
+
+    def _new_state(self) -> _Threads:
+        return _Threads(Batches(self._transport, self._endpoint))
+
+
+@dataclass
+class _Tasks:
+    batches: Batches
+    callers: int = 0
+    sender: "asyncio.Task[None] | None" = None
+
+
+class TaskBatcher(Batcher):
+    """A task of its own sends, so that cancelling a caller leaves the others' request alone."""
+
+    def __init__(self, transport: Transport, endpoint: Endpoint) -> None:
+        super().__init__(transport, endpoint)
+        self._by_loop: dict[asyncio.AbstractEventLoop, _Tasks] = {}
+
+    async def _run(self, call: Call) -> None:
+        import asyncio
+
+        loop = asyncio.get_running_loop()
+        if loop not in self._by_loop:
+            self._by_loop[loop] = _Tasks(Batches(self._transport, self._endpoint))
+        shared = self._by_loop[loop]
+        finished = asyncio.Event()
+        call.wake = finished.set
+        shared.batches.waiting.append(call)
+        if shared.sender is None or shared.sender.done():
+            shared.sender = loop.create_task(_drain(shared.batches))
+        shared.callers += 1
+        try:
+            await finished.wait()
+        finally:
+            call.abandoned = True
+            shared.callers -= 1
+            if shared.callers == 0:
+                shared.sender.cancel()
+                del self._by_loop[loop]
+
+
+async def _drain(batches: Batches) -> None:
+    import asyncio
+
+    try:
+        while batches.waiting:
+            # Tasks that are ready to run can add their calls, or withdraw them.
+            await asyncio.sleep(0)
+            await batches.send_next()
+    finally:
+        batches.fail_unsent()

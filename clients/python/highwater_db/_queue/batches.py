@@ -1,0 +1,143 @@
+"""Turns waiting calls into shared requests, and gives each call its own outcome."""
+
+import copy
+import json
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from urllib.parse import SplitResult
+
+from .messages import Json
+from .transport import QueueError, Transport
+
+BATCH_MAX = 100
+# Below the server's smallest limit on a request, 512 KiB. A larger call goes alone.
+_BATCH_BYTES_MAX = 500_000
+
+Outcome = Json | Exception
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """An endpoint and its batch form, which must have no effect if it is rejected."""
+
+    path: str
+    batch_path: str
+    join: Callable[[list[bytes]], bytes]
+    split: Callable[[Json], list[Outcome]]
+
+
+def _join_sends(bodies: list[bytes]) -> bytes:
+    return b'{"messages":[' + b",".join(bodies) + b"]}"
+
+
+def _split_sends(response: Json) -> list[Outcome]:
+    return [{"id": message_id} for message_id in response.get("ids", [])]
+
+
+def _join_acks(bodies: list[bytes]) -> bytes:
+    return json.dumps({"operations": [json.loads(body) | {"op": "ack"} for body in bodies]}).encode()
+
+
+def _split_acks(response: Json) -> list[Outcome]:
+    statuses = [result["status"] for result in response.get("results", [])]
+    return [{} if status == 204 else QueueError("stale_token", "the lease has ended", 410) for status in statuses]
+
+
+SEND = Endpoint("/messages", "/messages/batch", _join_sends, _split_sends)
+ACK = Endpoint("/ack", "/settle", _join_acks, _split_acks)
+
+
+@dataclass(eq=False)
+class Call:
+    """One attempt of a send or an ack."""
+
+    server: SplitResult
+    body: bytes
+    outcome: Outcome | None = None
+    # Its caller has left, so it must not be sent any more.
+    abandoned: bool = False
+    wake: Callable[[], object] | None = None
+
+    def finish(self, outcome: Outcome) -> None:
+        self.outcome = outcome
+        if self.wake:
+            self.wake()
+
+
+class Batches:
+    """Any thread may append to `waiting`. One at a time sends, which keeps the calls in order."""
+
+    def __init__(self, transport: Transport, endpoint: Endpoint) -> None:
+        self._transport = transport
+        self._endpoint = endpoint
+        self.waiting: deque[Call] = deque()
+        # Halves with each rejected batch, until the call that caused it is alone.
+        self._calls_max = BATCH_MAX
+
+    async def send_next(self) -> None:
+        batch: list[Call] = []
+        try:
+            self._fill(batch)
+            if batch:
+                await self._send(batch)
+        except BaseException:
+            # Such as Ctrl-C, which is meant for the sending thread alone.
+            for call in batch:
+                if call.outcome is None:
+                    call.finish(QueueError("operation_unconfirmed", "the request was interrupted", unconfirmed=True))
+            raise
+
+    def fail_unsent(self, error: QueueError | None = None) -> None:
+        """Returns the waiting calls to their callers, which can safely retry."""
+        for _ in range(len(self.waiting)):
+            call = self.waiting.popleft()
+            detail = f"{call.server.geturl()}: not sent, because the request before it failed"
+            call.finish(copy.copy(error) if error and not error.unconfirmed else QueueError("unreachable", detail))
+
+    def _fill(self, batch: list[Call]) -> None:
+        size = 0
+        while self.waiting and len(batch) < self._calls_max:
+            call = self.waiting[0]
+            if not call.abandoned and call.outcome is None:
+                size += len(call.body)
+                if batch and size > _BATCH_BYTES_MAX:
+                    return
+                batch.append(call)
+            self.waiting.popleft()
+
+    async def _send(self, batch: list[Call]) -> None:
+        try:
+            outcomes = await self._exchange(batch)
+        except (QueueError, OSError, ValueError) as error:
+            self._fail(batch, error)
+            return
+        self._calls_max = min(2 * self._calls_max, BATCH_MAX)
+        for call, outcome in zip(batch, outcomes, strict=True):
+            call.finish(outcome)
+
+    async def _exchange(self, batch: list[Call]) -> list[Outcome]:
+        server = batch[0].server
+        if len(batch) == 1:
+            return [await self._transport.attempt(server, "POST", self._endpoint.path, batch[0].body)]
+        body = self._endpoint.join([call.body for call in batch])
+        outcomes = self._endpoint.split(await self._transport.attempt(server, "POST", self._endpoint.batch_path, body))
+        if len(outcomes) != len(batch):
+            raise QueueError("unknown", "the response is not from Highwater's queue API; check the URL", 200, True)
+        return outcomes
+
+    def _fail(self, batch: list[Call], error: Exception) -> None:
+        if isinstance(error, QueueError) and len(batch) > 1 and _one_call_may_cause(error):
+            self._calls_max = len(batch) // 2
+            self.waiting.extendleft(reversed(batch))
+            return
+        # Each caller adds its own traceback.
+        for call in batch:
+            call.finish(error if len(batch) == 1 else copy.copy(error))
+        if isinstance(error, QueueError) and error.transient and not _one_call_may_cause(error):
+            # The others would wait for this server in turn, beyond their deadlines.
+            self.fail_unsent(error)
+
+
+def _one_call_may_cause(error: QueueError) -> bool:
+    return not error.unconfirmed and (error.status in (400, 413, 422) or error.code in ("plan_limit", "queue_full"))

@@ -44,6 +44,20 @@ pub fn sqs() -> Result<()> {
     run("node", &[options.as_slice(), &[&suites, &failover, &restart]].concat())
 }
 
+/// Follows the manual's pages on moving from Litestream and from SQS.
+pub fn moves() -> Result<()> {
+    let environment = root().join(target()).join("moves-venv");
+    install_python(&folder().join("moves/requirements.txt"), &environment)?;
+    let built = root().join(target()).join("debug");
+    let path = format!("{}/bin:{}:{}", text(&environment)?, text(&built)?, std::env::var("PATH")?);
+    let mut pytest = process::command(&text(&environment.join("bin/pytest"))?);
+    pytest.args(["-p", "no:cacheprovider", "interop/moves"]).env("PATH", path);
+    pytest.env("PYTHONPATH", root().join("clients/python"));
+    pytest.env("HIGHWATER_EXTENSION", built.join("libhighwater_sqlite"));
+    print!("{}", process::checked(&mut pytest)?);
+    Ok(())
+}
+
 /// Offloads and backs up to a real S3 server. `python` has Django.
 pub fn s3(python: &str) -> Result<()> {
     run(

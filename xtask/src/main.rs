@@ -61,6 +61,7 @@ usage: cargo xtask <command>
   install-test  install this commit from a git URL with pip and cargo, and test both; --debug for a debug build
   openapi check the queue API against its OpenAPI document with Schemathesis
   sqs     moto's and kombu's SQS tests, and Celery across a failover of three nodes
+  moves   follow the manual from Litestream and from SQS, and back
   s3      offload and back up to SeaweedFS over S3; needs `weed` on the PATH
   monitoring   check the alert rules and the dashboard's queries with promtool
   compare-pds  compare responses with those of @atproto/pds
@@ -130,6 +131,7 @@ fn run() -> Result<()> {
             dist::bench(rest)
         }
         ["openapi"] => process::build().and_then(|()| openapi::check()),
+        ["moves"] => process::build().and_then(|()| interop::moves()),
         ["sqs"] => process::build().and_then(|()| interop::sqs()),
         ["s3"] => interop::s3(&dist::python()?),
         ["monitoring"] => tools::check(&["monitoring"]).and_then(|()| monitoring::check()),

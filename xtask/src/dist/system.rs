@@ -8,8 +8,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const DOCUMENTS: [&str; 6] =
-    ["README.md", "CHANGELOG.md", "SECURITY.md", "docs", "packaging/monitoring", "packaging/highwater.service.d"];
+const DOCUMENTS: [&str; 7] = [
+    "README.md",
+    "CHANGELOG.md",
+    "SECURITY.md",
+    "docs",
+    "packaging/monitoring",
+    "packaging/highwater.service.d",
+    "packaging/move_sqs.py",
+];
 const UNITS: [&str; 2] = ["packaging/highwater.service", "packaging/highwater.socket"];
 const SETTINGS: &str = "packaging/highwater.toml";
 

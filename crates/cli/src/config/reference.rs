@@ -9,8 +9,8 @@ const PREAMBLE: &str = "\
 # Settings
 
 `highwater serve` takes each setting from the first of: a flag, an environment variable, the TOML file given with
-`--config`, the default. A key such as `pds.zone` goes in the table `[pds]`. Unknown keys are rejected.
-Sizes and durations may have [units](cli.md#values).
+`--config`, the default. The key `pds.public_url` goes in the table `[pds]`, and has the flag `--pds-public-url` and the
+variable `HIGHWATER_PDS_PUBLIC_URL`. Unknown keys are rejected. Sizes and durations may have [units](cli.md#values).
 
 `highwater serve --print-config` prints every value and its source as a valid configuration file.
 
@@ -18,65 +18,17 @@ Sizes and durations may have [units](cli.md#values).
 
 /// The text after the table.
 const POSTAMBLE: &str = "
-A configuration file:
-
-```toml
-data = \"/var/lib/highwater\"
-listen = \"127.0.0.1:4437\"
-log_bytes_max = 2147483648
-```
-
 ## Several listeners
 
-`[[listener]]` tables replace the top-level `listen`, `tls_certificate`, `tls_key`, `behind_proxy` and `public_url`.
-Each has an `address` and `services` (default: all): `streams` is `/v1/stream` and the queue API, `xrpc` is `/xrpc`, `/oauth`, `/account` and `/.well-known`,
-and `admin` is everything else. Every listener serves `/healthz` and `/readyz`. Admin-only listeners have a separate
-connection limit, so they stay reachable under load.
+[`[[listener]]` tables](../operations/deploy.md#with-tls) replace the top-level `listen`, `tls_certificate`, `tls_key`,
+`behind_proxy` and `public_url`. Each has an `address` and `services` (default: all):
 
-```toml
-data = \"/var/lib/highwater\"
+- `streams`: `/v1/stream`, `/v1/databases`, the queue API and the SQS endpoint.
+- `xrpc`: `/xrpc`, `/oauth`, `/account`, `/.well-known` and `/robots.txt`, which use no API keys.
+- `admin`: the rest, such as the console, `/metrics`, `/v1/admin`, `/v1/keys` and `/v1/pds`.
 
-[[listener]]
-address = \"0.0.0.0:443\"
-services = [\"streams\"]
-tls_certificate = \"/etc/highwater/tls.pem\"
-tls_key = \"/etc/highwater/tls.key\"
-public_url = \"https://streams.example.com\"
-
-[[listener]]
-address = \"127.0.0.1:4437\"
-services = [\"admin\"]
-```
-
-## PDS
-
-Setting a zone or public URL disables open mode: streams and administration then need an API key. `/xrpc` and
-`/.well-known` do not use API keys.
-
-```toml
-data = \"/var/lib/highwater\"
-
-[[listener]]
-address = \"0.0.0.0:443\"
-services = [\"xrpc\"]
-tls_certificate = \"/etc/highwater/wildcard.pem\"
-tls_key = \"/etc/highwater/wildcard.key\"
-
-[[listener]]
-address = \"127.0.0.1:4437\"
-services = [\"streams\", \"admin\"]
-
-[pds]
-zone = \"pds.example.com\"
-contact = \"operator@example.com\"
-relays = [\"https://bsky.network\"]
-check_on_boot = true
-witness_path = \"/var/lib/highwater-witness/pds.witness\"
-```
-
-## Remote access
-
-A remote listener requires API keys, and TLS or a proxy. See [Deploy a server](../operations/deploy.md).
+Every listener serves `/healthz` and `/readyz`. Admin-only listeners have a separate connection limit, so they stay
+reachable under load.
 
 <!-- Generated. To update, run `cargo test -p highwater reference` with HIGHWATER_WRITE_DOCS=1. -->
 ";
@@ -89,12 +41,11 @@ fn path() -> PathBuf {
 
 #[test]
 fn the_page_of_settings_has_every_key_of_the_table() {
-    let mut page =
-        format!("{PREAMBLE}| key | flag | variable | default | meaning |\n| --- | --- | --- | --- | --- |\n");
+    let mut page = format!("{PREAMBLE}| key | default | meaning |\n| --- | --- | --- |\n");
     for key in keys() {
-        let (name, flag, variable, default, help) = (key.name, key.flag(), key.variable(), key.default, key.help);
+        let (name, default, help) = (key.name, key.default, key.help);
         let default = if default.is_empty() { "none".to_owned() } else { format!("`{default}`") };
-        page.push_str(&format!("| `{name}` | `--{flag}` | `{variable}` | {default} | {help} |\n"));
+        page.push_str(&format!("| `{name}` | {default} | {help} |\n"));
     }
     page.push_str(POSTAMBLE);
     if std::env::var_os("HIGHWATER_WRITE_DOCS").is_some() {
@@ -104,16 +55,14 @@ fn the_page_of_settings_has_every_key_of_the_table() {
     assert!(written == page, "docs/reference/settings.md is old; run this test with HIGHWATER_WRITE_DOCS=1");
 }
 
-/// The server must accept the example.
 #[test]
-fn the_example_on_the_page_has_no_unknown_keys() {
-    let examples = POSTAMBLE.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let resolve = |example: &str| {
-        let table: toml::Table = example.parse().expect("TOML");
+fn deployment_examples_are_valid_settings() {
+    let first_example = |page: &str| {
+        let text = fs::read_to_string(path().with_file_name(page)).expect("the page is there");
+        let example = text.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
+        let table: toml::Table = example.expect("an example").parse().expect("TOML");
         super::Settings::resolve(&Default::default(), |_| None, Some(&table)).expect("known keys")
     };
-    let settings: Vec<_> = examples.map(resolve).collect();
-    assert_eq!(settings[0].log_bytes_max().expect("in range"), 2 << 30);
-    assert_eq!(settings[1].listeners().expect("two listeners").len(), 2);
-    assert!(settings[2].pds().expect("sound").expect("enabled").is_public());
+    assert_eq!(first_example("../operations/deploy.md").listeners().expect("two listeners").len(), 2);
+    assert!(first_example("../pds/deploy.md").pds().expect("sound").expect("enabled").is_public());
 }

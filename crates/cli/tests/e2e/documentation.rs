@@ -21,6 +21,23 @@ fn script(page: &str) -> String {
     blocks.filter(|block| !block.starts_with("cargo ")).collect()
 }
 
+/// Whether `line` is the `expected` one, in which `…` stands for any text.
+fn line_matches(expected: &str, line: &str) -> bool {
+    let Some((start, rest)) = expected.split_once('…') else { return expected == line };
+    let Some(line) = line.strip_prefix(start) else { return false };
+    (0..=line.len()).filter_map(|skipped| line.get(skipped..)).any(|end| line_matches(rest, end))
+}
+
+/// Checks that the script printed each line that it shows after `#>`, in that order.
+fn assert_prints(page: &str, script: &str, output: &str) {
+    let shown = Vec::from_iter(script.lines().filter_map(|line| line.strip_prefix("#> ")));
+    assert!(!shown.is_empty() || !page.ends_with("quickstart.md"), "{page} shows no output");
+    let mut printed = output.lines();
+    for expected in shown {
+        assert!(printed.any(|line| line_matches(expected, line)), "{page}: `{expected}` is not in:\n{output}");
+    }
+}
+
 /// Nothing but the port is changed, and the server starts late, as it does on a slow machine.
 fn run_page(page: &str) {
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -45,7 +62,8 @@ fn run_page(page: &str) {
         programs.path().display()
     );
     let log = folder.path().join("page.log");
-    let file = fs::File::create(&log).expect("the log can be written");
+    // Apart from the log, so that the server cannot interrupt a line.
+    let output = folder.path().join("page.out");
     let mut child = program("bash")
         .args(["-c", &shell])
         .env("HIGHWATER_LISTEN", &address)
@@ -55,22 +73,23 @@ fn run_page(page: &str) {
         .env("PYTHONPATH", root().join("clients/python"))
         .env("HIGHWATER_EXTENSION", built.join("libhighwater_sqlite"))
         .stdin(Stdio::null())
-        .stdout(file.try_clone().expect("the log can be shared"))
-        .stderr(file)
+        .stdout(fs::File::create(&output).expect("the output can be written"))
+        .stderr(fs::File::create(&log).expect("the log can be written"))
         .process_group(0)
         .spawn()
         .expect("bash runs");
     let status = child.wait().expect("bash ends");
     end_group(child.id());
-    let output_text = fs::read_to_string(log).unwrap_or_default();
+    let [output, log] = [output, log].map(|path| fs::read_to_string(path).unwrap_or_default());
     let lines = Vec::from_iter(script.lines());
     let failures = fs::read_to_string(failures).unwrap_or_default();
     let failed = Vec::from_iter(failures.lines().map(|number| lines[number.parse::<usize>().expect("a line") - 1]));
     let expected = Vec::from_iter(lines.iter().copied().filter(|line| line.contains(FAILS)));
     assert!(
         status.success() && failed == expected,
-        "{page}: these lines failed: {failed:#?}\n-- it said:\n{output_text}"
+        "{page}: these lines failed: {failed:#?}\n-- it said:\n{output}{log}"
     );
+    assert_prints(page, &script, &output);
 }
 
 /// Ends the server that the page started.
@@ -117,13 +136,14 @@ fn summary_lists_exactly_the_existing_pages() {
     }
 }
 
+fn anchor(heading: &str) -> String {
+    let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    title.replace(|letter: char| !letter.is_alphanumeric() && !"-_".contains(letter), "")
+}
+
 #[test]
 fn every_relative_link_points_to_an_existing_file_and_heading() {
     let read = |path: &Path| fs::read_to_string(path).expect("the page is readable");
-    let anchor = |heading: &str| {
-        let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-        title.replace(|letter: char| !letter.is_alphanumeric() && !"-_".contains(letter), "")
-    };
     let summary = read(&root().join("docs/SUMMARY.md"));
     let top = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|page| root().join(page));
     for page in pages(&summary).into_iter().map(|page| root().join("docs").join(page)).chain(top) {
@@ -135,5 +155,32 @@ fn every_relative_link_points_to_an_existing_file_and_heading() {
             let has_heading = || read(&target).lines().any(|line| line.starts_with('#') && anchor(line) == heading);
             assert!(target.exists() && (heading.is_empty() || has_heading()), "{}: broken link {link}", page.display());
         }
+    }
+}
+
+/// The cells of each table row in the section of `page` that has this anchor.
+fn table_rows<'a>(page: &'a str, section: &str) -> Vec<Vec<&'a str>> {
+    let text = page.split("\n## ").find(|text| text.lines().next().is_some_and(|title| anchor(title) == section));
+    let rows = text.unwrap_or_default().lines().filter(|line| line.starts_with('|'));
+    rows.map(|row| row.trim_matches('|').split('|').map(str::trim).collect()).collect()
+}
+
+/// A headline links to its section, and names its row in the link's text. Its figure is that row's first, or the one
+/// in the column `Highwater`.
+#[test]
+fn readme_headlines_match_the_performance_page() {
+    let [readme, page] =
+        ["README.md", "docs/performance.md"].map(|name| fs::read_to_string(root().join(name)).expect("readable"));
+    let headlines = table_rows(&readme, "performance");
+    assert!(headlines.len() > 2, "the README has no headlines");
+    for headline in &headlines[2..] {
+        let (_, link) = headline[0].split_once('[').expect("a headline has a link");
+        let (label, target) = link.split_once("](docs/performance.md#").expect("it links to a section");
+        let rows = table_rows(&page, target.split(')').next().unwrap_or_default());
+        let row = rows.iter().position(|row| row[0].trim_end_matches(" †") == label);
+        let row = row.unwrap_or_else(|| panic!("docs/performance.md has no row `{label}`"));
+        let rule = rows[..row].iter().rposition(|row| row[0] == "---").expect("a table has a header");
+        let column = rows[rule - 1].iter().position(|title| *title == "Highwater").unwrap_or(1);
+        assert_eq!(headline[1].split(' ').next(), Some(rows[row][column]), "the README's figure for `{label}`");
     }
 }

@@ -64,11 +64,9 @@ fn systemd_unit_is_valid_and_allows_a_clean_shutdown() {
     // With two state directories, the variable would contain both.
     assert_eq!(words[4..], ["--data", "%S/highwater"]);
     // The service must be able to write the PDS's external high-water-mark file (`witness_path`).
-    for page in ["../docs/pds/deploy.md", "../docs/reference/settings.md"] {
-        let page = read(page);
-        let witness: Vec<&str> = page.lines().filter(|line| line.starts_with("witness_path")).collect();
-        assert_eq!(witness, ["witness_path = \"/var/lib/highwater-witness/pds.witness\""]);
-    }
+    let page = read("../docs/pds/deploy.md");
+    let witness: Vec<&str> = page.lines().filter(|line| line.starts_with("witness_path")).collect();
+    assert_eq!(witness, ["witness_path = \"/var/lib/highwater-witness/pds.witness\""]);
     let drop_in = read("highwater.service.d/tls.conf");
     // A listener variable would conflict with `[[listener]]` tables, which public servers need.
     assert_eq!(values(&drop_in, "Environment"), [""; 0]);

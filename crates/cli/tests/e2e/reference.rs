@@ -28,6 +28,7 @@ fn index(command: &[&str], out: &mut String) {
         let flags = lines.filter(|line| line.starts_with("--")).filter_map(|line| line.split([' ', '[']).next());
         let flags = flags
             .filter(|flag| !SHARED_FLAGS.contains(flag) && (*flag != "--nodes" || command[0] == "lab"))
+            .filter(|flag| *flag != "--account" || !matches!(command, ["queue" | "spool", ..]))
             .map(|flag| format!("`{flag}`"));
         let flags = match command {
             ["serve" | "check-config"] => "The [settings](settings.md)".to_owned(),
@@ -61,22 +62,38 @@ type Documented = BTreeMap<String, BTreeMap<String, Vec<String>>>;
 
 fn documented() -> Documented {
     let written = fs::read_to_string(page()).expect("the page is there");
-    let mut commands = Documented::new();
-    let mut command = String::new();
     let (by_hand, _) = written.split_once(GENERATED).expect("the page has a generated section");
-    for line in by_hand.lines() {
-        if let Some(heading) = line.strip_prefix("### `highwater ") {
-            command = heading.split(" --json`").next().unwrap_or_default().to_owned();
-        }
-        let mut cells = line.split('|').map(str::trim).skip(1);
-        let (Some(name), Some(types)) = (cells.next(), cells.next()) else { continue };
-        let Some(name) = name.strip_prefix('`').and_then(|name| name.strip_suffix('`')) else { continue };
-        if !command.is_empty() {
-            let types = types.split(" or ").map(str::to_owned).collect();
-            commands.entry(command.clone()).or_default().insert(name.to_owned(), types);
+    let mut commands = Documented::new();
+    for section in by_hand.split("\n### ").skip(1) {
+        let heading = section.lines().next().unwrap_or_default();
+        for (kind, members) in section.lines().filter_map(|line| line.strip_prefix("- ")?.split_once(": ")) {
+            for member in names_outside_parentheses(members) {
+                let mut types = vec![kind.to_owned()];
+                if member.ends_with('?') {
+                    types.push("null".to_owned());
+                }
+                for command in names_outside_parentheses(heading) {
+                    commands.entry(command).or_default().insert(member.trim_end_matches('?').to_owned(), types.clone());
+                }
+            }
         }
     }
     commands
+}
+
+/// The code spans of a line. Parentheses hold explanations.
+fn names_outside_parentheses(line: &str) -> Vec<String> {
+    let mut depth = 0;
+    let mut outside = String::new();
+    for letter in line.chars() {
+        match letter {
+            '(' => depth += 1,
+            ')' => depth -= 1,
+            _ if depth == 0 => outside.push(letter),
+            _ => {}
+        }
+    }
+    outside.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
 fn type_of(value: &Value) -> &'static str {

@@ -17,7 +17,7 @@ async function proxied(t, settings, options) {
     const { method, url, headers: { authorization } } = request;
     if (method === "POST") proxy.posts.push(url.split("/").at(-1));
     const body = method === "GET" ? undefined : await buffer(request);
-    const result = await fetch(HIGHWATER_URL + url, { method, body, headers: { authorization } });
+    const result = await globalThis.fetch(HIGHWATER_URL + url, { method, body, headers: { authorization } });
     const text = await result.text();
     if (!proxy.lose) return response.writeHead(result.status).end(text);
     proxy.lose();

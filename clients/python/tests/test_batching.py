@@ -7,6 +7,7 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from unittest import mock
 from urllib.parse import urlsplit
 
 from fixture import SERVER, TOKEN, Case, eventually
@@ -129,6 +130,11 @@ class Batching(Case):
             self.assertIsInstance(error, Unauthorized)
             self.assertEqual((outcome(error), error.status), ("unauthorized", 401))
         self.assertEqual(self.posts, ["batch"])
+
+    def test_an_error_before_the_request_is_no_unknown_outcome(self):
+        queue = self.client(AsyncQueue)
+        with mock.patch.dict("sys.modules", httpx=None):
+            self.assertEqual(list(map(outcome, gather(queue, map(queue.send, "ab")))), ["ModuleNotFoundError"] * 2)
 
     def test_only_keyed_sends_retry_after_a_lost_response(self):
         queue = self.client(AsyncQueue)

@@ -11,7 +11,7 @@ from urllib.parse import SplitResult
 
 from .batches import Batches, Call, Endpoint
 from .messages import Json
-from .transport import Transport
+from .transport import QueueError, Transport
 
 if TYPE_CHECKING:
     import asyncio
@@ -84,7 +84,8 @@ class ThreadBatcher(Batcher):
             shared.callers.discard(thread)
 
     def _new_state(self) -> _Threads:
-        return _Threads(Batches(self._transport, self._endpoint))
+        # Other exceptions may come from a signal handler, such as that of a time limit.
+        return _Threads(Batches(self._transport, self._endpoint, (QueueError, OSError, ValueError)))
 
 
 @dataclass
@@ -106,7 +107,7 @@ class TaskBatcher(Batcher):
 
         loop = asyncio.get_running_loop()
         if loop not in self._by_loop:
-            self._by_loop[loop] = _Tasks(Batches(self._transport, self._endpoint))
+            self._by_loop[loop] = _Tasks(Batches(self._transport, self._endpoint, (Exception,)))
         shared = self._by_loop[loop]
         finished = asyncio.Event()
         call.wake = finished.set

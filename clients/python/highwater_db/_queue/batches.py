@@ -68,7 +68,9 @@ class Call:
 class Batches:
     """Any thread may append to `waiting`. One at a time sends, which keeps the calls in order."""
 
-    def __init__(self, transport: Transport, endpoint: Endpoint) -> None:
+    def __init__(self, transport: Transport, endpoint: Endpoint, shared_errors: tuple[type[Exception], ...]) -> None:
+        """Every call of a batch gets the `shared_errors`. Any other exception is the sender's alone."""
+        self._shared_errors = shared_errors
         self._transport = transport
         self._endpoint = endpoint
         self.waiting: deque[Call] = deque()
@@ -109,7 +111,7 @@ class Batches:
     async def _send(self, batch: list[Call]) -> None:
         try:
             outcomes = await self._exchange(batch)
-        except (QueueError, OSError, ValueError) as error:
+        except self._shared_errors as error:
             self._fail(batch, error)
             return
         self._calls_max = min(2 * self._calls_max, BATCH_MAX)

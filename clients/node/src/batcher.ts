@@ -88,8 +88,8 @@ export class Batcher {
     const [{ server, body }] = batch;
     const results =
       batch.length === 1
-        ? [await this.transport.attempt(server, "POST", path, body)]
-        : split(await this.transport.attempt(server, "POST", batchPath, join(batch.map((call) => call.body))));
+        ? [await this.transport.postOnce(server, path, body)]
+        : split(await this.transport.postOnce(server, batchPath, join(batch.map((call) => call.body))));
     if (results?.length !== batch.length) {
       throw new QueueError("unknown", "the response is not from Highwater's queue API; check the URL", 200, true);
     }

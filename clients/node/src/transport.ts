@@ -68,7 +68,11 @@ export class Transport {
 
   async request<T>(method: string, path: string, body?: object, retries: Retries = {}): Promise<T> {
     const text = body && encodeBody(body);
-    return this.retry((server) => this.attempt(server, method, path, text, retries.cancel), retries);
+    return this.retry((server) => this.attempt(server, method, this.root + path, text, retries.cancel), retries);
+  }
+
+  postOnce(server: string, path: string, body: string): Promise<unknown> {
+    return this.attempt(server, "POST", this.root + path, body);
   }
 
   async retry<T>(attempt: (server: string) => Promise<unknown>, { signal, cancel, mayRepeat }: Retries = {}): Promise<T> {
@@ -98,7 +102,7 @@ export class Transport {
     await (await agent)?.close();
   }
 
-  async attempt(server: string, method: string, path: string, body?: string, signal?: AbortSignal): Promise<unknown> {
+  private async attempt(server: string, method: string, path: string, body?: string, signal?: AbortSignal): Promise<unknown> {
     const token = this.#options.token || read("HIGHWATER_TOKEN_FILE") || process.env.HIGHWATER_TOKEN;
     const headers: Record<string, string> = { "content-type": "application/json", prefer: `wait=${WAIT_SECONDS}` };
     if (token) headers.authorization = `Bearer ${token.trim()}`;
@@ -108,7 +112,7 @@ export class Transport {
     let response: Dispatcher.ResponseData;
     let data: string;
     try {
-      response = await agent.request({ origin, path: pathname.replace(/\/$/, "") + this.root + path, method, headers, body, signal });
+      response = await agent.request({ origin, path: pathname.replace(/\/$/, "") + path, method, headers, body, signal });
       data = await response.body.text();
     } catch (error) {
       const { message, code } = error as NodeJS.ErrnoException;
@@ -181,12 +185,12 @@ function read(variable: string): string {
   return new TextDecoder(data[0] === 0xff ? "utf-16le" : data[0] === 0xfe ? "utf-16be" : "utf-8").decode(data);
 }
 
-export function encodeBody(body: object): string {
-  return JSON.stringify(body, rejectNonFinite);
-}
-
 /** JSON turns such a number into null, which the server takes for a missing field. */
 function rejectNonFinite(field: string, value: unknown): unknown {
   if (typeof value === "number" && !Number.isFinite(value)) throw new RangeError(`${field} must be a finite number`);
   return value;
+}
+
+export function encodeBody(body: object): string {
+  return JSON.stringify(body, rejectNonFinite);
 }

@@ -22,11 +22,12 @@ class Batcher(ABC):
         self._transport = transport
         self._endpoint = endpoint
 
-    async def request(self, value: Json, may_repeat: Callable[[], Awaitable[bool]] | None = None) -> Json:
-        body = json.dumps(value).encode()
+    async def request(self, body: Json, may_repeat: Callable[[], Awaitable[bool]] | None = None) -> Json:
+        # A value that cannot be encoded fails here, and not in a batch.
+        encoded_bytes = len(json.dumps(body))
 
         async def attempt(server: SplitResult) -> Json:
-            call = Call(server, body)
+            call = Call(server, body, encoded_bytes)
             await self._run(call)
             if isinstance(call.outcome, Exception):
                 raise call.outcome

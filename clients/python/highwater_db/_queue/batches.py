@@ -1,7 +1,6 @@
 """Turns waiting calls into shared requests, and gives each call its own outcome."""
 
 import copy
-import json
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -23,20 +22,20 @@ class Endpoint:
 
     path: str
     batch_path: str
-    join: Callable[[list[bytes]], bytes]
+    join: Callable[[list[Json]], Json]
     split: Callable[[Json], list[Outcome]]
 
 
-def _join_sends(bodies: list[bytes]) -> bytes:
-    return b'{"messages":[' + b",".join(bodies) + b"]}"
+def _join_sends(bodies: list[Json]) -> Json:
+    return {"messages": bodies}
 
 
 def _split_sends(response: Json) -> list[Outcome]:
     return [{"id": message_id} for message_id in response.get("ids", [])]
 
 
-def _join_acks(bodies: list[bytes]) -> bytes:
-    return json.dumps({"operations": [json.loads(body) | {"op": "ack"} for body in bodies]}).encode()
+def _join_acks(bodies: list[Json]) -> Json:
+    return {"operations": [body | {"op": "ack"} for body in bodies]}
 
 
 def _split_acks(response: Json) -> list[Outcome]:
@@ -53,7 +52,8 @@ class Call:
     """One attempt of a send or an ack."""
 
     server: SplitResult
-    body: bytes
+    body: Json
+    encoded_bytes: int
     outcome: Outcome | None = None
     # Its caller has left, so it must not be sent any more.
     abandoned: bool = False
@@ -102,7 +102,7 @@ class Batches:
         while self.waiting and len(batch) < self._calls_max:
             call = self.waiting[0]
             if not call.abandoned and call.outcome is None:
-                size += len(call.body)
+                size += call.encoded_bytes
                 if batch and size > _BATCH_BYTES_MAX:
                     return
                 batch.append(call)
@@ -121,9 +121,9 @@ class Batches:
     async def _exchange(self, batch: list[Call]) -> list[Outcome]:
         server = batch[0].server
         if len(batch) == 1:
-            return [await self._transport.attempt(server, "POST", self._endpoint.path, batch[0].body)]
+            return [await self._transport.post_once(server, self._endpoint.path, batch[0].body)]
         body = self._endpoint.join([call.body for call in batch])
-        outcomes = self._endpoint.split(await self._transport.attempt(server, "POST", self._endpoint.batch_path, body))
+        outcomes = self._endpoint.split(await self._transport.post_once(server, self._endpoint.batch_path, body))
         if len(outcomes) != len(batch):
             raise QueueError("unknown", "the response is not from Highwater's queue API; check the URL", 200, True)
         return outcomes

@@ -60,8 +60,10 @@ class Transport:
         may_repeat: Callable[[], Awaitable[bool]] | None = None,
         give_up: Callable[[], bool] = lambda: False,
     ) -> dict[str, Any]:
-        data = None if body is None else json.dumps(body).encode()
-        return await self.retry(lambda server: self.attempt(server, method, path, data), may_repeat, give_up)
+        return await self.retry(lambda server: self._attempt(server, method, path, body), may_repeat, give_up)
+
+    async def post_once(self, server: SplitResult, path: str, body: object) -> dict[str, Any]:
+        return await self._attempt(server, "POST", path, body)
 
     async def retry(
         self,
@@ -89,11 +91,12 @@ class Transport:
         # A later rejection says nothing about an earlier attempt.
         raise unconfirmed or failure
 
-    async def attempt(self, server: SplitResult, method: str, path: str, data: bytes | None) -> dict[str, Any]:
+    async def _attempt(self, server: SplitResult, method: str, path: str, body: object) -> dict[str, Any]:
         headers = {"Content-Type": "application/json", "Prefer": f"wait={WAIT_SECONDS}"}
         token_file = self._token_file or os.environ.get("HIGHWATER_TOKEN_FILE")
         if token := self._token or read_text(token_file) or os.environ.get("HIGHWATER_TOKEN"):
             headers["Authorization"] = f"Bearer {token.strip()}"
+        data = None if body is None else json.dumps(body).encode()
         request = Request(method, server.geturl() + self._path + path, headers, data, 2 * WAIT_SECONDS)
         try:
             response = await self._network.exchange(request)

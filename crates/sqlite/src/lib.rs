@@ -18,7 +18,7 @@
 // - `functions`: the SQL functions
 // - `engine`: one open database: its log, checkpoints, recovery
 // - `record`, `log`, `meta`: the local file formats
-// - `types`, `layout`: what the engine and those formats share
+// - `types`, `layout`, `json_file`: what the engine and those formats share
 // - `bind`: how a database gets a stream
 // - `batch`, `replicator`, `push`: the batch format and replication
 // - `restore`, `verify`: a database from its stream, and against it
@@ -74,6 +74,7 @@ pub mod handover;
 pub mod host;
 #[doc(hidden)]
 pub mod journal_format;
+mod json_file;
 mod layout;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod log;

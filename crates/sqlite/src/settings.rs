@@ -1,7 +1,7 @@
 //! A database's own settings, in `settings.json` beside its log.
 
 use crate::engine::Layout;
-use crate::engine::inspect::read_json;
+use crate::json_file::read_json;
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -80,9 +80,17 @@ fn resolve_module(files: &BTreeMap<ItemPath, File>, from: &[String], path: &[Str
     files.contains_key(&module).then_some(module)
 }
 
+/// The text before the first inline module that only tests use.
+fn without_tests(text: &str) -> &str {
+    const MARK: &str = "\n#[cfg(test)]\n";
+    let opens_module = |line: &str| line.split(' ').any(|word| word == "mod") && line.ends_with('{');
+    let mut marks = text.match_indices(MARK).map(|(at, _)| at);
+    let end = marks.find(|at| text[at + MARK.len()..].lines().next().is_some_and(opens_module));
+    &text[..end.unwrap_or(text.len())]
+}
+
 fn parse(text: &str) -> File {
-    let production = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let tokens = tokenize(production);
+    let tokens = tokenize(without_tests(text));
     let mut file = File::default();
     let mut rest = &tokens[..];
     while let [first, tail @ ..] = rest {

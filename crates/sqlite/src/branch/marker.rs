@@ -1,8 +1,8 @@
 //! Whether a database directory was restored from a branch (`branch.json`).
 
 use crate::engine::Layout;
-use crate::engine::inspect::read_json;
 use crate::engine::open::remove_if_exists;
+use crate::json_file::read_json;
 use crate::settings::replace;
 use highwater_disk::Disk;
 use std::io;

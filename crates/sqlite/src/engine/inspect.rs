@@ -7,6 +7,7 @@ use super::error::OpenError;
 use super::file_locks::{has_member, read_pid};
 use super::open::Recovery;
 use super::role::Role;
+use crate::json_file::read_json;
 use crate::layout::Layout;
 use crate::meta::{Meta, MetaFile};
 use crate::outbox::{self, schema::Stamp};
@@ -16,9 +17,6 @@ use highwater_disk::{Disk, OpenMode, SystemClock};
 use serde_json::{Value, json};
 use std::io;
 use std::path::Path;
-
-/// Only this many bytes of a JSON file are read. Our files are smaller, and a document that is cut off fails to parse.
-const JSON_BYTES_MAX: u64 = 64 << 10;
 
 /// The status reports `disk_full` below this much free space, which is too little even to open a database from several
 /// processes.
@@ -55,14 +53,6 @@ pub fn read_status(disk: &dyn Disk, path: &Path) -> io::Result<StatusRead> {
 pub fn inspect(disk: &dyn Disk, path: &Path, check_file: bool) -> io::Result<StatusRead> {
     let layout = Layout::of(path);
     refresh_status(disk, &layout, read_json(disk, &layout.status).unwrap_or_default(), check_file)
-}
-
-pub(crate) fn read_json(disk: &dyn Disk, path: &Path) -> io::Result<Value> {
-    let file = disk.open(path, OpenMode::Read)?;
-    let mut bytes = vec![0; file.length()?.min(JSON_BYTES_MAX) as usize];
-    file.read_exact_at(&mut bytes, 0)?;
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    serde_json::from_slice(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// Builds the status document from the database's files and `parts`, with defaults for the other fields.

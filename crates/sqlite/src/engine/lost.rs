@@ -1,6 +1,6 @@
 //! Database files that were set aside in `lost/`, because they hold commits that the stream never received.
 
-use super::inspect::read_json;
+use crate::json_file::read_json;
 use crate::layout::Layout;
 use highwater_disk::Disk;
 use serde::{Deserialize, Serialize};

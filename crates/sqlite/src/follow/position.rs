@@ -3,7 +3,7 @@
 use crate::batch::Boundary;
 use crate::bind::{BindError, Restoring};
 use crate::engine::Layout;
-use crate::engine::inspect::read_json;
+use crate::json_file::read_json;
 use crate::record::encode_image;
 use crate::settings::replace;
 use highwater_client::Head;

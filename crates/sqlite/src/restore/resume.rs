@@ -4,7 +4,7 @@
 
 use crate::batch::{Boundary, StreamReader};
 use crate::engine::Layout;
-use crate::engine::inspect::read_json;
+use crate::json_file::read_json;
 use crate::meta::Meta;
 use crate::settings::replace;
 use highwater_disk::Disk;

@@ -4,15 +4,22 @@
 //! records the window: how long history is kept for point-in-time restores. An image is one database copy in the
 //! snapshot.
 
+mod history;
+mod stamps;
+
+pub use history::Writer;
+
 use crate::batch::manifest::{Image, Manifest};
 use crate::batch::{
-    BATCH_BYTES_MAX, Batch, Body, Boundary, ClaimNote, Commit, Header, Kind, MAGIC, Sink, Splitter, StreamReader,
-    Until, encode_data_header,
+    BATCH_BYTES_MAX, Batch, Body, Boundary, Claim, ClaimNote, Commit, Header, Kind, MAGIC, Sink, Splitter,
+    StreamReader, Until, encode_data_header,
 };
 use crate::engine::wall;
 use crate::record;
 use bytes::Bytes;
 use highwater_base::{Millis, Offset};
+use stamps::StampSearch;
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 
 /// A commit dated further ahead than this indicates a wrong clock. A search by time would stop at it too early.
@@ -89,6 +96,10 @@ struct LastCommitSink {
     database_bytes: Option<u64>,
     stored_bytes: u64,
     expanded_bytes: u64,
+    /// The last `recent_max` commits, oldest first.
+    recent: VecDeque<Commit>,
+    recent_max: usize,
+    stamps: Option<StampSearch>,
 }
 
 impl LastCommitSink {
@@ -236,16 +247,20 @@ impl Stored<'_> {
         Ok(())
     }
 
-    /// The note of the claim that opened `epoch`, if that is between two batch boundaries. Epochs only rise, so this
-    /// is a binary search.
-    fn last_claim_note(&self, start: Boundary, mut end: Offset, epoch: u64) -> io::Result<Option<ClaimNote>> {
+    /// The note of the claim that opened `epoch`, if that is between two batch boundaries.
+    fn last_claim_note(&self, start: Boundary, end: Offset, epoch: u64) -> io::Result<Option<ClaimNote>> {
         if start.epoch == epoch {
             return Ok(None);
         }
-        let mut from = start.offset;
+        let claims = self.claims_near(start.offset, end, epoch)?;
+        Ok(claims.iter().rev().find_map(|(_, claim)| ClaimNote::read(&claim.nonce)))
+    }
+
+    /// The claim that opened `epoch`, and those close to it. Epochs only rise, so this is a binary search.
+    fn claims_near(&self, mut from: Offset, mut end: Offset, epoch: u64) -> io::Result<Vec<(Offset, Claim)>> {
         while end.since(from) > CLAIM_SEARCH_BYTES {
             let middle = Offset(from.0 + end.since(from) / 2);
-            let Some((batch_end, found_epoch)) = self.batch_after(middle)? else { return Ok(None) };
+            let Some((batch_end, found_epoch)) = self.batch_after(middle)? else { return Ok(Vec::new()) };
             if found_epoch < epoch {
                 from = batch_end;
             } else if batch_end < end {
@@ -255,11 +270,11 @@ impl Stored<'_> {
             }
         }
         let bytes = self.read_range(from, end)?;
-        let notes = batches(from, &bytes).filter_map(|(_, batch)| match batch.body {
-            Body::Claim(claim) => ClaimNote::read(&claim.nonce),
+        let claims = batches(from, &bytes).filter_map(|(offset, batch)| match batch.body {
+            Body::Claim(claim) => Some((offset, claim)),
             Body::Data(_) => None,
         });
-        Ok(notes.last())
+        Ok(claims.collect())
     }
 
     /// The end and the epoch of the first batch that starts at or after `from`.
@@ -393,6 +408,9 @@ impl Sink for LastCommitSink {
         if self.expanded_bytes > EXPANDED_BYTES_MIN.max(EXPANSION_MAX * self.stored_bytes) {
             return Err(invalid("the stream's batches expand beyond any commit log"));
         }
+        if let Some(stamps) = &mut self.stamps {
+            stamps.push(bytes);
+        }
         let missing = record::HEADER_BYTES - self.header.len();
         self.header.extend_from_slice(&bytes[..missing.min(bytes.len())]);
         Ok(())
@@ -411,5 +429,12 @@ impl Sink for LastCommitSink {
 
     fn describe(&mut self, commit: Commit) {
         self.commit = Some(commit);
+        self.recent.push_back(commit);
+        if self.recent.len() > self.recent_max {
+            self.recent.pop_front();
+        }
+        if let Some(stamps) = &mut self.stamps {
+            stamps.committed(commit.lsn);
+        }
     }
 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use highwater_base::Offset;
-use highwater_http::database_format::{BranchPoint, BranchStart, DatabaseFormat, StoredDatabase};
+use highwater_http::database_format::{BranchPoint, BranchStart, Commit, DatabaseFormat, StoredDatabase, Writer};
 use highwater_sqlite::batch::Until;
 use highwater_sqlite::catalog::{Point, Stored};
 use serde_json::{Value, json};
@@ -30,8 +30,7 @@ impl DatabaseFormat for Sqlite {
     }
 
     fn branch_start(&self, database: &StoredDatabase<'_>, point: BranchPoint) -> io::Result<BranchStart> {
-        let until = Until { lsn: point.commit.unwrap_or(Until::END.lsn), time: point.time.unwrap_or(Until::END.time) };
-        let start = stored(database).branch_start(until)?;
+        let start = stored(database).branch_start(until(point))?;
         let (commit, time) = start.last;
         Ok(BranchStart { commit, time, offset: start.offset, body: start.body.into() })
     }
@@ -40,4 +39,27 @@ impl DatabaseFormat for Sqlite {
         let (offset, manifest) = stored(database).branch_manifest(commit)?;
         Ok((offset, manifest.into()))
     }
+
+    fn commits(&self, database: &StoredDatabase<'_>, last: BranchPoint, limit: usize) -> io::Result<Vec<Commit>> {
+        let commits = stored(database).commits(until(last), limit)?.into_iter().map(|commit| Commit {
+            commit: commit.lsn,
+            time_ms: commit.time.map(|time| time.0),
+            pages: commit.pages,
+            bytes: commit.bytes,
+        });
+        Ok(commits.collect())
+    }
+
+    fn writers(&self, database: &StoredDatabase<'_>, branch_paths: &[String]) -> io::Result<Vec<Writer>> {
+        let writers = stored(database).writers(branch_paths)?.into_iter().map(|writer| Writer {
+            epoch: writer.epoch,
+            claimed_ms: writer.claimed_at.map(|time| time.0),
+            lineage: writer.lineage,
+        });
+        Ok(writers.collect())
+    }
+}
+
+fn until(point: BranchPoint) -> Until {
+    Until { lsn: point.commit.unwrap_or(Until::END.lsn), time: point.time.unwrap_or(Until::END.time) }
 }

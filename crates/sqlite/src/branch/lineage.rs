@@ -13,10 +13,15 @@ pub(crate) const LINEAGE_PREFIX_BYTES: usize = 8;
 /// A new lineage for a file of the branch at `url`.
 pub(crate) fn new_lineage(url: &str) -> io::Result<Lineage> {
     let (_, path) = split_url(url);
-    let hash = blake3::hash(path.as_bytes());
     let mut lineage = random_lineage()?;
-    lineage[..LINEAGE_PREFIX_BYTES].copy_from_slice(&hash.as_bytes()[..LINEAGE_PREFIX_BYTES]);
+    lineage[..LINEAGE_PREFIX_BYTES].copy_from_slice(&lineage_prefix(path));
     Ok(lineage)
+}
+
+/// The start of every lineage of the branch with this URL path.
+pub(crate) fn lineage_prefix(path: &str) -> [u8; LINEAGE_PREFIX_BYTES] {
+    let hash = blake3::hash(path.as_bytes());
+    std::array::from_fn(|index| hash.as_bytes()[index])
 }
 
 /// Splits a stream's URL into the server's and the stream's path, such as `/v1/stream/shops/one`.

@@ -5,6 +5,6 @@ mod lineage;
 mod marker;
 
 pub use create::{BranchError, BranchOptions, BranchPoint, Created, create, create_with};
-pub(crate) use lineage::{LINEAGE_PREFIX_BYTES, new_lineage, split_url};
+pub(crate) use lineage::{LINEAGE_PREFIX_BYTES, lineage_prefix, new_lineage, split_url};
 pub(crate) use marker::record;
 pub use marker::source;

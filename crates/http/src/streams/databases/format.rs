@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use highwater_base::{Millis, Offset};
+use serde::Serialize;
 use std::fmt::Debug;
 use std::io;
 
@@ -42,6 +43,30 @@ pub struct BranchStart {
     pub body: Bytes,
 }
 
+/// One commit in a database's history.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub struct Commit {
+    /// Its number.
+    pub commit: u64,
+    /// When it was made, by the writer's clock.
+    pub time_ms: Option<u64>,
+    /// Pages that it wrote.
+    pub pages: u32,
+    /// The size of its record.
+    pub bytes: u64,
+}
+
+/// A copy of a database that has owned its stream.
+#[derive(Debug, Clone, Serialize)]
+pub struct Writer {
+    /// The epoch of its latest claim.
+    pub epoch: u64,
+    /// The ID of its commit log, and the `origin.source` of its outbox's messages.
+    pub lineage: String,
+    /// The server's time at that claim, if known.
+    pub claimed_ms: Option<u64>,
+}
+
 /// Reads databases. An error of the kind `NotFound` means that the stream has no such commit.
 pub trait DatabaseFormat: Debug + Send + Sync {
     /// The fields of a listing that come from the stream's contents.
@@ -58,4 +83,18 @@ pub trait DatabaseFormat: Debug + Send + Sync {
     /// # Errors
     /// As [`Self::branch_start`].
     fn branch_manifest(&self, database: &StoredDatabase<'_>, commit: u64) -> io::Result<(Offset, Bytes)>;
+
+    /// Up to `limit` commits that can be restored, from `last` backwards.
+    /// # Errors
+    /// As [`Self::describe`].
+    fn commits(&self, _database: &StoredDatabase<'_>, _last: BranchPoint, _limit: usize) -> io::Result<Vec<Commit>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// The latest writers, newest first. For a branch, `branch_paths` has the spellings of its URL path.
+    /// # Errors
+    /// As [`Self::describe`].
+    fn writers(&self, _database: &StoredDatabase<'_>, _branch_paths: &[String]) -> io::Result<Vec<Writer>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }

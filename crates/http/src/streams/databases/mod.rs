@@ -2,6 +2,7 @@
 
 mod branch;
 pub mod format;
+mod history;
 mod list;
 mod reader;
 
@@ -26,6 +27,11 @@ pub(crate) async fn serve(
 ) -> Result<Response, Error> {
     let databases = databases.ok_or_else(|| Error::unsupported("database routes"))?;
     let app = require_support(node)?;
+    match head.uri.path() {
+        "/v1/databases/commits" => return history::commits(&app.service, databases, head).await,
+        "/v1/databases/writers" => return history::writers(&app.service, databases, head).await,
+        _ => {}
+    }
     let (status, value) = match head.method {
         Method::GET | Method::HEAD => (StatusCode::OK, list::list(app, databases, head).await?),
         Method::POST => (StatusCode::CREATED, branch::branch(app, databases, head, body).await?),

@@ -9,6 +9,7 @@ mod live;
 mod open_requests;
 mod quota;
 mod rates;
+pub(crate) mod restricted;
 mod throttle;
 
 pub(crate) use live::{ended, guarded, until};
@@ -243,6 +244,12 @@ impl Authority {
         let Some(key) = &self.key else { return Ok(self.clone()) };
         check_permission(key, &self.view, scopes, path)?;
         Ok(Self { permitted: Some(Permitted { scopes, path: path.into() }), ..self.clone() })
+    }
+
+    /// A stream's path, or a placeholder if it is outside the key's account and prefixes.
+    pub(crate) fn visible_path<'a>(&self, path: &'a str) -> &'a str {
+        const ANY: &[Scope] = &[Scope::Read, Scope::Append, Scope::Create, Scope::Snapshot, Scope::Delete];
+        if self.permit(ANY, path).is_ok() { path } else { restricted::RESTRICTED }
     }
 
     /// Checks that the key has a scope, regardless of path.

@@ -3,6 +3,7 @@
 
 use super::input;
 use super::problem::{Kind, Problem};
+use crate::auth::restricted::{RESTRICTED, redact_queue};
 use crate::auth::{self, Authority};
 use crate::context::Context;
 use crate::core::body;
@@ -19,7 +20,8 @@ use highwater_node::handle::cluster::ClusterError;
 use highwater_node::handle::queues::{DEFAULT_SPOOL, QueueError, Served, SpoolStatus};
 use highwater_node::read_budget::ReadBudget;
 use highwater_node::{Admission, Durability, Handle, Unavailable};
-use highwater_queue::api::Caller;
+use highwater_queue::Error::Conflict;
+use highwater_queue::api::{Caller, Description, Task, TaskKind};
 use highwater_queue::limits::{MESSAGE_BYTES_MAX, prefixes_cover};
 use highwater_queue::{Request, Response as Outcome};
 use serde::de::DeserializeOwned;
@@ -262,7 +264,61 @@ impl<'a> Call<'a> {
     pub fn served(&mut self, served: Served) -> (u32, Outcome) {
         self.epoch = Some(served.epoch);
         self.durability = served.durability;
-        (served.spool, served.response)
+        let mut outcome = served.response;
+        self.redact(&mut outcome);
+        (served.spool, outcome)
+    }
+
+    /// Replaces the names of linked queues that the key does not cover. Both front ends get their outcomes from here.
+    fn redact(&self, outcome: &mut Outcome) {
+        match outcome {
+            Outcome::Queue(queue, _) => self.redact_description(queue),
+            Outcome::Task(task) => self.redact_task(task),
+            Outcome::Tasks(tasks) => {
+                for task in tasks {
+                    self.redact_task(task);
+                }
+            }
+            Outcome::Messages(deliveries, _) => {
+                for failure in deliveries.iter_mut().filter_map(|delivery| delivery.failure.as_mut()) {
+                    self.redact_name(&mut failure.queue);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub fn redact_description(&self, queue: &mut Description) {
+        if let Some(name) = &mut queue.settings.dead_letter {
+            self.redact_name(name);
+        }
+    }
+
+    fn redact_task(&self, task: &mut Task) {
+        if let TaskKind::Redrive { to: Some(name), .. } = &mut task.kind {
+            self.redact_name(name);
+        }
+        if let Some(reason) = &mut task.details.reason {
+            *reason = redact_queue(reason, |name| self.covers(name));
+        }
+    }
+
+    fn redact_name(&self, name: &mut String) {
+        if !self.covers(name) {
+            RESTRICTED.clone_into(name);
+        }
+    }
+
+    /// Deletes the queue that the path names.
+    pub async fn delete_queue(&mut self) -> Result<(), QueueError> {
+        let served = match self.node.delete_queue(self.account, self.name, self.wait()).await {
+            Err(QueueError::Queue(Conflict(reason))) => {
+                return Err(Conflict(redact_queue(&reason, |name| self.covers(name))).into());
+            }
+            served => served?,
+        };
+        self.served(served);
+        Ok(())
     }
 
     async fn explain(&self, error: QueueError) -> Problem {
@@ -270,7 +326,7 @@ impl<'a> Call<'a> {
         if matches!(problem.kind, Kind::NoPrimary | Kind::OperationUnconfirmed)
             && let Ok(number) = self.node.spool_of(self.account, self.name)
             // A stuck shard must not hold up the error that it caused.
-            && let Ok(Ok(Some(status))) = tokio::time::timeout(Duration::from_millis(200), self.known_spool(&self.spool_name(number))).await
+            && let Ok(Ok(Some(status))) = tokio::time::timeout(Duration::from_millis(200), self.known_spool(&self.stored_spool_name(number))).await
             && status.have_copies < status.need_copies
         {
             problem.detail += &format!(" (waiting_for_copies: {} of {})", status.have_copies, status.need_copies);
@@ -302,8 +358,16 @@ impl<'a> Call<'a> {
         Ok(topology.spools.queues.get(self.account).cloned().unwrap_or_default())
     }
 
-    /// The name of the spool with this number; empty if it has been deleted.
+    /// The name of the spool with this number, as far as the key may learn it; empty if the spool has been deleted.
     pub fn spool_name(&self, number: u32) -> String {
+        let mut name = self.stored_spool_name(number);
+        if !name.is_empty() && name != DEFAULT_SPOOL {
+            self.redact_name(&mut name);
+        }
+        name
+    }
+
+    fn stored_spool_name(&self, number: u32) -> String {
         self.node.routes().topology.spools.by_number.get(&number).map(|spool| spool.name.clone()).unwrap_or_default()
     }
 

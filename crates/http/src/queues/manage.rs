@@ -276,8 +276,7 @@ pub(super) async fn resume(call: &mut Call<'_>, _: Empty) -> Reply<Queue> {
 }
 
 pub(super) async fn delete_queue(call: &mut Call<'_>, _: Empty) -> Reply<Empty> {
-    let served = call.node.delete_queue(call.account, call.name, call.wait()).await?;
-    call.served(served);
+    call.delete_queue().await?;
     no_content()
 }
 
@@ -304,7 +303,10 @@ pub(super) async fn list_queues(call: &mut Call<'_>, List { prefix, cursor, limi
     let queues = Vec::from_iter(page.into_iter().map(|(name, number)| {
         let spool = call.spool_name(*number);
         match described.get_mut(number).and_then(|queues| queues.remove(name)) {
-            Some(queue) => ListedQueue::Available(Box::new(Queue::new(spool, queue))),
+            Some(mut queue) => {
+                call.redact_description(&mut queue);
+                ListedQueue::Available(Box::new(Queue::new(spool, queue)))
+            }
             None => ListedQueue::Unavailable(UnavailableQueue { name: name.clone(), spool }),
         }
     }));

@@ -119,7 +119,7 @@ async fn delete(call: &mut Call<'_>) -> Result<Value, SqsError> {
     for source in &sources {
         call.node.queue(call.account, source, &detach, call.wait()).await?;
     }
-    call.node.delete_queue(call.account, call.name, call.wait()).await?;
+    call.delete_queue().await?;
     Ok(json!({}))
 }
 

@@ -174,8 +174,9 @@ async fn locate(call: &mut Call<'_>, handle: &ReceiptHandle) -> Result<Option<(S
 }
 
 /// During a rolling upgrade, only the queue and its dead-letter queue can be searched.
-async fn locate_by_peeking(call: &mut Call<'_>, handle: &ReceiptHandle) -> Result<Option<(String, u64)>, SqsError> {
-    let Outcome::Queue(described, _) = call.run(Request::Describe).await? else { return Err(SqsError::unexpected()) };
+async fn locate_by_peeking(call: &Call<'_>, handle: &ReceiptHandle) -> Result<Option<(String, u64)>, SqsError> {
+    let served = run_on(call, call.name, Request::Describe).await?;
+    let Outcome::Queue(described, _) = served.response else { return Err(SqsError::unexpected()) };
     for queue in [described.name].into_iter().chain(described.settings.dead_letter) {
         if let Some(found) = peek(call, queue, handle.id).await? {
             return Ok(Some((found.queue, handle.id)));

@@ -1,5 +1,6 @@
 //! HEAD: a stream's settings and offsets, and the server's identity.
 
+use crate::auth::Authority;
 use crate::core::headers::set;
 use crate::error::Error;
 use crate::names;
@@ -50,7 +51,8 @@ pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &Parts)
         set(headers, names::HIGHWATER_MAX_CHUNKS, CHUNKS_MAX);
         // A second query, so only for databases: a restored one must know that it is a branch.
         if let Some(source) = node.service.family(path).await??.source {
-            set(headers, names::STREAM_FORKED_FROM, format_args!("/v1/stream/{}", path::encode(&source)));
+            let source = Authority::of(head)?.visible_path(&source);
+            set(headers, names::STREAM_FORKED_FROM, format_args!("/v1/stream/{}", path::encode(source)));
         }
         // Only an owner applies retention, so only it needs a third.
         if owner::epoch(Some(node), &head.headers)?.is_some()

@@ -4,10 +4,12 @@ mod api;
 mod commands;
 mod jobs;
 mod lagging;
+mod names;
 mod outbox;
 mod replication;
 mod sqs;
 mod work;
+mod writers;
 
 use crate::fixture::{Server, WAIT_TIMEOUT, wait_for};
 use serde_json::{Value, json};

@@ -119,7 +119,7 @@ async fn entry(
     entry["deleted"] = deleted.into();
     let readable = family.forks.iter().filter(|fork| authority.permit(&[Scope::Read], fork).is_ok());
     entry["owner"] = json!(authority.view.owner_of(path).map(|account| &account.name));
-    entry["source"] = json!(family.source);
+    entry["source"] = json!(family.source.as_deref().map(|source| authority.visible_path(source)));
     entry["branches"] = json!(Vec::from_iter(readable));
     entry["stored_bytes"] = family.stored_bytes.into();
     entry["path"] = path.into();

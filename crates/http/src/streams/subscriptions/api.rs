@@ -150,21 +150,23 @@ impl Call<'_> {
 
     fn list(&self) -> Result<Response, Error> {
         let (key_id, server) = (self.app.keys().first().map(signing::key_id), self.owner()?.server);
+        let authority = Authority::of(self.head)?;
         let replica = self.app.log.replica();
         let visible =
             replica.registry.subscriptions().iter().filter(|(_, found)| self.permit(&[Scope::Read], found).is_ok());
-        let listed = Vec::from_iter(
-            visible.map(|(id, found)| wire::summary(id, found, self.app.problem(found), key_id.as_deref(), &server)),
-        );
+        let listed = Vec::from_iter(visible.map(|(id, found)| {
+            wire::summary(id, found, self.app.problem(found), key_id.as_deref(), &server, authority)
+        }));
         Ok(Json(json!({ "subscriptions": listed })).into_response())
     }
 
     fn show(&self, status: StatusCode) -> Result<Response, Error> {
         let (key_id, server) = (self.app.keys().first().map(signing::key_id), self.owner()?.server);
+        let authority = Authority::of(self.head)?;
         let (mut body, cursors) = self.app.with(self.id, |found| {
             self.permit(&[Scope::Read], found)?;
             Ok((
-                wire::summary(self.id, found, self.app.problem(found), key_id.as_deref(), &server),
+                wire::summary(self.id, found, self.app.problem(found), key_id.as_deref(), &server, authority),
                 Vec::from_iter(found.cursors()),
             ))
         })?;

@@ -2,6 +2,8 @@
 
 use super::health::Problem;
 use super::signing;
+use crate::auth::Authority;
+use crate::auth::restricted::RESTRICTED;
 use crate::core::date;
 use crate::error::{Code, Error};
 use crate::streams::{path, snapshot};
@@ -159,6 +161,7 @@ pub(super) fn summary(
     problem: Option<Problem>,
     key_id: Option<&str>,
     server: &str,
+    authority: &Authority,
 ) -> Value {
     let settings = &subscription.settings;
     let (kind, webhook, wake_stream) = match &settings.target {
@@ -166,9 +169,11 @@ pub(super) fn summary(
             let signing = json!({ "alg": "ed25519", "kid": key_id, "jwks_url": format!("{server}{ROOT}jwks.json") });
             ("webhook", json!({ "url": url, "signing": signing }), None)
         }
-        Target::WakeStream(path) => ("pull-wake", Value::Null, Some(path)),
+        Target::WakeStream(path) => ("pull-wake", Value::Null, Some(authority.visible_path(path))),
     };
-    let error = problem.map(|problem| problem.reason);
+    // The reason may name the wake stream's account.
+    let is_restricted = wake_stream == Some(RESTRICTED);
+    let error = problem.map(|problem| if is_restricted { RESTRICTED.to_owned() } else { problem.reason });
     json!({
         "id": id,
         "subscription_id": id,

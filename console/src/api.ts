@@ -31,7 +31,7 @@ export const streamUrl = (path: string): string => `/v1/stream/${path.split("/")
 /** Rejects with an `ApiError` unless the status is a success. */
 export async function request(method: string, path: string, body?: object, signal?: AbortSignal): Promise<Response> {
   const url = new URL(path, location.origin);
-  if (session.get("account") && /^\/v1\/(queues|spools|limits|tasks)/.test(path)) url.searchParams.set("account", session.get("account"));
+  if (session.get("account") && !url.searchParams.has("account") && /^\/v1\/(queues|spools|limits|tasks)/.test(path)) url.searchParams.set("account", session.get("account"));
   const headers: Record<string, string> = body ? { "Content-Type": "application/json" } : {};
   const key = session.get("key");
   if (key) headers.Authorization = `Bearer ${key}`;
@@ -50,7 +50,8 @@ export async function request(method: string, path: string, body?: object, signa
 
 export async function api<T = unknown>(method: string, path: string, body?: object): Promise<T> {
   const response = await request(method, path, body, method === "GET" ? AbortSignal.timeout(READ_TIMEOUT_MS) : undefined);
-  return (await response.json().catch(() => ({}))) as T;
+  if (!response.headers.get("Content-Type")?.includes("json")) return {} as T;
+  return response.json().catch(() => Promise.reject(new ApiError(0, "The response was cut off.")));
 }
 
 export interface Loaded<T> {
@@ -60,13 +61,18 @@ export interface Loaded<T> {
 
 /** Loads a resource, and again after every change and every `everyMs`. The last data stays while requests fail. */
 export function useApi<T>(path: string, everyMs = 0): Loaded<T> {
+  return useLoaded(path, () => api<T>("GET", path), everyMs);
+}
+
+/** As `useApi`, for data that takes several requests. It is discarded when `identity` changes. */
+export function useLoaded<T>(identity: string, fetchData: () => Promise<T>, everyMs = 0): Loaded<T> {
   const [state, setState] = useState<Loaded<T>>({});
   useEffect(() => {
     let [latest, timer] = [0, 0];
     const load = async (): Promise<void> => {
       clearTimeout(timer);
       const own = ++latest;
-      const next: Loaded<T> = await api<T>("GET", path).then((data) => ({ data }), (error: ApiError) => ({ error }));
+      const next: Loaded<T> = await fetchData().then((data) => ({ data }), (error: ApiError) => ({ error }));
       if (own !== latest) return;
       setState((old) => ({ data: old.data, ...next }));
       if (everyMs && next.error?.status !== 403) timer = window.setTimeout(load, everyMs);
@@ -79,6 +85,6 @@ export function useApi<T>(path: string, everyMs = 0): Loaded<T> {
       clearTimeout(timer);
       removeEventListener("changed", load);
     };
-  }, [path, everyMs]);
+  }, [identity, everyMs]);
   return state;
 }

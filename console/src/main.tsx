@@ -2,10 +2,16 @@ import { type VNode, render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { type ApiError, api, session, useApi } from "./api";
 import { Banner } from "./banner";
-import { DatabasePage, DatabasesPage } from "./pages/databases";
+import { AccountPage, AccountsPage } from "./pages/accounts";
+import { BackupPage } from "./pages/backup";
+import { DatabasePage } from "./pages/database";
+import { DatabasesPage } from "./pages/databases";
+import { DeadLetterPage, DeadLettersPage } from "./pages/dead-letters";
 import { KeysPage } from "./pages/keys";
 import { OverviewPage } from "./pages/overview";
 import { PdsPage } from "./pages/pds";
+import { PdsAccountPage } from "./pages/pds-account";
+import { PlanPage, PlansPage } from "./pages/plans";
 import { QueuePage } from "./pages/queue";
 import { QueuesPage } from "./pages/queues";
 import { SpoolsPage } from "./pages/spools";
@@ -19,18 +25,24 @@ interface Section {
   needsAdmin: boolean;
   List: () => VNode;
   /** The page of one of the things listed. */
-  Item?: (props: { name: string }) => VNode;
+  Item?: (props: { name: string; admin: boolean }) => VNode;
 }
 
 const SECTIONS: Section[] = [
   { title: "Overview", needsAdmin: true, List: OverviewPage },
   { title: "Databases", needsAdmin: false, List: DatabasesPage, Item: DatabasePage },
   { title: "Queues", needsAdmin: false, List: QueuesPage, Item: QueuePage },
+  { title: "Dead letters", needsAdmin: false, List: DeadLettersPage, Item: DeadLetterPage },
   { title: "Spools", needsAdmin: false, List: SpoolsPage },
   { title: "Streams", needsAdmin: true, List: StreamsPage, Item: StreamPage },
-  { title: "PDS", needsAdmin: true, List: PdsPage },
+  { title: "PDS", needsAdmin: true, List: PdsPage, Item: PdsAccountPage },
+  { title: "Accounts", needsAdmin: true, List: AccountsPage, Item: AccountPage },
+  { title: "Plans", needsAdmin: true, List: PlansPage, Item: PlanPage },
   { title: "Keys", needsAdmin: true, List: KeysPage },
+  { title: "Backup", needsAdmin: true, List: BackupPage },
 ];
+
+const slug = (title: string): string => title.toLowerCase().replace(" ", "-");
 
 /** An address that someone typed may not be encoded. */
 function decode(text: string): string {
@@ -72,12 +84,12 @@ function Console({ route }: { route: string }): VNode | null {
   const sections = SECTIONS.filter((section) => admin || !section.needsAdmin);
   const [name, ...rest] = route.slice(1).split("/");
   const item = decode(rest.join("/"));
-  const { title: current, List, Item } = sections.find(({ title }) => title.toLowerCase() === name) ?? sections[0];
+  const { title: current, List, Item } = sections.find(({ title }) => slug(title) === name) ?? sections[0];
   return (
     <>
       <header>
         <h1>Highwater</h1>
-        <nav>{sections.map(({ title }) => <a href={`#${title.toLowerCase()}`} aria-current={title === current ? "page" : undefined}>{title}</a>)}</nav>
+        <nav>{sections.map(({ title }) => <a href={`#${slug(title)}`} aria-current={title === current ? "page" : undefined}>{title}</a>)}</nav>
         {Boolean(data?.accounts.length) && (
           <select aria-label="Account" value={session.get("account")} onChange={(event) => restart("account", event.currentTarget.value)}>
             <option value="">no account</option>
@@ -86,9 +98,9 @@ function Console({ route }: { route: string }): VNode | null {
         )}
         {session.get("key") && <button onClick={() => restart("key", "")}>Sign out</button>}
       </header>
-      <main>
+      <main tabIndex={-1}>
         <Banner admin={admin} />
-        {Item && item ? <Item key={item} name={item} /> : <List />}
+        {Item && item ? <Item key={item} name={item} admin={admin} /> : <List />}
       </main>
     </>
   );
@@ -98,7 +110,12 @@ function App(): VNode {
   const [route, setRoute] = useState(location.hash);
   const [locked, setLocked] = useState(false);
   useEffect(() => {
-    addEventListener("hashchange", () => setRoute(location.hash));
+    addEventListener("hashchange", () => {
+      setRoute(location.hash);
+      // The next Tab then reaches the new page, not the rest of the navigation.
+      document.querySelector("main")?.focus({ preventScroll: true });
+      scrollTo(0, 0);
+    });
     addEventListener("unauthorized", () => setLocked(true));
   }, []);
   return locked ? <SignIn /> : <Console route={route} />;

@@ -1,9 +1,14 @@
 import type { ComponentChildren, VNode } from "preact";
 import { useState } from "preact/hooks";
-import type { Loaded } from "./api";
+import { type Loaded, session } from "./api";
 
 export type Tone = "good" | "warn" | "bad";
 type Children = { children?: ComponentChildren };
+
+/** What the server shows for a name outside the key's account and prefixes. */
+const RESTRICTED = "(restricted)";
+const NAMES_MAX = 10;
+const PAGE_ROWS = 25;
 
 export const count = (value?: number | null): string => value?.toLocaleString("en") ?? "–";
 export const time = (value?: number | string | null): string => (value ? new Date(value).toLocaleString() : "–");
@@ -22,9 +27,20 @@ export function duration(ms: number): string {
 
 export const ago = (ms: number): string => (ms > Date.now() + 60_000 ? time(ms) : `${duration(Math.max(0, Date.now() - ms))} ago`);
 
-/** A link to the page of one queue, stream or database. */
-export function Link({ page, to }: { page: string; to: string }): VNode {
-  return <a href={`#${page}/${encodeURIComponent(to)}`}>{to}</a>;
+export const plural = (value: number, noun: string): string => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+export const commaList = (text: string): string[] => text.split(",").map((item) => item.trim()).filter(Boolean);
+export const listed = (names: string[]): string => names.slice(0, NAMES_MAX).join(", ") + (names.length > NAMES_MAX ? ` and ${count(names.length - NAMES_MAX)} more` : "");
+
+/** A link to the page of one item. With `account`, following it also chooses that account. */
+export function Link({ page, to, account, children }: { page: string; to: string; account?: string } & Children): VNode {
+  if (to === RESTRICTED) return <span class="muted">{to}</span>;
+  const chooseAccount = account === undefined ? undefined : () => session.set("account", account);
+  return <a href={`#${page}/${encodeURIComponent(to)}`} onClick={chooseAccount}>{children ?? to}</a>;
+}
+
+export function Meter({ label, used, limit }: { label: string; used: number; limit: number }): VNode {
+  const share = limit ? used / limit : 1;
+  return <span class="meter"><meter aria-label={label} value={share} low={0.8} high={0.999} optimum={0} /> {Math.floor(share * 100)}%</span>;
 }
 
 /** Names and values. A name without a value is left out. */
@@ -66,34 +82,61 @@ export function Table({ head, rows = [], empty }: { head: string[]; rows?: Compo
   );
 }
 
+/** Resolves to what is shown afterwards, if that is text. */
+export type Action = (field: (name: string) => string, all: FormData, progress: (text: string) => void) => Promise<unknown>;
+
 interface FormProps extends Children {
   submit: string;
+  /** The button's name for screen readers, where its text is not enough. */
+  label?: string;
   /** Asked before an action that cannot be undone. */
   confirm?: string;
-  /** Resolves to what is shown afterwards, if that is text. */
-  action: (field: (name: string) => string, all: FormData) => Promise<unknown>;
+  /** A name that must be typed to confirm. */
+  typed?: string;
+  disabled?: boolean;
+  /** The action changes nothing that the page shows. */
+  quiet?: boolean;
+  action: Action;
 }
 
-export function Form({ submit, confirm, action, children }: FormProps): VNode {
+export function Form({ submit, label, confirm, typed, disabled, quiet, action, children }: FormProps): VNode {
   const [state, setState] = useState<{ busy?: boolean; done?: unknown; error?: string }>({});
   const run = async (event: Event): Promise<void> => {
     event.preventDefault();
     const data = new FormData(event.currentTarget as HTMLFormElement);
-    if (state.busy) return;
-    if (confirm && !window.confirm(confirm)) return;
+    if (state.busy || disabled) return;
+    if (typed) {
+      const entered = window.prompt(`${confirm}\n\nType ${typed} to confirm.`);
+      if (entered?.trim() !== typed.trim()) return setState(entered === null ? {} : { error: `That is not ${typed}. Nothing was deleted.` });
+    } else if (confirm && !window.confirm(confirm)) return;
     setState({ busy: true });
-    const result = action((name) => String(data.get(name) ?? "").trim(), data);
+    const result = action((name) => String(data.get(name) ?? "").trim(), data, (done) => setState({ busy: true, done }));
     setState(await result.then((done) => ({ done }), (error: Error) => ({ error: error.message })));
-    dispatchEvent(new Event("changed"));
+    if (!quiet) dispatchEvent(new Event("changed"));
   };
   return (
     <form onSubmit={run}>
       {children}
-      <button aria-disabled={state.busy} class={confirm ? "danger" : "primary"}>{submit}{state.busy && "…"}</button>
+      <button aria-label={label} aria-disabled={state.busy || disabled} class={confirm ? "danger" : quiet ? "" : "primary"}>{submit}{state.busy && "…"}</button>
       {state.error && <p role="alert" class="bad">{state.error}</p>}
       {typeof state.done === "string" && <p role="status" class="good">{state.done}</p>}
     </form>
   );
+}
+
+/** One page of a list that is in memory, and the buttons that change it. */
+export function useSlice<T>(items: T[]): [T[], VNode | false] {
+  const [wanted, setFirst] = useState(0);
+  const first = wanted < items.length ? wanted : 0;
+  const end = Math.min(first + PAGE_ROWS, items.length);
+  const buttons = items.length > PAGE_ROWS && (
+    <div class="row">
+      <button aria-disabled={!first} onClick={() => setFirst(Math.max(0, first - PAGE_ROWS))}>Previous</button>
+      <span class="muted">{count(first + 1)}–{count(end)} of {count(items.length)}</span>
+      <button aria-disabled={end === items.length} onClick={() => setFirst(end < items.length ? end : first)}>Next</button>
+    </div>
+  );
+  return [items.slice(first, end), buttons];
 }
 
 /** The query parameter of the current page, and the buttons that change it. */

@@ -1,62 +1,17 @@
 // Drives the embedded console in headless Chromium, against three real nodes. The tests build on each other.
-// HIGHWATER_BIN names the server, CHROMIUM the browser, and SCREENSHOTS a folder for pictures of the pages.
 import assert from "node:assert/strict";
-import { execFileSync, spawn } from "node:child_process";
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:http";
-import { tmpdir } from "node:os";
-import { resolve } from "node:path";
-import { env } from "node:process";
-import { createInterface } from "node:readline";
 import { after, before, test } from "node:test";
-import { chromium } from "playwright-core";
-
-const binary = resolve(env.HIGHWATER_BIN ?? "../target/debug/highwater");
-const dir = mkdtempSync(`${tmpdir()}/highwater-console-`);
-const lab = (...args) => execFileSync(binary, ["lab", ...args, "--dir", dir], { encoding: "utf8" });
-const highwater = (...args) => execFileSync(binary, [...args, "--url", url], { encoding: "utf8", cwd: dir });
-const MARKUP = '<img src=x onerror="document.title=1">';
-const WIDE = { width: 1200, height: 600 };
-const errors = [];
-let cluster, browser, page, url;
-
-const post = (path, body) => fetch(url + path, { method: "POST", body: JSON.stringify(body), headers: { "Content-Type": "application/json" } });
-const put = (path, body, type = "application/json") => fetch(url + path, { method: "PUT", body: JSON.stringify(body), headers: { "Content-Type": type } });
-const get = async (path) => (await fetch(url + path)).json();
-const see = (text) => page.getByText(text).first().waitFor();
-const click = (name, role = "button") => page.getByRole(role, { name, exact: true }).click();
-const fill = (label, value) => page.getByLabel(label, { exact: true }).fill(value);
-const screenshot = (name) => env.SCREENSHOTS && page.screenshot({ path: `${env.SCREENSHOTS}/${name}.png`, fullPage: true });
-
-/** Checks that the page shows no user's markup and fits a phone, and takes a picture of it at both widths. */
-async function shot(name) {
-  assert.equal(await page.locator("img").count(), 0);
-  await screenshot(name);
-  await page.setViewportSize({ width: 390, height: 800 });
-  await page.waitForFunction("[document.documentElement, ...document.querySelectorAll('.scroll')].every((box) => box.scrollWidth <= box.clientWidth)");
-  await screenshot(`${name}-phone`);
-  await page.setViewportSize(WIDE);
-}
+import { MARKUP, binary, browser, click, dir, errors, fill, get, highwater, lab, page, post, put, runCommand, see, shot, start, stop, url } from "./harness.js";
 
 before(async () => {
-  cluster = spawn(binary, ["lab", "up", "--nodes", "3", "--port", "0", "--dir", dir], { stdio: ["ignore", "pipe", "ignore"] });
-  await new Promise((ready, reject) => {
-    createInterface(cluster.stdout).on("line", (line) => line.startsWith("lab is ready") && ready());
-    cluster.on("exit", () => reject(new Error("the lab did not start")));
-  });
-  url = JSON.parse(lab("status", "--json")).nodes[0].url;
-  const executablePath = env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
-  browser = await chromium.launch({ executablePath, args: ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"] });
-  page = await browser.newPage({ viewport: WIDE, timezoneId: "Europe/Berlin", permissions: ["clipboard-read", "clipboard-write"] });
-  page.on("pageerror", (error) => errors.push(error)).on("dialog", (dialog) => dialog.accept());
+  await start(3);
+  page.on("dialog", (dialog) => dialog.accept());
 });
 
-after(async () => {
-  await browser?.close();
-  if (cluster.kill()) await once(cluster, "exit");
-  rmSync(dir, { recursive: true });
-});
+after(stop);
 
 test("the root leads to the console, which explains a spool and creates it", async () => {
   await page.goto(url);
@@ -163,11 +118,7 @@ test("a database is shown and branched by keyboard, and its restore command work
   await page.getByRole("link", { name: "previews/pr-12" }).waitFor();
 
   await page.getByLabel("Time (yours").fill("2999-01-01T12:00");
-  await click("Copy command");
-  await see("Copied.");
-  const command = await page.evaluate("navigator.clipboard.readText()");
-  assert.match(command, / --at 2999-01-01T11:00:00.000Z /);
-  execFileSync("sh", ["-c", command.replace("highwater", '"$0"'), binary], { cwd: dir });
+  assert.match(await runCommand("restore"), / --at 2999-01-01T11:00:00.000Z /);
   assert.equal(execFileSync("sqlite3", ["restored.db", "SELECT item FROM orders"], { cwd: dir, encoding: "utf8" }), "tea\n");
   await shot("database");
   await click("Databases", "link");
@@ -256,7 +207,7 @@ test("with two of three nodes down, every page shows the outage until they retur
   assert.equal(await page.getByText("node 1: unreachable").count(), 0);
   await shot("outage");
   assert.throws(() => highwater("stream", "copy", "shop/orders", "shop/copy"), /503 NO_LEADER/);
-  for (const name of ["Databases", "Queues", "Spools", "Streams", "PDS", "Keys"]) {
+  for (const name of ["Databases", "Queues", "Spools", "Streams", "PDS", "Backup", "Keys"]) {
     await click(name, "link");
     await outage.waitFor();
     await page.getByText("Loading…").first().waitFor({ state: "detached" });

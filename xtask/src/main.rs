@@ -59,6 +59,7 @@ usage: cargo xtask <command>
   portable      run the code for macOS on Linux
   packages      test the wheel and the npm package of the last debug build
   install-test  install this commit from a git URL with pip and cargo, and test both; --debug for a debug build
+  console-picture  take the manual's picture of the console
   openapi check the queue API against its OpenAPI document with Schemathesis
   sqs     moto's and kombu's SQS tests, and Celery across a failover of three nodes
   s3      offload and back up to SeaweedFS over S3; needs `weed` on the PATH
@@ -129,6 +130,7 @@ fn run() -> Result<()> {
         {
             dist::bench(rest)
         }
+        ["console-picture"] => process::build().and_then(|()| console::picture()),
         ["openapi"] => process::build().and_then(|()| openapi::check()),
         ["sqs"] => process::build().and_then(|()| interop::sqs()),
         ["s3"] => interop::s3(&dist::python()?),

@@ -1,6 +1,7 @@
 import type { VNode } from "preact";
-import { adoptKey, api, useApi } from "../api";
-import { Badge, Card, Form, Table, time } from "../ui";
+import { useState } from "preact/hooks";
+import { adoptKey, api, session, useApi } from "../api";
+import { Badge, Card, Form, Link, Search, Table, commaList, time, useSlice } from "../ui";
 
 const SCOPES = ["send", "receive", "manage", "read", "append", "create", "snapshot", "delete", "metrics", "admin"];
 
@@ -24,38 +25,57 @@ function SqsCredential({ of: key }: { of: Key }): VNode {
   return <Form submit="Replace SQS credential" confirm={`Clients that use ${key.sqs_access_key_id} will stop working. Replace it?`} action={create} />;
 }
 
-export function KeysPage(): VNode {
+function revocation({ id, note, scopes, account }: Key): string {
+  const about = [note, account && `account ${account}`, scopes.join(", ")].filter(Boolean).join("; ");
+  const own = session.get("key").startsWith(`hw_${id}_`) ? " You are signed in with it." : "";
+  return `Permanently revoke the key ${id} (${about})? Programs that use it will stop working.${own}`;
+}
+
+export const KeysPage = (): VNode => <Keys />;
+
+/** All keys, or those of one account. */
+export function Keys({ account }: { account?: string }): VNode {
   const keys = useApi<{ keyed: boolean; keys: Key[] }>("/v1/keys");
-  const rows = keys.data?.keys.map((key) => [
+  const [text, setText] = useState("");
+  const matches = (key: Key): boolean => [key.id, key.note, key.account, key.state, ...key.scopes, ...key.prefixes].join(" ").toLowerCase().includes(text.toLowerCase());
+  const [shown, pager] = useSlice(keys.data?.keys.filter((key) => (account ? key.account === account : matches(key))) ?? []);
+  const scopes = SCOPES.filter((scope) => !account || !["metrics", "admin"].includes(scope));
+  const rows = shown.map((key) => [
     <code>{key.id}</code>,
     <Badge tone={key.state === "active" ? "good" : "bad"}>{key.state}</Badge>,
     key.scopes.join(", "),
     key.prefixes.join(", "),
-    key.account,
+    key.account && <Link page="accounts" to={key.account} />,
     key.note,
     time(key.expires_ms),
     key.state === "active" && <SqsCredential key={key.id} of={key} />,
-    key.state !== "revoked" && <Form key={key.id} submit="Revoke" confirm={`Revoke key ${key.id}?`} action={() => api("DELETE", `/v1/keys/${key.id}`)} />,
+    key.state !== "revoked" && <Form key={key.id} submit="Revoke" confirm={revocation(key)} action={() => api("DELETE", `/v1/keys/${key.id}`)} />,
   ]);
   const create = async (field: (name: string) => string, all: FormData): Promise<string> => {
-    const prefixes = field("prefixes").split(",").map((prefix) => prefix.trim()).filter(Boolean);
-    const request = { scopes: all.getAll("scope"), prefixes, note: field("note"), account: field("account") || undefined };
+    const prefixes = commaList(field("prefixes"));
+    const expires_in_s = +field("days") * 86_400 || undefined;
+    const request = { scopes: all.getAll("scope"), prefixes, note: field("note"), account: account ?? (field("account") || undefined), expires_in_s };
     const creation = api<{ key: string }>("POST", "/v1/keys", request).then((created) => created.key);
     // The first key closes the server, to this page too.
     if (!keys.data?.keyed) await adoptKey(creation);
     return `Copy this key now; it is not shown again: ${await creation}`;
   };
-  const empty = "No keys: this server is open to local programs. The first key needs the admin scope, and closes it.";
+  const empty = keys.data?.keyed ? "No keys here." : "No keys: this server is open to local programs. The first key needs the admin scope, and closes it.";
   return (
     <>
-      <Card title="API keys" of={keys}><Table head={["ID", "State", "Scopes", "Prefixes", "Account", "Note", "Expires", "", ""]} rows={rows} empty={empty} /></Card>
+      <Card title="API keys" of={keys}>
+        {!account && <Search label="ID, note, account, scope or prefix" onSearch={setText} />}
+        <Table head={["ID", "State", "Scopes", "Prefixes", "Account", "Note", "Expires", "", ""]} rows={rows} empty={empty} />
+        {pager}
+      </Card>
       {keys.data && (
         <Card title="New key">
           <Form submit="Create key" action={create}>
-            <div class="row full">{SCOPES.map((scope) => <label class="check"><input type="checkbox" name="scope" value={scope} /> {scope}</label>)}</div>
+            <div class="row full">{scopes.map((scope) => <label class="check"><input type="checkbox" name="scope" value={scope} /> {scope}</label>)}</div>
             <label>Note <input name="note" /></label>
             <label>Prefixes <input name="prefixes" placeholder="all; or a, b" /></label>
-            <label>Account <input name="account" placeholder="none" /></label>
+            {!account && <label>Account <input name="account" placeholder="none" /></label>}
+            <label>Expires in (days) <input name="days" type="number" min={1} placeholder="never" /></label>
           </Form>
         </Card>
       )}

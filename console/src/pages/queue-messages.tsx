@@ -1,82 +1,31 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { api, useApi } from "../api";
-import { Card, Form, Table, count, time, usePages } from "../ui";
+import { Attributes, Body } from "../message-view";
+import { type MessagePage, STATES, isDead, redrive } from "../messages";
+import { Card, Form, Link, Table, time, usePages } from "../ui";
 
-export const STATES = ["ready", "leased", "delayed", "dead"] as const;
-
-interface Message {
-  id: string;
-  state: string;
-  body: string;
-  encoding: string;
-  attempts: number;
-  attributes: Record<string, string>;
-  group: string | null;
-  priority: number;
-  sentAt: string;
-  reason?: string;
-  /** For a dead letter in another queue. */
-  sourceQueue?: string;
-}
-
-interface Task {
-  id: string;
-  state: string;
-  moved: number;
-  skipped: number;
-  reason: string | null;
-}
-
-const BODY_CHARACTERS = 2000;
-const POLL_MS = 300;
-
-/** Redrives some or all dead messages, and waits for the outcome. */
-async function redrive(path: string, ids?: string[]): Promise<string> {
-  let task = await api<Task>("POST", `${path}/redrive`, { ids });
-  while (task.state === "running") {
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-    task = await api<Task>("GET", `/v1/tasks/${encodeURIComponent(task.id)}`);
-  }
-  const moved = `${count(task.moved)} ${task.moved === 1 ? "message" : "messages"} redriven`;
-  if (task.state === "cancelled") throw new Error(`Cancelled with ${moved}. ${task.reason ?? ""}`);
-  if (task.skipped) throw new Error(`${moved}, and ${count(task.skipped)} left: ${task.reason}`);
-  return task.moved ? `${moved}.` : "There was no dead message to redrive.";
-}
-
-const shorten = (text: string): string => (text.length > BODY_CHARACTERS ? `${text.slice(0, BODY_CHARACTERS)}…` : text);
-
-function Details({ message }: { message: Message }): VNode {
-  const own = [message.group && ["group", message.group], message.priority > 0 && ["priority", String(message.priority)], message.sourceQueue && ["failed in", message.sourceQueue]];
-  return (
-    <>
-      {own.map((pair) => pair && <div class="muted">{pair[0]} {pair[1]}</div>)}
-      {Object.entries(message.attributes).map(([name, value]) => <div class="attribute"><b>{name}</b> {shorten(value)}</div>)}
-    </>
-  );
-}
-
-function List({ path, state }: { path: string; state: string }): VNode {
+function List({ name, path, state }: { name: string; path: string; state: string }): VNode {
   const [page, pager] = usePages();
-  const { data, error } = useApi<{ messages: Message[]; cursor?: string }>(`${path}/messages?limit=20${state && `&state=${state}`}${page}`, 3000);
+  const { data, error } = useApi<MessagePage>(`${path}/messages?limit=20${state && `&state=${state}`}${page}`, 3000);
   const rows = data?.messages.map((message) => [
     message.id,
     message.state,
     message.attempts,
     time(message.sentAt),
-    <pre>{message.encoding === "base64" && <i>base64: </i>}{shorten(message.body)}</pre>,
-    <Details message={message} />,
+    <Body of={message} />,
+    <Attributes of={message} />,
     message.reason,
     <div class="row" key={message.id}>
-      {(message.state === "dead" || message.sourceQueue) && <Form submit="Retry" action={() => redrive(path, [message.id])} />}
-      <Form submit="Delete" confirm={`Delete message ${message.id}?`} action={() => api("DELETE", `${path}/messages/${message.id}`)} />
+      {isDead(message) && <Form submit="Retry" action={(_field, _all, progress) => redrive(path, progress, [message.id])} />}
+      <Form submit="Delete" confirm={`Permanently delete the ${message.state} message ${message.id} from ${name}?`} action={() => api("DELETE", `${path}/messages/${message.id}`)} />
     </div>,
   ]);
   const empty = error?.message ?? (data ? "No messages." : "Loading…");
   return <><Table head={["ID", "State", "Attempts", "Sent", "Body", "Attributes", "Last failure", ""]} rows={rows} empty={empty} />{pager(data?.cursor)}</>;
 }
 
-export function Messages({ name, path }: { name: string; path: string }): VNode {
+export function Messages({ name, path, contents }: { name: string; path: string; contents: string }): VNode {
   const [state, setState] = useState("");
   return (
     <Card title="Messages">
@@ -85,10 +34,11 @@ export function Messages({ name, path }: { name: string; path: string }): VNode 
           <option value="">all states</option>
           {STATES.map((state) => <option>{state}</option>)}
         </select>
-        <Form submit="Redrive failed messages" action={() => redrive(path)} />
-        <Form submit="Purge" confirm={`Delete every message of ${name}?`} action={() => api("POST", `${path}/purge`, {})} />
+        <Form submit="Redrive failed messages" action={(_field, _all, progress) => redrive(path, progress)} />
+        <Form submit="Purge" confirm={`Permanently delete every message of ${name}? ${contents}`} action={() => api("POST", `${path}/purge`, {})} />
+        <Link page="dead-letters" to={name}>Search its dead letters</Link>
       </div>
-      <List key={state} path={path} state={state} />
+      <List key={state} name={name} path={path} state={state} />
     </Card>
   );
 }

@@ -2,11 +2,10 @@ import type { VNode } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { api, useApi } from "../api";
 import { Chart } from "../chart";
+import { STATES, type Stats, queuePath } from "../messages";
 import { Badge, Card, Form, count } from "../ui";
-import { Messages, STATES, SendForm } from "./queue-messages";
+import { Messages, SendForm } from "./queue-messages";
 import { QueueSettings, Schedules, type Settings } from "./queue-settings";
-
-export type Stats = Record<(typeof STATES)[number] | "sent" | "acked" | "oldestReadySeconds" | "waitingWrites", number>;
 
 /** Five minutes, at one sample a second. */
 const SAMPLES = 300;
@@ -33,9 +32,10 @@ function Activity({ stats }: { stats: Stats }): VNode {
 }
 
 export function QueuePage({ name }: { name: string }): VNode {
-  const path = `/v1/queues/${encodeURIComponent(name)}`;
+  const path = queuePath(name);
   const loaded = useApi<Settings & { stats: Stats }>(path, 1000);
   const queue = loaded.data;
+  const contents = `It holds ${STATES.map((state) => `${count(queue?.stats[state])} ${state}`).join(", ")}.`;
   return (
     <>
       <Card title={`Queue ${name}`} of={loaded}>
@@ -43,10 +43,10 @@ export function QueuePage({ name }: { name: string }): VNode {
         <div class="row">
           {queue?.paused && <Badge tone="warn">paused: nothing is delivered</Badge>}
           <Form submit={queue?.paused ? "Resume" : "Pause"} action={() => api("POST", `${path}/${queue?.paused ? "resume" : "pause"}`, {})} />
-          <Form submit="Delete queue" confirm={`Delete ${name} and its messages?`} action={() => api("DELETE", path).then(() => location.assign("#queues"))} />
+          <Form submit="Delete queue" confirm={`Permanently delete the queue ${name}, with its schedules and messages? ${contents}`} action={() => api("DELETE", path).then(() => location.assign("#queues"))} />
         </div>
       </Card>
-      <Messages name={name} path={path} />
+      <Messages name={name} path={path} contents={contents} />
       <SendForm path={path} />
       <Schedules path={path} />
       {queue && <QueueSettings path={path} settings={queue} />}

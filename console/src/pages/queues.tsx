@@ -1,9 +1,8 @@
 import type { VNode } from "preact";
 import { api, useApi } from "../api";
 import type { Spool } from "../durability";
+import { STATES, type Stats } from "../messages";
 import { Badge, Card, Form, Link, Table, count, usePages } from "../ui";
-import type { Stats } from "./queue";
-import { STATES } from "./queue-messages";
 
 export function QueuesPage(): VNode {
   const [page, pager] = usePages();

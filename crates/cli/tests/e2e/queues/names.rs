@@ -185,7 +185,7 @@ struct NarrowKey<'a> {
     admin: &'a Api,
     settings: Value,
     api: Option<Api>,
-    leaks: Vec<String>,
+    faults: Vec<String>,
 }
 
 impl NarrowKey<'_> {
@@ -195,7 +195,7 @@ impl NarrowKey<'_> {
         let reply = api.retried(line, if has_body { body.to_string() } else { String::new() });
         let seen = format!("{line}: {:?} {}", reply.headers, reply.body);
         if seen.contains(SECRET) {
-            self.leaks.push(seen);
+            self.faults.push(seen);
         }
         if reply.status == 403 {
             self.api = None;
@@ -208,17 +208,22 @@ impl NarrowKey<'_> {
 fn no_route_reveals_an_outside_name() {
     let folder = folder();
     let tenants = Tenants::start(folder.path());
+    let mut faults = Vec::new();
     for settings in [json!({"scopes": SCOPES, "account": "app"}), json!({"scopes": SCOPES, "prefixes": ["app"]})] {
-        let mut key = NarrowKey { admin: &tenants.admin, settings, api: None, leaks: Vec::new() };
+        let mut key = NarrowKey { admin: &tenants.admin, settings, api: None, faults: Vec::new() };
         for (line, body, status) in other_requests() {
-            key.call(line, &body).is(status);
+            let reply = key.call(line, &body);
+            if reply.status != status {
+                key.faults.push(format!("expected {status}: {reply:?}"));
+            }
         }
         for (line, body) in tenants.documented_requests() {
             let reply = key.call(&line, &body);
             assert!(![400, 401, 405].contains(&reply.status), "the request must reach its handler: {reply:?}");
         }
-        assert!(key.leaks.is_empty(), "{}", key.leaks.join("\n"));
+        faults.extend(key.faults);
     }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
 #[test]

@@ -53,7 +53,7 @@ pub fn of<E: std::error::Error + Send + Sync + 'static>(code: fn(&E) -> &str) ->
     move |error| {
         let status = match code(&error) {
             "not_bound" | "not_found" | "database_missing" | "empty" | "empty_stream" => Status::NotFound,
-            "url" | "ca_file" | "invalid_option" => Status::Wrong,
+            "url" | "token_file" | "ca_file" | "invalid_option" => Status::Wrong,
             "busy" | "in_use" | "unreachable" | "unavailable" | "synced_timeout" => Status::Later,
             _ => Status::Failed,
         };

@@ -1,6 +1,6 @@
 //! Where the bearer token comes from.
 
-use crate::message::Failure;
+use crate::message::{Failure, Unanswered};
 use crate::mistake::Mistake;
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -94,6 +94,14 @@ impl TokenSource {
             return Err(Mistake::Token.into());
         }
         Ok(token)
+    }
+
+    /// Checks the token without a request.
+    /// # Errors
+    /// Its file cannot be read, or a header cannot hold it.
+    pub fn check(&self) -> Result<(), Unanswered> {
+        self.checked()?;
+        Ok(())
     }
 
     /// Drops the cached token, so that the next request reads the file even if it looks unchanged.

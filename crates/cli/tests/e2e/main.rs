@@ -15,6 +15,7 @@ mod copies;
 mod crash;
 mod database;
 mod database_files;
+mod database_setup;
 mod divergence;
 mod documentation;
 mod edge;

@@ -1,6 +1,6 @@
 //! Requests a branch from the server.
 
-use crate::replicator::{ConnectOptions, StreamError};
+use crate::replicator::{ConnectOptions, StreamError, setup};
 use highwater_base::Millis;
 use highwater_client::classify::proves_rejection;
 use highwater_client::error_body::ErrorBody;
@@ -130,12 +130,16 @@ pub fn create_with(
     }
     let client = client.connect().map_err(|error| match error {
         StreamError::Setup(error) => BranchError::new("ca_file", error),
+        StreamError::Refused { code, found, .. } => BranchError::new(code, found),
         error => BranchError::new("invalid_option", error),
     })?;
     let endpoint = format!("{server}/v1/databases");
     let started = Instant::now();
     loop {
         let response = client.manage(Verb::Post, &endpoint, None, Some(request.to_string().as_bytes()));
+        if let Some((code, message)) = setup::mistake(&client) {
+            return Err(BranchError::new(code, format!("{server}: {message}")));
+        }
         if !is_temporary(&response) || started.elapsed() > RETRY_FOR {
             return Ok(Created { url: url.to_string(), ..outcome(server, response)? });
         }
@@ -170,9 +174,9 @@ fn outcome(server: &str, response: Result<Managed, Unanswered>) -> Result<Create
         (_, "INVALID_STREAM_ID") => BranchError::new("url", message),
         (200..300 | 404 | 405, _) => BranchError::new("unsupported", format!("{server} does not create branches")),
         (_, "UNSUPPORTED") => BranchError::new("unsupported", message),
-        (401, _) => BranchError::new("unauthorized", message),
+        (401, _) => BranchError::new("unauthorized", message + setup::key_advice("unauthorized")),
         (402, _) => BranchError::new("payment_required", message),
-        (403, _) => BranchError::new("forbidden", message),
+        (403, _) => BranchError::new("forbidden", message + setup::key_advice("forbidden")),
         (408 | 429 | 500.., _) => BranchError::new("unavailable", format!("status {status}: {message}{UNKNOWN}")),
         _ => BranchError::new("rejected", format!("status {status}: {message}")),
     })

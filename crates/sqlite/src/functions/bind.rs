@@ -123,7 +123,13 @@ fn prepare(path: &Path, url: &str, options: Options) -> Result<&'static str, Str
     let client = || options.clone().client();
     let done = match handover::prepare_with(registry.disk(), path, url, wanted, &client, &mut |_| ())? {
         Prepared::Bound(bound) => describe(bound),
-        Prepared::Unchecked(_) => "already",
+        Prepared::Unchecked(why) => {
+            // The cause begins with its code. An outage is reported only if it lasts.
+            if matches!(why.split(':').next(), Some("unauthorized" | "forbidden" | "ca_file" | "url")) {
+                registry.add_notice(path, &format!("opening without the server: {why}"));
+            }
+            "already"
+        }
         Prepared::Replaced => {
             registry.add_notice(path, &handover::REPLACED);
             "already"

@@ -9,9 +9,9 @@ pub use outbox::{OutboxError, OutboxState, outbox_state, push_outbox};
 
 use crate::engine::{Engine, Layout, OpenError};
 use crate::replicator::connect::Remote;
-use crate::replicator::machine::Snapshot;
+use crate::replicator::machine::{Condition, Snapshot};
 use crate::replicator::nodes::ConnectOptions;
-use crate::replicator::{Replication, StreamError, SyncedError};
+use crate::replicator::{Replication, StreamError, SyncedError, setup};
 use crate::shared::{Lock, Word};
 use highwater_disk::Disk;
 use std::path::Path;
@@ -171,6 +171,7 @@ fn claim_again(engine: &Arc<Engine>, client: ConnectOptions, timeout: Duration) 
                 }
             }
         }
+        check_settings(engine, &replication)?;
         std::thread::sleep(Duration::from_millis(2));
     }
     let waited_ms = timeout.as_millis() as u64;
@@ -211,10 +212,23 @@ fn push_open(
             }
             result => return Ok(result.map(|()| pushed)?),
         }
+        check_settings(engine, &replication)?;
         let snapshot = replication.snapshot();
         let pending_bytes = before.confirmed_end.since(snapshot.acknowledged);
         progress(&PushProgress { pending_bytes, replication: snapshot });
     }
+}
+
+/// Fails if only another setting can help. An application waits for a new key, but a command does not.
+fn check_settings(engine: &Engine, replication: &Replication) -> Result<(), StreamError> {
+    let Snapshot { condition, last_error, .. } = replication.snapshot();
+    let mistake = match condition {
+        Some((Condition::Unauthorized, _)) => Some(("unauthorized", last_error)),
+        // The condition also covers a proxy's 404, which can pass.
+        Some((Condition::Forbidden, _)) if last_error.starts_with("HTTP 403") => Some(("forbidden", last_error)),
+        _ => setup::mistake(&replication.client),
+    };
+    mistake.map_or(Ok(()), |(code, found)| Err(StreamError::Refused { code, url: engine.binding().url, found }))
 }
 
 /// Whether the stream has other bytes after what it acknowledged. Fails if acknowledged bytes are missing.

@@ -2,6 +2,7 @@
 //! restore and verify.
 
 use super::errors::StreamError;
+use super::setup;
 use crate::batch::{CONTENT_TYPE, Opening, opening};
 use crate::bind::BoundStream;
 use crate::engine::Engine;
@@ -190,6 +191,9 @@ impl Remote {
         let mut random = SystemRandom;
         for attempts in 1.. {
             let answer = attempt();
+            if let Some((code, found)) = setup::mistake(self.stream.client()).filter(|_| answer.status == 0) {
+                return Err(StreamError::Refused { code, url: self.url(), found });
+            }
             let is_temporary = match &answer.outcome {
                 // An unrecognized 2xx response is probably an unrelated web page, so try only three times.
                 Outcome::Unknown => !(200..300).contains(&answer.status) || attempts < 3,

@@ -1,5 +1,6 @@
 //! The replicator's errors.
 
+use super::setup::{key_advice, path_advice};
 use crate::bind::BindError;
 use crate::engine::StopReason;
 use highwater_client::{SetupError, UrlError};
@@ -61,8 +62,9 @@ pub enum StreamError {
     Setup(#[from] SetupError),
     /// The address does not belong to a Highwater server.
     #[error(
-        "no_server_identity: {url} is not a Highwater server ({found}); check the URL, and that no proxy removes \
-         headers"
+        "no_server_identity: {url} is not a stream of a Highwater server ({found}){}; check the host and port, and that \
+         no proxy removes headers",
+        path_advice(url)
     )]
     NoServerIdentity {
         /// The address.
@@ -126,18 +128,18 @@ pub enum StreamError {
         /// The offset of the oldest byte that remains.
         retained: u64,
     },
-    /// The server or a proxy rejected the request.
-    #[error("{code}: {url} answered {found}")]
+    /// The server or a proxy rejected the request, or a wrong setting prevents it.
+    #[error("{code}: {}", describe_refusal(code, url, found))]
     Refused {
         /// The error code, as the database's status would report it.
         code: &'static str,
-        /// The address.
+        /// The address. Empty if the setting is wrong for any address.
         url: String,
         /// The response.
         found: String,
     },
     /// There was no response.
-    #[error("unreachable: no response from {url} ({found})")]
+    #[error("unreachable: no response from {url} ({found}); check that the server runs, and the URL's host and port")]
     Unreachable {
         /// The address.
         url: String,
@@ -173,6 +175,12 @@ pub enum StreamError {
         /// The stream's last commit.
         last: u64,
     },
+}
+
+fn describe_refusal(code: &str, url: &str, found: &str) -> String {
+    let separator = if url.is_empty() { "" } else { ": " };
+    let about_path = if code == "forbidden" { path_advice(url) } else { "" };
+    format!("{url}{separator}{found}{about_path}{}", key_advice(code))
 }
 
 impl StreamError {

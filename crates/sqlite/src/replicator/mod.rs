@@ -13,6 +13,7 @@ pub(crate) mod nodes;
 mod perform;
 mod replication;
 pub(crate) mod report;
+pub(crate) mod setup;
 pub(crate) mod threads;
 
 pub use bind::{bind, bind_with};

@@ -27,6 +27,7 @@ const THREAD_RETRY: Duration = Duration::from_millis(100);
 /// Replicates one open database until it is stopped or dropped.
 pub struct Replication {
     driver: Arc<Driver>,
+    pub(crate) client: Arc<highwater_client::Client>,
     process: u32,
     /// Distinguishes this handle's sync points from those of an earlier handle.
     nonce: u32,
@@ -63,10 +64,12 @@ impl Replication {
         let url = StreamUrl::parse(&binding.url)?;
         let client = client.or_remembered(engine.disk(), engine.layout())?.connect()?;
         let stream = Stream::new(Arc::new(client.with_cluster_id(&binding.cluster_id)), url);
+        let client = stream.client().clone();
         let driver = Driver::new(engine, stream);
         let nonce = SystemRandom.next_u64() as u32;
         let replication = Arc::new(Self {
             driver,
+            client,
             process: std::process::id(),
             nonce,
             waiting: AtomicUsize::new(0),

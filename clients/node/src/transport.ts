@@ -1,9 +1,9 @@
 // Requests to the queue API, with failover and the retries that are safe.
 
-import { readFileSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
-import tls from "node:tls";
+import type tls from "node:tls";
 import type { Agent, Dispatcher } from "undici";
+import { ADVICE, URL_SETTING, explainTls, readToken, trust } from "./settings.js";
 
 /** How long the server may hold a write. A socket times out after twice that. */
 export const WAIT_SECONDS = 5;
@@ -55,6 +55,8 @@ class ConnectError extends Error {
 export class Transport {
   readonly #servers: string[];
   readonly #options: QueueOptions;
+  readonly #wrongServers = new Set<string>();
+  #hasSucceeded = false;
   #current = 0;
   #agent?: Promise<Agent>;
 
@@ -95,9 +97,9 @@ export class Transport {
   }
 
   private async attempt(server: string, method: string, path: string, body?: string, signal?: AbortSignal): Promise<unknown> {
-    const token = this.#options.token || read("HIGHWATER_TOKEN_FILE") || process.env.HIGHWATER_TOKEN;
+    const token = readToken(this.#options.token);
     const headers: Record<string, string> = { "content-type": "application/json", prefer: `wait=${WAIT_SECONDS}` };
-    if (token) headers.authorization = `Bearer ${token.trim()}`;
+    if (token) headers.authorization = `Bearer ${token}`;
     this.#agent ??= createAgent(this.#servers.some((url) => url.startsWith("https:")) ? trust() : undefined);
     const agent = await this.#agent;
     const { origin, pathname } = new URL(server);
@@ -109,11 +111,23 @@ export class Transport {
     } catch (error) {
       const { message, code } = error as NodeJS.ErrnoException;
       if (code === "UND_ERR_INVALID_ARG") throw new TypeError(message, { cause: error });
+      if (message.includes("Expected HTTP/")) this.rejectUrl(server, "the response is not HTTP; use an https:// URL or another port");
       if (!(error instanceof ConnectError)) throw new QueueError("operation_unconfirmed", `${server}: ${message}`, 0, true);
-      const why = message.includes("wrong version number") ? "this port does not use TLS; use an http:// URL" : message;
-      throw new QueueError(error.tlsFailed ? "tls" : "unreachable", `${server}: ${why}`, 0, false);
+      if (error.tlsFailed) throw new QueueError("tls", `${server}: ${explainTls(message)}`, 0, false);
+      throw new QueueError("unreachable", `${server}: ${message}${ADVICE.unreachable}`, 0, false);
     }
-    return decode(response, data);
+    if ([200, 501].includes(response.statusCode) && /^\s*</.test(data)) this.rejectUrl(server, "the response is a web page; check the port and path");
+    const value = decode(response, data);
+    this.#hasSucceeded = true;
+    return value;
+  }
+
+  /** Throws unless the settings have worked before. The error is final once every node has shown it. */
+  private rejectUrl(server: string, why: string): void {
+    if (this.#hasSucceeded) return;
+    this.#wrongServers.add(server);
+    const code = this.#servers.every((url) => this.#wrongServers.has(url)) ? "url" : "unreachable";
+    throw new QueueError(code, `${server}: ${why} in ${URL_SETTING}`, 0, false);
   }
 }
 
@@ -150,31 +164,16 @@ function decode({ statusCode: status, headers }: Dispatcher.ResponseData, data: 
   const code = value?.requestId && value.code;
   // A proxy's 408 or 503 does not prove that nothing happened.
   const rejected = [408, 503, 507].includes(status) ? code : status >= 300 && status < 500;
-  const detail = value?.detail ?? `status ${status} is not from Highwater's queue API; check the URL`;
-  const error = new QueueError(code ?? "unknown", detail, status, !rejected);
+  const detail = value?.detail ?? `status ${status} is not from Highwater's queue API; check the port and path in ${URL_SETTING}`;
+  const error = new QueueError(code ?? "unknown", detail + (ADVICE[code ?? ""] ?? ""), status, !rejected);
   if (status === 429) error.retryAfterMs = Number(headers["retry-after"]) * 1000 || error.retryAfterMs;
   throw error;
 }
 
 function server(given: string): string {
   const url = given.trim().replace(/\/+$/, "").replace(/^:\d+$/, "http://127.0.0.1$&");
-  if (!/^https?:\/\//.test(url)) throw new TypeError(`"${given}" is not a server URL such as http://127.0.0.1:4437`);
-  return url;
-}
-
-function trust(): tls.SecureContext {
-  const files = ["HIGHWATER_CA_FILE", "SSL_CERT_FILE"].map(read).filter(Boolean);
-  // Node.js lists the system's roots from 22.15 on.
-  const roots = tls.getCACertificates?.("default").concat(tls.getCACertificates("system"));
-  return tls.createSecureContext(roots || files.length ? { ca: [...(roots ?? tls.rootCertificates), ...files] } : {});
-}
-
-/** The text of the file that an environment variable names, if it is set. */
-function read(variable: string): string {
-  const path = process.env[variable];
-  if (!path) return "";
-  const data = readFileSync(path);
-  return new TextDecoder(data[0] === 0xff ? "utf-16le" : data[0] === 0xfe ? "utf-16be" : "utf-8").decode(data);
+  if (/^https?:\/\//.test(url) && URL.canParse(url)) return url;
+  throw new TypeError(`"${given}" is not a server URL such as http://127.0.0.1:4437; check ${URL_SETTING}, and any nodes`);
 }
 
 /** JSON turns such a number into null, which the server takes for a missing field. */

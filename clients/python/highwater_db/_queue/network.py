@@ -4,7 +4,6 @@ The client is written once, as coroutines that wait only through a `Network`. Wi
 suspend, so `complete` runs them without an event loop. Libraries are imported at the first request.
 """
 
-import codecs
 import contextlib
 import functools
 import importlib.util
@@ -14,9 +13,10 @@ import time
 import weakref
 from collections.abc import Coroutine, Iterator
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from urllib.parse import urlsplit
+
+from .settings import trust
 
 if TYPE_CHECKING:
     import asyncio
@@ -53,6 +53,7 @@ class NoResponse(Exception):
         super().__init__(str(cause) or type(cause).__name__)
         self.sent = sent
         self.tls = _is_tls_failure(cause)
+        self.other_protocol = _is_other_protocol(cause)
 
 
 class Network(Protocol):
@@ -78,10 +79,7 @@ class _Connections:
 
     @functools.cached_property
     def _tls(self) -> ssl.SSLContext:
-        context = ssl.create_default_context()
-        if pem := read_text(self._ca_file or os.environ.get("HIGHWATER_CA_FILE")):
-            context.load_verify_locations(cadata=pem.encode("ascii", "ignore").decode())
-        return context
+        return trust(self._ca_file)
 
     def _options(self, request: Request) -> dict[str, Any]:
         import httpx
@@ -213,9 +211,6 @@ def _translated_errors() -> Iterator[None]:
         yield
     except (httpx.ConnectError, httpx.ConnectTimeout) as error:
         raise NoResponse(error, sent=False) from None
-    except httpx.LocalProtocolError:
-        # Its text would show the key.
-        raise ValueError("the API key contains characters that a header cannot hold") from None
     except (httpx.RequestError, OSError) as error:
         raise NoResponse(error, sent=True) from None
 
@@ -226,7 +221,7 @@ def _is_tls_failure(error: BaseException | None) -> bool:
     return isinstance(error, ssl.SSLError) and error.errno == ssl.SSL_ERROR_SSL
 
 
-def read_text(path: str | None) -> str:
-    """The text of a file, or nothing without a path."""
-    data = Path(path).read_bytes() if path else b""
-    return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+def _is_other_protocol(error: BaseException) -> bool:
+    """Whether the first line of the response is not HTTP, as http.client or HTTPX's parser reports it."""
+    first_line_errors = ("illegal request line", "illegal status line")
+    return type(error).__name__ == "BadStatusLine" or str(error).startswith(first_line_errors)

@@ -1,5 +1,6 @@
 """Requests to the queue API, with failover and the retries that are safe."""
 
+import contextlib
 import json
 import os
 import time
@@ -8,7 +9,8 @@ from typing import Any
 from urllib.parse import SplitResult, quote, urlsplit
 
 from .._errors import with_code
-from .network import Network, NoResponse, Request, read_text
+from .network import Network, NoResponse, Request
+from .settings import ADVICE, URL, explain_tls, read_token
 
 # How long the server may hold a write. A socket times out after twice that.
 WAIT_SECONDS = 5
@@ -50,6 +52,8 @@ class Transport:
         self._path, self._token, self._retry_for = "/v1/queues/" + segment(name), token, retry_for
         self._network = network
         self._current = 0
+        self._has_succeeded = False
+        self._wrong_servers: set[SplitResult] = set()
 
     async def request(
         self,
@@ -82,18 +86,30 @@ class Transport:
 
     async def _attempt(self, server: SplitResult, method: str, path: str, body: object) -> dict[str, Any]:
         headers = {"Content-Type": "application/json", "Prefer": f"wait={WAIT_SECONDS}"}
-        token_file = self._token_file or os.environ.get("HIGHWATER_TOKEN_FILE")
-        if token := self._token or read_text(token_file) or os.environ.get("HIGHWATER_TOKEN"):
-            headers["Authorization"] = f"Bearer {token.strip()}"
+        if token := read_token(self._token, self._token_file):
+            headers["Authorization"] = f"Bearer {token}"
         data = None if body is None else json.dumps(body).encode()
         request = Request(method, server.geturl() + self._path + path, headers, data, 2 * WAIT_SECONDS)
         try:
             response = await self._network.exchange(request)
         except NoResponse as error:
+            if error.other_protocol:
+                self._reject_url(server, "the response is not HTTP; use an https:// URL or another port")
             code = "operation_unconfirmed" if error.sent else "tls" if error.tls else "unreachable"
-            why = "this port does not use TLS; use an http:// URL" if "WRONG_VERSION_NUMBER" in str(error) else error
+            why = explain_tls(str(error)) if error.tls else str(error) + ADVICE.get(code, "")
             raise QueueError(code, f"{server.geturl()}: {why}", unconfirmed=error.sent) from None
-        return _decode(response.status, response.body, response.retry_after)
+        if response.status in (200, 501) and response.body.lstrip().startswith(b"<"):
+            self._reject_url(server, "the response is a web page; check the port and path")
+        value = _decode(response.status, response.body, response.retry_after)
+        self._has_succeeded = True
+        return value
+
+    def _reject_url(self, server: SplitResult, why: str) -> None:
+        """Raises unless the settings have worked before. The error is final once every node has shown it."""
+        if not self._has_succeeded:
+            self._wrong_servers.add(server)
+            code = "url" if self._wrong_servers.issuperset(self._servers) else "unreachable"
+            raise QueueError(code, f"{server.geturl()}: {why} in {URL}") from None
 
 
 def segment(name: str) -> str:
@@ -111,8 +127,9 @@ def _decode(status: int, data: bytes, retry_after: str) -> dict[str, Any]:
     # A proxy's 408 or 503 does not prove that nothing happened.
     ours = "code" in value and "requestId" in value
     rejected = ours if status in (408, 503, 507) else 300 <= status < 500
-    detail = value.get("detail", f"status {status} is not from Highwater's queue API; check the URL")
-    error = QueueError(value["code"] if ours else "unknown", str(detail), status, not rejected)
+    detail = value.get("detail", f"status {status} is not from Highwater's queue API; check the port and path in {URL}")
+    code = value["code"] if ours else "unknown"
+    error = QueueError(code, str(detail) + ADVICE.get(code, ""), status, not rejected)
     if status == 429 and retry_after.isdecimal():
         error.retry_after = max(error.retry_after, int(retry_after))
     raise with_code(error, error.code) if error.code == "unauthorized" else error
@@ -121,6 +138,8 @@ def _decode(status: int, data: bytes, retry_after: str) -> dict[str, Any]:
 def _server(url: str) -> SplitResult:
     url = url.strip().rstrip("/")
     server = urlsplit(f"http://127.0.0.1{url}" if url[:1] == ":" and url[1:].isdecimal() else url)
-    if server.scheme not in ("http", "https") or not server.hostname:
-        raise ValueError(f"{url!r} is not a server URL such as http://127.0.0.1:4437")
-    return server
+    # `port` raises for one that is out of range or not a number.
+    with contextlib.suppress(ValueError):
+        if server.scheme in ("http", "https") and server.hostname and server.port != 0:
+            return server
+    raise ValueError(f"{url!r} is not a server URL such as http://127.0.0.1:4437; check {URL}, and any nodes")

@@ -9,7 +9,6 @@ from contextlib import suppress
 from unittest import mock
 
 from fixture import SERVER, TOKEN, Case, highwater
-
 from highwater_db import Queue
 
 TLS_ALERT = b"\x15\x03\x03\x00\x02\x02\x32"

@@ -104,7 +104,7 @@ impl Tenants {
         values.iter().flat_map(|value| self.expand(&format!("{start}{value}{end}"))).collect()
     }
 
-    /// Requests for every operation of the OpenAPI document. Those that remove something come last.
+    /// Requests for every operation of the OpenAPI document. Those that remove or pause something come last.
     fn documented_requests(&self) -> Vec<(String, Value)> {
         let mut response = ureq::get(format!("{}/openapi.json", self.admin.url)).call().expect("the document");
         let document: Value =
@@ -120,8 +120,9 @@ impl Tenants {
                 }
             }
         }
-        requests
-            .sort_by_key(|(line, _)| (line.starts_with("DELETE"), line.ends_with("purge"), !line.starts_with("GET")));
+        requests.sort_by_key(|(line, _)| {
+            (line.starts_with("DELETE"), line.ends_with("purge") || line.ends_with("pause"), !line.starts_with("GET"))
+        });
         requests
     }
 }

@@ -68,14 +68,22 @@ export class Transport {
     this.#options = options;
   }
 
-  async request<T>(method: string, path: string, body?: object, { signal, cancel, mayRepeat }: Retries = {}): Promise<T> {
+  async request<T>(method: string, path: string, body?: object, retries: Retries = {}): Promise<T> {
+    const text = body && encodeBody(body);
+    return this.retry((server) => this.attempt(server, method, this.root + path, text, retries.cancel), retries);
+  }
+
+  postOnce(server: string, path: string, body: string): Promise<unknown> {
+    return this.attempt(server, "POST", this.root + path, body);
+  }
+
+  async retry<T>(attempt: (server: string) => Promise<unknown>, { signal, cancel, mayRepeat }: Retries = {}): Promise<T> {
     const deadline = performance.now() + (this.#options.retryForMs ?? 30_000);
-    const text = JSON.stringify(body, rejectNonFinite);
     let unconfirmed: QueueError | undefined;
     for (;;) {
       const current = this.#current;
       try {
-        return (await this.attempt(this.#servers[current], method, this.root + path, text, cancel)) as T;
+        return (await attempt(this.#servers[current])) as T;
       } catch (error) {
         if (!(error instanceof QueueError)) throw unconfirmed ?? error;
         if (error.unconfirmed) unconfirmed = error;
@@ -180,4 +188,8 @@ function server(given: string): string {
 function rejectNonFinite(field: string, value: unknown): unknown {
   if (typeof value === "number" && !Number.isFinite(value)) throw new RangeError(`${field} must be a finite number`);
   return value;
+}
+
+export function encodeBody(body: object): string {
+  return JSON.stringify(body, rejectNonFinite);
 }

@@ -64,12 +64,23 @@ class Transport:
         may_repeat: Callable[[], Awaitable[bool]] | None = None,
         give_up: Callable[[], bool] = lambda: False,
     ) -> dict[str, Any]:
+        return await self.retry(lambda server: self._attempt(server, method, path, body), may_repeat, give_up)
+
+    async def post_once(self, server: SplitResult, path: str, body: object) -> dict[str, Any]:
+        return await self._attempt(server, "POST", path, body)
+
+    async def retry(
+        self,
+        attempt: Callable[[SplitResult], Awaitable[dict[str, Any]]],
+        may_repeat: Callable[[], Awaitable[bool]] | None = None,
+        give_up: Callable[[], bool] = lambda: False,
+    ) -> dict[str, Any]:
         """`may_repeat` is asked after an unknown outcome. `give_up` ends the retries, but not an attempt."""
         deadline, unconfirmed = time.monotonic() + self._retry_for, None
         while True:
             current = self._current
             try:
-                return await self._attempt(self._servers[current], method, path, body)
+                return await attempt(self._servers[current])
             except QueueError as error:
                 failure = error
             if failure.unconfirmed:

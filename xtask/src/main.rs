@@ -59,6 +59,7 @@ usage: cargo xtask <command>
   portable      run the code for macOS on Linux
   packages      test the wheel and the npm package of the last debug build
   install-test  install this commit from a git URL with pip and cargo, and test both; --debug for a debug build
+  console-picture  take the manual's picture of the console
   openapi check the queue API against its OpenAPI document with Schemathesis
   sqs     moto's and kombu's SQS tests, and Celery across a failover of three nodes
   moves   follow the manual from Litestream and from SQS, and back
@@ -130,6 +131,7 @@ fn run() -> Result<()> {
         {
             dist::bench(rest)
         }
+        ["console-picture"] => process::build().and_then(|()| console::picture()),
         ["openapi"] => process::build().and_then(|()| openapi::check()),
         ["moves"] => process::build().and_then(|()| interop::moves()),
         ["sqs"] => process::build().and_then(|()| interop::sqs()),

@@ -1,5 +1,7 @@
 //! Where the bearer token comes from.
 
+use crate::message::{Failure, Unanswered};
+use crate::mistake::Mistake;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::SystemTime;
@@ -79,6 +81,27 @@ impl TokenSource {
         let token = Some(text.trim().to_owned()).filter(|token| !token.is_empty());
         *cached = Some(CachedToken { modified, length, token: token.clone() });
         Ok(token)
+    }
+
+    /// The current token, if a request can carry it.
+    pub(crate) fn checked(&self) -> Result<Option<String>, Failure> {
+        let token = self.current().map_err(|error| {
+            let file = self.file.clone().unwrap_or_default();
+            let said = format!("cannot read the token file {}: {error}; {}", file.display(), Mistake::TokenFile);
+            Failure { said, ..Mistake::TokenFile.into() }
+        })?;
+        if token.as_ref().is_some_and(|token| token.contains(char::is_control)) {
+            return Err(Mistake::Token.into());
+        }
+        Ok(token)
+    }
+
+    /// Checks the token without a request.
+    /// # Errors
+    /// Its file cannot be read, or a header cannot hold it.
+    pub fn check(&self) -> Result<(), Unanswered> {
+        self.checked()?;
+        Ok(())
     }
 
     /// Drops the cached token, so that the next request reads the file even if it looks unchanged.

@@ -123,7 +123,7 @@ async fn entry(
     Ok(Some(Database {
         path: path.to_owned(),
         owner: authority.view.owner_of(path).map(|account| account.name.clone()),
-        source: family.source,
+        source: family.source.as_deref().map(|source| authority.visible_path(source).to_owned()),
         branches: readable.cloned().collect(),
         stored_bytes: family.stored_bytes,
         deleted,

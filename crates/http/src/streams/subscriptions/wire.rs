@@ -2,6 +2,8 @@
 
 use super::health::Problem;
 use super::signing;
+use crate::auth::Authority;
+use crate::auth::restricted::RESTRICTED;
 use crate::core::date;
 use crate::error::{Code, Error};
 use crate::streams::{path, snapshot};
@@ -157,6 +159,7 @@ pub(super) fn summary(
     problem: Option<Problem>,
     key_id: Option<&str>,
     server: &str,
+    authority: &Authority,
 ) -> api::Subscription {
     let settings = &subscription.settings;
     let (kind, webhook, wake_stream) = match &settings.target {
@@ -168,16 +171,18 @@ pub(super) fn summary(
             };
             ("webhook", Some(api::Webhook { url: url.clone(), signing }), None)
         }
-        Target::WakeStream(path) => ("pull-wake", None, Some(path.clone())),
+        Target::WakeStream(path) => ("pull-wake", None, Some(authority.visible_path(path))),
     };
-    let error = problem.map(|problem| problem.reason);
+    // The reason may name the wake stream's account.
+    let is_restricted = wake_stream == Some(RESTRICTED);
+    let error = problem.map(|problem| if is_restricted { RESTRICTED.to_owned() } else { problem.reason });
     api::Subscription {
         id: id.to_owned(),
         subscription_id: id.to_owned(),
         r#type: kind.to_owned(),
         pattern: settings.pattern.as_ref().map(|pattern| pattern.0.clone()),
         webhook,
-        wake_stream,
+        wake_stream: wake_stream.map(str::to_owned),
         lease_ttl_ms: settings.lease_ms,
         description: settings.description.clone(),
         created_at: date::render(subscription.created),

@@ -1,7 +1,7 @@
 //! Keeps the old names of moved and renamed public items, so that code written for an earlier release still compiles.
 
 use crate::Unavailable;
-use crate::shard::{ShardCore, Token};
+use crate::shard::{Input, ShardCore, Token, request};
 
 pub use crate::api::{config, json, route, usage};
 pub use crate::data_dir::{cluster_file, member, restore_marker as restored};
@@ -41,5 +41,31 @@ impl<T: Token> ShardCore<T> {
     #[must_use]
     pub fn log_room(&self) -> Option<u64> {
         self.wal_free_bytes()
+    }
+}
+
+impl<T> Input<T> {
+    /// Rewrites a hidden variant as `Input::Request`.
+    #[cold]
+    pub(crate) fn into_request(self) -> Self {
+        match self {
+            Self::Write { token, proposal } => Self::request(token, proposal),
+            Self::Snapshot { token, question } => Self::request(token, request::Snapshot { query: question }),
+            Self::Head { token, path, at } => Self::request(token, request::Head { path, at }),
+            Self::Read { token, request } => Self::request(token, request::Read { request }),
+            Self::Early { token, path, incarnation, key } => {
+                Self::request(token, request::Early { path, incarnation, key })
+            }
+            Self::Locate { token, path, object, range } => {
+                Self::request(token, request::Locate { path, object, range })
+            }
+            Self::Pin { token, group } => Self::request(token, request::Pin { group }),
+            Self::Export { token, group } => Self::request(token, request::Export { group }),
+            Self::Queue { token, spool, queue, request } => {
+                Self::request(token, request::Queue { spool, queue, request })
+            }
+            Self::Pds { token, request } => Self::request(token, request::Pds { request }),
+            other => other,
+        }
     }
 }

@@ -9,7 +9,7 @@ use highwater_base::{Millis, Random};
 use highwater_control::View;
 use highwater_disk::{Disk, SimDisk};
 use highwater_node::data_dir::restore_marker;
-use highwater_node::shard::{Answer, Input, Proposal, ReadLocated, SnapshotQuery};
+use highwater_node::shard::{Answer, Input, Proposal, ReadLocated, SnapshotQuery, request};
 use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{Config, GroupState, ReadAnswer, ReadRequest};
 use highwater_store::ReadError;
@@ -200,18 +200,18 @@ impl Server {
     /// Queues a write for the next turn.
     pub fn write(&mut self, token: u64, path: String, operation: Operation, now_ms: u64) {
         let proposal = Proposal::new(self.wall(now_ms), path, operation);
-        self.inbox.push(Input::Write { token, proposal });
+        self.inbox.push(Input::request(token, proposal));
     }
 
     /// Queues a control plane change.
     pub fn control(&mut self, token: u64, operation: highwater_control::Operation, now_ms: u64) {
         let proposal = Proposal::control(self.wall(now_ms), operation);
-        self.inbox.push(Input::Write { token, proposal });
+        self.inbox.push(Input::request(token, proposal));
     }
 
     /// Queues a snapshot query.
     pub fn snapshot(&mut self, token: u64, query: SnapshotQuery) {
-        self.inbox.push(Input::Snapshot { token, question: query });
+        self.inbox.push(Input::request(token, request::Snapshot { query }));
     }
 
     /// Queues a precheck, in which the node tries to decide an append from its headers, before the body is read.
@@ -219,18 +219,18 @@ impl Server {
     pub fn precheck_write(&mut self, token: u64, path: &str, operation: &Operation) -> bool {
         let Operation::Append(append) = operation.inner() else { return false };
         let (Some(incarnation), Some(key)) = (append.incarnation, append.producer.clone()) else { return false };
-        self.inbox.push(Input::Early { token, path: path.to_owned(), incarnation, key });
+        self.inbox.push(Input::request(token, request::Early { path: path.to_owned(), incarnation, key }));
         true
     }
 
     /// Queues a metadata read.
     pub fn head(&mut self, token: u64, path: String, now_ms: u64) {
-        self.inbox.push(Input::Head { token, path, at: self.wall(now_ms) });
+        self.inbox.push(Input::request(token, request::Head { path, at: self.wall(now_ms) }));
     }
 
     /// Queues a read.
     pub fn read(&mut self, token: u64, request: ReadRequest) {
-        self.inbox.push(Input::Read { token, request });
+        self.inbox.push(Input::request(token, request::Read { request }));
     }
 
     /// Runs one turn with all queued inputs.
@@ -327,7 +327,7 @@ impl Server {
         let (_, request, located) = self.fetches.remove(at);
         let fetched = self.node.as_ref()?.fetch(located);
         if let Err(ReadError::Moved) = fetched {
-            self.inbox.push(Input::Read { token, request });
+            self.inbox.push(Input::request(token, request::Read { request }));
         }
         Some(fetched)
     }

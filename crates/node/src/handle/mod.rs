@@ -17,7 +17,8 @@ pub use crate::threads::Admission;
 
 use crate::api::route::group_of;
 use crate::api::{ControlAnswer, Identity, Status, Unavailable, WriteAnswer};
-use crate::shard::{Input, Proposal, ShardCore};
+use crate::shard::request::{self, Call};
+use crate::shard::{Answer, Input, Proposal, ShardCore};
 use crate::threads::{Reply, Shard, ShardMessage, Shared, post_batched};
 use forward::{Request, Retry};
 use highwater_base::{GroupId, Incarnation, Millis};
@@ -116,41 +117,42 @@ impl Handle {
             return Ok(ControlAnswer { result, durability: crate::api::Durability { synced: 0, of: 0 } });
         }
         let proposal = Proposal::control(self.wall(), operation);
-        let local = || self.control_here(Reply::Control, proposal.clone());
+        let local = || self.control_here(request::ChangeControl { proposal: proposal.clone() });
         self.routed(self.number_of(PartitionId::Control), Retry::WRITE, || Request::Control(proposal.clone()), local)
             .await
     }
 
-    pub(crate) async fn control_here<R>(
-        &self,
-        reply: fn(oneshot::Sender<Result<R, Unavailable>>) -> Reply,
-        proposal: Proposal,
-    ) -> Result<R, Unavailable> {
+    pub(crate) async fn control_here<C: Call>(&self, change: C) -> Result<C::Response, Unavailable> {
         let before = self.routes().control_applied;
-        let answer = self.propose(reply, proposal).await?;
+        let answer = self.call(change).await?;
         self.propagate_control(before).await;
         Ok(answer)
     }
 
-    async fn propose<R>(
-        &self,
-        reply: impl FnOnce(oneshot::Sender<Result<R, Unavailable>>) -> Reply,
-        proposal: Proposal,
-    ) -> Result<R, Unavailable> {
-        let (sender, receiver) = oneshot::channel();
-        self.send(Input::Write { token: reply(sender), proposal })?;
-        // The channel closes without a reply if the node stops while the write is in flight.
-        receiver.await.unwrap_or(Err(Unavailable::OutcomeUnknown { leadership_lost: false }))
+    /// Gives this node's shard a request, and waits for the response.
+    pub(crate) fn call<C: Call>(&self, request: C) -> impl Future<Output = Result<C::Response, Unavailable>> {
+        self.call_admitted(request, None)
     }
 
-    /// Gives the shard an input that changes nothing, and waits for the result.
-    pub(crate) async fn query<R>(
+    async fn call_admitted<C: Call>(
         &self,
-        input: impl FnOnce(oneshot::Sender<Result<R, Unavailable>>) -> Input<Reply>,
-    ) -> Result<R, Unavailable> {
+        request: C,
+        admission: Option<Admission>,
+    ) -> Result<C::Response, Unavailable> {
+        let (receiver, unanswered) = self.submit(request.into(), admission)?;
+        C::response(receiver.await.map_err(|_| unanswered)?)
+    }
+
+    /// Posts a request. Returns the channel of its reply, and the error to report if that closes.
+    fn submit(
+        &self,
+        request: request::Request,
+        admission: Option<Admission>,
+    ) -> Result<(oneshot::Receiver<Answer>, Unavailable), Unavailable> {
+        let unanswered = request.unanswered();
         let (sender, receiver) = oneshot::channel();
-        self.send(input(sender))?;
-        receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))
+        self.send(Input::Request { token: Reply::Task(sender, admission), request })?;
+        Ok((receiver, unanswered))
     }
 
     /// Looks something up in the shard. A closure is compiled in the crate that awaits this, so a query that calls a
@@ -241,12 +243,11 @@ impl Handle {
         admission: Admission,
     ) -> Result<WriteAnswer, Unavailable> {
         if self.forwarding().is_none() {
-            return self
-                .propose(|sender| Reply::Write(sender, Some(admission)), Proposal::new(self.wall(), path, operation))
-                .await;
+            let proposal = Proposal::new(self.wall(), path, operation);
+            return self.call_admitted(request::Write { proposal }, Some(admission)).await;
         }
         let proposal = || Proposal::new(self.wall(), path.clone(), operation.clone());
-        let local = || self.propose(|sender| Reply::Write(sender, None), proposal());
+        let local = || self.call(request::Write { proposal: proposal() });
         Box::pin(self.routed(self.group(&path), Retry::WRITE, || Request::Write(proposal()), local)).await
     }
 
@@ -254,8 +255,7 @@ impl Handle {
     /// # Errors
     /// `NoLeader`, or the error of a stopped group.
     pub async fn head(&self, path: &str) -> Result<Result<Head, StreamRejection>, Unavailable> {
-        let local =
-            || self.query(|sender| Input::Head { token: Reply::Head(sender), path: path.to_owned(), at: self.wall() });
+        let local = || self.call(request::Head { path: path.to_owned(), at: self.wall() });
         self.routed(self.group(path), Retry::READ, || Request::Head(path.to_owned()), local).await
     }
 
@@ -282,10 +282,9 @@ impl Handle {
         incarnation: Incarnation,
         key: &ProducerKey,
     ) -> Result<Option<WriteAnswer>, Unavailable> {
-        let input =
-            |sender| Input::Early { token: Reply::Early(sender), path: path.to_owned(), incarnation, key: key.clone() };
+        let local = || self.call(request::Early { path: path.to_owned(), incarnation, key: key.clone() });
         let request = || Request::Early(path.to_owned(), incarnation, key.clone());
-        self.routed(self.group(path), Retry::READ, request, || self.query(input)).await
+        self.routed(self.group(path), Retry::READ, request, local).await
     }
 
     /// Makes a checkpoint of a group that holds everything acknowledged before this call, and keeps its files until the
@@ -293,7 +292,7 @@ impl Handle {
     /// # Errors
     /// That of a stopped or starting group; `Internal` if the checkpoint failed.
     pub async fn pin(&self, group: u32) -> Result<Pin, Unavailable> {
-        self.query(|sender| Input::Pin { token: Reply::Pin(sender), group: GroupId(group) }).await
+        self.call(request::Pin { group: GroupId(group) }).await
     }
 
     /// The node's status. Waits briefly for the shard, and falls back to its last report if it is stuck.

@@ -4,8 +4,7 @@ use super::Handle;
 use super::forward::Request;
 use crate::api::Unavailable;
 use crate::api::offsite::Position;
-use crate::shard::Input;
-use crate::threads::Reply;
+use crate::shard::request;
 use highwater_base::GroupId;
 use highwater_cluster::version::V7;
 use serde::de::DeserializeOwned;
@@ -25,8 +24,8 @@ impl Handle {
 
     pub(crate) async fn position_here(&self, partition: u32) -> Result<Position, Unavailable> {
         let no_leader = Unavailable::NoLeader { group: partition };
-        let confirm = |sender| Input::ConfirmLeader { token: Reply::Topology(sender), group: GroupId(partition) };
-        let confirmed = tokio::time::timeout(TIMEOUT, self.query(confirm)).await;
+        let confirm = request::ConfirmLeader { group: GroupId(partition) };
+        let confirmed = tokio::time::timeout(TIMEOUT, self.call(confirm)).await;
         confirmed.map_err(|_| no_leader.clone())?.map(drop)?;
         self.query_core(move |core| core.position(partition)).await?.ok_or(no_leader)
     }

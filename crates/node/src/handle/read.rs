@@ -6,15 +6,14 @@ use crate::api::StorageFault;
 use crate::api::json;
 use crate::api::{ReadAnswer, ReadRequest, Unavailable};
 use crate::read_budget::ClientId;
-use crate::shard::{Input, ReadLocated};
-use crate::threads::Reply;
+use crate::shard::{ReadLocated, request};
 use bytes::BytesMut;
 use highwater_base::{GroupId, Offset, limits};
 use highwater_store::{ReadError, ReadPlan};
 use highwater_stream::{ReadFrom, StreamRejection};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::{SemaphorePermit, oneshot};
+use tokio::sync::SemaphorePermit;
 
 /// Reads up to this size run on the calling task; larger ones go to the blocking pool.
 ///
@@ -190,9 +189,7 @@ impl Handle {
         client: ClientId,
     ) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         for _ in 0..RELOCATIONS_MAX {
-            let (sender, receiver) = oneshot::channel();
-            self.send(Input::Read { token: Reply::Read(sender), request: request.clone() })?;
-            let mut located = match receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))? {
+            let mut located = match self.call(request::Read { request: request.clone() }).await? {
                 Ok(located) => located,
                 Err(rejection) => return Ok(Err(rejection)),
             };

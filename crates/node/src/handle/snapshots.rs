@@ -6,7 +6,7 @@ use crate::api::{Unavailable, WriteAnswer};
 use crate::handle::Handle;
 use crate::handle::forward::{Chunk, Request, Retry};
 use crate::handle::read::RELOCATIONS_MAX;
-use crate::shard::{Input, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
+use crate::shard::{SnapshotAnswer, SnapshotQuery, SnapshotQueryKind, request};
 use crate::threads::Reply;
 use bytes::Bytes;
 use highwater_base::limits::READ_BYTES_MAX;
@@ -16,7 +16,6 @@ use highwater_stream::{
     Operation, Outcome, PublishSnapshot, SnapshotHead, SnapshotPart, SnapshotScope, SnapshotSource, StreamRejection,
 };
 use std::ops::Range;
-use tokio::sync::oneshot;
 
 /// Hashes a snapshot: the length of its content type, the content type, and its bytes.
 #[derive(Debug, Clone)]
@@ -66,8 +65,7 @@ impl Handle {
         about: SnapshotQueryKind,
     ) -> Result<Result<SnapshotAnswer, StreamRejection>, Unavailable> {
         let question = SnapshotQuery { path: path.to_owned(), incarnation, about };
-        let local =
-            || self.query(|sender| Input::Snapshot { token: Reply::Snapshot(sender), question: question.clone() });
+        let local = || self.call(request::Snapshot { query: question.clone() });
         self.routed(self.group(path), Retry::READ, || Request::Snapshot(question.clone()), local).await
     }
 
@@ -125,10 +123,7 @@ impl Handle {
         }
         let range = range.start..range.end.min(range.start.saturating_add(READ_BYTES_MAX));
         for _ in 0..RELOCATIONS_MAX {
-            let (sender, receiver) = oneshot::channel();
-            let token = Reply::Located(sender);
-            self.send(Input::Locate { token, path: path.to_owned(), object, range: range.clone() })?;
-            let located = receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))?;
+            let located = self.call(request::Locate { path: path.to_owned(), object, range: range.clone() }).await?;
             if located.plan.is_empty() {
                 return Ok(None);
             }

@@ -14,6 +14,7 @@ use crate::handle::forward::{Chunk, Request, block_on};
 use crate::network::CallError;
 use crate::scrub::{Faults, ScrubSource, scrub_group};
 use crate::shard::pds::{Membership, Phase, Replica};
+use crate::shard::request::{self, Call};
 use crate::shard::{Answer, Export, Input};
 use crate::threads::{PeerHandler, Reply, ShardMessage};
 use bytes::Bytes;
@@ -25,7 +26,6 @@ use highwater_store::{IndexSlice, Pin, ScrubCursor, ScrubSlice, StoreReader};
 use highwater_wal::{Log, Metrics, Recovered};
 use std::sync::{Arc, PoisonError, mpsc};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// A handle to the PDS partition of a node.
 #[derive(Clone)]
@@ -66,10 +66,6 @@ fn pds() -> u32 {
     PartitionId::Pds.number(0)
 }
 
-fn unexpected_reply() -> Unavailable {
-    Unavailable::Internal("the shard sent the response to another kind of request".to_owned())
-}
-
 impl Handle {
     /// This node's PDS partition.
     #[must_use]
@@ -77,11 +73,10 @@ impl Handle {
         Link(Driver::Node(self.clone()))
     }
 
-    fn call_blocking(&self, input: impl FnOnce(Reply) -> Input<Reply>) -> Result<Answer, Unavailable> {
+    fn call_blocking(&self, request: request::Request) -> Result<Answer, Unavailable> {
         self.check_running()?;
         let (sender, receiver) = mpsc::channel();
-        let reply = Reply::Callback(Box::new(move |answer| drop(sender.send(answer))));
-        self.shard.post(ShardMessage::Input(input(reply)));
+        self.shard.post(ShardMessage::Input(Input::request(Reply::Thread(sender), request)));
         receiver.recv().map_err(|_| Unavailable::OutcomeUnknown { leadership_lost: false })
     }
 }
@@ -183,12 +178,17 @@ impl Link {
     /// # Errors
     /// [`Unavailable`]. Only after `OutcomeUnknown` may something have been proposed.
     pub fn call(&self, request: PdsRequest) -> Result<Session, Unavailable> {
+        self.request(request::Pds { request })
+    }
+
+    fn request<C: Call>(&self, request: C) -> Result<C::Response, Unavailable> {
+        let request: request::Request = request.into();
         let answer = match &self.0 {
-            Driver::Node(handle) => handle.call_blocking(|token| Input::Pds { token, request })?,
-            Driver::Embedded(embedded) => embedded.call(|token| Input::Pds { token, request })?,
-            Driver::Simulated(node) => node.call(Box::new(|token| Input::Pds { token, request }))?,
+            Driver::Node(handle) => handle.call_blocking(request)?,
+            Driver::Embedded(embedded) => embedded.call(|token| Input::Request { token, request })?,
+            Driver::Simulated(node) => node.call(Box::new(|token| Input::Request { token, request }))?,
         };
-        if let Answer::Pds(result) = answer { result } else { Err(unexpected_reply()) }
+        C::response(answer)
     }
 
     /// Whether a session is still the only one, as of some moment after this call.
@@ -197,23 +197,15 @@ impl Link {
             return self.call(PdsRequest::Confirm(session)).is_ok_and(|confirmed| confirmed == session);
         }
         let Some(handle) = self.handle().filter(|handle| handle.is_member()) else { return true };
-        let (sender, receiver) = oneshot::channel();
-        let token = Reply::Callback(Box::new(move |answer| drop(sender.send(answer))));
-        handle.send(Input::Pds { token, request: PdsRequest::Confirm(session) }).is_ok()
-            && matches!(receiver.await, Ok(Answer::Pds(Ok(confirmed))) if confirmed == session)
+        let confirmed = handle.call(request::Pds { request: PdsRequest::Confirm(session) }).await;
+        confirmed.is_ok_and(|confirmed| confirmed == session)
     }
 
     /// Makes a checkpoint of everything that this node's replica has applied, and keeps its files.
     /// # Errors
     /// The replica is not open, or the checkpoint failed.
     pub fn pin(&self) -> Result<Pin, Unavailable> {
-        let group = GroupId(pds());
-        let answer = match &self.0 {
-            Driver::Node(handle) => handle.call_blocking(|token| Input::Export { token, group })?,
-            Driver::Embedded(embedded) => embedded.call(|token| Input::Export { token, group })?,
-            Driver::Simulated(node) => node.call(Box::new(move |token| Input::Export { token, group }))?,
-        };
-        if let Answer::Pin(result) = answer { result } else { Err(unexpected_reply()) }
+        self.request(request::Export { group: GroupId(pds()) })
     }
 
     /// The summary of the leader's replica. This node need not have one.

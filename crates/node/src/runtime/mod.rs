@@ -3,6 +3,7 @@
 //! A *partition* is one replicated log with its store: a stream group, the control group, a spool of queues, or the
 //! PDS. Its *service* applies the log's entries and serves requests.
 
+pub(crate) mod answer;
 pub(crate) mod checkpoint;
 pub(crate) mod error;
 mod fetch;
@@ -12,8 +13,9 @@ pub(crate) mod journal;
 pub(crate) mod load;
 pub(crate) mod meta;
 pub(crate) mod partition;
+pub(crate) mod proposal;
 pub(crate) mod replay;
-pub(crate) mod request;
+pub mod request;
 pub(crate) mod service;
 pub(crate) mod stores;
 #[cfg(test)]

@@ -3,11 +3,14 @@
 //! A partition is one replicated log: a stream group, the control group, a spool of queues, or the PDS. A *pin* keeps a
 //! checkpoint's files on disk while a backup or another node copies them.
 
+use super::answer::Answer;
 use super::checkpoint::CheckpointState;
-use super::input::{Answer, Output, Proposal};
+use super::input::Output;
 use super::journal::Journal;
 use super::meta::Meta;
+use super::proposal::Proposal;
 use super::replay::Changes;
+use super::request::Failure;
 use crate::api::{GroupState, GroupStatus, StorageBytes, Unavailable};
 use crate::replication::Replication;
 use highwater_base::{GroupId, OwnerId};
@@ -17,9 +20,6 @@ use highwater_consensus::Entry;
 use highwater_store::{CheckpointDone, CheckpointError, Store};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-
-/// Builds the failure response that a caller expects.
-pub(crate) type Failure = fn(Unavailable) -> Answer;
 
 /// A proposal that is not yet applied.
 pub(crate) struct Waiting<T> {
@@ -124,8 +124,14 @@ impl<T> Partition<T> {
     }
 
     /// Proposes a caller's write, or responds that this replica does not lead.
-    pub fn propose_write(&mut self, token: T, proposal: Proposal, uncommitted: &mut u64, out: &mut Vec<Output<T>>) {
-        let mut caller = Some((token, proposal.failure()));
+    pub fn propose_write(
+        &mut self,
+        caller: (T, Failure),
+        proposal: Proposal,
+        uncommitted: &mut u64,
+        out: &mut Vec<Output<T>>,
+    ) {
+        let mut caller = Some(caller);
         self.propose(proposal.record, &mut caller, uncommitted);
         if let Some((token, failure)) = caller {
             out.push(Output::Answer(token, failure(self.no_leader())));

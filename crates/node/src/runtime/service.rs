@@ -3,8 +3,9 @@
 //!
 //! The shard runs all partitions of a node in one event loop. A *turn* is one iteration of that loop.
 
+use super::answer::Answer;
 use super::error::PartitionError;
-use super::input::{Answer, Now, Output};
+use super::input::{Now, Output};
 use super::journal::SubmittedBatch;
 use super::partition::Partition;
 use super::replay::StateMachine;

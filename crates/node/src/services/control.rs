@@ -2,9 +2,11 @@
 //! leader makes cluster-wide decisions, such as electing spool primaries.
 
 use crate::api::{ControlAnswer, Durability, Unavailable};
+use crate::runtime::answer::Answer;
 use crate::runtime::error::PartitionError;
-use crate::runtime::input::{Answer, Now, Output, Proposal};
+use crate::runtime::input::{Now, Output};
 use crate::runtime::partition::Partition;
+use crate::runtime::proposal::Proposal;
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::Request;
 use crate::runtime::service::{Applied, Context, Service};
@@ -277,9 +279,12 @@ impl<T> Service<T> for Control<T> {
     }
 
     fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool {
+        let failure = request.failure();
         match request {
-            Request::Write(proposal) => self.partition.propose_write(token, proposal, cx.uncommitted, cx.out),
-            Request::ControlIndex => match self.partition.confirm() {
+            Request::ChangeControl { proposal } | Request::ChangeTopology { proposal } => {
+                self.partition.propose_write((token, failure), proposal, cx.uncommitted, cx.out)
+            }
+            Request::ControlIndex {} => match self.partition.confirm() {
                 Some(context) => drop(self.index_queries.insert(context, token)),
                 None => cx.out.push(Output::Answer(token, Answer::Topology(Err(self.partition.no_leader())))),
             },

@@ -6,11 +6,12 @@
 
 use crate::api::queue::{QueueAnswer, QueueLocated};
 use crate::api::{Durability, Unavailable};
+use crate::runtime::answer::Answer;
 use crate::runtime::error::PartitionError;
-use crate::runtime::input::{Answer, Output, Token};
-use crate::runtime::partition::{Failure, Partition};
+use crate::runtime::input::{Output, Token};
+use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Changes, StateMachine};
-use crate::runtime::request::Request as ServiceRequest;
+use crate::runtime::request::{Failure, Request as ServiceRequest};
 use crate::runtime::service::{Applied, Context, Service};
 use highwater_cluster::version::{V4, V6, V7};
 use highwater_consensus::Entry;

@@ -27,11 +27,12 @@ mod status;
 pub use crate::api::config::frame_bytes_max;
 pub use crate::api::queue::QueueLocated;
 pub use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
-pub use crate::runtime::input::{
-    Answer, Input, Now, Output, Packet, Proposal, ReadLocated, Routes, Token, WriteTarget,
-};
+pub use crate::runtime::answer::{Answer, ReadLocated};
+pub use crate::runtime::input::{Input, Now, Output, Packet, Routes, Token};
 pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
 pub use crate::runtime::load::Load;
+pub use crate::runtime::proposal::{Proposal, WriteTarget};
+pub use crate::runtime::request;
 
 pub use recover::{Recovery, bootstrap};
 pub(crate) use recover::{begin_group, check_no_wal_gap, open_group, replay};
@@ -42,7 +43,6 @@ use crate::data_dir::restore_marker::Mark;
 use crate::runtime::error::PartitionError;
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::Opener;
-use crate::runtime::request::{Query, Request};
 use crate::runtime::service::{Context, Pending};
 use crate::services::Slot;
 use aggregates::Aggregates;
@@ -148,40 +148,19 @@ impl<T: Token> ShardCore<T> {
             self.update_clock(system);
         }
         let now = self.cluster_time(system);
+        let turn_was_due = self.turn_due;
         self.turn_due |= !input.is_write() && !matches!(input, Input::LogRoom(_));
-        if matches!(
-            input,
-            Input::Checkpointed { .. } | Input::Pin { .. } | Input::Export { .. } | Input::Failed(_) | Input::Tick
-        ) {
+        if matches!(input, Input::Checkpointed { .. } | Input::Failed(_) | Input::Tick) {
             self.aggregates.invalidate_all();
         }
         match input {
-            Input::Write { token, proposal } => self.request(token, Request::Write(proposal), now, out),
-            Input::Head { token, path, at } => self.request(token, Request::Query(Query::Head { path, at }), now, out),
-            Input::Read { token, request } => self.request(token, Request::Query(Query::Read(request)), now, out),
-            Input::Early { token, path, incarnation, key } => {
-                self.request(token, Request::Query(Query::Early { path, incarnation, key }), now, out)
-            }
-            Input::Snapshot { token, question } => {
-                self.request(token, Request::Query(Query::Snapshot(question)), now, out)
-            }
-            Input::Locate { token, path, object, range } => {
-                self.request(token, Request::Locate { path, object, range }, now, out)
-            }
-            Input::Queue { token, spool, queue, request } => {
-                self.request(token, Request::Queue { spool, queue, request }, now, out)
-            }
-            Input::ControlIndex { token } => self.request(token, Request::ControlIndex, now, out),
-            Input::Pds { token, request } => self.request(token, Request::Pds(request), now, out),
+            Input::Request { token, request } => self.request(token, request, now, out),
             Input::AdoptPds(lineage) => self.adopt_pds(lineage, out),
             Input::HostsPds(hosts) => self.pds.hosts = Some(hosts),
             Input::CancelPdsReplacement => self.pds.replaces = false,
             Input::Appended(result) => self.appended(result, now, out),
             Input::Checkpointed { group, result } => self.checkpointed(group.0, result, now, out),
             Input::Loaded { group, result, took_us } => self.loaded(group.0, result, took_us, now, out),
-            Input::Pin { token, group } => self.request_pin(token, group.0, out),
-            Input::ConfirmLeader { token, group } => self.confirm_leader(token, group.0, out),
-            Input::Export { token, group } => self.request_export(token, group.0, out),
             Input::LogRoom(free_bytes) => {
                 if free_bytes.is_some() {
                     self.aggregates.invalidate_all();
@@ -208,6 +187,19 @@ impl<T: Token> ShardCore<T> {
             }
             Input::JobDone(done) => self.job_done(*done, now, out),
             Input::AcceptClock => self.accept_clock(system),
+            released @ (Input::Write { .. }
+            | Input::Head { .. }
+            | Input::Read { .. }
+            | Input::Early { .. }
+            | Input::Snapshot { .. }
+            | Input::Locate { .. }
+            | Input::Pin { .. }
+            | Input::Export { .. }
+            | Input::Queue { .. }
+            | Input::Pds { .. }) => {
+                self.turn_due = turn_was_due;
+                self.step(system, released.into_request(), out);
+            }
         }
     }
 

@@ -20,8 +20,8 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// The position of a partition that this node serves. After `Input::ConfirmLeader` has succeeded, it covers every
-    /// write that was acknowledged before that input.
+    /// The position of a partition that this node serves. After `Request::ConfirmLeader` has succeeded, it covers every
+    /// write that was acknowledged before that request.
     #[must_use]
     pub fn position(&self, number: u32) -> Option<Position> {
         let partition = self.running(number)?;

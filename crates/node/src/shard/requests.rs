@@ -41,10 +41,19 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Gives a request to the service of its partition, or responds why that does not take it.
     pub(super) fn request(&mut self, token: T, request: Request, now: Now, out: &mut Vec<Output<T>>) {
+        match request {
+            Request::ConfirmLeader { group } => self.confirm_leader(token, group.0, out),
+            Request::Pin { group } => self.request_pin(token, group.0, out),
+            Request::Export { group } => self.request_export(token, group.0, out),
+            request => self.request_service(token, request, now, out),
+        }
+    }
+
+    /// Gives a request to the service of its partition, or responds why that does not take it.
+    fn request_service(&mut self, token: T, request: Request, now: Now, out: &mut Vec<Output<T>>) {
         self.refresh_aggregates();
-        let number = request.partition(self.groups()).number(self.groups());
+        let number = request.partition(self.groups());
         let rejection = self.admit(number, &request);
         let waiters_left = &mut self.options.live_reads_max.saturating_sub(self.live_reads());
         let is_member = self.is_member();
@@ -80,11 +89,16 @@ impl<T: Token> ShardCore<T> {
     fn admit(&mut self, number: u32, request: &Request) -> Option<Unavailable> {
         let rejection = self.rejection(number).filter(|_| !self.accepts_without_quorum(number, request));
         match request {
-            Request::Write(proposal) => self.pressure(proposal.record.len() as u64, proposal.makes_room).or(rejection),
-            Request::Pds(PdsRequest::Commit { entries, space, .. }) => {
+            Request::Write { proposal }
+            | Request::ChangeControl { proposal }
+            | Request::ChangeTopology { proposal } => {
+                self.pressure(proposal.record.len() as u64, proposal.makes_room).or(rejection)
+            }
+            Request::Pds { request: PdsRequest::Commit { entries, space, .. } } => {
                 rejection.or_else(|| self.pds_pressure(entries, *space))
             }
-            Request::Query(_) | Request::Locate { .. } | Request::ControlIndex | Request::Pds(_) => rejection,
+            Request::Query(_) | Request::Locate { .. } | Request::ControlIndex {} | Request::Pds { .. } => rejection,
+            Request::ConfirmLeader { .. } | Request::Pin { .. } | Request::Export { .. } => rejection,
             Request::Queue { request, .. } => {
                 let pressure = self.queue_pressure(request);
                 match self.slots.get(&number) {

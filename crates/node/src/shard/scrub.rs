@@ -57,6 +57,7 @@ impl<T: Token> ShardCore<T> {
     /// Pins a fresh checkpoint for a backup. It must hold every acknowledged write, so the leadership is confirmed
     /// first.
     pub(super) fn request_pin(&mut self, token: T, number: u32, out: &mut Vec<Output<T>>) {
+        self.aggregates.invalidate_all();
         let rejection = self.rejection(number);
         if rejection.is_none()
             && let Some(partition) = self.running_mut(number)
@@ -73,6 +74,7 @@ impl<T: Token> ShardCore<T> {
     }
 
     pub(super) fn request_export(&mut self, token: T, number: u32, out: &mut Vec<Output<T>>) {
+        self.aggregates.invalidate_all();
         match self.running_mut(number) {
             Some(partition) => partition.pins.push(token),
             None => out.push(Output::Answer(token, Answer::Pin(Err(Unavailable::NoLeader { group: number })))),

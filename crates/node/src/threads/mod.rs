@@ -24,7 +24,7 @@ pub(crate) use batching::post_batched;
 pub(crate) use checkpointer::{Work, checkpointer};
 pub(crate) use loader::{loaders, pool};
 pub(crate) use offloader::Offloader;
-pub(crate) use reply::Reply;
+pub(crate) use reply::{Reply, Respond};
 pub(crate) use scrubber::{ScrubOptions, Scrubber, scrub_now};
 pub(crate) use shard::Shard;
 pub(crate) use snapshot_commits::Commits;
@@ -58,6 +58,7 @@ pub(crate) type CoreQuery = Box<dyn FnOnce(&ShardCore<Reply>) + Send>;
 pub type PeerHandler = Arc<dyn Fn(Bytes) -> Pin<Box<dyn Future<Output = Bytes> + Send>> + Send + Sync>;
 
 /// A message to the shard.
+#[allow(clippy::large_enum_variant, reason = "nearly every message is an input, and a box would cost an allocation")]
 pub(crate) enum ShardMessage {
     Input(Input<Reply>),
     Status(mpsc::Sender<(Vec<GroupStatus>, GroupStatus)>),

@@ -255,9 +255,7 @@ impl Shard {
             if let Some(frames) = due.frames {
                 self.append(frames, std::mem::take(&mut writes_here) && due.answers.is_empty());
             }
-            let forwarded = due.answers.iter().any(|(reply, _)| {
-                matches!(reply, Reply::Forwarded(..) | Reply::ForwardedVersion1(..) | Reply::ForwardedVersion4(..))
-            });
+            let forwarded = due.answers.iter().any(|(reply, _)| matches!(reply, Reply::Peer(..)));
             for (reply, answer) in due.answers {
                 reply.send(answer);
             }

@@ -40,7 +40,7 @@ pub(super) fn change_topology(
     workload: &mut dyn Workload,
     change: &Change,
 ) -> Result<u64, Violation> {
-    let write = |token| Input::Write { token, proposal: Proposal::topology(change) };
+    let write = |token| Input::request(token, Proposal::topology(change));
     cluster.call(
         workload,
         CONTROL_GROUP,

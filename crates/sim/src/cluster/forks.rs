@@ -13,7 +13,7 @@ use crate::invariants::{Checked, Invariant, Violation, hold};
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset, Random as _};
 use highwater_node::api::route::group_of;
-use highwater_node::shard::{Answer, Input, Proposal, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
+use highwater_node::shard::{Answer, Input, Proposal, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind, request};
 use highwater_stream::chunk::chunk_id;
 use highwater_stream::fork::{ForkId, Grant, Layer, Progress, Request, Step};
 use highwater_stream::{Create, ForkError, Operation, Outcome, StreamRejection};
@@ -58,7 +58,7 @@ impl Default for Branches {
 }
 
 fn write(token: u64, path: &str, operation: Operation) -> Input<u64> {
-    Input::Write { token, proposal: Proposal::new(Millis(0), path.to_owned(), operation) }
+    Input::request(token, Proposal::new(Millis(0), path.to_owned(), operation))
 }
 
 fn own_bytes(object: u64) -> Bytes {
@@ -169,7 +169,7 @@ impl Forks {
         cluster.call(
             self,
             group_of(path, STREAM_GROUPS).0,
-            |token| Input::Snapshot { token, question: question.clone() },
+            |token| Input::request(token, request::Snapshot { query: question.clone() }),
             |_, answer| match answer {
                 Answer::Snapshot(found) => found.ok().map(Result::ok),
                 _ => None,
@@ -187,7 +187,7 @@ impl Forks {
         cluster.call(
             self,
             group_of(path, STREAM_GROUPS).0,
-            |token| Input::Locate { token, path: path.to_owned(), object, range: range.clone() },
+            |token| Input::request(token, request::Locate { path: path.to_owned(), object, range: range.clone() }),
             |threadless, answer| match answer {
                 Answer::Located(Ok(located)) => threadless.fetch_object(&located).ok().map(Vec::from),
                 _ => None,

@@ -11,7 +11,7 @@ use highwater_base::{Incarnation, Millis, Random as _};
 use highwater_cluster::{Change, SpoolChange};
 use highwater_node::api::route::group_of;
 use highwater_node::api::{Loss, LossEffect, Problem, Severity};
-use highwater_node::shard::{Answer, Input, Proposal};
+use highwater_node::shard::{Answer, Input, Proposal, request};
 use highwater_queue::api::Manage;
 use highwater_queue::{Batch, Message, Request, Response, Settings};
 use highwater_stream::{Create, Operation};
@@ -55,7 +55,7 @@ fn scope_of(partition: u32) -> String {
 }
 
 fn queue_input(token: u64, partition: u32, request: Request) -> Input<u64> {
-    Input::Queue { token, spool: partition - CONTROL_GROUP, queue: "q".to_owned(), request }
+    Input::request(token, request::Queue { spool: partition - CONTROL_GROUP, queue: "q".to_owned(), request })
 }
 
 fn probe(token: u64, partition: u32, incarnation: Incarnation) -> Input<u64> {
@@ -73,7 +73,7 @@ fn probe(token: u64, partition: u32, incarnation: Incarnation) -> Input<u64> {
             return queue_input(token, partition, Request::Send(Batch::new(vec![message]).expect("a valid message")));
         }
     };
-    Input::Write { token, proposal }
+    Input::request(token, proposal)
 }
 
 impl Workload for Probes {

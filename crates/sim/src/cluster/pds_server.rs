@@ -329,11 +329,7 @@ impl Cluster {
     fn forward_change(&mut self, node: u64, token: u64, change: &Change) {
         let leader = self.up[&node].threadless.core().routes().leaders.get(&CONTROL_GROUP).copied();
         if let Some(leader) = leader.filter(|leader| !self.blocked_links.contains(&(node, *leader))) {
-            self.schedule_local(
-                1,
-                leader,
-                Local::Input(Box::new(Input::Write { token, proposal: Proposal::topology(change) })),
-            );
+            self.schedule_local(1, leader, Local::Input(Box::new(Input::request(token, Proposal::topology(change)))));
         }
     }
 }

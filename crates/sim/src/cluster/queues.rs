@@ -11,7 +11,7 @@ use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
 use highwater_node::Unavailable;
 use highwater_node::handle::queues::{DEFAULT_SPOOL, QueueAnswer, REPLICAS_MAX};
-use highwater_node::shard::{Answer, Input};
+use highwater_node::shard::{Answer, Input, request};
 use highwater_queue::api::{Delivery, Manage, Receive, Settle};
 use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +65,7 @@ pub struct Queues {
 }
 
 fn input(token: u64, spool: u32, request: Request) -> Input<u64> {
-    Input::Queue { token, spool, queue: "q".to_owned(), request }
+    Input::request(token, request::Queue { spool, queue: "q".to_owned(), request })
 }
 
 fn send(number: usize) -> Request {

@@ -11,7 +11,7 @@ use highwater_cluster::{Change, SpoolChange};
 use highwater_disk::{Disk, OpenMode, SimDisk, create_directory_durably};
 use highwater_node::api::route::group_of;
 use highwater_node::disaster_recovery::Plan;
-use highwater_node::shard::{Answer, Input, Proposal};
+use highwater_node::shard::{Answer, Input, Proposal, request};
 use highwater_queue::api::Manage;
 use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
 use highwater_stream::{Append, Create, Operation};
@@ -44,13 +44,14 @@ impl Workload for NoClients {
 }
 
 pub(super) fn stream(cluster: &mut Cluster, operation: &Operation) -> Checked {
-    let write = |token| Input::Write { token, proposal: Proposal::new(Millis(0), PATH.to_owned(), operation.clone()) };
+    let write = |token| Input::request(token, Proposal::new(Millis(0), PATH.to_owned(), operation.clone()));
     let accept = |_: &_, answer| matches!(answer, Answer::Write(Ok(written)) if written.result.is_ok()).then_some(());
     cluster.call(&mut NoClients, group_of(PATH, STREAM_GROUPS).0, write, accept)
 }
 
 pub(super) fn queue(cluster: &mut Cluster, request: &Request) -> Checked<Response> {
-    let input = |token| Input::Queue { token, spool: SPOOL, queue: "q".to_owned(), request: request.clone() };
+    let input =
+        |token| Input::request(token, request::Queue { spool: SPOOL, queue: "q".to_owned(), request: request.clone() });
     cluster.call(&mut NoClients, spool_partition(SPOOL), input, |threadless, answer| match answer {
         Answer::Queue(Ok(located)) => threadless.fetch_messages(located).ok()?.result.ok(),
         _ => None,
@@ -109,7 +110,7 @@ fn check_served(cluster: &mut Cluster, records: &[Bytes]) -> Checked {
 /// Moves a node's copy of the stream into a data file, and flips a bit of `record` there.
 fn corrupt(cluster: &mut Cluster, node: u64, record: &[u8]) -> Checked {
     let group = group_of(PATH, STREAM_GROUPS).0;
-    cluster.request(node, |token| Input::Export { token, group: GroupId(group) });
+    cluster.request(node, |token| Input::request(token, request::Export { group: GroupId(group) }));
     cluster.run_for(500, &mut NoClients)?;
     let (disk, prefix) = (cluster.disks[&node].clone(), format!("{DATA}/store/g{group}"));
     for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.to_string_lossy().starts_with(&prefix)) {

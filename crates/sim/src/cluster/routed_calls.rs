@@ -10,7 +10,7 @@ use highwater_node::Unavailable;
 use highwater_node::handle::cluster::ClusterError;
 use highwater_node::handle::queues::QueueAnswer;
 use highwater_node::handle::queues::routing::{Environment, QueueName};
-use highwater_node::shard::{Answer, Input, Proposal};
+use highwater_node::shard::{Answer, Input, Proposal, request};
 use highwater_queue::Request;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -213,12 +213,10 @@ impl Waiting {
         let token = cluster.next_token();
         let input = match &self.step {
             Step::Spool { spool, queue, request } => {
-                Input::Queue { token, spool: *spool, queue: queue.clone(), request: request.clone() }
+                Input::request(token, request::Queue { spool: *spool, queue: queue.clone(), request: request.clone() })
             }
-            Step::Change(change) => {
-                Input::Write { token, proposal: Proposal::topology(&Change::Spool(change.clone())) }
-            }
-            Step::ControlIndex => Input::ControlIndex { token },
+            Step::Change(change) => Input::request(token, Proposal::topology(&Change::Spool(change.clone()))),
+            Step::ControlIndex => Input::request(token, request::ControlIndex {}),
             Step::Applied(_) | Step::Pause => return None,
         };
         let delay_ms = if cluster.chance(2) { cluster.random.below(LATE_MS_MAX) } else { 1 };

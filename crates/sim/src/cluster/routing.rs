@@ -14,7 +14,7 @@ use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
 use highwater_node::handle::queues::routing::{self, QueueName};
 use highwater_node::handle::queues::{QueueError, Served};
-use highwater_node::shard::{Answer, Input};
+use highwater_node::shard::{Answer, Input, request};
 use highwater_queue::api::{Caller, Delivery, Manage, Receive, Settle, Task, TaskKind, TaskState};
 use highwater_queue::limits::BATCH_MAX;
 use highwater_queue::schedule::Definition;
@@ -319,7 +319,8 @@ impl Routing {
 
     /// Bypasses the routing, as a lagging node of an earlier release did.
     fn write_to_spool(&mut self, cluster: &mut Cluster, spool: u32, request: &Request) -> Checked {
-        let input = |token| Input::Queue { token, spool, queue: OLD.to_owned(), request: request.clone() };
+        let input =
+            |token| Input::request(token, request::Queue { spool, queue: OLD.to_owned(), request: request.clone() });
         cluster
             .call(self, spool_partition(spool), input, |_, answer| matches!(answer, Answer::Queue(Ok(_))).then_some(()))
     }
@@ -350,7 +351,8 @@ impl Routing {
         let only_old = recovered.len() == 1 && recovered.keys().all(|name| name.starts_with("old-recovered-2-"));
         hold(Invariant::OneQueuePerName, only_old, || format!("recovered: {recovered:?}"))?;
         let name = recovered.into_keys().next().expect("checked above");
-        let describe = |token| Input::Queue { token, spool: 2, queue: name.clone(), request: Request::Describe };
+        let describe =
+            |token| Input::request(token, request::Queue { spool: 2, queue: name.clone(), request: Request::Describe });
         let ready = cluster.call(self, spool_partition(2), describe, |_, answer| match answer {
             Answer::Queue(Ok(located)) => match located.answer.result {
                 Ok(Response::Queue(queue, _)) => Some(queue.ready),

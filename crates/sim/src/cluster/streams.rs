@@ -6,7 +6,7 @@ use crate::invariants::{Checked, Invariant, hold};
 use bytes::Bytes;
 use highwater_base::{Incarnation, Millis, Offset, Random as _};
 use highwater_node::api::route::group_of;
-use highwater_node::shard::{Answer, Input, Proposal};
+use highwater_node::shard::{Answer, Input, Proposal, request};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
 use highwater_stream::{Append, Create, Expiry, Operation, Outcome, ReadFrom};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,10 +28,12 @@ pub struct Streams {
 
 pub(super) fn read(token: u64, path: &str, from: u64, leader: bool) -> Input<u64> {
     let (path, from) = (path.to_owned(), ReadFrom::At(Offset(from)));
-    Input::Read {
+    Input::request(
         token,
-        request: ReadRequest { path, incarnation: None, from, length_max: u64::MAX, leader, wait_ms: None },
-    }
+        request::Read {
+            request: ReadRequest { path, incarnation: None, from, length_max: u64::MAX, leader, wait_ms: None },
+        },
+    )
 }
 
 impl Streams {
@@ -61,8 +63,7 @@ impl Workload for Streams {
         };
         let (end, kind, incarnation) =
             (self.end(path), cluster.random.below(5), Incarnation::issue(&mut cluster.random));
-        let write =
-            |token, operation| Input::Write { token, proposal: Proposal::new(Millis(0), path.to_owned(), operation) };
+        let write = |token, operation| Input::request(token, Proposal::new(Millis(0), path.to_owned(), operation));
         // No run lasts a day, so only a wrong clock can end the stream.
         let create = Create {
             expiry: Some(Expiry::At(EPOCH.plus(86_400_000))),

@@ -15,7 +15,7 @@ use highwater_base::{Millis, Random as _};
 use highwater_cluster::version;
 use highwater_consensus::Message;
 use highwater_disk::{Disk, SimDisk};
-use highwater_node::shard::{Answer, Export, Input, Packet};
+use highwater_node::shard::{Answer, Export, Input, Packet, request};
 use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{Config, GroupState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -373,7 +373,7 @@ impl Cluster {
                 .get_mut(&from)
                 .filter(|_| !self.blocked_links.contains(&(from, node)))
                 .ok_or(io::ErrorKind::NotConnected)?;
-            source.threadless.turn([Input::Export { token: 0, group }]);
+            source.threadless.turn([Input::request(0, request::Export { group })]);
             source.threadless.checkpoint();
             let (mut pins, others): (Vec<_>, Vec<_>) =
                 source.threadless.answers().into_iter().partition(|(token, _)| *token == 0);

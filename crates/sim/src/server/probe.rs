@@ -4,7 +4,7 @@
 use super::Server;
 use bytes::Bytes;
 use highwater_base::{Incarnation, Offset};
-use highwater_node::shard::{Answer, Input, SnapshotAnswer, SnapshotQuery};
+use highwater_node::shard::{Answer, Input, SnapshotAnswer, SnapshotQuery, request};
 use highwater_node::{ReadAnswer, ReadRequest};
 use highwater_store::ReadError;
 use highwater_stream::{Head, ReadFrom, StreamRejection};
@@ -19,7 +19,7 @@ impl Server {
     /// A stream's metadata; `None` if the server is unavailable.
     pub fn probe_head(&mut self, path: &str, now_ms: u64) -> Option<Result<Head, StreamRejection>> {
         let at = self.wall(now_ms);
-        match self.probe(Input::Head { token: PROBE, path: path.to_owned(), at })? {
+        match self.probe(Input::request(PROBE, request::Head { path: path.to_owned(), at }))? {
             Answer::Head(Ok(answer)) => Some(answer),
             _ => None,
         }
@@ -42,7 +42,7 @@ impl Server {
         };
         let mut attempts = 0;
         loop {
-            let located = match self.probe(Input::Read { token: PROBE, request: request.clone() })? {
+            let located = match self.probe(Input::request(PROBE, request::Read { request: request.clone() }))? {
                 Answer::Read(Ok(Ok(located))) => located,
                 _ => return None,
             };
@@ -56,7 +56,7 @@ impl Server {
 
     /// The reply to a snapshot query; `None` if the server is unavailable.
     pub fn probe_snapshot(&mut self, query: SnapshotQuery) -> Option<Result<SnapshotAnswer, StreamRejection>> {
-        match self.probe(Input::Snapshot { token: PROBE, question: query })? {
+        match self.probe(Input::request(PROBE, request::Snapshot { query }))? {
             Answer::Snapshot(Ok(answer)) => Some(answer),
             _ => None,
         }
@@ -67,7 +67,7 @@ impl Server {
     pub fn probe_object(&mut self, path: &str, object: u64, length: u64) -> Option<Result<Option<Bytes>, ReadError>> {
         let mut attempts = 0;
         loop {
-            let input = Input::Locate { token: PROBE, path: path.to_owned(), object, range: 0..length };
+            let input = Input::request(PROBE, request::Locate { path: path.to_owned(), object, range: 0..length });
             let Answer::Located(Ok(located)) = self.probe(input)? else { return None };
             if located.plan.is_empty() {
                 return Some(Ok(None));

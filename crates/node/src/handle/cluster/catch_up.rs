@@ -5,8 +5,7 @@ use crate::api::Unavailable;
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
 use crate::network::CallError;
-use crate::shard::Input;
-use crate::threads::Reply;
+use crate::shard::request;
 use highwater_cluster::version::V7;
 use highwater_cluster::{PartitionId, Rejection, Topology};
 use std::sync::Arc;
@@ -83,8 +82,7 @@ impl Handle {
     }
 
     pub(super) async fn control_index_here(&self) -> Result<u64, Unavailable> {
-        let index: Result<u64, Rejection> =
-            self.query(|sender| Input::ControlIndex { token: Reply::Topology(sender) }).await?;
+        let index: Result<u64, Rejection> = self.call(request::ControlIndex {}).await?;
         index.map_err(|rejection| Unavailable::Internal(rejection.to_string()))
     }
 

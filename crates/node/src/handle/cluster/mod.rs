@@ -20,7 +20,7 @@ use crate::data_dir;
 use crate::data_dir::member::{Invitation, Member};
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
-use crate::shard::{Input, Proposal, Routes, ShardCore};
+use crate::shard::{Input, Proposal, Routes, ShardCore, request};
 use crate::threads::{Reply, ShardMessage};
 use highwater_cluster::version::V7;
 use highwater_cluster::{Change, PartitionId, topology};
@@ -76,7 +76,7 @@ impl Handle {
         if !self.routes().topology.supports(change.version()) {
             return Ok(Err(Rejection::Conflict(UPGRADE_FIRST.to_owned())));
         }
-        let local = || self.control_here(Reply::Topology, Proposal::topology(&change));
+        let local = || self.control_here(request::ChangeTopology { proposal: Proposal::topology(&change) });
         self.routed(self.number_of(PartitionId::Control), Retry::WRITE, || Request::Topology(change.clone()), local)
             .await
     }

@@ -2,6 +2,7 @@
 
 use super::{quotas, rescue};
 use crate::api::Unavailable;
+use crate::api::queue::QueueAnswer;
 use crate::data_dir::member::Member;
 use crate::data_dir::rotation;
 use crate::divergent;
@@ -10,8 +11,9 @@ use crate::handle::forward::{Chunk, RemoteExport, Request};
 use crate::handle::snapshots::PartsCommit;
 use crate::network::{CANCEL, CallId, Network, REQUEST, RESPONSE, required_generations};
 use crate::read_budget::ClientId;
-use crate::shard::{Export as _, Input, Job, Packet, ShardCore, WriteTarget};
-use crate::threads::{Reply, ShardMessage, Shared};
+use crate::shard::request::{self, Call as _};
+use crate::shard::{Answer, Export as _, Input, Job, Packet, ShardCore, WriteTarget};
+use crate::threads::{Reply, Respond, ShardMessage, Shared};
 use bytes::Bytes;
 use highwater_base::{GroupId, wire};
 use highwater_cluster::version;
@@ -198,6 +200,7 @@ impl Receiver for Inbox {
 fn take_call(handle: &Arc<Handle>, network: &Arc<Network>, from: u64, frame: &Bytes) -> Option<Input<Reply>> {
     let (kind, id, body) = Network::parse(frame)?;
     let call = (from, id);
+    let reply = |respond: Respond| Reply::Peer(Arc::clone(network), call, respond);
     match kind {
         RESPONSE => {
             let caller = network.calls().waiting.remove(&call)?;
@@ -206,23 +209,22 @@ fn take_call(handle: &Arc<Handle>, network: &Arc<Network>, from: u64, frame: &By
         CANCEL => network.end_served(call..=call),
         REQUEST => match wire::decode(&body).ok()? {
             Request::Write(proposal) if proposal.place != WriteTarget::Control => {
-                return Some(Input::Write { token: Reply::Forwarded(Arc::clone(network), call), proposal });
+                let respond: Respond = |network, call, answer| network.respond(call, &request::Write::response(answer));
+                return Some(Input::request(reply(respond), request::Write { proposal }));
             }
             Request::Queue(spool, queue, request) if request.is_write() => {
-                return Some(Input::Queue {
-                    token: Reply::Forwarded(Arc::clone(network), call),
-                    spool,
-                    queue,
-                    request,
-                });
+                let respond: Respond = |network, call, answer| network.respond(call, &queue_answer(answer));
+                return Some(Input::request(reply(respond), request::Queue { spool, queue, request }));
             }
             Request::QueueVersion1(spool, queue, Version1(request)) if request.is_write() => {
-                let token = Reply::ForwardedVersion1(Arc::clone(network), call);
-                return Some(Input::Queue { token, spool, queue, request });
+                let respond: Respond =
+                    |network, call, answer| network.respond(call, &queue_answer(answer).map(Version1));
+                return Some(Input::request(reply(respond), request::Queue { spool, queue, request }));
             }
             Request::QueueVersion4(spool, queue, Version4(request)) if request.is_write() => {
-                let token = Reply::ForwardedVersion4(Arc::clone(network), call);
-                return Some(Input::Queue { token, spool, queue, request });
+                let respond: Respond =
+                    |network, call, answer| network.respond(call, &queue_answer(answer).map(Version4));
+                return Some(Input::request(reply(respond), request::Queue { spool, queue, request }));
             }
             request => {
                 let mut calls = network.calls();
@@ -235,10 +237,15 @@ fn take_call(handle: &Arc<Handle>, network: &Arc<Network>, from: u64, frame: &By
     None
 }
 
+/// The response to a queue write, which has no messages to fetch.
+fn queue_answer(answer: Answer) -> Result<QueueAnswer, Unavailable> {
+    request::Queue::response(answer).map(|located| located.answer)
+}
+
 async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request: Request) {
     match request {
         Request::Write(proposal) | Request::Control(proposal) => {
-            network.respond(call, &handle.control_here(Reply::Control, proposal).await)
+            network.respond(call, &handle.control_here(request::ChangeControl { proposal }).await)
         }
         Request::Topology(change) => network.respond(call, &handle.change_topology(change).await),
         Request::ControlIndex => network.respond(call, &handle.control_index_here().await),
@@ -313,8 +320,8 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
             network.respond(call, &handle.discard_parts(path, incarnation).await)
         }
         Request::Export { partition, backup } => {
-            let export = |sender| Input::Export { token: Reply::Pin(sender), group: GroupId(partition) };
-            let pin = if backup { handle.pin(partition).await } else { handle.query(export).await };
+            let export = request::Export { group: GroupId(partition) };
+            let pin = if backup { handle.pin(partition).await } else { handle.call(export).await };
             let (_, export_id) = call;
             let opened = pin.as_ref().map(|pin| (export_id, pin.list())).map_err(Unavailable::clone);
             if let Ok(pin) = pin {

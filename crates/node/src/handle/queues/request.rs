@@ -9,8 +9,8 @@ use crate::handle::forward::{self, Retry};
 use crate::handle::read::{FETCH_INLINE_BYTES_MAX, RELOCATIONS_MAX};
 use crate::network::CallError;
 use crate::read_budget::ClientId;
-use crate::shard::Input;
-use crate::threads::Reply;
+use crate::shard::Answer;
+use crate::shard::request::{Call as _, Queue};
 use highwater_cluster::PartitionId;
 use highwater_cluster::version::{V4, V7};
 use highwater_queue::api::{Receive, Settle};
@@ -45,7 +45,7 @@ struct Undelivered<'a> {
     handle: &'a Handle,
     spool: u32,
     queue: &'a str,
-    response: oneshot::Receiver<Result<QueueLocated, Unavailable>>,
+    response: oneshot::Receiver<Answer>,
     leases: Vec<(String, Settle)>,
 }
 
@@ -79,13 +79,13 @@ fn describe_corruption(fault: &str, ids: &[u64]) -> String {
 impl Drop for Undelivered<'_> {
     fn drop(&mut self) {
         self.response.close();
-        if let Ok(Ok(located)) = self.response.try_recv() {
+        if let Ok(Ok(located)) = self.response.try_recv().map(Queue::response) {
             self.leases = releases(&located.answer);
         }
         if !self.leases.is_empty() {
-            let token = Reply::Queue(oneshot::channel().0);
             let request = Request::Settle(std::mem::take(&mut self.leases));
-            drop(self.handle.send(Input::Queue { token, spool: self.spool, queue: self.queue.to_owned(), request }));
+            let release = Queue { spool: self.spool, queue: self.queue.to_owned(), request };
+            drop(self.handle.submit(release.into(), None));
         }
     }
 }
@@ -156,23 +156,12 @@ impl Handle {
         queue: &str,
         request: &Request,
     ) -> Result<QueueAnswer, Unavailable> {
-        let lost = || {
-            if request.is_write() {
-                Unavailable::OutcomeUnknown { leadership_lost: false }
-            } else {
-                Unavailable::GroupRestarting
-            }
-        };
         for _ in 0..RELOCATIONS_MAX {
-            let (sender, response) = oneshot::channel();
+            let call = Queue { spool, queue: queue.to_owned(), request: request.clone() };
+            let (response, unanswered) = self.submit(call.into(), None)?;
             let mut undelivered = Undelivered { handle: self, spool, queue, response, leases: Vec::new() };
-            self.send(Input::Queue {
-                token: Reply::Queue(sender),
-                spool,
-                queue: queue.to_owned(),
-                request: request.clone(),
-            })?;
-            let located = (&mut undelivered.response).await.map_err(|_| lost())??;
+            let answer = (&mut undelivered.response).await.map_err(|_| unanswered)?;
+            let located = Queue::response(answer)?;
             if located.plans.is_empty() {
                 return Ok(located.answer);
             }

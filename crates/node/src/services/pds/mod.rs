@@ -7,11 +7,12 @@ pub(crate) mod machine;
 
 use crate::api::Unavailable;
 use crate::api::pds::{PdsRequest, Session};
+use crate::runtime::answer::Answer;
 use crate::runtime::error::PartitionError;
-use crate::runtime::input::{Answer, Output};
-use crate::runtime::partition::{Failure, Partition};
+use crate::runtime::input::Output;
+use crate::runtime::partition::Partition;
 use crate::runtime::replay::StateMachine;
-use crate::runtime::request::Request;
+use crate::runtime::request::{Failure, Request};
 use crate::runtime::service::{Applied, Context, Service};
 use highwater_base::planted::{Bug, active};
 use highwater_consensus::{Entry, ReadConfirmed};
@@ -101,15 +102,17 @@ impl<T> Service<T> for Pds<T> {
     fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool {
         let current = self.session();
         match request {
-            Request::Pds(PdsRequest::Attach) => {
+            Request::Pds { request: PdsRequest::Attach } => {
                 let attached = self.attach();
                 cx.out.push(Output::Answer(token, Answer::Pds(attached)));
             }
-            Request::Pds(PdsRequest::Commit { session, entries, .. }) if current == Some(session) => {
+            Request::Pds { request: PdsRequest::Commit { session, entries, .. } } if current == Some(session) => {
                 self.propose(token, entries, cx)
             }
-            Request::Pds(PdsRequest::Confirm(session)) if current == Some(session) => self.unconfirmed.push(token),
-            Request::Pds(_) => cx.out.push(Output::Answer(token, FAILURE(self.partition.no_leader()))),
+            Request::Pds { request: PdsRequest::Confirm(session) } if current == Some(session) => {
+                self.unconfirmed.push(token)
+            }
+            Request::Pds { .. } => cx.out.push(Output::Answer(token, FAILURE(self.partition.no_leader()))),
             other => cx.reject_misrouted(token, &other),
         }
         true

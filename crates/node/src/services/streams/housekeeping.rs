@@ -7,7 +7,8 @@
 use super::Streams;
 use super::cache::Parked;
 use super::wait::Waiter;
-use crate::runtime::input::{Answer, Now, Output};
+use crate::runtime::answer::Answer;
+use crate::runtime::input::{Now, Output};
 use crate::runtime::service::Context;
 
 use crate::api::{GroupState, SKEW_MS_MAX};

@@ -14,9 +14,11 @@ pub(crate) use read::PendingRead;
 
 use crate::api::{GroupState, GroupStatus, HotStatus, SKEW_MS_MAX, Unavailable, WriteAnswer};
 use crate::data_dir::restore_marker::Mark;
+use crate::runtime::answer::Answer;
 use crate::runtime::error::PartitionError;
-use crate::runtime::input::{Answer, Now, Output, Token, WriteTarget};
+use crate::runtime::input::{Now, Output, Token};
 use crate::runtime::partition::Partition;
+use crate::runtime::proposal::WriteTarget;
 use crate::runtime::replay::StateMachine;
 use crate::runtime::request::{Query, Request};
 use crate::runtime::service::{Applied, Context, Service};
@@ -77,7 +79,7 @@ impl<T> Streams<T> {
     /// Serves or queues a read. Returns whether the group has work for the next event-loop iteration.
     fn query(&mut self, pending: PendingRead<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
         match pending.query {
-            Query::Read(request) if read::is_local(&request) => self.answer_local(pending.token, request, now, out),
+            Query::Read { request } if read::is_local(&request) => self.answer_local(pending.token, request, now, out),
             _ => self.enqueue_read(pending),
         }
         self.is_due(now)
@@ -115,8 +117,9 @@ impl<T: Token> Service<T> for Streams<T> {
     }
 
     fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool {
+        let failure = request.failure();
         match request {
-            Request::Write(mut proposal) => {
+            Request::Write { mut proposal } => {
                 if let WriteTarget::Stream(path) = &proposal.place {
                     // The stream is loaded while the WAL is synced.
                     self.prefetch(path);
@@ -124,7 +127,7 @@ impl<T: Token> Service<T> for Streams<T> {
                 if cx.is_member {
                     self.stamp(&mut proposal.record, cx);
                 }
-                self.partition.propose_write(token, proposal, cx.uncommitted, cx.out);
+                self.partition.propose_write((token, failure), proposal, cx.uncommitted, cx.out);
             }
             Request::Query(query) => return self.query(PendingRead { token, query }, cx.now, cx.out),
             Request::Locate { object, range, .. } => self.locate_object(token, object, range, cx.out),

@@ -8,10 +8,11 @@ use super::Streams;
 use super::cache::Parked;
 use super::wait::Waiter;
 use crate::api::json;
+use crate::runtime::answer::{Answer, ReadLocated};
 use crate::runtime::request::Query;
 
 use crate::api::{ReadRequest, Unavailable, WriteAnswer};
-use crate::runtime::input::{Answer, Now, Output, ReadLocated};
+use crate::runtime::input::{Now, Output};
 use highwater_base::{Incarnation, Millis, Offset, limits};
 use highwater_consensus::ReadConfirmed;
 use highwater_stream::{ProducerKey, ReadFrom, ReadScope, StreamRejection};
@@ -115,8 +116,8 @@ impl<T> Streams<T> {
         }
         let PendingRead { token, query } = pending;
         let answer = match query {
-            Query::Read(request) => return self.answer_read(token, request, now, waiters_left, out),
-            Query::Snapshot(query) => Answer::Snapshot(Ok(self.snapshot(&query, now.wall))),
+            Query::Read { request } => return self.answer_read(token, request, now, waiters_left, out),
+            Query::Snapshot { query } => Answer::Snapshot(Ok(self.snapshot(&query, now.wall))),
             Query::Head { path, at } => Answer::Head(Ok(self.state.machine.head(&path, at))),
             Query::Early { path, incarnation, key } => self.answer_early(&path, incarnation, &key, now),
         };
@@ -258,7 +259,7 @@ impl<T> Streams<T> {
                 self.note_read(&request.path, &answer, now.wall);
                 out.push(Output::Answer(token, answer));
             }
-            None => self.enqueue_read(PendingRead { token, query: Query::Read(request) }),
+            None => self.enqueue_read(PendingRead { token, query: Query::Read { request } }),
         }
     }
 

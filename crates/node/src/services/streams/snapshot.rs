@@ -3,7 +3,8 @@
 use super::Streams;
 use super::cache::Parked;
 use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
-use crate::runtime::input::{Answer, Output};
+use crate::runtime::answer::Answer;
+use crate::runtime::input::Output;
 use highwater_base::Millis;
 use highwater_stream::StreamRejection;
 use std::ops::Range;

@@ -8,7 +8,7 @@ use highwater_cluster::PartitionId;
 use highwater_cluster::topology::Topology;
 use highwater_node::Unavailable;
 use highwater_node::offsite::{OffsiteStatus, Position, Source};
-use highwater_node::shard::{Answer, Export, Input};
+use highwater_node::shard::{Answer, Export, Input, request};
 use highwater_node::threadless::ThreadlessNode;
 use std::sync::Arc;
 
@@ -89,7 +89,7 @@ impl Source for NodeSource<'_> {
         }
         let group = id.number(STREAM_GROUPS);
         let node = self.leader(group)?;
-        let confirmed = self.ask(node, |token| Input::ConfirmLeader { token, group: GroupId(group) });
+        let confirmed = self.ask(node, |token| Input::request(token, request::ConfirmLeader { group: GroupId(group) }));
         let leader = self.cluster.up.get(&node).filter(|_| matches!(confirmed, Some(Answer::Topology(Ok(_)))));
         leader.and_then(|leader| leader.threadless.core().position(group)).ok_or(Unavailable::NoLeader { group })
     }
@@ -100,7 +100,7 @@ impl Source for NodeSource<'_> {
         }
         let group = id.number(STREAM_GROUPS);
         let node = self.leader(group)?;
-        match self.ask(node, |token| Input::Pin { token, group: GroupId(group) }) {
+        match self.ask(node, |token| Input::request(token, request::Pin { group: GroupId(group) })) {
             Some(Answer::Pin(pin)) => Ok(Some(Box::new(pin?))),
             _ => Err(Unavailable::NoLeader { group }),
         }

@@ -14,6 +14,7 @@
 //! - [`text`]: text files with byte-order marks
 //! - [`clock`], [`random`]: time and entropy, real in production and simulated in tests
 //! - [`limits`]: the limits, each with its reason
+//! - [`invariant`]: how a state machine reports a broken invariant
 //! - [`planted`]: deliberate bugs that the simulator must find
 //!
 //! # Invariants
@@ -28,6 +29,7 @@ pub mod codec;
 pub mod digest;
 pub mod id;
 pub mod incarnation;
+pub mod invariant;
 pub mod limits;
 pub mod offset;
 pub mod planted;
@@ -39,5 +41,6 @@ pub use clock::{Clock, Millis};
 pub use digest::Digest;
 pub use id::{GroupId, NodeId, OwnerId};
 pub use incarnation::Incarnation;
+pub use invariant::Broken;
 pub use offset::Offset;
 pub use random::Random;

@@ -1,5 +1,7 @@
 //! The nodes of a cluster and the placement of its groups: a state machine of the control group.
 
+mod invariants;
+
 use crate::partition::{Lineage, PartitionId};
 use crate::peers::Peers;
 use crate::placement::{REPLICAS, rebalance};

@@ -4,6 +4,7 @@
 //! each `Ready`: it persists a batch, sends messages and applies committed entries.
 
 mod cluster;
+mod invariants;
 
 use crate::entry::{Base, ConfState, ENTRY_HEADER_BYTES, Entry, EntryKind, HardState};
 use crate::log::{Archive, MemoryLog};
@@ -142,6 +143,10 @@ pub struct Group {
     withheld: Vec<Entry>,
     /// The batch that stores that commit index.
     batch_membership: u64,
+    /// The latest term and vote that were handed out for storage.
+    vote_submitted: (u64, u64),
+    /// The commit index when the members last changed. Other voters may have committed the entries up to it.
+    commit_at_membership: u64,
 }
 
 impl Group {
@@ -215,6 +220,8 @@ impl Group {
             snapshot_needed: None,
             withheld: Vec::new(),
             batch_membership: 0,
+            vote_submitted: (base.hard_state.term, base.hard_state.vote),
+            commit_at_membership: 0,
         };
         group.update_role_state();
         Ok(group)
@@ -411,6 +418,9 @@ impl Group {
             let commit_max = entries.first().map_or(u64::MAX, |first| first.index - 1);
             let commit = self.hard_state.commit.min(commit_max);
             let hard_state = dirty.then_some(HardState { commit, ..self.hard_state });
+            if let Some(state) = hard_state {
+                self.vote_submitted = (state.term, state.vote);
+            }
             ready.batch = Some(Batch { number: self.batch_latest, hard_state, entries });
             self.batches.push_back(self.batch_latest);
         }

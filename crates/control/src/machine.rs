@@ -1,5 +1,7 @@
 //! The control plane's state machine: applies the commands that change API keys, accounts and plans.
 
+mod invariants;
+
 use crate::command::{Command, CreateAccount, CreateKey, Operation, PatchAccount, PlanChanges};
 use crate::credential::{KeyId, SqsCredential};
 use crate::limits::{

@@ -14,10 +14,11 @@ use crate::open::{OpenError, Opened, open};
 use crate::problems::{self, NodeFacts, ObjectStoreFacts, ServiceFacts};
 use crate::scrub::{Faults, scrub_group};
 use crate::shard::{
-    Answer, Input, Job, Load, Now, ObjectLocated, OpenExport, Output, Packet, ReadLocated, ShardCore, Token,
+    Answer, CheckedUpTo, Input, Job, Load, Now, ObjectLocated, OpenExport, Output, Packet, ReadLocated, ShardCore,
+    Token,
 };
 use bytes::Bytes;
-use highwater_base::{GroupId, Millis, Random};
+use highwater_base::{Broken, GroupId, Millis, Random};
 use highwater_control::View;
 use highwater_disk::{Disk, File};
 use highwater_peer::generation::Generations;
@@ -41,6 +42,7 @@ pub struct ThreadlessNode<T> {
     checkpoints: VecDeque<(GroupId, Checkpoint)>,
     loads: VecDeque<(GroupId, Load)>,
     loads_held: bool,
+    checked: CheckedUpTo,
     packets: Vec<(u64, Packet)>,
     jobs: VecDeque<Job>,
     cleanups: Vec<Cleanup>,
@@ -104,6 +106,7 @@ impl<T: Token> ThreadlessNode<T> {
             checkpoints: VecDeque::new(),
             loads: VecDeque::new(),
             loads_held: false,
+            checked: CheckedUpTo::new(),
             packets: Vec::new(),
             jobs: VecDeque::new(),
             cleanups: Vec::new(),
@@ -208,6 +211,14 @@ impl<T: Token> ThreadlessNode<T> {
         if !self.loads_held {
             self.load();
         }
+    }
+
+    /// Checks the WAL, the core, each replica, and each state machine that has applied an entry since the last call.
+    /// # Errors
+    /// The first invariant that does not hold.
+    pub fn check_invariants(&mut self) -> Result<(), Broken> {
+        self.log.check_invariants()?;
+        self.core.check_invariants(&mut self.checked)
     }
 
     /// Sets whether index lookups wait for [`Self::load`].

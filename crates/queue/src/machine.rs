@@ -11,6 +11,7 @@ mod checkpoint;
 mod expire;
 mod export;
 mod import;
+mod invariants;
 mod lookup;
 mod manage;
 mod messages;

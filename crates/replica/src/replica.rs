@@ -4,6 +4,8 @@
 //! messages of older epochs, which fences the old primary. The new primary *inherits* the entries that earlier epochs
 //! left in its log. See `docs/internals/spools.md`.
 
+mod invariants;
+
 use crate::follower::Follower;
 use crate::log::{Log, PendingBatch};
 use crate::message::{Append, Body, EntryId, Message};

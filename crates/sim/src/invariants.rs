@@ -159,6 +159,8 @@ pub enum Invariant {
     SequenceHasNoGap,
     /// An acknowledged blob keeps its bytes until its last record is deleted.
     BlobsAreReadable,
+    /// Each state machine passes its own `check_invariants` after every step.
+    StateIsConsistent,
 }
 
 impl Invariant {
@@ -185,6 +187,7 @@ impl Invariant {
             Self::IdleBackupIsSilent => "an idle server calls its bucket only for the daily cleanup",
             Self::SequenceHasNoGap => "only a restore skips firehose sequence numbers",
             Self::BlobsAreReadable => "an acknowledged blob can be downloaded with its bytes",
+            Self::StateIsConsistent => "each state machine keeps its own invariants",
             Self::OneLease => "a message has at most one live lease",
             Self::QueueIsFound => "an existing queue is never reported as missing",
             Self::OneQueuePerName => "a name has one queue, which the control group lists",

@@ -24,7 +24,7 @@
 //! # Invariants
 //! One seed gives one run: nothing here, and nothing that runs here, reads a clock, draws entropy of its own or depends on
 //! an order of addresses or hashes. The PDS's blocking code has threads, but only one thread runs at a time.
-//! The oracle sees what clients see, and no internal state.
+//! The oracle sees what clients see, and no internal state. The state machines check that themselves: see [`detection`].
 //!
 //! This crate's tests enable `highwater-base/planted` to plant one bug in their own thread. Only dev-dependencies
 //! enable that feature, so a build without tests contains no planted bug.
@@ -36,6 +36,7 @@ pub mod clients;
 pub mod cluster;
 mod compat;
 pub mod database;
+pub mod detection;
 pub mod exchange;
 pub mod faults;
 pub mod invariants;

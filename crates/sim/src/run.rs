@@ -5,6 +5,7 @@
 //!
 //! The *world* is the whole simulated system: the server, its clients, the SQLite processes and the network.
 
+use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::message::Party;
 use crate::server::CrashKind;
@@ -112,6 +113,7 @@ fn run_steps(world: &mut World) -> Checked {
             break;
         }
     }
+    begin_final_check();
     heal(world);
     converge(world)?;
     restart_idle_databases(world)?;

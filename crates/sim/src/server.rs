@@ -2,6 +2,7 @@
 //!
 //! A *turn* is one iteration of the node's event loop. A *token* matches a reply to its request.
 
+use crate::detection::assert_state;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::swarm::Swarm;
 use highwater_base::random::SplitMix;
@@ -134,6 +135,10 @@ impl Server {
             self.check_groups()?;
         }
         Ok(Ok(()))
+    }
+
+    pub(crate) fn check_invariants(&mut self) -> Checked {
+        self.node.as_mut().map_or(Ok(()), |node| assert_state(node.check_invariants()))
     }
 
     fn check_groups(&self) -> Checked {

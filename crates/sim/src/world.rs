@@ -299,6 +299,7 @@ impl World {
         if let Some(crash_kind) = self.server.pending_crash() {
             return self.handle_server_crash(crash_kind, "its disk or its log failed");
         }
+        self.server.check_invariants()?;
         let answers = self.server.answers();
         self.handle_server_replies(answers)?;
         if self.server.has_unsynced_appends() && !self.sync_due {

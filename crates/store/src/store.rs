@@ -5,6 +5,7 @@
 //! in the index on disk.
 
 mod checkpoints;
+mod invariants;
 
 use crate::checkpoint::LogExtents;
 use crate::extent::{self, FileExtent, LogExtent};

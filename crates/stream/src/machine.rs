@@ -20,6 +20,7 @@ mod chunk;
 mod eviction;
 mod expiry;
 mod fork;
+mod invariants;
 mod load;
 mod lookup;
 mod read;

@@ -3,6 +3,8 @@
 //!
 //! Applying a record does no I/O. It returns `Effect`s, which tell the caller what to append to the store or release.
 
+mod invariants;
+
 use crate::account::{Account, AccountId, Extent};
 use crate::blob::{Blobs, Change, Usage};
 use crate::events::Events;

@@ -33,6 +33,7 @@ impl Group {
         state.voters.sort_unstable();
         state.learners.sort_unstable();
         self.raw.mut_store().set_conf_state(state);
+        self.commit_at_membership = self.raw.raft.raft_log.committed;
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Follower && !raft.promotable() {
             raft.become_follower(raft.term, 0);

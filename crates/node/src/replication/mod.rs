@@ -7,6 +7,7 @@ pub(crate) mod raft;
 
 use crate::api::Durability;
 use bytes::Bytes;
+use highwater_base::Broken;
 use highwater_cluster::{Peers, Placement, ReplicaId, ReplicaReport, Spool};
 use highwater_consensus::{Base, Entry, RaftStatus, Ready};
 
@@ -86,6 +87,9 @@ pub(crate) trait Replication: Send {
     /// The snapshot metadata that a checkpoint at the last applied entry stores.
     fn base(&self) -> Base;
     fn unapplied(&self) -> Vec<Entry>;
+    fn check_invariants(&self) -> Result<(), Broken> {
+        Ok(())
+    }
     fn needs_snapshot(&self) -> bool;
     /// Whether its store must be kept for the operator when a snapshot replaces it.
     fn holds_lost_writes(&self) -> bool {

@@ -4,7 +4,7 @@
 use super::{ClusterView, MembershipError, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
-use highwater_base::wire;
+use highwater_base::{Broken, wire};
 use highwater_cluster::{ReplicaId, ReplicaReport};
 use highwater_consensus::{Base, Entry, RaftStatus, Ready};
 use highwater_replica::{Directive, Message, SpoolCopy};
@@ -123,6 +123,10 @@ impl Replication for PrimaryCopy {
 
     fn unapplied(&self) -> Vec<Entry> {
         self.copy.unapplied()
+    }
+
+    fn check_invariants(&self) -> Result<(), Broken> {
+        self.copy.check_invariants()
     }
 
     fn needs_snapshot(&self) -> bool {

@@ -4,7 +4,7 @@
 use super::{ClusterView, MembershipError, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
-use highwater_base::NodeId;
+use highwater_base::{Broken, NodeId};
 use highwater_cluster::membership::{Leader, Step};
 use highwater_cluster::{Placement, ReplicaId, ReplicaReport};
 use highwater_consensus::{Base, Entry, Group, MembershipChange, Message, RaftStatus, Ready, Role, StepError};
@@ -208,6 +208,10 @@ impl Replication for Raft {
 
     fn unapplied(&self) -> Vec<Entry> {
         self.group.unapplied()
+    }
+
+    fn check_invariants(&self) -> Result<(), Broken> {
+        self.group.check_invariants()
     }
 
     fn needs_snapshot(&self) -> bool {

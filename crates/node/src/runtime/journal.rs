@@ -166,6 +166,8 @@ impl Journal {
     pub fn persisted(&mut self, submitted: &SubmittedBatch, locations: &[Location]) {
         assert!(submitted.end <= self.next, "a persisted batch was never handed to the WAL");
         assert!(submitted.end >= self.durable, "batches must be persisted in order");
+        let next_index = self.applied + self.unapplied.len() as u64 + 1;
+        assert!(submitted.first <= next_index, "after a gap, entries would get the bytes of others");
         let first_position = submitted.end - submitted.entries as u64;
         let entry_locations = &locations[submitted.frames - submitted.entries..];
         for (offset, &location) in (0..).zip(entry_locations) {
@@ -205,6 +207,11 @@ impl Journal {
             Some(stored) => window.entries.push_back((entry.term, stored)),
             None => window.base = (entry.index, entry.term),
         }
+    }
+
+    /// The index of the last applied entry.
+    pub fn last_applied(&self) -> u64 {
+        self.applied
     }
 
     /// The durable entries that are not applied.

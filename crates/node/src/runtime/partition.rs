@@ -170,10 +170,12 @@ impl<T> Partition<T> {
         compaction_bytes_max: u64,
         with_history: bool,
     ) -> Output<T> {
+        assert!(self.is_running(), "a stopped partition may have applied part of an entry");
         self.pins_running.append(&mut self.pins);
         let position = self.journal.resume_position();
         let history = with_history.then(|| self.journal.history.clone());
         let meta = Meta { base: self.replication.base(), machine, replica: self.replica, position, history };
+        assert_eq!(meta.base.index, self.journal.last_applied(), "a checkpoint must name the entry that it ends with");
         self.checkpoint.begin(position, self.journal.unapplied().front().map(|stored| stored.location.segment));
         Output::Checkpoint(
             self.id,
@@ -194,6 +196,7 @@ impl<T> Partition<T> {
         };
         let Some((position, log_bytes)) = self.checkpoint.succeeded() else { return };
         tracing::debug!(event = "checkpoint_ended", group = %self.owner, applied = done.applied(), log_bytes, "checkpoint finished");
+        assert!(position <= self.journal.durable, "the WAL must keep frames that no checkpoint holds");
         self.compacted_bytes += done.copied_bytes();
         let reclaim = self.store.finish_checkpoint(done);
         for token in self.pins_running.drain(..) {

@@ -11,7 +11,7 @@ use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::Request;
 use crate::runtime::service::{Applied, Context, Service};
 use bytes::Bytes;
-use highwater_base::NodeId;
+use highwater_base::{Broken, NodeId};
 use highwater_cluster::election::Elections;
 use highwater_cluster::lease::Granter;
 use highwater_cluster::spool::REPLICAS_MAX;
@@ -53,6 +53,11 @@ fn can_revoke(operation: &Operation, before: &View) -> bool {
 }
 
 impl ControlState {
+    pub fn check_invariants(&self) -> Result<(), Broken> {
+        self.keys.check_invariants()?;
+        self.topology.check_invariants()
+    }
+
     /// The `numReplicas` that an account's default spool should have, given enough nodes. A deleted account wants none.
     pub fn wanted_replicas(&self, account: &str) -> usize {
         let view = self.keys.view();

@@ -108,7 +108,7 @@ impl<T: Token> ShardCore<T> {
         if self.aggregates.stale { self.find_segment_oldest() } else { self.aggregates.segment_oldest }
     }
 
-    fn count_live_reads(&self) -> usize {
+    pub(super) fn count_live_reads(&self) -> usize {
         self.slots.values().filter_map(Slot::service).map(|service| service.waiting().0).sum()
     }
 

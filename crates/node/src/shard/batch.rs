@@ -36,7 +36,15 @@ impl<T: Token> ShardCore<T> {
                 if overlap {
                     self.turn_groups(now, out);
                 }
-                let Some(batch) = self.in_flight.take() else { return };
+                let Some(batch) = self.in_flight.take() else {
+                    assert!(self.failed.is_some(), "the WAL completed a batch that was not in flight");
+                    return;
+                };
+                assert_eq!(
+                    locations.len(),
+                    batch.frames.len(),
+                    "the WAL completed another batch than the one in flight"
+                );
                 self.full = None;
                 if overlap {
                     self.submit(out);

@@ -15,6 +15,7 @@ mod compaction;
 mod divergence;
 mod health;
 mod history;
+mod invariants;
 pub(crate) mod pds;
 mod position;
 mod rebuild;
@@ -34,6 +35,7 @@ pub use crate::runtime::load::Load;
 pub use crate::runtime::proposal::{Proposal, WriteTarget};
 pub use crate::runtime::request;
 
+pub(crate) use invariants::CheckedUpTo;
 pub use recover::{Recovery, bootstrap};
 pub(crate) use recover::{begin_group, check_no_wal_gap, open_group, replay};
 pub(crate) use salvage::{checkpoint_spools, salvage_spools};

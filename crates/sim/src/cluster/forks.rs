@@ -9,6 +9,7 @@
 use super::manifests::Manifests;
 use super::streams::read;
 use super::world::{Cluster, STREAM_GROUPS, Workload};
+use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset, Random as _};
@@ -331,6 +332,7 @@ impl Workload for Forks {
     }
 
     fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        begin_final_check();
         // Long enough for pending forks to time out and for deleted sources to audit their holds.
         cluster.run_for(32_000, self)?;
         self.stopped = true;

@@ -7,6 +7,7 @@
 use super::faults::{cut_all_power, heal};
 use super::pds_server::{PdsEvent, Session};
 use super::world::{Cluster, DATA, PDS, Workload};
+use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::pds::clients::Clients;
 use crate::pds::convergence::{Driver, converge, settle};
@@ -244,6 +245,7 @@ impl Workload for Pds {
     }
 
     fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        begin_final_check();
         self.is_paused = true;
         settle(&mut Running(cluster, self))?;
         if self.clients.host.as_ref().is_some_and(has_unannounced_changes) {

@@ -6,6 +6,7 @@
 
 use super::faults::{change_topology, heal, isolate};
 use super::world::{Cluster, Workload, spool_partition};
+use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
@@ -292,6 +293,7 @@ impl Workload for Queues {
     }
 
     fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        begin_final_check();
         self.stopped = true;
         cluster.run_for(4_000, self)?;
         for id in [2, 1] {

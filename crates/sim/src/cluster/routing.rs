@@ -9,6 +9,7 @@ mod ledger;
 use super::faults::change_topology;
 use super::routed_calls::{Call, CallingNode, Progress};
 use super::world::{Cluster, Workload, spool_partition};
+use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
@@ -404,6 +405,7 @@ impl Workload for Routing {
     }
 
     fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        begin_final_check();
         self.clients_run = false;
         // Long enough for every late request to arrive.
         let mut quiet_seconds = 0;

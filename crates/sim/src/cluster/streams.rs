@@ -2,6 +2,7 @@
 //! history per stream. A *token* is a request's unique ID.
 
 use super::world::{Cluster, EPOCH, STREAM_GROUPS, Workload};
+use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, hold};
 use bytes::Bytes;
 use highwater_base::{Incarnation, Millis, Offset, Random as _};
@@ -107,6 +108,7 @@ impl Workload for Streams {
     }
 
     fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        begin_final_check();
         self.stopped = true;
         cluster.run_for(2_000, self)?;
         let mut bytes = [0; STREAM_GROUPS as usize];

@@ -7,6 +7,7 @@
 use super::impairments::Impairments;
 use super::pds_server::PdsServers;
 use super::snapshot::{Snapshot, scrub};
+use crate::detection::assert_state;
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::schedule::Schedule;
 use crate::trace::Trace;
@@ -414,6 +415,7 @@ impl Cluster {
         hold(Invariant::Heals, process.threadless.failed().is_none(), || {
             format!("node {node}: {:?}", process.threadless.failed())
         })?;
+        assert_state(process.threadless.check_invariants())?;
         let (packets, mut voted) = (process.threadless.packets(), false);
         let answers = Vec::from_iter(process.answers.drain(..).chain(process.threadless.answers()));
         if process.threadless.appends_waiting() > 0 && !std::mem::replace(&mut process.syncing, true) {

@@ -8,6 +8,7 @@
 mod database;
 pub(crate) mod spool;
 
+use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, hold};
 use crate::run::{Failure, Report};
 use crate::trace::Trace;
@@ -374,6 +375,7 @@ impl World {
 
     /// One machine keeps the database open. After a while the queues accept everything.
     fn heal(&mut self) -> Checked {
+        begin_final_check();
         let site_id = self.pick(2);
         for _ in 0..BLOCKED_QUEUE_STEPS {
             self.now_ms += 500;

@@ -1,6 +1,7 @@
 //! The queues of the outbox simulation: the production state machine of a spool (a log that holds queues), with a check
 //! that it stores each outbox row once and in order.
 
+use crate::detection::assert_state;
 use crate::invariants::{Checked, Invariant, hold};
 use bytes::Bytes;
 use highwater_base::Millis;
@@ -91,6 +92,7 @@ impl Spool {
             Ok(other) => unreachable!("{other:?}"),
             Err(error) => return Ok(Err(error)),
         };
+        assert_state(self.machine.check_invariants())?;
         let mut duplicates = 0;
         for ((row, job), (_, is_duplicate)) in jobs.iter().zip(sent) {
             if is_duplicate {

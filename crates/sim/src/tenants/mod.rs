@@ -8,6 +8,7 @@ mod service;
 mod tenant;
 
 use crate::database::{Context, Database};
+use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, hold};
 use crate::oracle::Oracle;
 use crate::run::{Failure, Report};
@@ -221,6 +222,7 @@ impl World {
 
     /// Ends the faults, and returns the number of commits.
     fn heal(&mut self) -> Checked<u64> {
+        begin_final_check();
         self.trace.note(self.now_ms, format_args!("the faults are over"));
         self.service.set_link(Link::Up)?;
         self.service.spool.create("late");

@@ -107,6 +107,7 @@ impl Service {
         for _ in 0..10 {
             self.server.turn();
             self.server.sync();
+            self.server.check_invariants()?;
             if let Some((_, answer)) = self.server.answers().into_iter().find(|(token, _)| *token == TOKEN) {
                 return Ok(answer);
             }

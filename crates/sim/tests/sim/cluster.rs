@@ -3,8 +3,9 @@
 //! A *coverage event* is a situation that the runs must reach, such as a power cut. `HIGHWATER_SIM_CLUSTER_SEEDS` sets
 //! how many seeds run, and `HIGHWATER_SIM_CLUSTER_SEED` replays one.
 
+use crate::planted::search;
 use crate::worlds::{Run, parse_corpus};
-use highwater_base::planted::{Bug, plant};
+use highwater_base::planted::Bug;
 use highwater_sim::Invariant::{self, *};
 use highwater_sim::cluster::{
     Branches, Forks, Queues, Streams, run, run_dismissal, run_failovers, run_growth, run_impaired, run_isolation,
@@ -87,13 +88,8 @@ pub fn replay(run: Run, corpus: &str) {
 /// Enables `bug`, and checks that some seed violates an invariant in `detected_by` and passes without the bug. The
 /// search begins at `first`, a seed that is known to find the bug, to keep the test short.
 pub fn assert_detected(run: Run, bug: Bug, first: u64, detected_by: &[Invariant]) {
-    plant(Some(bug));
     // A bug can also break other invariants, which does not show that these work.
-    let mut failures = (first..first + SEARCH_SEEDS_MAX).filter_map(|seed| run(seed, false).err());
-    let failure = failures.find(|failure| detected_by.contains(&failure.violation.invariant));
-    plant(None);
-    let failure = failure.unwrap_or_else(|| panic!("{bug:?} was not found"));
-    println!("{bug:?}: seed {} broke {}", failure.seed, failure.violation);
+    let failure = search(run, bug, first..first + SEARCH_SEEDS_MAX, |broken| detected_by.contains(&broken));
     if failure.seed > first + 10 {
         // The harness captures `eprintln!`, and would hide this from a passing run.
         writeln!(std::io::stderr(), "slow search: start {bug:?} at seed {}", failure.seed).expect("written");

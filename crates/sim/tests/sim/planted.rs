@@ -1,9 +1,27 @@
 //! Tests the simulator itself with *planted* bugs, which a test switches on in the production code. Each must be found
 //! within its budget of seeds, and the same seed must pass without it.
 
-use crate::worlds::{PDS, STREAMS, World};
+use crate::worlds::{PDS, Run, STREAMS, World};
 use highwater_base::planted::{Bug, plant};
-use highwater_sim::Invariant;
+use highwater_sim::{Failure, Invariant, cluster, detection};
+use std::io::Write as _;
+use std::ops::Range;
+
+/// Plants a bug, and returns the first failure that breaks a wanted invariant. Prints what noticed the bug first.
+pub fn search(run: Run, bug: Bug, seeds: Range<u64>, is_wanted: impl Fn(Invariant) -> bool) -> Box<Failure> {
+    plant(Some(bug));
+    let found = seeds.clone().find_map(|seed| {
+        let (result, detector) = detection::watch(|| run(seed, false));
+        let failure = result.err().filter(|failure| is_wanted(failure.violation.invariant))?;
+        Some((failure, detector))
+    });
+    plant(None);
+    let (failure, detector) = found.unwrap_or_else(|| panic!("{bug:?} was not found in the seeds {seeds:?}"));
+    println!("{bug:?}: seed {} broke {}", failure.seed, failure.violation);
+    // The harness captures `eprintln!`, and would hide this from a passing run.
+    std::io::stderr().write_all(format!("planted {bug:?}: caught by {detector}\n").as_bytes()).expect("written");
+    failure
+}
 
 pub fn assert_detected(world: &World, bug: Bug, seeds_max: u64, detected_by: &[Invariant]) {
     assert_detected_from(world, bug, 1, seeds_max, detected_by);
@@ -12,11 +30,7 @@ pub fn assert_detected(world: &World, bug: Bug, seeds_max: u64, detected_by: &[I
 /// Plants a bug and runs seeds from `first`. A seed within the budget must violate one of these invariants, and must pass
 /// without the bug.
 fn assert_detected_from(world: &World, bug: Bug, first: u64, seeds_max: u64, detected_by: &[Invariant]) {
-    plant(Some(bug));
-    let failure = (first..first + seeds_max).find_map(|seed| (world.run)(seed, false).err());
-    plant(None);
-    let Some(failure) = failure else { panic!("{bug:?} was not found in {seeds_max} seeds") };
-    println!("{bug:?}: seed {} broke {}", failure.seed, failure.violation);
+    let failure = search(world.run, bug, first..first + seeds_max, |_| true);
     assert!(detected_by.contains(&failure.violation.invariant), "{bug:?} was found by accident: {failure}");
     world.run_checked(failure.seed, false);
 }
@@ -24,11 +38,16 @@ fn assert_detected_from(world: &World, bug: Bug, first: u64, seeds_max: u64, det
 /// If no `synced()` confirmed the missing commits, the bug shows only later, as a broken stream. Those seeds are skipped.
 #[test]
 fn an_owner_without_a_confirmed_commit_is_found() {
-    plant(Some(Bug::ClaimOverGap));
-    let mut failures = (1..200).filter_map(|seed| (STREAMS.run)(seed, false).err());
-    let failure = failures.find(|failure| failure.violation.invariant == Invariant::OwnersHaveSynced);
+    let failure = search(STREAMS.run, Bug::ClaimOverGap, 1..200, |broken| broken == Invariant::OwnersHaveSynced);
+    STREAMS.run_checked(failure.seed, false);
+}
+
+#[test]
+fn a_failed_assertion_ends_an_ordinary_run() {
+    plant(Some(Bug::MinorityCommit));
+    let result = cluster::run::<cluster::Streams>(1, false);
     plant(None);
-    STREAMS.run_checked(failure.expect("a seed finds it").seed, false);
+    assert_eq!(result.expect_err("the bug is found").violation.invariant, Invariant::StateIsConsistent);
 }
 
 /// A test for each fault: its world, the fault, the budget in seeds, and the invariants that detect it.

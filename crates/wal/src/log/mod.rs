@@ -5,6 +5,7 @@
 //! log, which then accepts nothing more.
 
 mod append;
+mod invariants;
 mod open;
 mod reclaim;
 #[cfg(test)]

@@ -100,12 +100,14 @@ impl Spool {
             };
         }
         for machine in [&mut self.primary, &mut self.copy] {
+            assert_eq!(machine.check_invariants(), Ok(()));
             let before = machine.fingerprint();
             *machine = Machine::load(&meta).expect("its own");
             for (object, state) in &self.objects {
                 machine.load_object(*object, state).expect("its own");
             }
             assert_eq!(machine.fingerprint(), before);
+            assert_eq!(machine.check_invariants(), Ok(()));
         }
         self.epoch = self.epoch.checked_add(1).expect("few failovers");
         let key = *blake3::hash(&[self.seed, self.epoch]).as_bytes();

@@ -12,6 +12,7 @@ use crate::data_dir::member::{self, Member};
 use crate::data_dir::restore_marker::{self, Mark};
 use crate::data_dir::rotation;
 use crate::open::{OpenError, finish_snapshot_installs, log_options};
+use crate::runtime::error::PartitionError;
 use crate::runtime::meta::Meta;
 use crate::runtime::replay::{Opener, Replay};
 use crate::runtime::stores::{DIVERGENT, Stores, divergent_name};
@@ -129,7 +130,7 @@ struct Survivor {
     opener: Opener,
     recovered: Recovered,
     /// Each replica, or why it does not open.
-    replicas: BTreeMap<u32, Result<Replica, String>>,
+    replicas: BTreeMap<u32, Result<Replica, PartitionError>>,
     /// The spools that its control replica knows.
     spools: Spools,
     /// The lineage of the PDS that its control replica knows, and that of its own PDS replica.
@@ -276,10 +277,10 @@ impl Survivor {
 
 impl Replica {
     /// Reads and verifies every block of a replica.
-    fn check(replay: &Replay, wal: &LogReader) -> Result<Self, String> {
+    fn check(replay: &Replay, wal: &LogReader) -> Result<Self, PartitionError> {
         let Replay { store, log, journal, begun, .. } = replay;
         if !begun {
-            return Err("its checkpoint is missing".to_owned());
+            return Err(PartitionError::MissingCheckpoint);
         }
         let reader = store.reader(wal.clone());
         let mut faults = Vec::new();
@@ -357,7 +358,7 @@ impl Step {
             (Some((at, best)), _) => {
                 (Source::Replica { node: survivors[at].cluster.node.0, index: best.end.1 }, Some(at))
             }
-            (None, Some(Err(reason))) => (Source::Corrupt { reason: reason.clone() }, Some(0)),
+            (None, Some(Err(reason))) => (Source::Corrupt { reason: reason.to_string() }, Some(0)),
             (None, _) => (Source::Empty, None),
         };
         let mut skipped = Vec::new();
@@ -365,7 +366,7 @@ impl Step {
         for (at, survivor) in survivors.iter().enumerate().filter(|(at, _)| Some(*at) != from) {
             let reason = match (survivor.replicas.get(&number), best) {
                 (None, _) => continue,
-                (Some(Err(reason)), _) => reason.clone(),
+                (Some(Err(reason)), _) => reason.to_string(),
                 (Some(Ok(replica)), None) if replica.end.1 == 1 => continue,
                 (Some(Ok(_)), None) => "the recovered control group does not list this spool".to_owned(),
                 (Some(Ok(replica)), Some((_, best))) => match &replica.fault {
@@ -419,7 +420,7 @@ impl Plan {
         let lineage = survivors[control].cluster_lineage;
         for survivor in survivors.iter_mut().filter(|one| lineage != Lineage::NONE && one.own_lineage != lineage) {
             if let Some(replica @ Ok(_)) = survivor.replicas.get_mut(&pds) {
-                *replica = Err("it is from before a restore of the PDS".to_owned());
+                *replica = Err(PartitionError::OlderLineage);
             }
         }
         let has_pds = best_replica(&survivors, pds).is_some();

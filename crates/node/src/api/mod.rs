@@ -10,6 +10,7 @@ pub(crate) mod offsite;
 pub(crate) mod pds;
 mod problem;
 pub(crate) mod queue;
+mod retirement;
 pub mod route;
 mod scrub;
 pub(crate) mod snapshot;
@@ -21,6 +22,7 @@ pub use highwater_peer::Dismissal;
 pub use offload::{ColdOptions, ColdStatus, OFFLOAD_INTERVAL_MS};
 pub use offsite::OffsiteStatus;
 pub use problem::{Loss, LossEffect, Problem, Severity};
+pub use retirement::Retirement;
 pub use scrub::{ScrubPass, ScrubStatus, StorageFault};
 
 use bytes::Bytes;

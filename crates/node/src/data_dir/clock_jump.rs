@@ -45,9 +45,11 @@ impl ClockJump {
         };
         let mut bytes = vec![0; file.length()?.min(BYTES as u64 + 1) as usize];
         file.read_exact_at(&mut bytes, 0)?;
-        let invalid = |why: String| io::Error::other(format!("{why}. Check the system clock, then delete the file"));
+        let invalid = |why: small_file::RecordError| {
+            io::Error::other(format!("{why}. Check the system clock, then delete the file"))
+        };
         let mut reader = small_file::checked(MAGIC, VERSION, &bytes.into()).map_err(invalid)?;
-        let mut field = || reader.u64().map(Millis).map_err(|error| invalid(error.to_string()));
+        let mut field = || reader.u64().map(Millis).map_err(|error| invalid(error.into()));
         Ok(Some(Self { time: field()?, system_time: field()? }))
     }
 

@@ -8,10 +8,10 @@
 //! identity file, so that a backup copied over the existing files is detected too.
 
 use crate::data_dir::cluster_file::{ClusterFile, ClusterFileError};
-use crate::data_dir::small_file::write;
+use crate::data_dir::small_file::{self, write};
 use bytes::Bytes;
 use highwater_base::Random;
-use highwater_base::codec::{DecodeError, Reader, Writer};
+use highwater_base::codec::Writer;
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -140,7 +140,7 @@ impl Mark {
         let Some(bytes) = read(disk, &path).map_err(failed(&path))? else { return Ok(None) };
         match decode(MAGIC_MARK, bytes) {
             Ok(nonce) => Ok(Some(Self { nonce })),
-            Err(reason) => Err(RestoredError::Mark { path, reason }),
+            Err(reason) => Err(RestoredError::Mark { path, reason: reason.to_string() }),
         }
     }
 
@@ -211,26 +211,14 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Bytes>> {
 fn encode(magic: &[u8; 8], number: u64) -> Vec<u8> {
     let mut writer = Writer::new();
     writer.raw(magic).u16(VERSION).u64(number);
-    let mut bytes = writer.into_vec();
-    let digest = blake3::hash(&bytes);
-    bytes.extend_from_slice(digest.as_bytes());
-    bytes
+    small_file::with_digest(writer)
 }
 
-fn decode(magic: &[u8; 8], bytes: Bytes) -> Result<u64, String> {
-    let corrupt = || "the file is corrupt".to_owned();
-    let body = bytes.len().checked_sub(blake3::OUT_LEN).ok_or_else(corrupt)?;
-    if bytes.get(..magic.len()) != Some(&magic[..]) || blake3::hash(&bytes[..body]).as_bytes()[..] != bytes[body..] {
-        return Err(corrupt());
-    }
-    let number = |mut reader: Reader| match reader.u16()? {
-        VERSION => {
-            let number = reader.u64()?;
-            reader.finish().map(|()| number)
-        }
-        version => Err(DecodeError::Version(version)),
-    };
-    number(Reader::new(bytes.slice(magic.len()..body))).map_err(|error| error.to_string())
+fn decode(magic: &[u8; 8], bytes: Bytes) -> Result<u64, small_file::RecordError> {
+    let mut reader = small_file::checked(magic, VERSION, &bytes)?;
+    let number = reader.u64()?;
+    reader.finish()?;
+    Ok(number)
 }
 
 #[cfg(test)]

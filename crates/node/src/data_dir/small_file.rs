@@ -1,10 +1,21 @@
 //! Small checksummed files that are replaced atomically.
 
 use bytes::Bytes;
-use highwater_base::codec::{Reader, Writer};
+use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_disk::{Disk, OpenMode};
 use std::io;
 use std::path::Path;
+
+/// Why a checksummed record cannot be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RecordError {
+    #[error("the file is corrupt")]
+    Corrupt,
+    #[error("unsupported format version {0}; use the Highwater version that wrote it")]
+    Version(u16),
+    #[error(transparent)]
+    Fields(#[from] DecodeError),
+}
 
 /// A record's bytes, followed by their digest.
 pub(crate) fn with_digest(writer: Writer) -> Vec<u8> {
@@ -15,16 +26,16 @@ pub(crate) fn with_digest(writer: Writer) -> Vec<u8> {
 }
 
 /// The fields of such a record, if it has this magic and version and the digest is right.
-pub(crate) fn checked(magic: &[u8; 8], version: u16, bytes: &Bytes) -> Result<Reader, String> {
-    let corrupt = || "the file is corrupt".to_owned();
-    let body = bytes.len().checked_sub(blake3::OUT_LEN).filter(|body| *body >= magic.len()).ok_or_else(corrupt)?;
+pub(crate) fn checked(magic: &[u8; 8], version: u16, bytes: &Bytes) -> Result<Reader, RecordError> {
+    let body =
+        bytes.len().checked_sub(blake3::OUT_LEN).filter(|body| *body >= magic.len()).ok_or(RecordError::Corrupt)?;
     if bytes[..magic.len()] != magic[..] || blake3::hash(&bytes[..body]).as_bytes()[..] != bytes[body..] {
-        return Err(corrupt());
+        return Err(RecordError::Corrupt);
     }
     let mut reader = Reader::new(bytes.slice(magic.len()..body));
-    match reader.u16().map_err(|error| error.to_string())? {
+    match reader.u16()? {
         found if found == version => Ok(reader),
-        found => Err(format!("unsupported format version {found}")),
+        found => Err(RecordError::Version(found)),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Records and checks which cluster owns an object store. A cluster *claims* a store by writing a marker object with
 //! its cluster ID.
 
-use crate::data_dir::small_file::{checked, with_digest};
+use crate::data_dir::small_file::{RecordError, checked, with_digest};
 use bytes::Bytes;
 use highwater_base::codec::Writer;
 use highwater_store::cold::ChunkSource;
@@ -37,7 +37,7 @@ pub(crate) enum ClaimError {
     #[error("{0} is missing its marker object {NAME}; check that the location is correct and mounted")]
     Gone(String),
     #[error("cannot read its marker object {NAME}: {0}")]
-    Unreadable(String),
+    Unreadable(RecordError),
     #[error(transparent)]
     Tier(#[from] ColdError),
 }
@@ -57,10 +57,10 @@ pub(crate) fn encode(cluster_id: &str) -> Vec<u8> {
     with_digest(writer)
 }
 
-pub(crate) fn decode(bytes: &Bytes) -> Result<String, String> {
+pub(crate) fn decode(bytes: &Bytes) -> Result<String, RecordError> {
     let mut reader = checked(MAGIC, VERSION, bytes)?;
-    let cluster_id = reader.string().map_err(|error| error.to_string())?;
-    reader.finish().map_err(|error| error.to_string())?;
+    let cluster_id = reader.string()?;
+    reader.finish()?;
     Ok(cluster_id)
 }
 

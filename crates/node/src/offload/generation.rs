@@ -4,10 +4,10 @@
 //! of the original.
 
 use crate::data_dir::OpenError;
-use crate::data_dir::small_file::{checked, with_digest};
+use crate::data_dir::small_file::{RecordError, checked, with_digest};
 use bytes::Bytes;
 use highwater_base::Random;
-use highwater_base::codec::{DecodeError, Writer};
+use highwater_base::codec::Writer;
 use highwater_disk::{Disk, OpenMode};
 use highwater_store::GenerationId;
 use std::io;
@@ -46,7 +46,7 @@ impl GenerationFile {
         let mut bytes = vec![0; FILE_BYTES + 1];
         let length = file.read_at(&mut bytes, 0).map_err(failed)?;
         bytes.truncate(length);
-        let refused = |what: String| {
+        let refused = |what: RecordError| {
             OpenError::ObjectStore(format!(
                 "{}: {what}. This file identifies the directory's offloaded objects; restore it, or delete it to \
                  start a new generation that leaves them untouched",
@@ -73,14 +73,10 @@ impl GenerationFile {
         with_digest(writer)
     }
 
-    pub fn decode(bytes: Bytes) -> Result<Self, String> {
+    pub fn decode(bytes: Bytes) -> Result<Self, RecordError> {
         let mut reader = checked(MAGIC, VERSION, &bytes)?;
-        let mut fields = || {
-            let file = Self { id: GenerationId(reader.u64()?), mark: reader.u64()?, established: reader.bool()? };
-            Ok::<_, DecodeError>(file)
-        };
-        let file = fields().map_err(|error| error.to_string())?;
-        reader.finish().map_err(|error| error.to_string())?;
+        let file = Self { id: GenerationId(reader.u64()?), mark: reader.u64()?, established: reader.bool()? };
+        reader.finish()?;
         Ok(file)
     }
 }
@@ -111,7 +107,7 @@ mod tests {
         let mut later = golden[..golden.len() - blake3::OUT_LEN].to_vec();
         later[8] = 2;
         later.extend_from_slice(blake3::hash(&later).as_bytes());
-        assert!(GenerationFile::decode(later.into()).expect_err("a later version").contains("version 2"));
+        assert_eq!(GenerationFile::decode(later.into()), Err(RecordError::Version(2)));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::meta::Meta;
 use super::proposal::Proposal;
 use super::replay::Changes;
 use super::request::Failure;
-use crate::api::{GroupState, GroupStatus, StorageBytes, Unavailable};
+use crate::api::{GroupState, GroupStatus, Retirement, StorageBytes, Unavailable};
 use crate::replication::Replication;
 use highwater_base::{GroupId, OwnerId};
 use highwater_cluster::report::ReplicaReportV3;
@@ -38,7 +38,7 @@ impl<T> Waiting<T> {
 /// A replica that is closed as soon as its whole log is in a checkpoint.
 pub(crate) struct Leaving {
     /// The reason that the status reports once it is closed.
-    pub reason: &'static str,
+    pub reason: Retirement,
     /// The name under which the checkpoint is kept in `divergent/`.
     pub keep_as: Option<String>,
     /// Whether its replication has stopped.

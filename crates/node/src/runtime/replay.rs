@@ -97,7 +97,13 @@ impl Opener {
     }
 
     /// Opens the store in `directory`, or creates an empty one. With `adopt`, first records it as that replica's.
-    pub fn open(&self, number: u32, directory: PathBuf, adopt: Option<Meta>, retains: bool) -> Result<Replay, String> {
+    pub fn open(
+        &self,
+        number: u32,
+        directory: PathBuf,
+        adopt: Option<Meta>,
+        retains: bool,
+    ) -> Result<Replay, PartitionError> {
         let owner = self.stores.owner(number);
         let opening = Store::opening(Arc::clone(&self.stores.disk), &directory, owner, self.options(number))
             .map_err(PartitionError::OpenStore)?;
@@ -112,7 +118,7 @@ impl Opener {
             Some(Meta::decode(opening.meta().clone()).map_err(PartitionError::CorruptCheckpoint)?)
         };
         if stored.as_ref().map_or(0, |meta| meta.base.index) != opening.applied() {
-            return Err(format!("its checkpoint is corrupt: the metadata is not of entry {}", opening.applied()));
+            return Err(PartitionError::MetadataMismatch { applied: opening.applied() });
         }
         let adopted = adopt.is_some();
         let begun = adopted || stored.is_some();
@@ -144,13 +150,13 @@ impl Opener {
 
 impl Replay {
     /// Takes the next frame, in the order of the WAL.
-    pub fn take(&mut self, frame: ReplayedFrame) -> Result<(), String> {
+    pub fn take(&mut self, frame: ReplayedFrame) -> Result<(), PartitionError> {
         let ReplayedFrame { kind, position, location, payload, .. } = frame;
-        let corrupt = |error| format!("its WAL record at position {position} is corrupt: {error}");
+        let corrupt = |source| PartitionError::CorruptFrame { position, source };
         self.checkpoint.logged(location);
         self.begun |= kind == FRAME_BASE;
         if !self.begun {
-            return Err("its first WAL record is missing, and it has no checkpoint".to_owned());
+            return Err(PartitionError::MissingFirstRecord);
         }
         if position < self.start {
             return Ok(());
@@ -167,7 +173,7 @@ impl Replay {
                 journal.next_index = index.checked_add(1).filter(|_| journal.next - 1 == position);
                 // An entry that was only rewritten to a newer WAL segment must not truncate the entries after it.
                 if self.log.term(index) != Some(entry.term) {
-                    self.log.entry(entry).map_err(|error| error.to_string())?;
+                    self.log.entry(entry)?;
                     journal.store(index, Stored { position, location });
                 }
             }
@@ -178,9 +184,7 @@ impl Replay {
                     self.apply(&entry)?;
                 }
             }
-            other => {
-                return Err(format!("its WAL has a record of kind {other}, which needs a newer version of Highwater"));
-            }
+            other => return Err(PartitionError::UnknownFrame(other)),
         }
         Ok(())
     }
@@ -215,7 +219,7 @@ impl Replay {
     }
 
     /// Applies the whole log and makes `node` the only member, durably. For a restore or a forced recovery.
-    pub fn detach(&mut self, node: NodeId, wal: &LogReader) -> Result<(), String> {
+    pub fn detach(&mut self, node: NodeId, wal: &LogReader) -> Result<(), PartitionError> {
         self.apply_all()?;
         self.log = RecoveredLog::new(Base { conf_state: ConfState::lone(node), ..self.log.base().clone() });
         self.replica = ReplicaId(node.0);
@@ -224,13 +228,13 @@ impl Replay {
     }
 
     /// Stores everything that was applied.
-    pub fn write_checkpoint(&mut self, wal: &LogReader) -> Result<(), String> {
+    pub fn write_checkpoint(&mut self, wal: &LogReader) -> Result<(), PartitionError> {
         let (machine, changed) = self.machine.checkpoint();
         let base = self.log.base().clone();
         let history = self.stores_history.then(|| self.journal.history.clone());
         let meta = Meta { base, machine, replica: self.replica, position: self.journal.resume_position(), history };
         let done = self.store.begin_checkpoint(meta.base.index, meta.encode(), changed).run(wal);
-        drop(self.store.finish_checkpoint(done.map_err(|error| error.to_string())?));
+        drop(self.store.finish_checkpoint(done.map_err(|error| PartitionError::WriteCheckpoint(Box::new(error)))?));
         Ok(())
     }
 }

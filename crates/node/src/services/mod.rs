@@ -6,7 +6,7 @@ pub(crate) mod pds;
 pub(crate) mod queues;
 pub(crate) mod streams;
 
-use crate::api::GroupState;
+use crate::api::{GroupState, Retirement};
 use crate::data_dir::restore_marker::Mark;
 use crate::replication::Replication;
 use crate::replication::primary_copy::PrimaryCopy;
@@ -35,7 +35,7 @@ pub(crate) enum Slot<T> {
     Queues(Box<queues::Queues<T>>),
     Pds(Box<Pds<T>>),
     /// Not open. Its files are kept until a snapshot replaces them.
-    Down(GroupState),
+    Down(GroupState, Option<Retirement>),
 }
 
 /// Loads the machine that a partition runs.
@@ -57,6 +57,20 @@ pub(crate) fn load(
 }
 
 impl<T> Slot<T> {
+    /// A partition that is retired, or else waits for its files.
+    pub fn closed(retirement: Option<Retirement>) -> Self {
+        let state = retirement.map_or(GroupState::Starting, |why| GroupState::Damaged(why.to_string()));
+        Self::Down(state, retirement)
+    }
+
+    /// A partition that did not open.
+    pub fn failed(error: &PartitionError) -> Self {
+        match error {
+            PartitionError::Retired(why) => Self::closed(Some(*why)),
+            error => Self::Down(GroupState::Damaged(error.to_string()), None),
+        }
+    }
+
     /// Starts the replication and the service of a partition whose log was replayed.
     pub fn start(
         number: u32,
@@ -64,14 +78,13 @@ impl<T> Slot<T> {
         replay: Replay,
         mark: Option<Mark>,
         random: &mut dyn Random,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, PartitionError> {
         let Replay { directory, replica, store, machine, log, journal, checkpoint, .. } = replay;
         let archive = journal.retained.clone();
         let replication: Box<dyn Replication> = if id.is_spool() {
             Box::new(PrimaryCopy::new(replica, SpoolCopy::open(replica, log, archive)))
         } else {
-            let mut group =
-                Group::open_archived(NodeId(replica.0), log, archive, random).map_err(|error| error.to_string())?;
+            let mut group = Group::open_archived(NodeId(replica.0), log, archive, random)?;
             if id != PartitionId::Control {
                 group.piggyback_commits();
             }
@@ -125,7 +138,7 @@ impl<T: Token> Slot<T> {
             Self::Control(service) => Some(&**service),
             Self::Queues(service) => Some(&**service),
             Self::Pds(service) => Some(&**service),
-            Self::Down(_) => None,
+            Self::Down(..) => None,
         }
     }
 
@@ -135,7 +148,7 @@ impl<T: Token> Slot<T> {
             Self::Control(service) => Some(&mut **service),
             Self::Queues(service) => Some(&mut **service),
             Self::Pds(service) => Some(&mut **service),
-            Self::Down(_) => None,
+            Self::Down(..) => None,
         }
     }
 
@@ -146,7 +159,7 @@ impl<T: Token> Slot<T> {
             Self::Control(service) => Some(service.partition()),
             Self::Queues(service) => Some(service.partition()),
             Self::Pds(service) => Some(service.partition()),
-            Self::Down(_) => None,
+            Self::Down(..) => None,
         }
     }
 

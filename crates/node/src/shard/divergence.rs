@@ -4,7 +4,7 @@
 //! group, save its data in `divergent/` for the operator, and rebuild it.
 
 use super::{Output, Partition, ShardCore, Slot, Token};
-use crate::api::{GroupState, Unavailable};
+use crate::api::{Retirement, Unavailable};
 use crate::replication::frozen::Frozen;
 use crate::runtime::job::{Keep, Task};
 use crate::runtime::meta::Meta;
@@ -14,8 +14,6 @@ use highwater_base::planted::{Bug, active};
 use highwater_cluster::divergence::Comparison;
 use highwater_consensus::Batch;
 use std::sync::Arc;
-
-const DIVERGED: &str = "its history differs from its group's, so it must not vote. It is rebuilt from the other nodes";
 
 impl<T: Token> ShardCore<T> {
     /// Checks every replica against a node's latest report.
@@ -100,11 +98,11 @@ impl<T: Token> ShardCore<T> {
             group = %partition.owner,
             "this replica holds writes that its group lost. It is kept in divergent/{name} and rebuilt. See docs/operations/divergence.md"
         );
-        self.begin_leaving(number, DIVERGED, Some(name));
+        self.begin_leaving(number, Retirement::Diverged, Some(name));
     }
 
     /// Stops a replica's messages. [`Self::continue_leaving`] then stores its whole log and closes it.
-    pub(super) fn begin_leaving(&mut self, number: u32, reason: &'static str, keep_as: Option<String>) {
+    pub(super) fn begin_leaving(&mut self, number: u32, reason: Retirement, keep_as: Option<String>) {
         if let Some(partition) = self.running_mut(number) {
             partition.leaving.get_or_insert(Leaving { reason, keep_as, frozen: false });
         }
@@ -128,7 +126,7 @@ impl<T: Token> ShardCore<T> {
         let keep_as = leaving.keep_as.clone();
         if let Some(pin) = partition.store.pin().filter(|_| !partition.has_unsaved_tail()) {
             let keep = keep_as.map_or(Keep::Nothing, |name| Keep::Checkpoint(Arc::new(pin), name));
-            self.close_for(number, Task::Retire { keep }, GroupState::Damaged(reason.to_owned()), out);
+            self.close_for(number, Task::Retire { keep }, Some(reason), out);
         }
     }
 }

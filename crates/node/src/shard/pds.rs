@@ -7,13 +7,11 @@
 
 use super::{Output, ShardCore, Slot, Token};
 use crate::api::pds::{Session, Summary};
-use crate::api::{GroupState, Unavailable};
+use crate::api::{GroupState, Retirement, Unavailable};
 use crate::services::pds::Pds;
 use crate::services::pds::machine::PdsState;
 use highwater_cluster::{Lineage, NodeReport, PartitionId, Placement};
 use highwater_store::{Store, StoreReader};
-
-const REPLACED: &str = "the cluster's PDS was restored, so this replica is rebuilt from the new one";
 
 /// What the shard knows of the PDS on this node.
 #[derive(Default)]
@@ -122,13 +120,11 @@ impl<T: Token> ShardCore<T> {
             Some(Slot::Pds(pds)) if pds.partition.is_running() => return Phase::Following,
             _ if self.rebuilds.is_busy_with(self.pds_number()) => return Phase::Changing,
             Some(Slot::Pds(pds)) => &pds.partition.state,
-            Some(Slot::Down(state)) => state,
+            Some(Slot::Down(_, Some(Retirement::PdsReplaced | Retirement::RolledBack))) => return Phase::Retired,
+            Some(Slot::Down(state, _)) => state,
             _ => return Phase::Absent,
         };
         match state {
-            GroupState::Damaged(reason) if reason == REPLACED || reason == super::rebuild::ROLLED_BACK => {
-                Phase::Retired
-            }
             GroupState::Damaged(reason) | GroupState::Stopped(reason) => Phase::Failed(reason.clone()),
             _ => Phase::Absent,
         }
@@ -199,9 +195,9 @@ impl<T: Token> ShardCore<T> {
         let number = self.pds_number();
         let is_replaced = self.routes().topology.replicates_pds() && self.shared_pds().is_none();
         if is_replaced && self.running(number).is_some_and(|partition| partition.leaving.is_none()) {
-            tracing::warn!(event = "pds_replica_replaced", "{REPLACED}");
+            tracing::warn!(event = "pds_replica_replaced", "{}", Retirement::PdsReplaced);
             // This moves the end of its log into its store, of which the rebuild keeps a copy.
-            self.begin_leaving(number, REPLACED, None);
+            self.begin_leaving(number, Retirement::PdsReplaced, None);
         }
     }
 
@@ -210,6 +206,6 @@ impl<T: Token> ShardCore<T> {
         self.abandon(number, &Unavailable::GroupRestarting, out);
         self.pds.adoption_error = None;
         let task = self.adoption(lineage);
-        self.close_for(number, task, GroupState::Starting, out);
+        self.close_for(number, task, None, out);
     }
 }

@@ -4,7 +4,7 @@
 //! leader adds as a learner. Old files are deleted only after a verified snapshot has replaced them.
 
 use super::{Job, JobDone, Now, Output, Partition, ShardCore, Slot, Token};
-use crate::api::{GroupState, Unavailable};
+use crate::api::{Retirement, Unavailable};
 use crate::runtime::job::{Keep, Outcome, Task};
 use crate::runtime::meta::Meta;
 use crate::services::pds::machine::PdsState;
@@ -14,9 +14,6 @@ use highwater_cluster::{Lineage, PartitionId, ReplicaId};
 use highwater_consensus::{Base, HardState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-pub(super) const ROLLED_BACK: &str =
-    "its files are an older copy, so it must not vote. It is rebuilt once the group has a leader";
 
 /// Snapshots fetched at a time.
 const FETCHES_MAX: usize = 2;
@@ -77,20 +74,27 @@ impl<T: Token> ShardCore<T> {
         }
         if self.id_of(number).is_spool() {
             // It may turn out to be the spool's last replica.
-            self.begin_leaving(number, ROLLED_BACK, None);
+            self.begin_leaving(number, Retirement::RolledBack, None);
         } else {
-            self.close_for(
-                number,
-                Task::Retire { keep: Keep::Nothing },
-                GroupState::Damaged(ROLLED_BACK.to_owned()),
-                out,
-            );
+            self.close_for(number, Task::Retire { keep: Keep::Nothing }, Some(Retirement::RolledBack), out);
         }
     }
 
-    pub(super) fn close_for(&mut self, number: u32, task: Task, state: GroupState, out: &mut Vec<Output<T>>) {
+    /// Why this node's replica of a partition is retired, if it is.
+    #[must_use]
+    pub fn retirement(&self, number: u32) -> Option<Retirement> {
+        if let Some(Slot::Down(_, retirement)) = self.slots.get(&number) { *retirement } else { None }
+    }
+
+    pub(super) fn close_for(
+        &mut self,
+        number: u32,
+        task: Task,
+        retirement: Option<Retirement>,
+        out: &mut Vec<Output<T>>,
+    ) {
         self.abandon(number, &Unavailable::NoLeader { group: number }, out);
-        self.slots.insert(number, Slot::Down(state));
+        self.slots.insert(number, Slot::closed(retirement));
         self.rebuilds.queued.insert(number, task);
         out.extend([Output::Reader(GroupId(number), None), Output::Abandon(self.opener.stores.owner(number))]);
     }
@@ -136,7 +140,7 @@ impl<T: Token> ShardCore<T> {
                 return self.create_copy(number, out);
             }
             None if current && id.as_spool().is_some_and(|spool| spool <= last_spool) => {
-                return self.close_for(number, Task::Remove { keep: Keep::Nothing }, GroupState::Starting, out);
+                return self.close_for(number, Task::Remove { keep: Keep::Nothing }, None, out);
             }
             _ => {}
         }
@@ -149,7 +153,7 @@ impl<T: Token> ShardCore<T> {
                     self.set_aside(number);
                 } else {
                     let keep = self.closed_copy(number);
-                    self.close_for(number, Task::Remove { keep }, GroupState::Starting, out);
+                    self.close_for(number, Task::Remove { keep }, None, out);
                 }
             }
             return;
@@ -182,7 +186,7 @@ impl<T: Token> ShardCore<T> {
         let generation = self.rebuilds.generation;
         let meta = Box::new(Meta::new(Base::bootstrap(NodeId(id.0)), id));
         let keep = self.closed_copy(number);
-        self.close_for(number, Task::Install { generation, meta, keep }, GroupState::Starting, out);
+        self.close_for(number, Task::Install { generation, meta, keep }, None, out);
     }
 
     /// What to keep of a spool's or the PDS's files that are not open and are about to be replaced or removed.
@@ -249,7 +253,7 @@ impl<T: Token> ShardCore<T> {
                 tracing::info!(event = "replica_installed", group = %owner, index = replay.log.last(), "installed a replica");
                 out.push(Output::Reader(id, Some(replay.store.reader(self.opener.log.clone()))));
                 let slot = Slot::start(number, self.id_of(number), *replay, None, &mut self.rebuilds.random);
-                self.slots.insert(number, slot.unwrap_or_else(|reason| Slot::Down(GroupState::Damaged(reason))));
+                self.slots.insert(number, slot.unwrap_or_else(|error| Slot::failed(&error)));
                 self.dirty.insert(number);
             }
             (Task::Remove { .. }, Ok(_)) => {
@@ -305,6 +309,6 @@ impl<T: Token> ShardCore<T> {
             _ => meta.replica = ReplicaId::new(self.cluster.node, self.rebuilds.random.next_u64()),
         }
         meta.base.hard_state = state;
-        self.close_for(number, Task::Install { generation, meta: Box::new(meta), keep }, GroupState::Starting, out);
+        self.close_for(number, Task::Install { generation, meta: Box::new(meta), keep }, None, out);
     }
 }

@@ -3,8 +3,9 @@
 use super::cluster::Cluster;
 use super::rebuild::Rebuilds;
 use super::{Pending, ShardCore, ShardOptions, Slot};
-use crate::api::GroupState;
+use crate::api::Retirement;
 use crate::data_dir::restore_marker::Mark;
+use crate::runtime::error::PartitionError;
 use crate::runtime::journal::FRAME_BASE;
 use crate::runtime::replay::{Offloading, Opener, Replay};
 use crate::runtime::stores::Stores;
@@ -13,7 +14,7 @@ use highwater_cluster::PartitionId;
 use highwater_consensus::Base;
 use highwater_disk::Disk;
 use highwater_store::StoreReader;
-use highwater_wal::{AppendError, Frame, LogReader, Poisoned, Recovered, Verdict};
+use highwater_wal::{AppendError, Frame, LogReader, Poisoned, Recovered, ReplayError, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::Path;
@@ -137,14 +138,14 @@ impl<T> ShardCore<T> {
             let id = opener.stores.id(number);
             let Some(replay) = replays.remove(&id.owner()) else { continue };
             let started = replay.and_then(|replay| {
-                let Some(mut replay) = replay else { return Ok((Slot::Down(GroupState::Starting), None)) };
+                let Some(mut replay) = replay else { return Ok((Slot::closed(None), None)) };
                 check_replayed(recovery, &opener, &mut replay, member)?;
                 let reader = replay.store.reader(log.clone());
                 Ok((Slot::start(number, id, replay, recovery.mark, random)?, Some(reader)))
             });
             let (slot, reader) = started.unwrap_or_else(|reason| {
-                failures.entry(reason.clone()).or_default().push(id.owner().to_string());
-                (Slot::Down(GroupState::Damaged(reason)), None)
+                failures.entry(reason.to_string()).or_default().push(id.owner().to_string());
+                (Slot::failed(&reason), None)
             });
             slots.insert(number, slot);
             if id != PartitionId::Pds {
@@ -199,24 +200,16 @@ pub(crate) fn open_group(
     opener: &Opener,
     number: u32,
     member: bool,
-) -> Result<Option<Replay>, String> {
+) -> Result<Option<Replay>, PartitionError> {
     let stores = &opener.stores;
     let owner = opener.stores.owner(number);
     match recovery.recovered.verdict(owner) {
         Verdict::Whole => {}
-        verdict if verdict.is_state_lost() => {
-            return Err(
-                "the file wal/state was missing or corrupt at a start, so WAL records may be missing".to_owned()
-            );
-        }
-        Verdict::Recovering { segment, offset } => {
-            return Err(format!("the end of its WAL is lost: segment {segment}, byte {offset}"));
-        }
-        Verdict::Damaged { segment, offset } => {
-            return Err(format!("its WAL is corrupt: segment {segment}, byte {offset}"));
-        }
+        verdict if verdict.is_state_lost() => return Err(PartitionError::WalStateLost),
+        Verdict::Recovering { segment, offset } => return Err(PartitionError::WalEndLost { segment, offset }),
+        Verdict::Damaged { segment, offset } => return Err(PartitionError::CorruptWal { segment, offset }),
     }
-    let unreadable = |error| format!("cannot read {}: {error}", stores.root.display());
+    let unreadable = |error| PartitionError::ReadDirectory { path: stores.root.clone(), error };
     let is_pds = stores.id(number) == PartitionId::Pds;
     let directory = match stores.current(number).map_err(unreadable)? {
         // This store does not belong to this WAL. The PDS decides whether to start a new group from it.
@@ -226,7 +219,7 @@ pub(crate) fn open_group(
         None => stores.path(number, 0),
     };
     if recovery.mark.is_none() && stores.is_retired(&directory).map_err(unreadable)? {
-        return Err(super::rebuild::ROLLED_BACK.to_owned());
+        return Err(PartitionError::Retired(Retirement::RolledBack));
     }
     let released = recovery.recovered.owners().get(&owner).map_or(0, |found| found.first_needed);
     if is_pds {
@@ -241,15 +234,18 @@ pub(crate) fn open_group(
 
 /// Checks that there is no gap between a checkpoint and the WAL. The WAL releases only what a checkpoint covered, so a
 /// gap means that a later checkpoint was lost.
-pub(crate) fn check_no_wal_gap(start: u64, released: u64) -> Result<(), String> {
+pub(crate) fn check_no_wal_gap(start: u64, released: u64) -> Result<(), PartitionError> {
     if released > start {
-        return Err(format!("its checkpoint ends at position {}, but its WAL begins at {released}", start - 1));
+        return Err(PartitionError::WalGap { checkpointed: start - 1, released });
     }
     Ok(())
 }
 
 /// Reads every surviving frame once, in the log's order; returns the newest segment.
-pub(crate) fn replay(recovered: &Recovered, replays: &mut BTreeMap<OwnerId, Result<Option<Replay>, String>>) -> u64 {
+pub(crate) fn replay(
+    recovered: &Recovered,
+    replays: &mut BTreeMap<OwnerId, Result<Option<Replay>, PartitionError>>,
+) -> u64 {
     let mut newest = 0;
     let read = recovered.replay(
         |_| true,
@@ -264,35 +260,36 @@ pub(crate) fn replay(recovered: &Recovered, replays: &mut BTreeMap<OwnerId, Resu
             Ok(())
         },
     );
-    if let Err(error) = read {
+    if let Err(ReplayError::Read(error)) = read {
+        let error = Arc::new(error);
         // The frame's owner is unknown, and what follows it was not read.
         for slot in replays.values_mut() {
-            *slot = Err(format!("cannot read the WAL: {error}"));
+            *slot = Err(PartitionError::ReadWal(Arc::clone(&error)));
         }
     }
     newest
 }
 
 /// Rejects a replica that must not start, and makes one that was restored from a cluster a single node's.
-fn check_replayed(recovery: &Recovery<'_>, opener: &Opener, replay: &mut Replay, member: bool) -> Result<(), String> {
+fn check_replayed(
+    recovery: &Recovery<'_>,
+    opener: &Opener,
+    replay: &mut Replay,
+    member: bool,
+) -> Result<(), PartitionError> {
     if !replay.begun {
-        return Err(
-            "it has neither a checkpoint nor a first WAL record: its files are missing, or the WAL is another node's"
-                .to_owned(),
-        );
+        return Err(PartitionError::MissingFiles);
     }
     if member {
         let node = replay.replica.node();
-        return if node == recovery.node.0 { Ok(()) } else { Err(format!("its files belong to node {node}")) };
+        return if node == recovery.node.0 { Ok(()) } else { Err(PartitionError::OtherNode(node)) };
     }
     if replay.is_shared(recovery.node) || recovery.mark.is_some() && replay.machine.stores_replica_ids() {
-        recovery
-            .mark
-            .ok_or("it belongs to a cluster, but the file `member` is missing. See docs/operations/lost-node.md")?;
+        recovery.mark.ok_or(PartitionError::MemberFileMissing)?;
         replay.detach(recovery.node, &opener.log)?;
     }
     if recovery.mark.is_some() && opener.stores.is_retired(&replay.directory).unwrap_or(false) {
-        opener.stores.reinstate(&replay.directory).map_err(|error| format!("cannot write its directory: {error}"))?;
+        opener.stores.reinstate(&replay.directory).map_err(PartitionError::WriteDirectory)?;
     }
     Ok(())
 }

@@ -103,7 +103,7 @@ impl<T: Token> ShardCore<T> {
                 let pressure = self.queue_pressure(request);
                 match self.slots.get(&number) {
                     // The replica is about to be created.
-                    None | Some(Slot::Down(GroupState::Starting)) => Some(Unavailable::NoLeader { group: number }),
+                    None | Some(Slot::Down(GroupState::Starting, _)) => Some(Unavailable::NoLeader { group: number }),
                     Some(_) => rejection.or(pressure),
                 }
             }
@@ -137,7 +137,7 @@ impl<T: Token> ShardCore<T> {
             && streams.partition.is_running()
             && let Err(reason) = streams.end_load(result, took_us, now.monotonic)
         {
-            self.stop(number, reason, out);
+            self.stop(number, reason.to_string(), out);
         }
     }
 }

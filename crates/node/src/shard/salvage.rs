@@ -4,6 +4,7 @@
 //! nowhere else, so the latest writes must be in the store by then.
 
 use super::recover::{Recovery, open_group, replay};
+use crate::runtime::error::PartitionError;
 use crate::runtime::replay::Opener;
 use highwater_cluster::PartitionId;
 use highwater_wal::{LogReader, ReplayError, ReplayedFrame, Verdict};
@@ -30,7 +31,7 @@ pub(crate) fn checkpoint_spools(recovery: &Recovery<'_>, log: &LogReader) {
             copy.write_checkpoint(log)
         });
         if let Err(error) = stored {
-            tracing::warn!(event = "checkpoint_failed", group = %owner, error, "cannot store the latest writes of a restored copy");
+            tracing::warn!(event = "checkpoint_failed", group = %owner, %error, "cannot store the latest writes of a restored copy");
         }
     }
 }
@@ -43,18 +44,19 @@ pub(crate) fn salvage_spools(recovery: &Recovery<'_>, log: &LogReader) {
     for number in numbers.into_iter().filter(|number| opener.stores.id(*number).is_spool()) {
         if let Err(error) = salvage_spool(recovery, &opener, number) {
             let owner = opener.stores.owner(number);
-            tracing::warn!(event = "checkpoint_failed", group = %owner, error, "cannot store the latest writes of a corrupt copy");
+            tracing::warn!(event = "checkpoint_failed", group = %owner, %error, "cannot store the latest writes of a corrupt copy");
         }
     }
 }
 
-fn salvage_spool(recovery: &Recovery<'_>, opener: &Opener, number: u32) -> Result<(), String> {
+fn salvage_spool(recovery: &Recovery<'_>, opener: &Opener, number: u32) -> Result<(), PartitionError> {
     let owner = opener.stores.owner(number);
     let corrupt_from = match recovery.recovered.verdict(owner) {
         Verdict::Whole => return Ok(()),
         Verdict::Recovering { segment, offset } | Verdict::Damaged { segment, offset } => (segment, offset),
     };
-    let Some(directory) = opener.stores.current(number).map_err(|error| error.to_string())? else { return Ok(()) };
+    let unreadable = |error| PartitionError::ReadDirectory { path: opener.stores.root.clone(), error };
+    let Some(directory) = opener.stores.current(number).map_err(unreadable)? else { return Ok(()) };
     let mut replica = opener.open(number, directory, None, true)?;
     let checkpointed = replica.log.last();
 
@@ -68,7 +70,7 @@ fn salvage_spool(recovery: &Recovery<'_>, opener: &Opener, number: u32) -> Resul
     match recovery.recovered.replay(|other| other == owner, take) {
         Ok(()) => {}
         Err(ReplayError::Given(reason)) => return Err(reason),
-        Err(error) => return Err(error.to_string()),
+        Err(ReplayError::Read(error)) => return Err(PartitionError::ReadWal(error.into())),
     }
     if replica.log.last() == checkpointed {
         return Ok(());

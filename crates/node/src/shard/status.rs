@@ -41,7 +41,7 @@ impl<T: Token> ShardCore<T> {
     /// The state of every partition on this node.
     pub fn states(&self) -> impl Iterator<Item = (u32, &GroupState)> {
         self.slots.iter().filter_map(|(number, slot)| match slot {
-            Slot::Down(state) => Some((*number, state)),
+            Slot::Down(state, _) => Some((*number, state)),
             _ => Some((*number, &slot.partition()?.state)),
         })
     }
@@ -54,7 +54,7 @@ impl<T: Token> ShardCore<T> {
 
     fn group_status(&self, number: u32) -> GroupStatus {
         let slot = self.slots.get(&number);
-        let state = if let Some(Slot::Down(state)) = slot { state.clone() } else { GroupState::Starting };
+        let state = if let Some(Slot::Down(state, _)) = slot { state.clone() } else { GroupState::Starting };
         let mut status =
             slot.and_then(Slot::service).map_or(GroupStatus::down(number, state), |service| service.status());
         let reachable = |leader: &u64| self.peers().receives_from(*leader, self.cluster.node);

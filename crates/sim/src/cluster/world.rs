@@ -16,6 +16,7 @@ use highwater_base::{Millis, Random as _};
 use highwater_cluster::version;
 use highwater_consensus::Message;
 use highwater_disk::{Disk, SimDisk};
+use highwater_node::api::Retirement;
 use highwater_node::shard::{Answer, Export, Input, Packet, request};
 use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{Config, GroupState};
@@ -492,13 +493,13 @@ impl Cluster {
             hold(Invariant::OneLeader, is_only_leader, || format!("g{group}: {replica:?} is the second of its term"))?;
         }
         for (number, state) in core.states() {
-            let diverged = matches!(state, GroupState::Damaged(why) if why.contains("history differs"));
+            let retirement = core.retirement(number);
+            let diverged = retirement == Some(Retirement::Diverged);
             hold(Invariant::ReplicasAgree, tampered || !diverged, || {
                 format!("node {node}, partition {number}: {state:?}")
             })?;
             // A replica whose removal a crash interrupted is retired too.
-            let is_retired = |why: &str| why.contains("older copy") || why.contains("PDS was restored");
-            let broken = matches!(state, GroupState::Damaged(why) | GroupState::Stopped(why) if !is_retired(why));
+            let broken = retirement.is_none() && matches!(state, GroupState::Damaged(_) | GroupState::Stopped(_));
             hold(Invariant::RestartAgrees, tampered || !broken, || {
                 format!("node {node}, partition {number}: {state:?}")
             })?;

@@ -71,7 +71,7 @@ fn version_1_matches_golden_files_and_rejects_changes() {
     later[8] = 2;
     let digest = blake3::hash(&later);
     later.extend_from_slice(digest.as_bytes());
-    assert!(decode(MAGIC_MARK, later.into()).is_err_and(|reason| reason.contains("version 2")));
+    assert_eq!(decode(MAGIC_MARK, later.into()), Err(small_file::RecordError::Version(2)));
 }
 
 /// An invalid marker cannot be ignored: the new history cannot start without the marker's nonce.

@@ -200,7 +200,7 @@ impl<T> Streams<T> {
         result: Result<Vec<Found>, LookupError>,
         took_us: u64,
         monotonic: u64,
-    ) -> Result<(), String> {
+    ) -> Result<(), PartitionError> {
         self.cache.loading = false;
         self.cache.stats.loads += 1;
         self.cache.stats.loads_us += took_us;
@@ -229,7 +229,7 @@ impl<T> Streams<T> {
                 self.cache.failures += 1;
                 Ok(())
             }
-            Err(error) => Err(PartitionError::ReadIndex(error).into()),
+            Err(error) => Err(PartitionError::ReadIndex(error)),
         }
     }
 

@@ -47,6 +47,9 @@ impl Worker {
             let memory = shared.slots.trim(shared.options.memory_bytes_max);
             lock(&shared.stats).memory_bytes = memory;
         }
+        // After every batch, because a compaction can fill a small WAL within a second.
+        let is_long = link.metrics().log_bytes > shared.options.log.log_bytes_max / 2;
+        shared.is_wal_long.store(is_long, Ordering::Release);
         if is_trim_due || link.is_embedded() {
             self.follow_checkpoints(link);
         }
@@ -67,8 +70,6 @@ impl Worker {
 
     /// After each of the node's checkpoints, expires events and records the high-water marks.
     fn follow_checkpoints(&mut self, link: &Link) {
-        let is_long = link.metrics().log_bytes > self.shared.options.log.log_bytes_max / 2;
-        self.shared.is_wal_long.store(is_long, Ordering::Release);
         if self.shared.storage.inspect(|_, _| ()).is_none() {
             return self.shared.step_down();
         }

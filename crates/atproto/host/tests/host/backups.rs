@@ -1,6 +1,6 @@
 //! Tests that a backup of a running PDS is consistent, and that `verify` detects faults without changing any file.
 
-use crate::support::{DATA, ManualClock, Server, batch, options, put, seqs, try_open};
+use crate::support::{DATA, ManualClock, Server, Writer, batch, options, put, seqs, start, try_open, try_open_with};
 use bytes::Bytes;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
@@ -30,8 +30,7 @@ fn key(seed: u64) -> Arc<dyn SecretCipher> {
 fn stopped(seed: u64, sealer: Option<Arc<dyn SecretCipher>>) -> SimDisk {
     let (disk, clock) = (SimDisk::new(seed), ManualClock::new());
     let dependencies = Dependencies { clock: clock.clone(), ..dependencies(&disk, sealer) };
-    let (host, worker, boot) = Host::open(options(), dependencies).expect("it opens");
-    let mut server = Server { disk: disk.clone(), clock, host, worker, boot };
+    let mut server = try_open_with(&disk, &clock, options(), dependencies).expect("it opens");
     for _ in 0..2 {
         let account = server.account();
         server.put(account, "a", "text");
@@ -153,13 +152,13 @@ fn newer_version_is_not_reported_as_corrupt() {
 }
 
 /// Reopens the PDS with real threads and a disk watcher.
-fn watched(server: Server, watcher: Arc<dyn Watcher>) -> (Host, Running) {
+fn watched(server: Server, watcher: Arc<dyn Watcher>) -> (Host, Writer<Running>) {
     let Server { disk, clock, worker, host, .. } = server;
     worker.stop().expect("stopped");
     drop(host);
     let disk = Arc::new(WatchedDisk::new(disk, watcher));
     let dependencies = Dependencies { disk, clock, random: Box::new(SplitMix::new(1)), sealer: None };
-    let (host, worker, _) = Host::open(options(), dependencies).expect("it opens");
+    let (host, worker, _) = start(options(), dependencies).expect("it opens");
     (host, worker.spawn().expect("threads"))
 }
 

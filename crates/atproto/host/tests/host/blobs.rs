@@ -179,7 +179,7 @@ fn erasure_removes_blobs() {
 fn referenced_blobs_survive_power_loss() {
     let (mut crashes, mut whole) = (0, 0);
     for stop in (0..400).step_by(3) {
-        let mut server = Server::with(&SimDisk::new(stop), &ManualClock::new(), options());
+        let mut server = Server::standalone_with(&SimDisk::new(stop), &ManualClock::new(), options());
         let account = server.account();
         server.disk.stop_at(server.disk.operations() + 1 + stop);
         let acknowledged = run_workload(&mut server, account);

@@ -1,6 +1,6 @@
 //! Tests that the PDS refuses to open, and deletes no file, if its latest checkpoint is corrupt.
 
-use crate::support::{DATA, ManualClock, Server, try_open};
+use crate::support::{DATA, ManualClock, Server, try_open_standalone};
 use highwater_disk::{Disk, SimDisk};
 use highwater_host::layout::Paths;
 use highwater_host::{OpenError, Options};
@@ -42,14 +42,14 @@ fn assert_corruption_detected(disk: &SimDisk, clock: &Arc<ManualClock>, saved_op
         disk.files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with(&store)).collect()
     };
     let before = files();
-    let why = try_open(disk, clock, saved_options, 1).err().expect("it is refused");
+    let why = try_open_standalone(disk, clock, saved_options, 1).err().expect("it is refused");
     assert!(matches!(&why, OpenError::Replica(reason) if reason.contains("its WAL begins at")), "{why}");
     assert_eq!((files(), index(disk).1), (before, end), "every file is there, to its last byte");
 }
 
 #[test]
 fn corrupt_checkpoint_is_rejected_before_cleanup() {
-    let mut server = Server::new(31);
+    let mut server = Server::standalone(31);
     let account = server.account();
     server.put(account, "first", "text");
     checkpoint(&mut server);
@@ -68,7 +68,7 @@ fn corrupt_checkpoint_is_rejected_before_cleanup() {
 /// Regression: with no record after the checkpoint nothing showed the loss, and the server silently served older state.
 #[test]
 fn corrupt_checkpoint_is_rejected_after_a_clean_shutdown() {
-    let mut server = Server::new(32);
+    let mut server = Server::standalone(32);
     let account = server.account();
     server.put(account, "first", "text");
     checkpoint(&mut server);

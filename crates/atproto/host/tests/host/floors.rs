@@ -4,7 +4,7 @@
 //! directory that records the highest numbers issued, so it survives a rollback of that directory. The *marker* is a
 //! file with which the operator tells startup that the directory was restored.
 
-use crate::support::{self, DATA, ManualClock, Server, exists, options, seqs, try_open};
+use crate::support::{self, DATA, ManualClock, Server, exists, options, seqs, try_open, try_open_standalone};
 use highwater_disk::{Disk as _, SimDisk};
 use highwater_host::layout::Paths;
 use highwater_host::{OpenError, Options, files, forget, mark_restored};
@@ -226,9 +226,9 @@ fn opening_a_backup_preserves_its_age() {
         mark_restored(&disk, copy, restore, (None, None)).expect("marked");
         // Crash after the WAL is created, then start again.
         disk.stop_at(disk.operations() + 30 * restore);
-        drop(try_open(&disk, &clock, kept.clone(), restore));
+        drop(try_open_standalone(&disk, &clock, kept.clone(), restore));
         disk.power_loss();
-        let mut server = Server::with(&disk, &clock, kept.clone());
+        let mut server = Server::standalone_with(&disk, &clock, kept.clone());
         for _ in 0..20 {
             server.put(account, "note", &format!("of restore {restore}"));
         }
@@ -238,7 +238,7 @@ fn opening_a_backup_preserves_its_age() {
         newest = *seqs.last().expect("frames");
     }
     clock.advance(7 * 3_600_000);
-    let unmarked = try_open(&disk.fork(9), &clock, kept, 9).expect("it opens");
+    let unmarked = try_open_standalone(&disk.fork(9), &clock, kept, 9).expect("it opens");
     let first = seqs(&unmarked.frames()).into_iter().find(|seq| *seq > 1_000_000);
     assert!(first > Some(newest), "an unmarked backup is a restore too: {:?}", unmarked.boot);
 }

@@ -26,7 +26,7 @@ fn server(shortage: Shortage) -> (Server, Vec<AccountId>) {
     if matches!(shortage, Shortage::LogFull) {
         kept.log.log_bytes_max = 4 * kept.log.segment_bytes;
     }
-    let mut server = Server::with(&SimDisk::new(21), &ManualClock::new(), kept);
+    let mut server = Server::standalone_with(&SimDisk::new(21), &ManualClock::new(), kept);
     let accounts: Vec<_> = (0..12).map(|_| server.account()).collect();
     accounts.iter().for_each(|account| drop(server.put(*account, "a", "one")));
     match shortage {
@@ -79,7 +79,7 @@ fn streams_cannot_use_the_lock_reserve() {
     let (disk, clock) = (SimDisk::new(21), ManualClock::new());
     let node = open_node(&disk);
     let (host, worker, boot) = join(&node, &disk, &clock).expect("it opens").expect("it leads");
-    let mut server = Server { disk, clock, host, worker, boot };
+    let mut server = Server { disk, clock, host, worker: worker.into(), boot };
     let account = server.account();
     server.disk.set_capacity(Some(server.disk.used_bytes()));
 

@@ -2,7 +2,7 @@
 //! event, wherever the power is cut.
 
 use crate::blobs::{put_with_blob, read, upload};
-use crate::support::{DATA, ManualClock, Server, exists, join, open_node, options, record, try_open};
+use crate::support::{DATA, ManualClock, Server, exists, join, open_node, options, record, try_open_standalone};
 use bytes::Bytes;
 use highwater_base::OwnerId;
 use highwater_disk::{Disk, SimDisk, create_directory_durably};
@@ -37,7 +37,7 @@ fn open_log(disk: &SimDisk) -> (Log, highwater_wal::Recovered) {
 
 /// Builds a directory of layout 1: its WAL records have no log entry header, and its blobs are files.
 fn legacy() -> Legacy {
-    let mut server = Server::new(1);
+    let mut server = Server::standalone(1);
     let account = server.account();
     server.put(account, "note", "kept");
     for (number, blob) in blobs().iter().enumerate() {
@@ -95,19 +95,20 @@ fn migration_survives_a_power_cut_at_every_operation() {
     let clock = ManualClock::new();
     let intact = legacy.disk.fork(0);
     let first = intact.operations();
-    let mut server = Server::with(&intact, &clock, options());
+    let mut server = Server::standalone_with(&intact, &clock, options());
     server.worker.run_once();
     let last = intact.operations();
     check(server, &legacy);
     for stop in first..last {
         let disk = legacy.disk.fork(stop);
         disk.stop_at(stop);
-        if let Ok(mut server) = try_open(&disk, &clock, options(), stop) {
+        if let Ok(mut server) = try_open_standalone(&disk, &clock, options(), stop) {
             server.worker.run_once();
         }
         disk.power_loss();
         check(
-            try_open(&disk, &clock, options(), stop + 1).unwrap_or_else(|error| panic!("stop {stop}: {error}")),
+            try_open_standalone(&disk, &clock, options(), stop + 1)
+                .unwrap_or_else(|error| panic!("stop {stop}: {error}")),
             &legacy,
         );
     }
@@ -116,7 +117,7 @@ fn migration_survives_a_power_cut_at_every_operation() {
 #[test]
 fn a_download_continues_when_its_blob_is_imported() {
     let legacy = legacy();
-    let mut server = Server::with(&legacy.disk, &ManualClock::new(), options());
+    let mut server = Server::standalone_with(&legacy.disk, &ManualClock::new(), options());
     let [_, blob] = blobs();
     let cid = Cid::of(Codec::Raw, &blob);
     let (mut reader, ..) = server.host.open_blob(legacy.account, &cid).expect("opened").expect("public");
@@ -148,7 +149,7 @@ fn migration_on_a_node_survives_a_power_cut_at_every_operation() {
         let node = open_node(&disk);
         let (host, worker, boot) =
             join(&node, &disk, &clock).unwrap_or_else(|error| panic!("cut {cut}: {error}")).expect("it leads");
-        let server = Server { disk: disk.clone(), clock: clock.clone(), host, worker, boot };
+        let server = Server { disk: disk.clone(), clock: clock.clone(), host, worker: worker.into(), boot };
         assert_eq!((server.boot.frames, server.frames()), (0, legacy.frames.clone()), "cut {cut}");
         assert!(
             blobs().into_iter().all(|blob| read(&server, legacy.account, &blob).expect("read") == Some(blob)),

@@ -1,6 +1,6 @@
 //! Cuts power at every disk operation and checks that nothing a client saw is lost.
 
-use crate::support::{self, ManualClock, Message, Server, batch, check_chains, put, record, seqs, try_open};
+use crate::support::{self, ManualClock, Message, Server, batch, check_chains, put, record, seqs, try_open_standalone};
 use bytes::Bytes;
 use highwater_disk::SimDisk;
 use highwater_host::{Change, Options, Pending, Subscription};
@@ -101,7 +101,7 @@ fn check(server: &mut Server, seen: &Seen) {
 #[test]
 fn acknowledged_writes_survive_power_loss() {
     let intact = SimDisk::new(7);
-    let mut server = Server::with(&intact, &ManualClock::new(), small_options());
+    let mut server = Server::standalone_with(&intact, &ManualClock::new(), small_options());
     let begun = intact.operations();
     let mut seen = Seen::default();
     run(&mut server, &mut seen);
@@ -111,14 +111,14 @@ fn acknowledged_writes_survive_power_loss() {
     drop(server);
     for stop in begun..end {
         let (disk, clock) = (SimDisk::new(7 + stop), ManualClock::new());
-        let mut server = Server::with(&disk, &clock, small_options());
+        let mut server = Server::standalone_with(&disk, &clock, small_options());
         disk.stop_at(stop);
         let mut seen = Seen::default();
         run(&mut server, &mut seen);
         drop(server);
         disk.power_loss();
-        let mut server =
-            try_open(&disk, &clock, small_options(), stop).unwrap_or_else(|error| panic!("stop {stop}: {error}"));
+        let mut server = try_open_standalone(&disk, &clock, small_options(), stop)
+            .unwrap_or_else(|error| panic!("stop {stop}: {error}"));
         assert_eq!(server.boot.frames, 0, "stop {stop}: startup after a crash sends no event");
         check(&mut server, &seen);
     }
@@ -132,7 +132,7 @@ fn nothing_is_visible_before_the_sync() {
     impl Watcher for CallbackWatcher {
         fn before(&self, call: Call, path: &std::path::Path, _bytes: u64) {
             if call == Call::Sync
-                && path.to_string_lossy().contains("/log/")
+                && path.to_string_lossy().contains("/wal/")
                 && let Some(callback) = self.0.lock().expect("not poisoned").as_mut()
             {
                 callback();
@@ -147,7 +147,7 @@ fn nothing_is_visible_before_the_sync() {
         random: Box::new(highwater_base::random::SplitMix::new(1)),
         sealer: None,
     };
-    let (host, mut worker, _) = highwater_host::Host::open(small_options(), dependencies).expect("it opens");
+    let (host, mut worker, _) = support::start(small_options(), dependencies).expect("it opens");
     let mut created = host.create_account(support::new_account());
     worker.run_once();
     let account = created.try_take().expect("a response").expect("an account");

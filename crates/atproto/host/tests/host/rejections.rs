@@ -114,7 +114,7 @@ fn rejection_is_not_sent_if_its_cause_is_lost() {
         server.put(account, "a", "one");
         let row = server.host.state(|state| state.accounts[&account].clone());
         let (_first, mut then) = (first(&server.host, account), then(&server.host, account));
-        server.disk.fail_next(Operation::Sync, "/log/");
+        server.disk.fail_next(Operation::Sync, "/wal/");
         server.worker.run_once();
         let outcome = then().expect("a response");
         let stopped = match &outcome {
@@ -147,7 +147,7 @@ fn handle_is_taken_only_once_durable() {
 
 #[test]
 fn failed_creation_does_not_take_the_handle() {
-    let mut server = Server::new(8);
+    let mut server = Server::standalone(8);
     server.account();
     server.disk.set_capacity(Some(server.disk.used_bytes()));
     for n in 0..2_000 {

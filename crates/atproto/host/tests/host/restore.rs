@@ -3,7 +3,9 @@
 //! The operator signals a restore with a *marker* file. The *lost run* is what the server did after the backup was
 //! taken. A *fresh commit* has the same data at a new revision.
 
-use crate::support::{self, DATA, ManualClock, Message, Server, check_chains, exists, options, seqs, try_open};
+use crate::support::{
+    self, DATA, ManualClock, Message, Server, check_chains, exists, options, seqs, try_open, try_open_standalone,
+};
 use bytes::Bytes;
 use highwater_disk::SimDisk;
 use highwater_host::files;
@@ -30,7 +32,11 @@ struct Lost {
 }
 
 fn lost_run(seed: u64) -> Lost {
-    let mut server = Server::new(seed);
+    lost_run_on(Server::with, seed)
+}
+
+fn lost_run_on(open: support::Open, seed: u64) -> Lost {
+    let mut server = open(&SimDisk::new(seed), &ManualClock::new(), options());
     let active: Vec<_> = (0..3).map(|_| server.account()).collect();
     let (locked, decommissioned) = (server.account(), server.account());
     active.iter().for_each(|account| drop(server.put(*account, "kept", "before the copy")));
@@ -42,7 +48,7 @@ fn lost_run(seed: u64) -> Lost {
     let (disk, clock) = (server.disk.clone(), Arc::clone(&server.clock));
     drop((server.worker, server.host));
     let copy = disk.fork(seed + 1);
-    let mut server = Server::with(&disk, &clock, options);
+    let mut server = open(&disk, &clock, options);
     for round in 0..5 {
         server.clock.advance(1_000);
         active.iter().for_each(|account| drop(server.put(*account, &format!("lost{round}"), "after the copy")));
@@ -133,7 +139,7 @@ fn restore_announces_every_account_at_a_newer_revision() {
 
 #[test]
 fn interrupted_restore_resumes_without_repeats() {
-    let lost = lost_run(20);
+    let lost = lost_run_on(Server::standalone_with, 20);
     lost.clock.advance(60_000);
     // A manually created marker is empty. Startup adds its ID.
     let begun = |seed: u64| {
@@ -143,20 +149,20 @@ fn interrupted_restore_resumes_without_repeats() {
     };
     let disk = begun(0);
     let first = disk.operations();
-    drop(Server::with(&disk, &lost.clock, options()));
+    drop(Server::standalone_with(&disk, &lost.clock, options()));
     let last = disk.operations();
     assert!(last > first + 20, "{}", last - first);
     let mut resumed = 0;
     for stop in first..last {
         let disk = begun(stop);
         disk.stop_at(stop);
-        let died = try_open(&disk, &lost.clock, options(), stop);
+        let died = try_open_standalone(&disk, &lost.clock, options(), stop);
         assert!(disk.stopped());
         drop(died);
         disk.power_loss();
         lost.clock.advance(10);
-        let server =
-            try_open(&disk, &lost.clock, options(), stop + 1).unwrap_or_else(|error| panic!("{stop}: {error}"));
+        let server = try_open_standalone(&disk, &lost.clock, options(), stop + 1)
+            .unwrap_or_else(|error| panic!("{stop}: {error}"));
         resumed += u64::from(server.boot.restored.as_ref().is_some_and(|restored| restored.resumed));
         check(&server, &lost);
         let floors = server.host.state(|state| state.sequence.floor);

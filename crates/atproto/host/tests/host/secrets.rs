@@ -1,10 +1,10 @@
 //! Tests that signing keys and the session secret are encrypted on disk, and that a wrong or missing key is rejected.
 
-use crate::support::{ManualClock, Server, options};
+use crate::support::{DATA, ManualClock, Server, options, try_open_with};
 use highwater_base::random::SplitMix;
 use highwater_disk::SimDisk;
 use highwater_host::key_file::KeyFile;
-use highwater_host::{Dependencies, Host, OpenError, SecretCipher};
+use highwater_host::{Dependencies, OpenError, SecretCipher};
 use highwater_pds::Fact;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,8 +23,7 @@ fn open(disk: &SimDisk, sealer: Option<Arc<dyn SecretCipher>>) -> Result<Server,
         random: Box::new(SplitMix::new(disk.operations())),
         sealer,
     };
-    let (host, worker, boot) = Host::open(options(), dependencies)?;
-    Ok(Server { disk: disk.clone(), clock, host, worker, boot })
+    try_open_with(disk, &clock, options(), dependencies)
 }
 
 /// Returns all secrets: the accounts' signing keys and the session secret.
@@ -48,6 +47,11 @@ fn fill(mut server: Server) -> (Server, Vec<Vec<u8>>) {
     let secrets = secrets(&server);
     assert_eq!(secrets.len(), 4);
     (server, secrets)
+}
+
+/// Each start of a node renews the run ID.
+fn is_pds_data(path: &Path) -> bool {
+    path.starts_with(DATA) && !path.ends_with(highwater_host::partition::NAME_INSIDE)
 }
 
 fn holds(disk: &SimDisk, secret: &[u8]) -> bool {
@@ -85,7 +89,9 @@ fn missing_or_wrong_key_is_rejected_without_changes() {
         let disk = SimDisk::new(3);
         let (server, _) = fill(open(&disk, made_with.map(key)).expect("it opens"));
         drop((server.host, server.worker));
-        let before = disk.files();
+        // The node starts before the PDS is rejected, and writes to its own files.
+        let files = || Vec::from_iter(disk.files().into_iter().filter(|(path, _)| is_pds_data(path)));
+        let before = files();
         for other in [None, Some(1), Some(2)] {
             if other == made_with {
                 continue;
@@ -96,6 +102,6 @@ fn missing_or_wrong_key_is_rejected_without_changes() {
                 Ok(_) => panic!("created with key {made_with:?}, but opened with {other:?}"),
             }
         }
-        assert_eq!(disk.files(), before);
+        assert!(!before.is_empty() && files() == before);
     }
 }

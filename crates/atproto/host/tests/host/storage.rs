@@ -1,6 +1,8 @@
 //! Tests PDS storage: full disks, I/O errors, corruption, compaction, repository exports and backups.
 
-use crate::support::{self, DATA, ManualClock, Message, Server, batch, options, put, record, try_open, write_of};
+use crate::support::{
+    self, DATA, ManualClock, Message, Server, batch, options, put, record, try_open, try_open_standalone, write_of,
+};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, SimDisk};
 use highwater_host::export::ExportRequest;
@@ -41,7 +43,7 @@ fn exported(host: &Host, account: AccountId) -> (BTreeMap<highwater_repo::Cid, B
 /// A partially applied write would make every later write fail.
 #[test]
 fn full_disk_rejects_writes_atomically_and_recovers() {
-    let mut server = Server::new(1);
+    let mut server = Server::standalone(1);
     let (account, other) = (server.account(), server.account());
     let mut written = 0;
     let full = loop {
@@ -115,7 +117,7 @@ fn new_account_is_not_mistaken_for_a_stored_one() {
 /// the same batch.
 #[test]
 fn failed_lock_is_not_reported_to_writers() {
-    let mut server = Server::new(10);
+    let mut server = Server::standalone(10);
     let accounts: Vec<_> = (0..64).map(|_| server.account()).collect();
     for account in &accounts {
         server.put(*account, "a", "one");
@@ -149,7 +151,7 @@ fn fill(server: &mut Server, account: AccountId) {
 /// itself.
 #[test]
 fn owner_cannot_use_the_lock_reserve() {
-    let mut server = Server::new(11);
+    let mut server = Server::standalone(11);
     let (agent, others) = (server.account(), [server.account(), server.account()]);
     server.put(agent, "a", "one");
     fill(&mut server, agent);
@@ -173,7 +175,7 @@ fn every_account_can_be_locked_on_a_full_disk() {
     large.log.segment_bytes = 4 << 20;
     large.log.log_bytes_max = 64 << 20;
     large.log.spare_segments_max = 1;
-    let mut server = Server::with(&SimDisk::new(12), &ManualClock::new(), large);
+    let mut server = Server::standalone_with(&SimDisk::new(12), &ManualClock::new(), large);
     let accounts: Vec<_> = (0..220).map(|_| server.account()).collect();
     server.disk.set_capacity(Some(server.disk.used_bytes()));
     for bytes in [40_000, 400] {
@@ -213,7 +215,7 @@ fn io_error_stops_the_pds_and_restart_recovers() {
         server.put(account, "a", "one");
         let (head, frames) = (server.host.head(account), server.frames());
         let mut live = server.host.subscribe(None).expect("subscribed");
-        server.disk.fail_next(operation, "/log/");
+        server.disk.fail_next(operation, "/wal/");
         let refused = server.try_write(account, vec![put("b", "two")]);
         assert!(matches!(refused, Err(WriteRefused::Unsettled(CommitError::Stopped(_)))), "{refused:?}");
         assert_eq!((server.host.head(account), server.host.ended().is_some()), (head, true));
@@ -455,7 +457,7 @@ fn online_backup_opens_verifies_and_accepts_writes() {
 
 #[test]
 fn inconsistent_file_copy_is_rejected_unchanged() {
-    let mut server = Server::new(7);
+    let mut server = Server::standalone(7);
     let account = server.account();
     server.put(account, "a", "one");
     let server = server.restart();
@@ -480,7 +482,7 @@ fn inconsistent_file_copy_is_rejected_unchanged() {
         }
     }
     let before = mixed.files();
-    let refused = try_open(&mixed, &ManualClock::new(), options(), 1).err().expect("it is refused");
+    let refused = try_open_standalone(&mixed, &ManualClock::new(), options(), 1).err().expect("it is refused");
     assert!(matches!(refused, OpenError::Foreign(_)), "{refused}");
     assert!(refused.to_string().contains("copied while its server ran"));
     let store = |files: Vec<(std::path::PathBuf, Vec<u8>)>| -> Vec<_> {
@@ -493,13 +495,13 @@ fn inconsistent_file_copy_is_rejected_unchanged() {
         gone.remove(&paths.log().join(name)).expect("removed");
     }
     gone.remove_directory(&paths.log()).ok();
-    let refused = try_open(&gone, &ManualClock::new(), options(), 1).err().expect("it is refused");
+    let refused = try_open_standalone(&gone, &ManualClock::new(), options(), 1).err().expect("it is refused");
     assert!(matches!(refused, OpenError::LogMissing(_) | OpenError::CopiedLive { .. }), "{refused}");
 }
 
 #[test]
 fn wal_corruption_is_reported_with_its_location() {
-    let mut server = Server::new(8);
+    let mut server = Server::standalone(8);
     let account = server.account();
     for n in 0..200 {
         server.put(account, &format!("k{n}"), &"t".repeat(1_000));
@@ -510,7 +512,7 @@ fn wal_corruption_is_reported_with_its_location() {
     let segment = disk.list(&log).expect("listed").into_iter().find(|name| name.ends_with(".segment"));
     let segment = log.join(segment.unwrap_or_else(|| panic!("{:?}", disk.list(&log))));
     (20_000..24_000).step_by(50).for_each(|offset| disk.flip_bit(&segment, offset).expect("flipped"));
-    let refused = try_open(&disk, &ManualClock::new(), options(), 1).err().expect("it is refused");
+    let refused = try_open_standalone(&disk, &ManualClock::new(), options(), 1).err().expect("it is refused");
     assert!(matches!(refused, OpenError::LogDamaged { .. }), "{refused}");
     assert!(refused.to_string().contains("Nothing was changed"));
 }

@@ -1,7 +1,7 @@
 //! Tests firehose subscriptions: replay from a cursor, lag and memory limits, expired events and erased accounts. The
 //! *ring* is the in-memory buffer of the latest frames.
 
-use crate::support::{self, ManualClock, Message, Server, batch, drain, put, seqs};
+use crate::support::{self, ManualClock, Message, Server, Writer, batch, drain, put, seqs, start};
 use bytes::Bytes;
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
@@ -27,7 +27,7 @@ fn fill(server: &mut Server, account: highwater_pds::AccountId, frames: usize) {
 
 #[test]
 fn lag_limit_applies_to_live_subscribers_only() {
-    let mut server = Server::new(1);
+    let mut server = Server::standalone(1);
     let account = server.account();
     let mut slow = server.host.subscribe(None).expect("subscribed");
     fill(&mut server, account, 1);
@@ -56,7 +56,7 @@ fn stalled_replay_holds_limited_memory() {
     let mut options = support::options();
     options.log.segment_bytes = 4 << 20;
     options.log.log_bytes_max = 256 << 20;
-    let mut server = Server::with(&SimDisk::new(5), &ManualClock::new(), options);
+    let mut server = Server::standalone_with(&SimDisk::new(5), &ManualClock::new(), options);
     let account = server.account();
     let large = "x".repeat(300_000);
     for n in 0..1_200 {
@@ -145,7 +145,7 @@ fn no_commit_follows_an_omitted_one() {
 
 #[test]
 fn expired_cursor_gets_outdated_cursor() {
-    let mut server = Server::new(4);
+    let mut server = Server::standalone(4);
     let account = server.account();
     fill(&mut server, account, 600);
     let middle = seqs(&server.frames())[300];
@@ -168,8 +168,8 @@ fn expired_cursor_gets_outdated_cursor() {
     assert!(server.host.subscribe(Some(newest + 1)).is_err());
 }
 
-fn production(directory: &std::path::Path) -> (Host, highwater_host::Running) {
-    let mut options = Options::new(directory, "pds.example");
+fn production(directory: &std::path::Path) -> (Host, Writer<highwater_host::Running>) {
+    let mut options = Options::new(directory.join("pds"), "pds.example");
     options.log.segment_bytes = 8 << 20;
     // Checkpoints, compaction and releases happen while it runs.
     options.checkpoint_bytes = 1 << 20;
@@ -179,7 +179,7 @@ fn production(directory: &std::path::Path) -> (Host, highwater_host::Running) {
         random: Box::new(highwater_disk::SystemRandom),
         sealer: None,
     };
-    let (host, worker, _) = Host::open(options, dependencies).expect("it opens");
+    let (host, worker, _) = start(options, dependencies).expect("it opens");
     (host, worker.spawn().expect("threads"))
 }
 

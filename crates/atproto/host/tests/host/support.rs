@@ -6,8 +6,8 @@ use highwater_base::random::SplitMix;
 use highwater_base::{Clock, Millis};
 use highwater_disk::{Disk, SimDisk, SystemClock, SystemRandom};
 use highwater_host::{
-    Action, Boot, Delivery, Dependencies, Host, NewAccount, OpenError, Options, Pending, RecordWrite, Subscription,
-    Worker, WriteBatch, WriteRefused, Written,
+    Action, Boot, Delivery, Dependencies, Host, NewAccount, OpenError, Options, Pending, RecordWrite, Running,
+    Subscription, Worker, WriteBatch, WriteRefused, Written,
 };
 use highwater_node::{Config, Node};
 use highwater_pds::AccountId;
@@ -50,37 +50,133 @@ pub fn options() -> Options {
     options
 }
 
+pub type Open = fn(&SimDisk, &Arc<ManualClock>, Options) -> Server;
+
 /// A PDS with its disk, clock and writer.
 pub struct Server {
     pub disk: SimDisk,
     pub clock: Arc<ManualClock>,
     pub host: Host,
-    pub worker: Worker,
+    pub worker: Writer<Worker>,
     pub boot: Boot,
 }
 
-pub fn try_open(disk: &SimDisk, clock: &Arc<ManualClock>, options: Options, seed: u64) -> Result<Server, OpenError> {
-    let dependencies = Dependencies {
+/// The PDS's writer, with or without threads, and its node. Dropping it kills the process.
+pub struct Writer<W> {
+    process: Process,
+    inner: W,
+}
+
+/// The node, unless the PDS is standalone or the test keeps the node, and the disk if it is simulated.
+#[derive(Default)]
+struct Process {
+    node: Option<Node>,
+    disk: Option<SimDisk>,
+}
+
+impl Process {
+    fn shut_down(mut self) -> Result<(), String> {
+        self.node.take().map_or(Ok(()), Node::shutdown).map_err(|error| error.to_string())
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if let (Some(node), Some(disk)) = (self.node.take(), &self.disk) {
+            // First, so that the node cannot record a clean shutdown.
+            disk.stop_at(disk.operations());
+            drop(node);
+            disk.crash_process();
+        }
+    }
+}
+
+impl From<Worker> for Writer<Worker> {
+    fn from(inner: Worker) -> Self {
+        Self { process: Process::default(), inner }
+    }
+}
+
+impl Writer<Worker> {
+    pub fn run_once(&mut self) -> bool {
+        self.inner.run_once()
+    }
+
+    pub fn spawn(self) -> std::io::Result<Writer<Running>> {
+        Ok(Writer { inner: self.inner.spawn()?, process: self.process })
+    }
+
+    pub fn stop(self) -> Result<(), String> {
+        self.inner.stop()?;
+        self.process.shut_down()
+    }
+}
+
+impl Writer<Running> {
+    pub fn stop(self) -> Result<(), String> {
+        self.inner.stop()?;
+        self.process.shut_down()
+    }
+}
+
+/// Starts a PDS as the server does: on a node whose data directory holds the PDS directory.
+pub fn start(options: Options, dependencies: Dependencies) -> Result<(Host, Writer<Worker>, Boot), OpenError> {
+    let node = node_for(&options, Arc::clone(&dependencies.disk));
+    let (host, inner, boot) = Host::join(&node.handle().pds(), options, dependencies)?.expect("a single node leads");
+    Ok((host, Writer { process: Process { node: Some(node), disk: None }, inner }, boot))
+}
+
+pub fn dependencies(disk: &SimDisk, clock: &Arc<ManualClock>, seed: u64) -> Dependencies {
+    Dependencies {
         disk: Arc::new(disk.clone()),
-        clock: Arc::clone(clock) as Arc<dyn Clock>,
+        clock: clock.clone(),
         random: Box::new(SplitMix::new(seed)),
         sealer: None,
-    };
-    let (host, worker, boot) = Host::open(options, dependencies)?;
+    }
+}
+
+pub fn try_open(disk: &SimDisk, clock: &Arc<ManualClock>, options: Options, seed: u64) -> Result<Server, OpenError> {
+    try_open_with(disk, clock, options, dependencies(disk, clock, seed))
+}
+
+pub fn try_open_with(
+    disk: &SimDisk,
+    clock: &Arc<ManualClock>,
+    options: Options,
+    dependencies: Dependencies,
+) -> Result<Server, OpenError> {
+    let (host, mut worker, boot) = start(options, dependencies)?;
+    worker.process.disk = Some(disk.clone());
     Ok(Server { disk: disk.clone(), clock: Arc::clone(clock), host, worker, boot })
+}
+
+/// Uses `Host::open`, whose node has no threads. For tests of its own WAL, and for those that count disk operations or
+/// free bytes, which a node's threads would change at any moment.
+pub fn try_open_standalone(
+    disk: &SimDisk,
+    clock: &Arc<ManualClock>,
+    options: Options,
+    seed: u64,
+) -> Result<Server, OpenError> {
+    let (host, worker, boot) = Host::open(options, dependencies(disk, clock, seed))?;
+    Ok(Server { disk: disk.clone(), clock: Arc::clone(clock), host, worker: worker.into(), boot })
+}
+
+fn node_for(options: &Options, disk: Arc<dyn Disk>) -> Node {
+    let config = Config {
+        groups: 1,
+        wal_segment_bytes: options.log.segment_bytes,
+        wal_bytes_max: options.log.log_bytes_max,
+        checkpoint_bytes: options.checkpoint_bytes,
+        store: options.store.clone(),
+        ..Config::new(options.directory.parent().expect("a data directory"))
+    };
+    Node::open(config, disk, Arc::new(SystemClock::new()), Box::new(SystemRandom)).expect("the node opens")
 }
 
 /// Opens a storage node, whose WAL the PDS shares with streams, as in a real server.
 pub fn open_node(disk: &SimDisk) -> Node {
-    let log = options().log;
-    let config = Config {
-        groups: 1,
-        wal_segment_bytes: log.segment_bytes,
-        wal_bytes_max: log.log_bytes_max,
-        ..Config::new("/data")
-    };
-    let clock = Arc::new(SystemClock::new());
-    Node::open(config, Arc::new(disk.clone()), clock, Box::new(SystemRandom)).expect("the node opens")
+    node_for(&options(), Arc::new(disk.clone()))
 }
 
 /// Opens the PDS on a node from `open_node`.
@@ -129,6 +225,21 @@ impl Server {
         try_open(disk, clock, options, seed).expect("it opens")
     }
 
+    /// See [`try_open_standalone`].
+    pub fn standalone(seed: u64) -> Self {
+        Self::standalone_with(&SimDisk::new(seed), &ManualClock::new(), options())
+    }
+
+    pub fn standalone_with(disk: &SimDisk, clock: &Arc<ManualClock>, options: Options) -> Self {
+        let seed = disk.operations() + clock.wall().0;
+        try_open_standalone(disk, clock, options, seed).expect("it opens")
+    }
+
+    /// The function that starts it again.
+    fn opener(&self) -> Open {
+        if self.worker.process.node.is_some() { Self::with } else { Self::standalone_with }
+    }
+
     /// Drives the writer until the result is available.
     pub fn settle<T>(&mut self, mut pending: Pending<T>) -> T {
         for _ in 0..1_000 {
@@ -160,19 +271,21 @@ impl Server {
 
     /// Shuts down cleanly and starts again.
     pub fn restart(self) -> Self {
+        let open = self.opener();
         let Self { disk, clock, worker, host, .. } = self;
         let options = host.options().clone();
         worker.stop().expect("stopped");
-        Self::with(&disk, &clock, options)
+        open(&disk, &clock, options)
     }
 
     /// Loses power and starts again.
     pub fn crash(self) -> Self {
+        let open = self.opener();
         let Self { disk, clock, host, worker, .. } = self;
         let options = host.options().clone();
         drop((worker, host));
         disk.power_loss();
-        Self::with(&disk, &clock, options)
+        open(&disk, &clock, options)
     }
 
     /// Returns all retained firehose frames.

@@ -308,8 +308,12 @@ fn corrupt_blob_is_never_served_completely() {
     let blob = uploader.upload("text/plain", &vec![1; 200_000]);
     uploader.put("one", &[&blob]).ok();
     let mut corrupted = 0;
-    for file in std::fs::read_dir(uploader.home.server.host.paths().log()).expect("a folder") {
+    let wal = uploader.home.server.host.options().directory.with_file_name("wal");
+    for file in std::fs::read_dir(wal).expect("a folder") {
         let path = file.expect("a file").path();
+        if path.extension().is_none_or(|extension| extension != "segment") {
+            continue;
+        }
         let bytes = std::fs::read(&path).expect("read");
         if let Some(start) = bytes.windows(64).position(|window| window == [1; 64]) {
             let file = std::fs::File::options().write(true).open(path).expect("opened");

@@ -1,4 +1,4 @@
-//! A test fixture: an XRPC server on a loopback port, with its PDS in a temporary directory. By default, an account's
+//! A test fixture: an XRPC server on a loopback port, with its node in a temporary directory. By default, an account's
 //! DID serves as its bearer token.
 
 use crate::wire::{self, Response};
@@ -8,13 +8,14 @@ use highwater_base::Clock;
 use highwater_base::random::SplitMix;
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_host::{Host, NewAccount};
+use highwater_node::{Config, Node};
 use highwater_pds::lifecycle::Change;
 use highwater_pds::{Account, AccountId, Authority, Position};
 use highwater_repo::key::Curve;
 use highwater_xrpc::{Access, Authenticator, Context, Dependencies, Error, Name, Options, Scope, Services};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -44,6 +45,7 @@ pub struct Server {
     /// The startup report.
     pub boot: highwater_host::Boot,
     running: Option<highwater_host::Running>,
+    _node: Mutex<Node>,
     directory: Option<TempDir>,
 }
 
@@ -88,6 +90,14 @@ impl Server {
         services: Services,
     ) -> Self {
         let mut hosting = highwater_host::Options::new(directory.path().join("pds"), ZONE);
+        let config = Config {
+            groups: 1,
+            wal_segment_bytes: hosting.log.segment_bytes,
+            wal_bytes_max: hosting.log.log_bytes_max,
+            ..Config::new(directory.path())
+        };
+        let node = Node::open(config, Arc::new(OsDisk::new()), Arc::new(SystemClock::new()), Box::new(SystemRandom));
+        let node = node.expect("the node opens");
         host(&mut hosting);
         let dependencies = highwater_host::Dependencies {
             disk: Arc::new(OsDisk::default()),
@@ -95,7 +105,8 @@ impl Server {
             random: Box::new(SystemRandom),
             sealer: None,
         };
-        let (host, worker, boot) = Host::open(hosting, dependencies).expect("the directory opens");
+        let joined = Host::join(&node.handle().pds(), hosting, dependencies).expect("the directory opens");
+        let (host, worker, boot) = joined.expect("a single node leads");
         let running = worker.spawn().expect("a thread");
         let mut options = Options::new(host.zone());
         // Tests send many requests from one address.
@@ -114,7 +125,16 @@ impl Server {
         let router = highwater_xrpc::router(Arc::clone(&context));
         let service = router.into_make_service_with_connect_info::<SocketAddr>();
         runtime.spawn(async move { axum::serve(listener, service).await });
-        Self { address, host, context, runtime, boot, running: Some(running), directory: Some(directory) }
+        Self {
+            address,
+            host,
+            context,
+            runtime,
+            boot,
+            running: Some(running),
+            _node: Mutex::new(node),
+            directory: Some(directory),
+        }
     }
 
     /// Shuts down cleanly and returns the directory.

@@ -21,7 +21,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The node as the handlers see it: [`Handle`] in production, and a fault-injecting fake in tests.
+/// The node as the handlers see it: [`Handle`]. Tests wrap one to inject failures.
 pub trait Service: Clone + Send + Sync + 'static {
     /// A body's memory reservation, held until the response.
     type Admission: Send;

@@ -1,8 +1,9 @@
 //! Request body limits, timeouts and draining.
 
-use crate::fake::{Fake, Stage};
 use crate::floods::{read_status, unread_response};
+use crate::hooked::{Hooked, Stage};
 use crate::real::eventually;
+use crate::test_node::TestNode;
 use crate::wire::{RawResponse, Server, request};
 use highwater_http::HttpOptions;
 use highwater_node::Unavailable;
@@ -24,10 +25,10 @@ fn push(stream: &mut TcpStream, headers: &[(&str, &str)], body: &[u8]) -> Result
 /// forever.
 #[test]
 fn client_that_sends_first_still_sees_the_rejection() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::around(TestNode::large());
+    let server = Server::start(node.clone());
     let body = vec![b'x'; 8 << 20];
-    fake.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
+    node.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
     let mut stream = server.connect();
     for round in 0..3 {
         let answer = push(&mut stream, &[TEXT], &body).expect("an error response, not a reset");
@@ -46,7 +47,7 @@ fn client_that_sends_first_still_sees_the_rejection() {
 #[test]
 fn oversized_body_is_rejected_early_and_drained() {
     let options = HttpOptions { request_bytes_max: 1 << 20, ..HttpOptions::default() };
-    let server = Server::with(Fake::new(), options);
+    let server = Server::with(TestNode::new(), options);
     server.request("PUT", PATH, &[TEXT], b"");
     let mut stream = server.connect();
     for bytes in [(1 << 20) + 1, 40 << 20] {
@@ -64,7 +65,7 @@ fn oversized_body_is_rejected_early_and_drained() {
 #[test]
 fn chunked_body_is_limited_as_it_arrives() {
     let options = HttpOptions { request_bytes_max: 100_000, ..HttpOptions::default() };
-    let server = Server::with(Fake::new(), options);
+    let server = Server::with(TestNode::new(), options);
     server.request("PUT", PATH, &[TEXT], b"");
     let chunk = [format!("{:x}\r\n", 10_000).as_bytes(), &[b'y'; 10_000][..], b"\r\n"].concat();
     let mut stream = server.connect();
@@ -79,47 +80,47 @@ fn chunked_body_is_limited_as_it_arrives() {
 
 #[test]
 fn truncated_body_has_no_effect() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"");
-    fake.seen();
+    node.seen();
     let mut stream = server.connect();
     stream.write_all(&request("POST", PATH, &[TEXT, ("content-length", "10")], b"half")).expect("it is taken");
     stream.shutdown(Shutdown::Write).expect("our side ends");
     let answer = RawResponse::try_read(&mut stream, "POST");
     assert!(answer.is_err() || answer.is_ok_and(|answer| answer.code() == "BODY_UNREADABLE"));
-    assert!(!fake.seen().contains(&Stage::Write));
+    assert!(!node.seen().contains(&Stage::Write));
 
     let mut stream = server.connect();
     let head = request("POST", PATH, &[TEXT, ("transfer-encoding", "chunked")], b"");
     stream.write_all(&[&head[..], b"zz\r\nnot a chunk\r\n"].concat()).expect("it is taken");
     let answer = RawResponse::read(&mut stream, "POST");
     assert_eq!(answer.status_and_code(), (400, "BODY_UNREADABLE".to_owned()));
-    assert!(!fake.seen().contains(&Stage::Write));
+    assert!(!node.seen().contains(&Stage::Write));
 }
 
 #[test]
 fn stalled_body_times_out() {
     let options = HttpOptions { body_idle_ms_max: 100, drain_idle_ms_max: 50, ..HttpOptions::default() };
-    let fake = Fake::new();
-    let server = Server::with(fake.clone(), options);
+    let node = Hooked::new();
+    let server = Server::with(node.clone(), options);
     server.request("PUT", PATH, &[TEXT], b"");
-    fake.seen();
+    node.seen();
     let mut stream = server.connect();
     stream.write_all(&request("POST", PATH, &[TEXT, ("content-length", "10")], b"half")).expect("it is taken");
     let answer = RawResponse::read(&mut stream, "POST");
     assert_eq!(answer.status_and_code(), (408, "BODY_TOO_SLOW".to_owned()));
     assert_eq!(answer.header("connection"), Some("close"));
     assert_eq!(stream.read(&mut [0]).ok(), Some(0), "the connection ends");
-    assert!(!fake.seen().contains(&Stage::Write));
+    assert!(!node.seen().contains(&Stage::Write));
 }
 
 #[test]
 fn draining_has_an_idle_timeout() {
     let options = HttpOptions { drain_idle_ms_max: 100, ..HttpOptions::default() };
-    let fake = Fake::new();
-    let server = Server::with(fake.clone(), options);
-    fake.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
+    let node = Hooked::new();
+    let server = Server::with(node.clone(), options);
+    node.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
     let mut stream = server.connect();
     stream.write_all(&request("POST", PATH, &[TEXT, ("content-length", "1000000")], b"little")).expect("it is taken");
     assert_eq!(RawResponse::read(&mut stream, "POST").status, 503, "at once, without the body");
@@ -130,8 +131,8 @@ fn draining_has_an_idle_timeout() {
 
 #[test]
 fn expect_continue_gets_100_or_the_final_response() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"");
     let head = request("POST", PATH, &[TEXT, ("expect", "100-continue"), ("content-length", "5")], b"");
 
@@ -141,7 +142,7 @@ fn expect_continue_gets_100_or_the_final_response() {
     stream.write_all(b"hello").expect("it is taken");
     assert_eq!(RawResponse::read(&mut stream, "POST").status, 204);
 
-    fake.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
+    node.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
     let mut stream = server.connect();
     stream.write_all(&head).expect("it is taken");
     let rejection = RawResponse::read(&mut stream, "POST");
@@ -156,7 +157,7 @@ fn expect_continue_gets_100_or_the_final_response() {
 #[test]
 fn silent_connection_is_closed() {
     let options = HttpOptions { head_ms_max: 100, ..HttpOptions::default() };
-    let server = Server::with(Fake::new(), options);
+    let server = Server::with(TestNode::new(), options);
     for opening in [&b""[..], b"P", b"PRI * HT", b"GET /healthz HTTP/1.1\r\nHost: local"] {
         let mut stream = server.connect();
         stream.write_all(opening).expect("it is taken");
@@ -170,7 +171,7 @@ fn silent_connection_is_closed() {
 #[test]
 fn connections_beyond_the_limit_are_closed() {
     let options = HttpOptions { connections_max: 1, ..HttpOptions::default() };
-    let server = Server::with(Fake::new(), options);
+    let server = Server::with(TestNode::new(), options);
     let mut first = server.connect();
     first.write_all(&request("GET", "/healthz", &[], b"")).expect("it is taken");
     assert_eq!(RawResponse::read(&mut first, "GET").status, 200);
@@ -182,12 +183,7 @@ fn connections_beyond_the_limit_are_closed() {
 
 #[test]
 fn stalled_reader_releases_its_memory() {
-    let options = |write_idle_ms_max| HttpOptions {
-        answer_bytes_held_max: 8 << 20,
-        answer_room_wait_ms_max: 100,
-        write_idle_ms_max,
-        ..HttpOptions::default()
-    };
+    let options = |write_idle_ms_max| HttpOptions { write_idle_ms_max, ..HttpOptions::default() };
     // Until its timeout, the reader holds the whole budget.
     let (server, stalled) = unread_response(options(60_000));
     let refused = server.request("GET", PATH, &[], b"");

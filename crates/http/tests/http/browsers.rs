@@ -1,8 +1,9 @@
 //! Tests open mode (a server without API keys, which serves only its own machine), CORS and other browser protections,
 //! HTTP/2 and pipelined connections, and graceful shutdown.
 
-use crate::fake::{Fake, Stage};
+use crate::hooked::{Hooked, Stage};
 use crate::real::eventually;
+use crate::test_node::TestNode;
 use crate::wire::{RawResponse, Server, request};
 use axum::body::Body;
 use axum::http::{Request, Version};
@@ -19,17 +20,18 @@ const TEXT: (&str, &str) = ("content-type", "text/plain");
 #[test]
 fn a_server_without_keys_refuses_to_listen_off_loopback() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let node = TestNode::new();
     let refused = runtime.block_on(async {
         let listener = TcpListener::bind("0.0.0.0:0").await.expect("a port");
         let options = HttpOptions::default();
-        serve(listener, router(Fake::new(), options.clone()), options, std::future::pending()).await
+        serve(listener, router(node.handle.clone(), options.clone()), options, std::future::pending()).await
     });
     assert!(matches!(refused, Err(ServeError::NotLoopback(_))), "{refused:?}");
 }
 
 #[test]
 fn non_local_request_is_misdirected_on_every_route() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"secret");
     for target in [PATH, "/healthz", "/readyz", "/metrics", "/v1/admin/status", "/nothing"] {
         for header in [
@@ -48,7 +50,7 @@ fn non_local_request_is_misdirected_on_every_route() {
 /// page could read a developer's local streams.
 #[test]
 fn cross_site_page_can_neither_write_nor_read() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"mine");
     for foreign in [("origin", "https://example.com"), ("origin", "null"), ("sec-fetch-site", "cross-site")] {
         for method in ["POST", "PUT", "DELETE", "GET"] {
@@ -65,7 +67,7 @@ fn cross_site_page_can_neither_write_nor_read() {
 #[test]
 fn local_or_configured_origin_may_use_streams() {
     let policy = ListenerPolicy { origins: vec!["https://app.example.com".to_owned()], ..ListenerPolicy::default() };
-    let server = Server::with_policy(Fake::new(), HttpOptions::default(), policy, None);
+    let server = Server::with_policy(TestNode::new(), HttpOptions::default(), policy, None);
     server.request("PUT", PATH, &[TEXT], b"");
     for origin in ["http://localhost:5173", "http://127.0.0.1:8080", "https://app.example.com"] {
         let page = ("origin", origin);
@@ -88,7 +90,7 @@ fn local_or_configured_origin_may_use_streams() {
 /// A browser obeys the preflight response, so it must not allow a foreign origin.
 #[test]
 fn cross_site_preflight_grants_nothing() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let preflight = [("origin", "https://example.com"), ("access-control-request-method", "GET")];
     let answer = server.request("OPTIONS", PATH, &preflight, b"");
     assert_eq!((answer.status, answer.header("access-control-allow-origin")), (204, None));
@@ -96,7 +98,7 @@ fn cross_site_preflight_grants_nothing() {
 
 #[test]
 fn a_preflight_allows_what_clients_send() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let preflight = [
         ("origin", "http://localhost:5173"),
         ("access-control-request-method", "GET"),
@@ -124,7 +126,7 @@ fn a_preflight_allows_what_clients_send() {
 
 #[test]
 fn only_stream_responses_have_cors_headers() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[("content-type", "text/html")], b"<script>");
     for (method, target) in [
         ("GET", PATH),
@@ -166,7 +168,7 @@ fn only_stream_responses_have_cors_headers() {
 
 #[test]
 fn unsupported_stream_method_gets_405() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let answer = server.request("PATCH", PATH, &[], b"x");
     assert_eq!(answer.status_and_code(), (405, "METHOD_NOT_ALLOWED".to_owned()));
     assert_eq!(answer.header("allow"), Some("GET, HEAD, PUT, POST, DELETE, OPTIONS"));
@@ -174,7 +176,7 @@ fn unsupported_stream_method_gets_405() {
 
 #[test]
 fn http2_prior_knowledge_works() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::large());
     server.runtime.block_on(async {
         let stream = tokio::net::TcpStream::connect(server.address).await.expect("the server listens");
         let (mut sender, connection) =
@@ -205,7 +207,7 @@ fn http2_prior_knowledge_works() {
 
 #[test]
 fn one_connection_carries_many_requests() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let mut stream = server.connect();
     let put = request("PUT", PATH, &[TEXT], b"");
     let post = request("POST", PATH, &[TEXT], b"abc");
@@ -218,18 +220,18 @@ fn one_connection_carries_many_requests() {
 /// Regression: SIGTERM waited ten seconds for idle readers and then aborted them.
 #[test]
 fn shutdown_ends_waits_and_finishes_writes() {
-    let fake = Fake::new();
-    let mut server = Server::start(fake.clone());
+    let node = Hooked::new();
+    let mut server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"abc");
     let mut reader = server.connect();
     let wait = format!("{PATH}?offset=3&live=long-poll&timeout_ms=60000");
     reader.write_all(&request("GET", &wait, &[], b"")).expect("it is taken");
-    eventually(|| fake.waiting() == 1);
-    fake.seen();
+    eventually(|| node.waiting() == 1);
+    node.seen();
     let mut writer = server.connect();
     writer.write_all(&request("POST", PATH, &[TEXT, ("content-length", "4")], b"12")).expect("it is taken");
     let _idle = server.connect();
-    eventually(|| fake.seen().contains(&Stage::Route));
+    eventually(|| node.seen().contains(&Stage::Route));
     let start = Instant::now();
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -249,7 +251,7 @@ fn shutdown_ends_waits_and_finishes_writes() {
 #[test]
 fn shutdown_aborts_slow_requests() {
     let options = HttpOptions { shutdown_ms_max: 300, ..HttpOptions::default() };
-    let mut server = Server::with(Fake::new(), options);
+    let mut server = Server::with(TestNode::new(), options);
     server.request("PUT", PATH, &[TEXT], b"");
     let mut writer = server.connect();
     writer.write_all(&request("POST", PATH, &[TEXT, ("content-length", "4")], b"12")).expect("it is taken");
@@ -264,7 +266,7 @@ fn shutdown_aborts_slow_requests() {
 
 #[test]
 fn an_append_exposes_its_headers_when_a_page_sent_it() {
-    let (server, text) = (Server::start(Fake::new()), ("content-type", "text/plain"));
+    let (server, text) = (Server::start(TestNode::new()), ("content-type", "text/plain"));
     server.request("PUT", PATH, &[text], b"");
     let exposes =
         |headers| server.request("POST", PATH, headers, b"x").header("access-control-expose-headers").is_some();

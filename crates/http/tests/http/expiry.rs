@@ -1,6 +1,7 @@
 //! Stream expiry.
 
-use crate::fake::Fake;
+use crate::real::eventually;
+use crate::test_node::TestNode;
 use crate::wire::Server;
 
 const PATH: &str = "/v1/stream/a";
@@ -8,7 +9,7 @@ const TEXT: (&str, &str) = ("content-type", "text/plain");
 
 #[test]
 fn ttl_is_echoed_and_compared_on_create() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let create =
         |headers: &[(&str, &str)]| server.request("PUT", PATH, &[&[TEXT], headers].concat(), b"").status_and_code();
     assert_eq!(create(&[("stream-ttl", "3600")]).0, 201);
@@ -23,7 +24,7 @@ fn ttl_is_echoed_and_compared_on_create() {
 
 #[test]
 fn expiry_time_is_reported_in_utc_and_matches_any_zone() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let create = |at: &str| server.request("PUT", PATH, &[TEXT, ("stream-expires-at", at)], b"").status;
     assert_eq!(create("2999-01-01T01:30:00.5+01:30"), 201);
     let head = server.request("HEAD", PATH, &[], b"");
@@ -34,7 +35,7 @@ fn expiry_time_is_reported_in_utc_and_matches_any_zone() {
 
 #[test]
 fn invalid_expiry_creates_nothing() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     for headers in [
         &[("stream-ttl", "01")][..],
         &[("stream-ttl", "1e3")],
@@ -51,10 +52,10 @@ fn invalid_expiry_creates_nothing() {
 
 #[test]
 fn expired_stream_is_invisible() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
-    let first = server.request("PUT", PATH, &[TEXT, ("stream-expires-at", "1970-01-01T00:01:00Z")], b"old");
-    fake.advance_clock(120_000);
+    let server = Server::start(TestNode::new());
+    let first = server.request("PUT", PATH, &[TEXT, ("stream-ttl", "1")], b"old");
+    assert_eq!(first.status, 201);
+    eventually(|| server.request("HEAD", PATH, &[], b"").status == 404);
     for method in ["HEAD", "GET", "DELETE"] {
         assert_eq!(server.request(method, PATH, &[], b"").status, 404, "{method}");
     }

@@ -1,6 +1,6 @@
 //! Abusive clients: header and HTTP/2 frame floods, conflicting lengths, and uploads that never arrive.
 
-use crate::fake::Fake;
+use crate::test_node::TestNode;
 use crate::wire::{RawResponse, Server, request};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_http::HttpOptions;
@@ -22,7 +22,7 @@ fn read_until_closed(stream: &mut TcpStream) -> String {
 
 #[test]
 fn header_flood_is_rejected() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let many: String = (0..1_000).map(|n| format!("x-{n}: y\r\n")).collect();
     let long = format!("x-long: {}\r\n", "y".repeat(1 << 20));
     let endless = "x-endless: y\r\n".repeat(100_000);
@@ -41,7 +41,7 @@ fn header_flood_is_rejected() {
 /// If a proxy and the server trust different lengths, an attacker can smuggle a request under another client's key.
 #[test]
 fn conflicting_lengths_close_the_connection() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"");
     let hidden = "DELETE /v1/stream/a HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let head = "POST /v1/stream/a HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/plain\r\n";
@@ -172,8 +172,8 @@ pub fn http2(server: &Server) -> TcpStream {
 /// Opening and immediately resetting requests is free for a client, and has exhausted other servers.
 #[test]
 fn rapid_reset_flood_is_contained() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = TestNode::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"");
     let mut stream = http2(&server);
     let flood: Vec<u8> = (0..20_000_u32)
@@ -187,8 +187,8 @@ fn rapid_reset_flood_is_contained() {
     let start = Instant::now();
     assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200, "others are served");
     assert!(start.elapsed() < Duration::from_secs(5));
-    while fake.waiting() > 0 {
-        assert!(start.elapsed() < Duration::from_secs(10), "{} cancelled requests are still waiting", fake.waiting());
+    while node.waiting() > 0 {
+        assert!(start.elapsed() < Duration::from_secs(10), "{} cancelled requests are still waiting", node.waiting());
         std::thread::sleep(Duration::from_millis(20));
     }
     println!("the connection was ended: {ended}");
@@ -196,8 +196,8 @@ fn rapid_reset_flood_is_contained() {
 
 #[test]
 fn http2_concurrent_requests_are_limited() {
-    let fake = Fake::new();
-    let server = Server::with(fake.clone(), HttpOptions { http2_requests_max: 8, ..HttpOptions::default() });
+    let node = TestNode::new();
+    let server = Server::with(node.clone(), HttpOptions { http2_requests_max: 8, ..HttpOptions::default() });
     server.request("PUT", PATH, &[TEXT], b"");
     let mut stream = http2(&server);
     assert!(kinds_until(&mut stream, &[SETTINGS]).contains(&SETTINGS), "the limit is announced");
@@ -206,12 +206,12 @@ fn http2_concurrent_requests_are_limited() {
     stream.write_all(&many).ok();
     let refused = [kinds_until(&mut stream, &[RST_STREAM, GOAWAY]), kinds(&mut stream)].concat();
     assert!(refused.contains(&RST_STREAM) || refused.contains(&GOAWAY), "{refused:?}");
-    assert!(fake.waiting() <= 8, "{} wait", fake.waiting());
+    assert!(node.waiting() <= 8, "{} wait", node.waiting());
 }
 
 #[test]
 fn endless_frames_close_the_connection() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let header = literal("x-flood", &"y".repeat(100));
     let continued: Vec<u8> = (0..10_000).flat_map(|_| frame(CONTINUATION, 0, 1, &header)).collect();
     let pings: Vec<u8> = (0..100_000).flat_map(|_| frame(PING, 0, 0, &[0; 8])).collect();
@@ -244,13 +244,8 @@ fn endless_frames_close_the_connection() {
 /// A slow reader holds its response in memory, against a budget that all readers share.
 #[test]
 fn too_slow_reader_is_disconnected_and_releases_memory() {
-    let options = HttpOptions {
-        answer_bytes_held_max: 8 << 20,
-        answer_room_wait_ms_max: 100,
-        write_idle_ms_max: 600,
-        answer_bytes_per_second_min: 64 << 20,
-        ..HttpOptions::default()
-    };
+    let options =
+        HttpOptions { write_idle_ms_max: 600, answer_bytes_per_second_min: 64 << 20, ..HttpOptions::default() };
     let (server, mut slow) = unread_response(options);
     let start = Instant::now();
     // A kilobyte now and then; all of it would take minutes.
@@ -261,9 +256,9 @@ fn too_slow_reader_is_disconnected_and_releases_memory() {
     }
 }
 
-/// A server, and a connection on which a response of 8 MiB has begun.
+/// A server, and a connection on which a response of 8 MiB has begun. That is the whole read budget.
 pub fn unread_response(options: HttpOptions) -> (Server, TcpStream) {
-    let server = Server::with(Fake::new(), options);
+    let server = Server::with(TestNode::with_read_budget(8 << 20, 100), options);
     server.request("PUT", PATH, &[TEXT], &vec![b'z'; 8 << 20]);
     let mut reader = server.connect();
     reader.write_all(&request("GET", PATH, &[], b"")).expect("it is taken");
@@ -281,8 +276,7 @@ pub fn read_status(server: &Server) -> u16 {
 /// Regression: one key's readers at the minimum rate used the whole response budget.
 #[test]
 fn slow_readers_of_one_key_do_not_starve_another() {
-    let options = HttpOptions { answer_bytes_held_max: 32 << 20, answer_room_wait_ms_max: 300, ..Default::default() };
-    let server = Server::with(Fake::new(), options);
+    let server = Server::start(TestNode::with_read_budget(32 << 20, 300));
     let key = |bearer: &str| {
         let headers: &[(&str, &str)] = if bearer.is_empty() { &[] } else { &[("authorization", bearer)] };
         let created = server.request("POST", "/v1/keys", headers, br#"{"scopes":["admin","read","create"]}"#);

@@ -1,7 +1,7 @@
 //! HTTP/2 keeps HTTP/1.1's guarantees: rejections reach the client, and heads are limited.
 
-use crate::fake::Fake;
 use crate::floods::{HEADERS, RST_STREAM, SETTINGS, frame, http2, kinds, kinds_until, literal};
+use crate::test_node::TestNode;
 use crate::wire::Server;
 use axum::body::Body;
 use axum::http::Request;
@@ -45,7 +45,7 @@ fn start_rejected_request(server: &Server) -> (TcpStream, Vec<u8>) {
 /// clients hung.
 #[test]
 fn http2_rejection_is_not_reset_during_the_upload() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let (mut stream, received) = start_rejected_request(&server);
     assert!(!received.contains(&RST_STREAM), "{received:?}");
     for _ in 0..3 {
@@ -61,13 +61,13 @@ fn http2_rejection_is_not_reset_during_the_upload() {
 #[test]
 fn http2_drain_has_time_and_size_limits() {
     let idle = HttpOptions { drain_idle_ms_max: 50, ..HttpOptions::default() };
-    let server = Server::with(Fake::new(), idle);
+    let server = Server::with(TestNode::new(), idle);
     let (mut stream, received) = start_rejected_request(&server);
     let ended = received.contains(&RST_STREAM) || kinds_until(&mut stream, &[RST_STREAM]).contains(&RST_STREAM);
     assert!(ended, "nothing comes");
     // Only the size limit can end this drain in time.
     let small = HttpOptions { request_bytes_max: 10_000, drain_idle_ms_max: 60_000, ..HttpOptions::default() };
-    let server = Server::with(Fake::new(), small);
+    let server = Server::with(TestNode::new(), small);
     let (mut stream, mut received) = start_rejected_request(&server);
     received.extend(kinds(&mut stream));
     assert!(!received.contains(&RST_STREAM), "{received:?}");
@@ -85,7 +85,7 @@ fn http2_drain_has_time_and_size_limits() {
 fn curl_sees_every_http2_rejection() {
     let version = Command::new("curl").arg("--version").output().expect("curl is installed");
     assert!(String::from_utf8_lossy(&version.stdout).contains("HTTP2"), "this test needs a curl with HTTP/2");
-    let server = Server::with(Fake::new(), HttpOptions { request_bytes_max: 4 << 20, ..HttpOptions::default() });
+    let server = Server::with(TestNode::large(), HttpOptions { request_bytes_max: 4 << 20, ..HttpOptions::default() });
     let ask = |header: &str, body: &[u8]| {
         let mut curl = Command::new("curl")
             .args(["-sS", "-m", "20", "--http2-prior-knowledge", "-w", " %{http_code}", "--data-binary", "@-"])
@@ -113,7 +113,7 @@ fn curl_sees_every_http2_rejection() {
 /// Regression: the head limits applied only to HTTP/1.1.
 #[test]
 fn http2_header_flood_gets_an_error_body() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.runtime.block_on(async {
         let stream = tokio::net::TcpStream::connect(server.address).await.expect("the server listens");
         let (mut sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())

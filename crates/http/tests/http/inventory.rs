@@ -3,10 +3,11 @@
 //! That crate publishes the *inventory*, a table with one row for each possible response. `COVERAGE` lists each row as
 //! tested, or says why this server never sends it. A missing row fails.
 
-use crate::fake::{Fake, Stage, digest, snapshot_digest};
-use crate::wire::{RawResponse, Server, request};
+use crate::hooked::{Hooked, Stage};
+use crate::wire::{RawResponse, Server, digest, request, snapshot_digest};
+use highwater_base::Incarnation;
 use highwater_node::Unavailable;
-use highwater_stream::machine::Options;
+use highwater_stream::{StagedLimit, StreamRejection};
 use std::collections::BTreeSet;
 use std::io::Write;
 use ursula_headers::answer::{Delivery, ProducerAnswer};
@@ -131,11 +132,13 @@ fn every_inventory_row_is_listed() {
 fn responses_match_the_published_inventory() {
     for (id, fate) in COVERAGE {
         if matches!(fate, Coverage::Driven | Coverage::Played) {
-            // One producer, so that a second one is too many; and as many parts as a commit needs.
-            let staged_parts_max = if *id == "staged-parts-limit" { 1 } else { 2 };
-            let fake = Fake::with(Options { producers_max: 1, staged_parts_max, ..Options::default() });
-            let server = Server::start(fake.clone());
-            let answer = Driver { server: &server }.drive(id).unwrap_or_else(|| trigger_with_fake(&server, &fake, id));
+            let node = Hooked::new();
+            let server = if *fate == Coverage::Driven {
+                Server::start(node.handle.clone())
+            } else {
+                Server::start(node.clone())
+            };
+            let answer = Driver { server: &server }.drive(id).unwrap_or_else(|| trigger_with_hooks(&server, &node, id));
             check(row(id).expect("a published row"), &answer);
         }
     }
@@ -407,41 +410,43 @@ impl Driver<'_> {
 }
 
 /// Triggers the rows that need a fault or a long wait.
-fn trigger_with_fake(server: &Server, fake: &Fake, id: &str) -> RawResponse {
+fn trigger_with_hooks(server: &Server, node: &Hooked, id: &str) -> RawResponse {
     let driver = Driver { server };
     let incarnation = driver.create();
     let claimed = driver.keyed(&incarnation, 5, 0, b"claim");
     assert_eq!(claimed.status, 200);
     let (stage, fault) = match id {
         "producer-expired" => {
-            fake.advance_clock(8 * 24 * 3_600_000);
+            node.advance_clock(8 * 24 * 3_600_000);
             return driver.keyed(&incarnation, 5, 1, b"late");
         }
         "producer-limit" => {
+            node.reject_next(StreamRejection::ProducerLimit);
             let key = [("producer-id", "second"), ("producer-epoch", "1"), ("producer-seq", "0")];
             return driver.post(&key, b"x");
         }
         "staged-parts-limit" => {
-            driver.stage(b"one");
+            let incarnation = Incarnation::parse(&incarnation).expect("an incarnation ID");
+            node.reject_next(StreamRejection::StagedPartsLimit { limit: StagedLimit::Parts(1), incarnation });
             return driver.stage(b"one too many");
         }
         "snapshot-commits-busy" => {
-            fake.fail(Stage::Commit, Unavailable::SnapshotCommitsBusy);
+            node.fail(Stage::Commit, Unavailable::SnapshotCommitsBusy);
             return driver.commit();
         }
         "snapshot-commit-in-progress" => {
-            fake.fail(Stage::Commit, Unavailable::SnapshotCommitInProgress);
+            node.fail(Stage::Commit, Unavailable::SnapshotCommitInProgress);
             return driver.commit();
         }
         "json-boundary-unverified" => {
             server.request("DELETE", PATH, &[], b"");
             server.request("PUT", PATH, &[("content-type", "application/json")], b"[1]");
-            fake.fail(Stage::Read, Unavailable::Internal("the bytes are somewhere else".to_owned()));
+            node.fail(Stage::Read, Unavailable::Internal("the bytes are somewhere else".to_owned()));
             return server.request("PUT", &format!("{PATH}/snapshot/2"), &[TYPE], b"one");
         }
         "redirect" => {
             let url = "http://10.0.0.2:4437".to_owned();
-            fake.fail(Stage::Route, Unavailable::LedElsewhere { group: 3, leader: 2, term: 7, url });
+            node.fail(Stage::Route, Unavailable::LedElsewhere { group: 3, leader: 2, term: 7, url });
             return driver.keyed(&incarnation, 5, 1, b"next");
         }
         "no-leader-before-body" => (Stage::Route, Unavailable::NoLeader { group: 3 }),
@@ -457,13 +462,13 @@ fn trigger_with_fake(server: &Server, fake: &Fake, id: &str) -> RawResponse {
         "apply-stopped" => (Stage::Write, Unavailable::ApplyStopped),
         "group-restarting" => (Stage::Route, Unavailable::GroupRestarting),
         "internal" => (Stage::Write, Unavailable::Internal("a fault".to_owned())),
-        other => panic!("the fake cannot trigger {other}"),
+        other => panic!("no hook can trigger {other}"),
     };
     let temporary = !matches!(
         fault,
         Unavailable::ApplyStopped | Unavailable::OutcomeUnknown { leadership_lost: false } | Unavailable::Internal(_)
     );
-    fake.fail(stage, fault);
+    node.fail(stage, fault);
     let answer = driver.keyed(&incarnation, 5, 1, b"next");
     assert_eq!(answer.header("retry-after"), temporary.then_some("1"), "{id}");
     answer

@@ -1,8 +1,8 @@
 //! Tests JSON streams: appends are split into messages, and reads return whole messages as one array.
 
 use crate::events::Events;
-use crate::fake::Fake;
 use crate::real::eventually;
+use crate::test_node::TestNode;
 use crate::wire::{RawResponse, Server};
 
 const PATH: &str = "/v1/stream/a";
@@ -19,7 +19,7 @@ fn post(server: &Server, body: &str) -> RawResponse {
 
 #[test]
 fn messages_are_read_as_one_array() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     assert_eq!(server.request("PUT", PATH, &[JSON], b" [ 1 , {\"a\" : [ ] } ] ").status, 201);
     for (body, next) in [("\"x y\"", 17), ("[[2,3], 4.50]", 28), ("{ }", 31)] {
         let answer = post(&server, body);
@@ -34,7 +34,7 @@ fn messages_are_read_as_one_array() {
 
 #[test]
 fn a_type_with_parameters_is_json_too() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[("content-type", "Application/JSON; charset=utf-8")], b"");
     assert_eq!(post(&server, "[1]").status, 204, "parameters are ignored without an incarnation ID or digest");
     let answer = get(&server, "offset=-1");
@@ -46,7 +46,7 @@ fn a_type_with_parameters_is_json_too() {
 
 #[test]
 fn body_without_messages_is_rejected() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     assert_eq!(server.request("PUT", PATH, &[JSON], b"{").status_and_code(), (400, "INVALID_JSON".to_owned()));
     assert_eq!(server.request("HEAD", PATH, &[], b"").status, 404);
     assert_eq!(server.request("PUT", PATH, &[JSON], b"[]").status, 201, "an empty stream");
@@ -73,7 +73,7 @@ fn body_without_messages_is_rejected() {
 /// A body error is reported only for a write that would otherwise apply.
 #[test]
 fn json_is_checked_after_content_type_and_closure() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[("content-type", "text/plain")], b"");
     assert_eq!(post(&server, "[").status_and_code(), (409, "CONTENT_TYPE_MISMATCH".to_owned()));
     server.request("DELETE", PATH, &[], b"");
@@ -93,11 +93,11 @@ fn json_is_checked_after_content_type_and_closure() {
 /// A retry is recognised by the digest of the body as sent, not as stored.
 #[test]
 fn retry_is_recognised_by_the_bytes_sent() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let incarnation =
         server.request("PUT", PATH, &[JSON], b"").header("stream-incarnation").map(str::to_owned).expect("an ID");
     let write = |seq: &str, body: &str| {
-        let digest = crate::fake::digest(body.as_bytes());
+        let digest = crate::wire::digest(body.as_bytes());
         let key = [("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", seq)];
         let rest = [("producer-digest", digest.as_str()), ("stream-incarnation", incarnation.as_str()), JSON];
         server.request("POST", PATH, &[&key[..], &rest].concat(), body.as_bytes())
@@ -113,7 +113,7 @@ fn retry_is_recognised_by_the_bytes_sent() {
 
 #[test]
 fn read_at_the_tail_returns_an_empty_array_or_204() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[JSON], b"[1]");
     for query in ["offset=now", "offset=2"] {
         let answer = get(&server, query);
@@ -126,7 +126,7 @@ fn read_at_the_tail_returns_an_empty_array_or_204() {
 
 #[test]
 fn read_must_start_at_a_message_boundary() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[JSON], b"[11,{\"a\":2},\"\\n\"]");
     let stored = "11\n{\"a\":2}\n\"\\n\"\n";
     for offset in 0..=stored.len() {
@@ -144,7 +144,7 @@ fn read_must_start_at_a_message_boundary() {
 
 #[test]
 fn response_ends_at_a_message_boundary() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let long = format!("\"{}\"", "x".repeat(20));
     server.request("PUT", PATH, &[JSON], format!("[1,22,{long},4]").as_bytes());
     for (offset, bytes_max, text, next) in [
@@ -165,7 +165,7 @@ fn response_ends_at_a_message_boundary() {
 /// An SSE data event that holds no message can stall a client.
 #[test]
 fn events_hold_complete_arrays_and_never_an_empty_one() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[JSON], b"[]");
     let mut events = Events::open(&server, &format!("{PATH}?live=sse&offset=-1"), &[]);
     assert_eq!(events.head.header("stream-sse-data-encoding"), None);
@@ -182,12 +182,12 @@ fn events_hold_complete_arrays_and_never_an_empty_one() {
 
 #[test]
 fn a_long_poll_of_json_gives_an_array() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = TestNode::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[JSON], b"");
     let answer = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| get(&server, "offset=now&live=long-poll&timeout_ms=9000"));
-        eventually(|| fake.waiting() == 1);
+        eventually(|| node.waiting() == 1);
         post(&server, "{\"a\" : 1}");
         waiting.join().expect("a reader")
     });
@@ -197,7 +197,7 @@ fn a_long_poll_of_json_gives_an_array() {
 
 #[test]
 fn large_body_is_split_and_read_in_several_responses() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::large());
     server.request("PUT", PATH, &[JSON], b"");
     let message = format!("{{\"text\":\"{}\"}}", "y".repeat(1_000_000));
     let body = format!("[{}]", [message.as_str(); 12].join(" ,\n "));
@@ -216,7 +216,7 @@ fn large_body_is_split_and_read_in_several_responses() {
 /// A snapshot or retention offset inside a message would leave half a message readable.
 #[test]
 fn snapshots_and_retention_need_a_message_boundary() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[JSON], b"[11,22,33]");
     let put = |part: &str, offset: u64| {
         server.request("PUT", &format!("{PATH}/{part}/{offset}"), &[JSON], b"the state").status_and_code()

@@ -1,8 +1,10 @@
 //! Tests API keys, accounts (tenants) and their plans (quotas and rate limits): authentication, authorization and the
 //! management routes.
 
-use crate::fake::Fake;
-use crate::wire::{RawResponse, Server};
+use crate::hooked::Hooked;
+use crate::real::eventually;
+use crate::test_node::TestNode;
+use crate::wire::{Backend, RawResponse, Server};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -10,19 +12,24 @@ pub const PATH: &str = "/v1/stream/app/db";
 pub const TEXT: (&str, &str) = ("content-type", "text/plain");
 
 /// A server with an admin key.
-pub struct KeyedServer {
-    pub fake: Fake,
+pub struct KeyedServer<B = TestNode> {
+    pub node: B,
     pub server: Server,
     pub admin: String,
 }
 
 impl KeyedServer {
     pub fn start() -> Self {
-        let fake = Fake::new();
-        let server = Server::start(fake.clone());
+        Self::on(TestNode::new())
+    }
+}
+
+impl<B: Backend + Clone> KeyedServer<B> {
+    pub fn on(node: B) -> Self {
+        let server = Server::start(node.clone());
         let created = server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#);
         let admin = secret(&created);
-        Self { fake, server, admin }
+        Self { node, server, admin }
     }
 
     /// Sends a request with a key.
@@ -58,8 +65,7 @@ pub fn value(answer: &RawResponse) -> Value {
 
 #[test]
 fn the_first_key_closes_an_open_server_at_once() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let server = Server::start(TestNode::new());
     assert_eq!(server.request("PUT", PATH, &[TEXT], b"x").status, 201, "open");
     let reader = server.request("POST", "/v1/keys", &[], br#"{"scopes":["read"]}"#);
     assert_eq!(
@@ -96,7 +102,7 @@ fn the_first_key_closes_an_open_server_at_once() {
 fn server_reopens_only_when_the_last_key_is_revoked() {
     let keyed = KeyedServer::start();
     let (id, _) = keyed.key(&json!({ "scopes": ["admin"], "expires_in_s": 10 }));
-    keyed.fake.advance_clock(11_000);
+    keyed.node.advance_clock(11_000);
     let target = format!("/v1/keys/{}", &keyed.admin[3..15]);
     assert_eq!(keyed.manage("DELETE", &target, &Value::Null).status_and_code(), (409, "ADMIN_KEY_LAST".to_owned()));
     assert_eq!(keyed.manage("DELETE", &format!("{target}?last=true"), &Value::Null).status, 200);
@@ -176,11 +182,11 @@ fn prefix_is_checked_against_the_decoded_path() {
 
 #[test]
 fn forbidden_path_does_not_reveal_existence() {
-    let keyed = KeyedServer::start();
+    let keyed = KeyedServer::on(Hooked::new());
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"secret");
     let (_, key) =
         keyed.key(&json!({ "scopes": ["read", "append", "create", "delete", "snapshot"], "prefixes": ["x"] }));
-    keyed.fake.seen();
+    keyed.node.seen();
     for method in ["GET", "HEAD", "PUT", "POST", "DELETE"] {
         let there = keyed.request(&key, method, PATH, &[TEXT], b"");
         let missing = keyed.request(&key, method, "/v1/stream/app/no", &[TEXT], b"");
@@ -191,7 +197,7 @@ fn forbidden_path_does_not_reveal_existence() {
         assert_eq!(known(&there), known(&missing), "{method}");
         assert_eq!(there.status, 403);
     }
-    assert_eq!(keyed.fake.seen(), [], "no request reached the node");
+    assert_eq!(keyed.node.seen(), [], "no request reached the node");
 }
 
 #[test]
@@ -243,7 +249,7 @@ fn retried_request_creates_one_key() {
     assert_eq!(ask("r-2", br#"{"scopes":["read"]}"#).status, 201);
     // Regression: each retry recomputed a relative expiry, and so asked for a different key.
     let first = ask("r-3", br#"{"scopes":["read"],"expires_in_s":3600}"#);
-    keyed.fake.advance_clock(30_000);
+    keyed.node.advance_clock(30_000);
     let again = ask("r-3", br#"{"scopes":["read"],"expires_in_s":3600}"#);
     assert_eq!((first.status, again.status), (201, 200));
     assert_eq!(value(&first)["expires_ms"], value(&again)["expires_ms"]);
@@ -255,7 +261,7 @@ fn retried_request_creates_one_key() {
 #[test]
 fn invalid_and_expired_credentials_are_distinguished() {
     let keyed = KeyedServer::start();
-    let (id, key) = keyed.key(&json!({ "scopes": ["read"], "expires_in_s": 5 }));
+    let (id, key) = keyed.key(&json!({ "scopes": ["read"], "expires_in_s": 500 }));
     assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status, 404);
     let other = if &key[40..41] == "0" { "1" } else { "0" };
     let wrong = format!("{}{other}{}", &key[..40], &key[41..]);
@@ -265,7 +271,7 @@ fn invalid_and_expired_credentials_are_distinguished() {
         let challenge = refused.header("www-authenticate").unwrap_or_default();
         assert!(challenge.contains("invalid_token"), "{challenge}");
     }
-    keyed.fake.advance_clock(5_000);
+    keyed.node.advance_clock(501_000);
     assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status_and_code(), (401, "CREDENTIAL_EXPIRED".to_owned()));
     assert_eq!(keyed.request(&wrong, "GET", PATH, &[], b"").status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()));
     let later = keyed.manage("PATCH", &format!("/v1/keys/{id}"), &json!({ "expires_ms": null }));
@@ -280,8 +286,9 @@ fn invalid_and_expired_credentials_are_distinguished() {
 /// A server that does not know its keys is not open and accepts no key.
 #[test]
 fn all_requests_are_rejected_while_keys_are_unknown() {
-    let keyed = KeyedServer::start();
-    keyed.fake.forget_keys();
+    let mut keyed = KeyedServer::on(Hooked::new());
+    keyed.node.withhold_keys();
+    keyed.server = Server::start(keyed.node.clone());
     for key in [keyed.admin.as_str(), "none"] {
         let refused = keyed.request(key, "GET", PATH, &[], b"");
         assert_eq!(refused.status_and_code(), (503, "AUTHENTICATION_UNAVAILABLE".to_owned()));
@@ -326,10 +333,12 @@ fn storage_quota_blocks_writes_but_not_deletes() {
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "small", "buckets": ["app", "logs"] }));
     let (_, key) = keyed.key(&json!({ "scopes": ["create", "append", "read", "delete"], "account": "a" }));
     assert_eq!(keyed.request(&key, "PUT", PATH, &[TEXT], b"x").status, 201);
-    keyed.fake.store("app", 600);
-    keyed.fake.store("logs", 300);
-    keyed.fake.store("strange", 9_000);
-    assert_eq!(keyed.request(&key, "POST", PATH, &[TEXT], &[b'x'; 100]).status, 204);
+    for (path, bytes) in [("app/more", 599), ("logs/more", 300), ("strange/more", 9_000)] {
+        let created = keyed.request(&keyed.admin, "PUT", &format!("/v1/stream/{path}"), &[TEXT], &vec![b'x'; bytes]);
+        assert_eq!(created.status, 201);
+    }
+    let stored = || value(&keyed.manage("GET", "/v1/accounts/a", &Value::Null))["stored_bytes"].clone();
+    eventually(|| stored() == 900);
     for caller in [&key, &keyed.admin] {
         let refused = keyed.request(caller, "POST", PATH, &[TEXT], &[b'x'; 101]);
         assert_eq!(
@@ -338,7 +347,8 @@ fn storage_quota_blocks_writes_but_not_deletes() {
             "every write is charged to the bucket's account"
         );
     }
-    keyed.fake.store("app", 700);
+    assert_eq!(keyed.request(&key, "POST", PATH, &[TEXT], &[b'x'; 100]).status, 204);
+    eventually(|| stored() == 1_000);
     assert_eq!(keyed.request(&key, "PUT", "/v1/stream/logs/x", &[TEXT], b"x").status, 402);
     assert_eq!(
         keyed.request(&key, "PUT", "/v1/stream/logs/x", &[TEXT], b"").status,
@@ -347,10 +357,9 @@ fn storage_quota_blocks_writes_but_not_deletes() {
     );
     assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status, 200);
     assert_eq!(keyed.request(&key, "DELETE", PATH, &[], b"").status, 204);
-    let reported = keyed.manage("GET", "/v1/accounts/a", &Value::Null);
-    assert_eq!(value(&reported)["stored_bytes"], json!(1000));
+    eventually(|| stored() == 899);
     assert_eq!(keyed.manage("PATCH", "/v1/plans/small", &json!({ "storage_bytes_max": null })).status, 200);
-    assert_eq!(keyed.request(&key, "PUT", PATH, &[TEXT], b"x").status, 201, "at once");
+    assert_eq!(keyed.request(&key, "PUT", PATH, &[TEXT], &[b'x'; 200]).status, 201, "at once");
 }
 
 #[test]
@@ -441,7 +450,6 @@ fn repeated_rejections_are_delayed_without_blocking_others() {
     }
     // Delays of 100, 200 and 400 ms follow the first three rejections.
     assert!(start.elapsed() >= Duration::from_millis(700), "{:?}", start.elapsed());
-    keyed.fake.seen();
     std::thread::scope(|scope| {
         let slow: Vec<_> =
             (0..4).map(|_| scope.spawn(|| keyed.request("wrong", "POST", PATH, &[TEXT], b"x"))).collect();

@@ -1,15 +1,15 @@
 //! Tests of the HTTP API over real connections.
 //!
-//! `fake` is an in-memory node around the real stream machine. It injects faults that a healthy node never has.
+//! Every test runs a production node. `hooked` adds the failures that a healthy one never has.
 
 mod backups;
 mod bodies;
 mod browsers;
 mod events;
 mod expiry;
-mod fake;
 mod floods;
 mod forks;
+mod hooked;
 mod http2;
 mod inventory;
 mod json;
@@ -27,6 +27,7 @@ mod snapshots;
 mod sse;
 mod subscriptions;
 mod tenants;
+mod test_node;
 mod tls;
 mod upgrades;
 mod wire;

@@ -1,7 +1,7 @@
 //! Tests the routes that a PDS mounts on the node's listeners, using a stub PDS: access rules, errors and upgrades.
 
-use crate::fake::Fake;
 use crate::keys::{secret, value};
+use crate::test_node::TestNode;
 use crate::wire::{Server, request};
 use axum::Router;
 use axum::extract::{ConnectInfo, Request};
@@ -63,10 +63,11 @@ fn routers(closing: Closing) -> Routers {
 
 /// A server with the stub PDS. `broken` makes the PDS unavailable, and gives the reason.
 fn server(policy: ListenerPolicy, broken: Option<&str>) -> Server {
-    let server = highwater_http::Server::new(Fake::new(), HttpOptions::default());
+    let node = TestNode::new();
+    let server = highwater_http::Server::new(node.handle.clone(), HttpOptions::default());
     let routers = broken.map_or_else(|| Ok(routers(server.closing())), |why| Err(why.to_owned()));
     let mounted = Mounted { routers, told: Arc::new(Page) };
-    Server::from_server(server.beside(mounted), policy, None)
+    Server::from_server(server.beside(mounted), policy, None).keeping(node)
 }
 
 #[test]
@@ -133,7 +134,7 @@ fn xrpc_errors_of_this_crate_are_documented() {
     let (_, section) = PAGE.split_once("### Listener errors").expect("the page has the section");
     let section = section.split("\n## ").next().unwrap_or_default();
     let open = server(ListenerPolicy::default(), None);
-    let none = Server::start(Fake::new());
+    let none = Server::start(TestNode::new());
     let page = [("origin", "https://example.com"), ("sec-fetch-site", "cross-site"), ("content-type", "text/plain")];
     let answers = [
         server(ListenerPolicy::default(), Some("damaged")).request("GET", "/xrpc/whoami", &[], b""),
@@ -155,7 +156,7 @@ fn xrpc_errors_of_this_crate_are_documented() {
 
 #[test]
 fn server_without_a_pds_says_so() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let refused = server.request("GET", "/xrpc/com.atproto.server.describeServer", &[], b"");
     assert_eq!((refused.status, &value(&refused)["error"]), (404, &json!("NotFound")));
     assert_eq!(server.request("GET", "/v1/pds/status", &[], b"").status_and_code(), (404, "NOT_FOUND".to_owned()));

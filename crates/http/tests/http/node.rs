@@ -1,15 +1,16 @@
-//! Tests the HTTP API on a real node and disk: durability, and that it responds as the fake node does.
+//! Tests the HTTP API on a real disk.
 
 use crate::events::Events;
 use crate::inventory::{Driver, check};
+use crate::test_node::SkippingClock;
 use crate::wire::Server;
-use highwater_base::{Clock, Millis};
+use highwater_base::Clock;
 use highwater_client::{Append, Client, From, Key, Options, Read, Stream, StreamUrl, Written};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_node::{Config, Node};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use ursula_headers::write_outcome::inventory::row;
 
@@ -314,22 +315,6 @@ fn oversized_message_is_returned_whole_and_alone() {
     node.shutdown().expect("a clean end");
 }
 
-/// The system clock plus the time that a test has skipped.
-struct SkippingClock {
-    system: SystemClock,
-    skipped_ms: AtomicU64,
-}
-
-impl Clock for SkippingClock {
-    fn wall(&self) -> Millis {
-        self.system.wall().plus(self.skipped_ms.load(Ordering::SeqCst))
-    }
-
-    fn monotonic(&self) -> u64 {
-        self.system.monotonic() + self.skipped_ms.load(Ordering::SeqCst)
-    }
-}
-
 /// Takes small steps with a write after each, because one long step would be a pause, which expires nothing.
 fn pass_140_seconds(clock: &SkippingClock, server: &Server) {
     for _ in 0..70 {
@@ -342,7 +327,7 @@ fn pass_140_seconds(clock: &SkippingClock, server: &Server) {
 #[test]
 fn every_request_but_head_restarts_the_ttl() {
     let folder = tempfile::tempdir().expect("a folder");
-    let clock = Arc::new(SkippingClock { system: SystemClock::new(), skipped_ms: AtomicU64::new(0) });
+    let clock = Arc::new(SkippingClock::default());
     let config =
         Config { groups: 1, wal_segment_bytes: 8 << 20, wal_bytes_max: 64 << 20, ..Config::new(folder.path()) };
     let (node, mut server) = open_with_clock(config, clock.clone());

@@ -1,17 +1,18 @@
 //! Health, readiness, metrics, status.
 
-use crate::fake::{Fake, Stage};
+use crate::hooked::Hooked;
+use crate::test_node::TestNode;
 use crate::wire::Server;
-use highwater_node::Unavailable;
+use highwater_node::{GroupState, ScrubPass};
 
 #[test]
 fn node_is_alive_before_ready_and_says_why() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
     assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200);
     let ready = server.request("GET", "/readyz", &[], b"");
     assert_eq!((ready.status, ready.text().as_str()), (200, "ready\n"));
-    fake.fail(Stage::Head, Unavailable::ApplyStopped);
+    node.edit_status(|status| status.groups[0].state = GroupState::Damaged("its log failed validation".to_owned()));
     assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200);
     let waits = server.request("GET", "/readyz", &[], b"");
     assert_eq!((waits.status, waits.text().as_str()), (503, "group 0 is corrupt: its log failed validation\n"));
@@ -20,7 +21,15 @@ fn node_is_alive_before_ready_and_says_why() {
 
 #[test]
 fn metrics_are_openmetrics_with_counts_that_grow() {
-    let server = Server::start(Fake::new());
+    let node = Hooked::new();
+    node.edit_status(|status| {
+        status.wal_syncs = 7;
+        status.uptime_ms = 2_500;
+        status.disk_free_bytes = Some(1 << 30);
+        status.groups[0].storage.dead = 7;
+        status.groups[0].hot.streams = 3;
+    });
+    let server = Server::start(node.clone());
     server.request("GET", "/v1/stream/none", &[], b"");
     server.request("BREW", "/v1/stream/none", &[], b"");
     let answer = server.request("GET", "/metrics", &[], b"");
@@ -55,11 +64,12 @@ fn metrics_are_openmetrics_with_counts_that_grow() {
 
 #[test]
 fn status_is_json_and_admin_routes_are_get_only() {
-    let server = Server::start(Fake::new());
+    let node = TestNode::new();
+    let server = Server::start(node.clone());
     let answer = server.request("GET", "/v1/admin/status", &[], b"");
     assert_eq!((answer.status, answer.header("content-type")), (200, Some("application/json")));
     let status: serde_json::Value = serde_json::from_slice(&answer.body).expect("JSON");
-    assert_eq!(status["node"]["identity"]["cluster_id"], "fake-1");
+    assert_eq!(status["node"]["identity"]["cluster_id"], node.cluster_id());
     assert_eq!(status["node"]["groups"][0]["state"], "serving");
     assert_eq!(status["http"]["mode"], "open");
     for target in ["/healthz", "/v1/admin/status"] {
@@ -73,7 +83,13 @@ fn status_is_json_and_admin_routes_are_get_only() {
 
 /// A server that has handled every kind of request, so that every family has samples.
 fn server_with_traffic() -> Server {
-    let server = Server::start(Fake::new());
+    let node = Hooked::new();
+    node.edit_status(|status| {
+        status.offsite = Some(Default::default());
+        status.object_store = Some(Default::default());
+        status.scrub.last = Some(ScrubPass { ended_ms: Some(1_000), ..Default::default() });
+    });
+    let server = Server::start(node.clone());
     for (method, target) in
         [("PUT", "/v1/stream/a"), ("GET", "/v1/stream/a"), ("GET", "/v1/stream/none"), ("HEAD", "/x")]
     {
@@ -197,7 +213,7 @@ fn metrics_page_lists_every_family() {
     let mut families = parse(&server_with_traffic().request("GET", "/metrics", &[], b"").text());
     // These exist only with a TLS listener.
     for tls_family in parse(&crate::tls::metrics()) {
-        if families.iter().all(|(name, _)| *name != tls_family.0) {
+        if tls_family.0.starts_with("highwater_tls_") && families.iter().all(|(name, _)| *name != tls_family.0) {
             families.push(tls_family);
         }
     }

@@ -4,8 +4,9 @@
 //!
 //! Each test makes one step and all later steps fail, and checks that the response comes from that step.
 
-use crate::fake::{Fake, Stage, digest};
-use crate::wire::{RawResponse, Server, request};
+use crate::hooked::{Hooked, Stage};
+use crate::test_node::TestNode;
+use crate::wire::{RawResponse, Server, digest, request};
 use highwater_node::Unavailable;
 use std::io::Write;
 
@@ -13,11 +14,11 @@ const PATH: &str = "/v1/stream/a";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
 /// Makes every step of a write fail, so that a skipped step shows.
-fn break_all(fake: &Fake) {
-    fake.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
-    fake.fail(Stage::Early, Unavailable::ApplyStopped);
-    fake.fail(Stage::Admit, Unavailable::IngressBodyBytesLimit);
-    fake.fail(Stage::Write, Unavailable::HistoryPending);
+fn break_all(node: &Hooked) {
+    node.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
+    node.fail(Stage::Early, Unavailable::ApplyStopped);
+    node.fail(Stage::Admit, Unavailable::IngressBodyBytesLimit);
+    node.fail(Stage::Write, Unavailable::HistoryPending);
 }
 
 /// Sends only the head. These responses need no body.
@@ -29,9 +30,9 @@ fn head_only(server: &Server, method: &str, target: &str, headers: &[(&str, &str
 
 #[test]
 fn size_limit_is_checked_first() {
-    let fake = Fake::new();
-    break_all(&fake);
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    break_all(&node);
+    let server = Server::start(node.clone());
     let malformed = [("content-length", "33554433"), ("producer-id", "w"), ("stream-incarnation", "x")];
     for (method, target) in
         [("POST", PATH), ("PUT", PATH), ("POST", "/v1/stream/a//b"), ("POST", "/v1/stream/a/snapshot")]
@@ -40,14 +41,14 @@ fn size_limit_is_checked_first() {
         assert_eq!(answer.status_and_code(), (413, "REQUEST_TOO_LARGE".to_owned()), "{method} {target}");
         assert_eq!(answer.header("ursula-max-request-bytes"), Some("33554432"));
     }
-    assert_eq!(fake.seen(), []);
+    assert_eq!(node.seen(), []);
 }
 
 #[test]
 fn malformed_head_is_rejected_before_routing() {
-    let fake = Fake::new();
-    break_all(&fake);
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    break_all(&node);
+    let server = Server::start(node.clone());
     for (headers, code) in [
         (&[("producer-id", "w")][..], "INVALID_PRODUCER"),
         (&[("stream-incarnation", "x")], "INVALID_HEADER"),
@@ -58,13 +59,13 @@ fn malformed_head_is_rejected_before_routing() {
         assert_eq!(answer.status_and_code(), (400, code.to_owned()), "{headers:?}");
     }
     assert_eq!(head_only(&server, "POST", "/v1/stream/a/../b", &[]).code(), "INVALID_STREAM_ID");
-    assert_eq!(fake.seen(), []);
+    assert_eq!(node.seen(), []);
 }
 
 #[test]
 fn routing_precedes_early_result_and_backpressure() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
     let created = server.request("PUT", PATH, &[TEXT], b"");
     let incarnation = created.header("stream-incarnation").expect("an incarnation ID").to_owned();
     let body = vec![7; 64 << 10];
@@ -78,37 +79,37 @@ fn routing_precedes_early_result_and_backpressure() {
         ("stream-incarnation", &incarnation),
     ];
     assert_eq!(server.request("POST", PATH, &key, &body).status, 200);
-    fake.seen();
+    node.seen();
 
     let length = [("content-length", "65536")];
-    break_all(&fake);
+    break_all(&node);
     let early = [&key[..], &length].concat();
     assert_eq!(head_only(&server, "POST", PATH, &early).status_and_code(), (503, "NO_LEADER".to_owned()));
-    assert_eq!(fake.seen(), [Stage::Route]);
+    assert_eq!(node.seen(), [Stage::Route]);
 
-    fake.heal();
-    fake.fail(Stage::Admit, Unavailable::IngressBodyBytesLimit);
+    node.heal();
+    node.fail(Stage::Admit, Unavailable::IngressBodyBytesLimit);
     let repeat = head_only(&server, "POST", PATH, &early);
     assert_eq!(repeat.status, 204, "{repeat:?}");
     assert_eq!(repeat.header("stream-offset"), Some("00000000000000000000"));
     assert_eq!(repeat.header("highwater-durability"), Some("synced=1, of=1"));
-    assert_eq!(fake.seen(), [Stage::Route, Stage::Early]);
+    assert_eq!(node.seen(), [Stage::Route, Stage::Early]);
 
     let mut other = early.clone();
     other[4].1 = "0000000000000000000000000000000000000000000000000000000000000000";
     let conflict = head_only(&server, "POST", PATH, &other);
     assert_eq!(conflict.status_and_code(), (403, "PRODUCER_KEY_CONFLICT".to_owned()));
-    assert_eq!(fake.seen(), [Stage::Route, Stage::Early]);
+    assert_eq!(node.seen(), [Stage::Route, Stage::Early]);
 
     other[3].1 = "1";
     assert_eq!(head_only(&server, "POST", PATH, &other).code(), "INGRESS_BODY_BYTES_LIMIT_REACHED");
-    assert_eq!(fake.seen(), [Stage::Route, Stage::Early, Stage::Admit], "the next number needs its body");
+    assert_eq!(node.seen(), [Stage::Route, Stage::Early, Stage::Admit], "the next number needs its body");
 }
 
 #[test]
 fn only_large_or_waiting_conditional_writes_resolve_early() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
     let incarnation =
         server.request("PUT", PATH, &[TEXT], b"").header("stream-incarnation").expect("an incarnation ID").to_owned();
     let key = [TEXT, ("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", "0")];
@@ -123,23 +124,23 @@ fn only_large_or_waiting_conditional_writes_resolve_early() {
         (&conditional[..], 64 << 10, true),
         (&expects[..], 5, true),
     ] {
-        fake.seen();
+        node.seen();
         server.request("POST", PATH, headers, &vec![b'x'; length]);
-        assert_eq!(fake.seen().contains(&Stage::Early), early, "{length} {headers:?}");
+        assert_eq!(node.seen().contains(&Stage::Early), early, "{length} {headers:?}");
     }
 }
 
 #[test]
 fn backpressure_rejects_before_reading_the_body() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"");
     for (fault, code) in [
         (Unavailable::WalDiskPressure, "WAL_DISK_PRESSURE"),
         (Unavailable::RaftUncommittedBackpressure, "RAFT_UNCOMMITTED_BACKPRESSURE"),
         (Unavailable::IngressBodyBytesLimit, "INGRESS_BODY_BYTES_LIMIT_REACHED"),
     ] {
-        fake.fail(Stage::Admit, fault);
+        node.fail(Stage::Admit, fault);
         for method in ["POST", "PUT"] {
             let answer = head_only(&server, method, PATH, &[TEXT, ("content-length", "1000000")]);
             assert_eq!(answer.status_and_code(), (503, code.to_owned()));
@@ -150,7 +151,7 @@ fn backpressure_rejects_before_reading_the_body() {
 
 #[test]
 fn content_is_checked_only_if_the_write_would_apply() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let wrong = "00".repeat(32);
     let key = |seq| {
         [("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", seq), ("producer-digest", wrong.as_str())]

@@ -1,6 +1,6 @@
 //! Random requests always get a protocol response, never a server error.
 
-use crate::fake::Fake;
+use crate::test_node::TestNode;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Method, Request};
@@ -78,7 +78,8 @@ proptest! {
         )
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let routes = router(Fake::new(), HttpOptions::default());
+        let node = TestNode::new();
+        let routes = router(node.handle.clone(), HttpOptions::default());
         for (method, target, headers, body) in requests {
             // Waiting would only slow this test. Long polls are tested elsewhere.
             if target.contains("live=long-poll") { continue }
@@ -96,7 +97,7 @@ proptest! {
                 prop_assert!(highwater_http::error::TABLE.iter().any(|row| row.name == code), "{code}");
             }
             if method == Method::HEAD && target.starts_with("/v1/stream") {
-                prop_assert_eq!(&answer["ursula-cluster-id"], "fake-1");
+                prop_assert_eq!(&answer["ursula-cluster-id"], node.cluster_id());
             }
         }
     }

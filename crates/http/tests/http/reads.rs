@@ -1,11 +1,10 @@
 //! HEAD, catch-up reads, long-polls, and what caches may keep of them.
 
-use crate::fake::{Fake, Stage};
+use crate::hooked::{Hooked, Stage};
 use crate::real::eventually;
+use crate::test_node::TestNode;
 use crate::wire::{Server, request};
-use highwater_base::{Incarnation, Offset};
 use highwater_node::Unavailable;
-use highwater_stream::StreamRejection;
 use std::io::Write;
 use std::time::{Duration, Instant};
 use ursula_headers::head::{ServerIdentity, StreamHead};
@@ -20,8 +19,8 @@ fn get(server: &Server, query: &str, headers: &[(&str, &str)]) -> crate::wire::R
 
 #[test]
 fn every_head_identifies_the_server() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"abc");
     for (path, headers, status) in [
         (PATH, &[][..], 200),
@@ -36,10 +35,10 @@ fn every_head_identifies_the_server() {
         let answer = server.request("HEAD", path, headers, b"");
         assert_eq!(answer.status, status, "{path}");
         let identity = ServerIdentity::parse(answer.pairs()).expect(path).expect(path);
-        assert_eq!((identity.protocol, identity.cluster_id.as_str()), (11, "fake-1"), "{path}");
+        assert_eq!((identity.protocol, identity.cluster_id.as_str()), (11, node.cluster_id()), "{path}");
         assert_eq!(answer.header("cache-control"), Some("no-store"), "{path}");
     }
-    fake.fail(Stage::Head, Unavailable::NoLeader { group: 0 });
+    node.fail(Stage::Head, Unavailable::NoLeader { group: 0 });
     let down = server.request("HEAD", PATH, &[], b"");
     assert_eq!(down.status, 503);
     assert!(ServerIdentity::parse(down.pairs()).is_ok_and(|identity| identity.is_some()));
@@ -47,7 +46,7 @@ fn every_head_identifies_the_server() {
 
 #[test]
 fn head_matches_the_published_parser() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let created = server.request("PUT", PATH, &[TEXT, ("stream-closed", "true")], b"abc");
     let answer = server.request("HEAD", PATH, &[], b"");
     let head = StreamHead::parse(answer.pairs()).expect("a head");
@@ -59,7 +58,7 @@ fn head_matches_the_published_parser() {
 
 #[test]
 fn read_reports_next_offset_and_up_to_date() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"0123456789");
     for (query, body, next, up_to_date) in [
         ("", "0123456789", 10, true),
@@ -90,8 +89,7 @@ fn read_reports_next_offset_and_up_to_date() {
 
 #[test]
 fn range_errors_precede_the_incarnation_check() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let server = Server::start(TestNode::new());
     assert_eq!(get(&server, "offset=0", &[]).status_and_code(), (404, "STREAM_NOT_FOUND".to_owned()));
     let created = server.request("PUT", PATH, &[TEXT], b"abc");
     let incarnation = created.header("stream-incarnation").expect("an incarnation ID");
@@ -101,8 +99,8 @@ fn range_errors_precede_the_incarnation_check() {
     let other = get(&server, "offset=1", &[("stream-incarnation", "7")]);
     assert_eq!(other.status_and_code(), (412, "INCARNATION_MISMATCH".to_owned()));
     assert_eq!(other.header("stream-incarnation"), Some(incarnation));
-    let parsed = Incarnation::parse(incarnation).expect("an incarnation ID");
-    fake.reject_next(StreamRejection::Gone { retained: Offset(2), incarnation: parsed });
+    assert_eq!(server.request("PUT", &format!("{PATH}/snapshot/2"), &[TEXT], b"ab").status, 204);
+    assert_eq!(server.request("PUT", &format!("{PATH}/retention/2"), &[], b"").status, 204);
     let gone = get(&server, "offset=0", &[]);
     assert_eq!((gone.status_and_code(), gone.next()), ((410, "STREAM_GONE".to_owned()), 2));
     assert_eq!(gone.header("stream-incarnation"), Some(incarnation));
@@ -110,7 +108,7 @@ fn range_errors_precede_the_incarnation_check() {
 
 #[test]
 fn only_stable_responses_are_cacheable() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let created = server.request("PUT", PATH, &[TEXT], b"abc");
     let incarnation = created.header("stream-incarnation").expect("an incarnation ID").to_owned();
     for (query, headers, cache) in [
@@ -139,7 +137,7 @@ fn only_stable_responses_are_cacheable() {
 /// On another server, an ETag that ignored closure kept readers waiting forever.
 #[test]
 fn etag_changes_with_bytes_closure_and_incarnation() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"abc");
     let tag = |query: &str| get(&server, query, &[]).header("etag").expect("a tag").to_owned();
     let open = tag("offset=0");
@@ -169,7 +167,7 @@ fn etag_changes_with_bytes_closure_and_incarnation() {
 /// A response that reached the tail must not be served from a cache after more is appended.
 #[test]
 fn etag_changes_when_the_tail_moves() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"abc");
     let at_end = get(&server, "offset=0&max_bytes=3", &[]);
     assert_eq!(at_end.header("stream-up-to-date"), Some("true"));
@@ -181,8 +179,8 @@ fn etag_changes_when_the_tail_moves() {
 
 #[test]
 fn long_poll_returns_data_waits_and_times_out() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = TestNode::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"abc");
     let there = get(&server, "offset=1&live=long-poll", &[]);
     assert_eq!((there.status, there.text().as_str(), there.next()), (200, "bc", 3));
@@ -199,7 +197,7 @@ fn long_poll_returns_data_waits_and_times_out() {
             let query = format!("offset={offset}&live=long-poll&timeout_ms=9000");
             let server = &server;
             let waiting = scope.spawn(move || get(server, &query, &[]));
-            eventually(|| fake.waiting() == 1);
+            eventually(|| node.waiting() == 1);
             server.request("POST", PATH, &[TEXT], wants.as_bytes());
             waiting.join().expect("a reader")
         });
@@ -210,12 +208,12 @@ fn long_poll_returns_data_waits_and_times_out() {
 
 #[test]
 fn a_long_poll_at_a_closed_end_does_not_wait() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = TestNode::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"abc");
     let waited = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| get(&server, "offset=3&live=long-poll&timeout_ms=9000", &[]));
-        eventually(|| fake.waiting() == 1);
+        eventually(|| node.waiting() == 1);
         server.request("POST", PATH, &[("stream-closed", "true")], b"");
         waiting.join().expect("a reader")
     });
@@ -230,13 +228,13 @@ fn a_long_poll_at_a_closed_end_does_not_wait() {
 
 #[test]
 fn long_poll_notices_deletion_and_recreation() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = TestNode::new();
+    let server = Server::start(node.clone());
     for (again, expected) in [(false, (404, "STREAM_NOT_FOUND")), (true, (412, "INCARNATION_MISMATCH"))] {
         server.request("PUT", PATH, &[TEXT], b"abc");
         let answer = std::thread::scope(|scope| {
             let waiting = scope.spawn(|| get(&server, "offset=3&live=long-poll&timeout_ms=9000", &[]));
-            eventually(|| fake.waiting() == 1);
+            eventually(|| node.waiting() == 1);
             if again {
                 server.request("DELETE", PATH, &[], b"");
                 server.request("PUT", PATH, &[TEXT], b"abc");
@@ -253,21 +251,21 @@ fn long_poll_notices_deletion_and_recreation() {
 /// A disconnected reader must not hold its slot until the timeout.
 #[test]
 fn long_poll_ends_when_the_client_disconnects() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = TestNode::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"");
     let mut reader = server.connect();
     reader
         .write_all(&request("GET", &format!("{PATH}?offset=0&live=long-poll&timeout_ms=60000"), &[], b""))
         .expect("taken");
-    eventually(|| fake.waiting() == 1);
+    eventually(|| node.waiting() == 1);
     drop(reader);
-    eventually(|| fake.waiting() == 0);
+    eventually(|| node.waiting() == 0);
 }
 
 #[test]
 fn echoed_cursor_gets_a_greater_one() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"abc");
     let cursor = |query: &str| -> u64 {
         get(&server, query, &[]).header("stream-cursor").and_then(|text| text.parse().ok()).expect("a cursor")
@@ -279,9 +277,9 @@ fn echoed_cursor_gets_a_greater_one() {
 
 #[test]
 fn excess_live_readers_get_retry_after() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
-    fake.fail(Stage::Read, Unavailable::LiveReadsExhausted);
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
+    node.fail(Stage::Read, Unavailable::LiveReadsExhausted);
     let answer = get(&server, "offset=now&live=long-poll", &[]);
     assert_eq!(answer.status_and_code(), (429, "LIVE_READS_EXHAUSTED".to_owned()));
     assert_eq!(answer.header("retry-after"), Some("1"));

@@ -3,9 +3,10 @@
 //! That happens when their API key expires, the key or account is revoked, or the bucket changes owner. Requests
 //! without a key end when the server's first key is created.
 
-use crate::fake::{Fake, Stage};
+use crate::hooked::{Hooked, Stage};
 use crate::keys::{KeyedServer, PATH, TEXT, secret, value};
 use crate::real::eventually;
+use crate::test_node::TestNode;
 use crate::wire::{RawResponse, Server, request};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -21,7 +22,7 @@ fn a_live_read_ends_with_its_key() {
             assert_eq!(revoked.status, 200);
         }),
         ("expired", |keyed, id| {
-            keyed.fake.advance_clock(1_000);
+            keyed.node.advance_clock(1_000);
             let ended = json!({ "expires_ms": 1 });
             assert_eq!(keyed.manage("PATCH", &format!("/v1/keys/{id}"), &ended).status, 200);
         }),
@@ -40,7 +41,7 @@ fn a_live_read_ends_with_its_key() {
             let mut reader = keyed.server.connect();
             let target = format!("{PATH}?offset=1&live={live}");
             reader.write_all(&request("GET", &target, &[("authorization", &bearer)], b"")).expect("taken");
-            eventually(|| keyed.fake.waiting() == 1);
+            eventually(|| keyed.node.waiting() == 1);
             end(&keyed, &id);
             // The socket's read timeout is 10 s, so the test fails if the server lets the live read run to its own
             // timeout.
@@ -110,8 +111,7 @@ fn half_sent_request_fails_after_revocation() {
 
 #[test]
 fn half_sent_request_fails_once_a_key_exists() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let server = Server::start(TestNode::new());
     let mut thief = send_partial_request(&server, None, "POST", "/v1/keys", br#"{"scopes":["admin"]}"#);
     let mut writer = send_partial_request(&server, None, "PUT", PATH, b"late");
     std::thread::sleep(Duration::from_millis(100));
@@ -125,7 +125,7 @@ fn half_sent_request_fails_once_a_key_exists() {
 /// Regression: an event stream showed the next owner's writes, and an upload landed in the next owner's stream.
 #[test]
 fn requests_end_when_the_bucket_changes_owner() {
-    let keyed = KeyedServer::start();
+    let keyed = KeyedServer::on(Hooked::new());
     keyed.manage("POST", "/v1/plans", &json!({ "name": "p" }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "team", "plan": "p", "buckets": ["app"] }));
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
@@ -134,10 +134,10 @@ fn requests_end_when_the_bucket_changes_owner() {
     let mut live = keyed.server.connect();
     let events = format!("{PATH}?offset=now&live=sse");
     live.write_all(&request("GET", &events, &[("authorization", &bearer)], b"")).expect("it is taken");
-    eventually(|| keyed.fake.waiting() == 1);
-    keyed.fake.seen();
+    eventually(|| keyed.node.waiting() == 1);
+    keyed.node.seen();
     let mut upload = send_partial_request(&keyed.server, Some(&key), "POST", PATH, b"late");
-    eventually(|| keyed.fake.seen().contains(&Stage::Route));
+    eventually(|| keyed.node.seen().contains(&Stage::Route));
     assert_eq!(keyed.manage("PATCH", "/v1/accounts/team", &json!({ "buckets": [] })).status, 200);
     keyed.request(&keyed.admin, "POST", PATH, &[TEXT], b"the next owner's");
     let mut reported = String::new();
@@ -158,7 +158,7 @@ fn requests_end_when_the_bucket_changes_owner() {
 fn long_response_is_aborted_on_revocation() {
     const BYTES: usize = 24 << 20;
     const SNAPSHOT: &str = "/v1/stream/app/db/snapshot/0";
-    let keyed = KeyedServer::start();
+    let keyed = KeyedServer::on(TestNode::large());
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], &vec![b'x'; BYTES]);
     assert_eq!(keyed.request(&keyed.admin, "PUT", SNAPSHOT, &[TEXT], &vec![b's'; BYTES]).status, 204);
     let json = [("content-type", "application/json")];
@@ -187,13 +187,13 @@ fn long_response_is_aborted_on_revocation() {
 
 #[test]
 fn a_live_read_of_an_open_server_ends_with_the_first_key() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = TestNode::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"");
     let mut reader = server.connect();
     let target = format!("{PATH}?offset=0&live=long-poll&timeout_ms=50000");
     reader.write_all(&request("GET", &target, &[], b"")).expect("taken");
-    while fake.waiting() == 0 {
+    while node.waiting() == 0 {
         std::thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#).status, 201);

@@ -1,10 +1,12 @@
 //! Tests stream snapshots (uploaded whole or in staged parts), retention (dropping the bytes before an offset), and the
 //! immutable, cacheable URLs of chunks and snapshots.
 
-use crate::fake::{Fake, Stage, snapshot_digest};
-use crate::wire::{RawResponse, Server, request};
+use crate::hooked::{Hooked, Stage};
+use crate::test_node::TestNode;
+use crate::wire::{RawResponse, Server, request, snapshot_digest};
+use highwater_base::Incarnation;
 use highwater_node::Unavailable;
-use highwater_stream::machine::Options;
+use highwater_stream::{StagedLimit, StreamRejection};
 use std::io::Write;
 use ursula_headers::head::StreamHead;
 use ursula_headers::immutable::{ChunkMark, ChunkRead, ImmutableSnapshotRead};
@@ -41,33 +43,28 @@ fn read(server: &Server, offset: u64, headers: &[(&str, &str)]) -> RawResponse {
     server.request("GET", &format!("{PATH}/snapshot/{offset:020}"), headers, b"")
 }
 
-/// The size limit applies both to a single upload and to a commit of parts, from the first byte over it. Staged parts
-/// stay usable.
+/// The limits themselves are tested in the transcripts of `highwater-stream`.
 #[test]
 fn oversized_snapshot_is_rejected_with_the_limit() {
-    let server = Server::start(Fake::with(Options { snapshot_bytes_max: 12, ..Options::default() }));
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
     created(&server, b"0123456789");
-    assert_eq!(
-        publish(&server, 5, &[], b"a dozen here").status,
-        204,
-        "a snapshot of exactly the limit should be accepted"
-    );
-    let too_large = |answer: RawResponse| {
+    let part = stage(&server, b"one more than");
+    for in_parts in [false, true] {
+        node.reject_next(StreamRejection::SnapshotTooLarge { bytes_max: 12 });
+        let answer = if in_parts {
+            commit(&server, 7, &[&part], b"one more than")
+        } else {
+            publish(&server, 6, &[], b"one more than")
+        };
         assert_eq!(answer.status_and_code(), (413, "SNAPSHOT_TOO_LARGE".to_owned()));
         assert_eq!(answer.header("ursula-max-snapshot-bytes"), Some("12"));
-    };
-    too_large(publish(&server, 6, &[], b"one more than"));
-    let parts = [stage(&server, b"ten bytes."), stage(&server, b"two"), stage(&server, b"ok")];
-    let [ten, two, ok] = parts.each_ref().map(String::as_str);
-    too_large(commit(&server, 7, &[ten, two], b"ten bytes.two"));
-    let head = server.request("HEAD", PATH, &[], b"");
-    assert_eq!(head.header("stream-snapshot-offset"), Some("00000000000000000005"), "{head:?}");
-    assert_eq!(commit(&server, 8, &[ten, ok], b"ten bytes.ok").status, 204);
+    }
 }
 
 #[test]
 fn a_snapshot_is_read_whole_and_by_range_and_head_names_it() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let incarnation = created(&server, b"0123456789");
     let answer = publish(&server, 5, &[("stream-incarnation", &incarnation)], b"the snapshot");
     assert_eq!(answer.status, 204, "{answer:?}");
@@ -109,7 +106,7 @@ fn a_snapshot_is_read_whole_and_by_range_and_head_names_it() {
 
 #[test]
 fn only_the_latest_snapshot_is_served() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let incarnation = created(&server, b"0123456789");
     let none = read(&server, 5, &[]);
     assert_eq!(none.status_and_code(), (404, "SNAPSHOT_NOT_FOUND".to_owned()));
@@ -129,7 +126,7 @@ fn only_the_latest_snapshot_is_served() {
 
 #[test]
 fn conflicting_publishes_follow_the_protocol() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let incarnation = created(&server, b"0123456789");
     assert_eq!(publish(&server, 5, &[], b"five").status, 204);
     let repeat = publish(&server, 5, &[], b"five");
@@ -165,11 +162,11 @@ fn publish_as(server: &Server, offset: u64, content_type: &str, headers: &[(&str
 /// A client that retries a 1 GiB publish after a lost response should not have to send it again.
 #[test]
 fn identical_publish_succeeds_before_its_body_is_read() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
     created(&server, b"0123456789");
     publish(&server, 5, &[], b"five");
-    fake.seen();
+    node.seen();
     let digest = snapshot_digest("text/plain", b"five");
     let headers = [TEXT, ("stream-snapshot-digest", &digest), ("content-length", "30000000")];
     let mut stream = server.connect();
@@ -185,12 +182,12 @@ fn identical_publish_succeeds_before_its_body_is_read() {
         .write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b""))
         .expect("the request head should be sent");
     assert_eq!(RawResponse::read(&mut stream, "PUT").status, 204);
-    assert!(!fake.seen().contains(&Stage::Admit), "no memory was reserved");
+    assert!(!node.seen().contains(&Stage::Admit), "no memory was reserved");
 }
 
 #[test]
 fn snapshot_is_its_parts_in_list_order() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     created(&server, b"0123456789");
     let ids: Vec<String> = [&b"one "[..], b"two ", b"three"].iter().map(|body| stage(&server, body)).collect();
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
@@ -209,7 +206,7 @@ fn snapshot_is_its_parts_in_list_order() {
 
 #[test]
 fn invalid_parts_commit_is_explained() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     created(&server, b"0123456789");
     let id = stage(&server, b"one");
     let digest = snapshot_digest("text/plain", b"one");
@@ -244,7 +241,7 @@ fn invalid_parts_commit_is_explained() {
 
 #[test]
 fn published_client_requests_are_understood() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     created(&server, b"0123456789");
     let parts = [&b"a"[..], b"b"].map(|body| {
         let answer = server.request("POST", &format!("{PATH}/snapshot/0/parts"), &[], body);
@@ -262,7 +259,7 @@ fn published_client_requests_are_understood() {
 
 #[test]
 fn discarded_parts_are_gone_and_the_published_ones_are_not() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let incarnation = created(&server, b"0123456789");
     let (kept, gone) = (stage(&server, b"kept"), stage(&server, b"gone"));
     commit(&server, 5, &[&kept], b"kept");
@@ -274,14 +271,14 @@ fn discarded_parts_are_gone_and_the_published_ones_are_not() {
 
 #[test]
 fn staging_is_limited_in_parts_and_bytes() {
-    let bounds = Options { staged_parts_max: 2, staged_bytes_max: 10, ..Options::default() };
-    let server = Server::start(Fake::with(bounds));
-    created(&server, b"");
-    stage(&server, b"123456");
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
+    let incarnation = Incarnation::parse(&created(&server, b"")).expect("an incarnation ID");
+    node.reject_next(StreamRejection::StagedPartsLimit { limit: StagedLimit::Bytes(10), incarnation });
     let bytes = server.request("POST", &format!("{PATH}/snapshot/0/parts"), &[], b"12345");
     assert_eq!(bytes.status_and_code(), (429, "STAGED_PARTS_LIMIT".to_owned()));
     assert_eq!((bytes.header("ursula-max-staged-bytes"), bytes.header("retry-after")), (Some("10"), None));
-    stage(&server, b"1");
+    node.reject_next(StreamRejection::StagedPartsLimit { limit: StagedLimit::Parts(2), incarnation });
     let parts = server.request("POST", &format!("{PATH}/snapshot/0/parts"), &[], b"1");
     assert_eq!((parts.status, parts.header("ursula-max-staged-parts")), (429, Some("2")));
     assert!(parts.header("stream-incarnation").is_some());
@@ -289,7 +286,7 @@ fn staging_is_limited_in_parts_and_bytes() {
 
 #[test]
 fn retention_follows_the_snapshot_and_never_goes_back() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let incarnation = created(&server, b"0123456789");
     let retain = |offset: u64| server.request("PUT", &format!("{PATH}/retention/{offset}"), &[], b"");
     assert_eq!(retain(1).status_and_code(), (409, "SNAPSHOT_CONFLICT".to_owned()), "no snapshot yet");
@@ -318,7 +315,7 @@ fn retain_malformed(server: &Server) -> String {
 
 #[test]
 fn chunk_is_immutable_only_when_final() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::large());
     let grid = 4 << 20;
     let incarnation = created(&server, &vec![b'x'; grid + 3]);
     let chunk = |offset: usize| {
@@ -359,7 +356,7 @@ fn chunk_is_immutable_only_when_final() {
 
 #[test]
 fn immutable_path_is_canonical_and_checks_the_incarnation() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let incarnation = created(&server, b"0123456789");
     publish(&server, 5, &[], b"the snapshot");
     let get = |tail: &str| server.request("GET", &format!("{PATH}/incarnation/{tail}"), &[], b"");
@@ -390,7 +387,7 @@ fn immutable_path_is_canonical_and_checks_the_incarnation() {
 /// A newer snapshot replaces one being downloaded. The partial download must not look complete.
 #[test]
 fn download_of_replaced_snapshot_is_aborted() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::large());
     created(&server, b"0123456789");
     publish(&server, 5, &[], &vec![b's'; 24 << 20]);
     let mut stream = server.connect();
@@ -406,27 +403,27 @@ fn download_of_replaced_snapshot_is_aborted() {
 /// The disk fails while a snapshot is sent.
 #[test]
 fn download_is_aborted_on_a_read_error() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::around(TestNode::large());
+    let server = Server::start(node.clone());
     created(&server, b"0123456789");
     publish(&server, 5, &[], &vec![b's'; 3 << 20]);
-    fake.fail(Stage::Part, Unavailable::Internal("the disk failed".to_owned()));
+    node.fail(Stage::Part, Unavailable::Internal("the disk failed".to_owned()));
     let mut stream = server.connect();
     stream.write_all(&request("GET", &format!("{PATH}/snapshot/5"), &[], b"")).expect("taken");
     let broken = RawResponse::try_read(&mut stream, "GET").expect_err("not whole");
     assert!(!broken.is_empty());
-    fake.heal();
+    node.heal();
     assert_eq!(read(&server, 5, &[]).body.len(), 3 << 20);
 }
 
 #[test]
 fn the_probe_of_a_gateway_reads_no_state() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = Hooked::new();
+    let server = Server::start(node.clone());
     for stage in [Stage::Route, Stage::Read, Stage::Head] {
-        fake.fail(stage, Unavailable::ApplyStopped);
+        node.fail(stage, Unavailable::ApplyStopped);
     }
     let live = server.request("GET", "/__ursula/live", &[], b"");
     assert_eq!((live.status, live.body.len()), (204, 0));
-    assert!(fake.seen().is_empty());
+    assert!(node.seen().is_empty());
 }

@@ -1,6 +1,6 @@
 //! TLS and certificate reloading.
 
-use crate::fake::Fake;
+use crate::test_node::TestNode;
 use crate::wire::{RawResponse, Server, request};
 use axum::body::Body;
 use axum::http::Request;
@@ -76,7 +76,15 @@ impl CertificateFiles {
 
 fn start(pair: &CertificateFiles, options: HttpOptions) -> (Server, Tls) {
     let tls = pair.load();
-    (Server::with_policy(Fake::new(), options, ListenerPolicy::default(), Some(tls.clone())), tls)
+    (
+        Server::with_policy(
+            TestNode::on(highwater_disk::SimDisk::new(1), 8 << 20),
+            options,
+            ListenerPolicy::default(),
+            Some(tls.clone()),
+        ),
+        tls,
+    )
 }
 
 /// A client configuration that trusts only `pem`.
@@ -276,7 +284,7 @@ fn certificate_expiry_is_in_status_and_metrics() {
         (reported["file"].as_str(), reported["until_ms"].as_u64()),
         (Some(file.as_str()), Some(7_258_118_400_000))
     );
-    assert_eq!(reported["state"], "not_yet", "this server's clock is at one second: {reported}");
+    assert_eq!(reported["state"], "in_force", "{reported}");
 }
 
 #[test]

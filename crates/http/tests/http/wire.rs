@@ -1,6 +1,9 @@
 //! A server on a loopback port, and a client that sends raw bytes.
 
+use highwater_base::Digest;
 use highwater_http::{HttpOptions, Listener, ListenerPolicy, Service, Tls};
+use highwater_node::Handle;
+use std::any::Any;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -9,26 +12,47 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+/// What a server runs on.
+pub trait Backend: Send + Sync + 'static {
+    type Service: Service;
+
+    fn service(&self) -> Self::Service;
+}
+
+impl Backend for Handle {
+    type Service = Self;
+
+    fn service(&self) -> Self {
+        self.clone()
+    }
+}
+
 /// A running server; it stops when dropped.
 pub struct Server {
     pub address: SocketAddr,
     pub runtime: Runtime,
     stop: Option<oneshot::Sender<()>>,
     serving: Option<JoinHandle<()>>,
+    backend: Option<Box<dyn Any + Send + Sync>>,
 }
 
 impl Server {
-    pub fn start<S: Service>(service: S) -> Self {
-        Self::with(service, HttpOptions::default())
+    pub fn start(backend: impl Backend) -> Self {
+        Self::with(backend, HttpOptions::default())
     }
 
-    pub fn with<S: Service>(service: S, options: HttpOptions) -> Self {
-        Self::with_policy(service, options, ListenerPolicy::default(), None)
+    pub fn with(backend: impl Backend, options: HttpOptions) -> Self {
+        Self::with_policy(backend, options, ListenerPolicy::default(), None)
     }
 
     /// A server with this listener policy, and optionally TLS.
-    pub fn with_policy<S: Service>(service: S, options: HttpOptions, policy: ListenerPolicy, tls: Option<Tls>) -> Self {
-        Self::from_server(highwater_http::Server::new(service, options), policy, tls)
+    pub fn with_policy(backend: impl Backend, options: HttpOptions, policy: ListenerPolicy, tls: Option<Tls>) -> Self {
+        Self::from_server(highwater_http::Server::new(backend.service(), options), policy, tls).keeping(backend)
+    }
+
+    /// Keeps a node running until this server stops.
+    pub fn keeping(self, backend: impl Backend) -> Self {
+        Self { backend: Some(Box::new(backend)), ..self }
     }
 
     /// Runs a prebuilt server.
@@ -50,7 +74,7 @@ impl Server {
             let threads = highwater_http::ConnectionThreads::start().expect("threads");
             server.over(threads).serve(vec![listener], until).await.expect("a loopback listener is served");
         });
-        Self { address, runtime, stop: Some(stop), serving: Some(serving) }
+        Self { address, runtime, stop: Some(stop), serving: Some(serving), backend: None }
     }
 
     /// Opens a connection whose reads end after ten seconds.
@@ -76,6 +100,8 @@ impl Server {
         if let Some(serving) = self.serving.take() {
             self.runtime.block_on(serving).expect("the server ends");
         }
+        // A handle keeps files open, and so keeps the space of deleted ones in use.
+        self.backend = None;
     }
 }
 
@@ -170,4 +196,15 @@ impl RawResponse {
 
 fn find(bytes: &[u8], what: &[u8]) -> Option<usize> {
     memchr::memmem::find(bytes, what)
+}
+
+/// A body's digest in hexadecimal.
+pub fn digest(body: &[u8]) -> String {
+    Digest::of(body).to_string()
+}
+
+/// A snapshot's digest in hexadecimal.
+pub fn snapshot_digest(content_type: &str, body: &[u8]) -> String {
+    let length = (content_type.len() as u64).to_le_bytes();
+    Digest::of(&[&length[..], content_type.as_bytes(), body].concat()).to_string()
 }

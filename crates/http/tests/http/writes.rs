@@ -1,7 +1,7 @@
 //! The responses to writes, and their effects.
 
-use crate::fake::{Fake, digest};
-use crate::wire::{RawResponse, Server};
+use crate::test_node::TestNode;
+use crate::wire::{RawResponse, Server, digest};
 use std::collections::BTreeSet;
 
 const PATH: &str = "/v1/stream/a/b/c";
@@ -9,7 +9,7 @@ const TEXT: (&str, &str) = ("content-type", "text/plain");
 
 #[test]
 fn a_stream_is_created_once_and_found_again() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let new = server.request("PUT", PATH, &[("content-type", "TEXT/Plain")], b"first");
     assert_eq!(new.status, 201);
     assert_eq!(new.header("content-type"), Some("text/plain"));
@@ -30,7 +30,7 @@ fn a_stream_is_created_once_and_found_again() {
 
 #[test]
 fn recreated_stream_has_a_new_incarnation() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     let first = server.request("PUT", PATH, &[TEXT], b"");
     let incarnation = first.header("stream-incarnation").expect("an incarnation ID");
     assert_eq!(server.request("DELETE", PATH, &[("stream-incarnation", "7")], b"").status, 412);
@@ -46,16 +46,16 @@ fn recreated_stream_has_a_new_incarnation() {
 
 /// An unsupported setting must not be ignored, or the stream would start without what its writer intended.
 #[test]
-fn unsupported_settings_create_nothing() {
-    let server = Server::start(Fake::new());
-    for (setting, code) in [
-        (("stream-forked-from", "/v1/stream/x"), "UNSUPPORTED"),
-        (("stream-fork-offset", "0"), "INVALID_HEADER"),
-        (("stream-fork-sub-offset", "0"), "INVALID_HEADER"),
+fn invalid_settings_create_nothing() {
+    let server = Server::start(TestNode::new());
+    for (setting, status, code) in [
+        (("stream-forked-from", "/v1/stream/x"), 404, "STREAM_NOT_FOUND"),
+        (("stream-fork-offset", "0"), 400, "INVALID_HEADER"),
+        (("stream-fork-sub-offset", "0"), 400, "INVALID_HEADER"),
     ] {
         assert_eq!(
             server.request("PUT", PATH, &[setting], b"").status_and_code(),
-            (400, code.to_owned()),
+            (status, code.to_owned()),
             "{setting:?}"
         );
     }
@@ -66,7 +66,7 @@ fn unsupported_settings_create_nothing() {
 
 #[test]
 fn sub_resources_have_their_own_methods_and_are_not_streams() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", "/v1/stream/a", &[TEXT], b"x");
     for (method, tail, expected, allow) in [
         ("GET", "snapshot", (405, "UNSUPPORTED"), ""),
@@ -100,7 +100,7 @@ fn claim(server: &Server, epoch: &str, seq: &str, more: &[(&str, &str)], body: &
 
 #[test]
 fn receipt_has_the_same_range_on_every_retry() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"0123");
     let first = claim(&server, "01", "0", &[], b"abc");
     assert_eq!(first.status, 200);
@@ -136,7 +136,7 @@ fn receipt_has_the_same_range_on_every_retry() {
 
 #[test]
 fn keyed_close_without_body_always_gets_204() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"");
     claim(&server, "1", "0", &[], b"abc");
     for _ in 0..2 {
@@ -162,7 +162,7 @@ fn keyed_close_without_body_always_gets_204() {
 
 #[test]
 fn a_digest_is_checked_for_small_and_for_large_bodies() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"");
     for (seq, length) in [("0", 10), ("1", 1 << 20)] {
         let body = vec![b'q'; length];
@@ -176,7 +176,7 @@ fn a_digest_is_checked_for_small_and_for_large_bodies() {
 /// On another server, concurrent appends to one stream got the same offset.
 #[test]
 fn fifty_appends_at_once_get_fifty_offsets() {
-    let server = Server::start(Fake::new());
+    let server = Server::start(TestNode::new());
     server.request("PUT", PATH, &[TEXT], b"");
     let ends: BTreeSet<u64> = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..50)

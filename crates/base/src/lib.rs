@@ -13,6 +13,7 @@
 //! - [`codec`]: the binary codec of stored and transmitted records
 //! - [`text`]: text files with byte-order marks
 //! - [`clock`], [`random`]: time and entropy, real in production and simulated in tests
+//! - [`backoff`]: delays between retries
 //! - [`limits`]: the limits, each with its reason
 //! - [`invariant`]: how a state machine reports a broken invariant
 //! - [`planted`]: deliberate bugs that the simulator must find
@@ -24,6 +25,7 @@
 //! # Must not depend on
 //! Any other crate of the workspace.
 
+pub mod backoff;
 pub mod clock;
 pub mod codec;
 pub mod digest;
@@ -37,6 +39,7 @@ pub mod random;
 pub mod text;
 pub mod wire;
 
+pub use backoff::Backoff;
 pub use clock::{Clock, Millis};
 pub use digest::Digest;
 pub use id::{GroupId, NodeId, OwnerId};

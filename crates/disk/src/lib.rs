@@ -6,6 +6,7 @@
 //!
 //! # Modules
 //! - [`traits`]: [`Disk`], [`File`] and their guarantees
+//! - `replace`: [`replace_file`], which replaces a small file atomically
 //! - [`system`]: the machine's clocks and entropy, which tests also replace
 //! - [`os`]: the operating system's files
 //! - [`memory`]: memory shared between processes
@@ -25,6 +26,7 @@ mod locks;
 pub mod memory;
 pub mod os;
 pub mod overlay;
+mod replace;
 pub mod sim;
 pub mod system;
 pub mod traits;
@@ -32,6 +34,7 @@ pub mod watched;
 
 pub use os::OsDisk;
 pub use overlay::OverlayDisk;
+pub use replace::replace_file;
 pub use sim::SimDisk;
 pub use system::{SystemClock, SystemRandom};
 pub use traits::{Disk, File, OpenMode, create_directory_durably};

@@ -12,7 +12,7 @@ use crate::open::Opened;
 use crate::runtime::stores::DISCARDED;
 use highwater_base::planted::{Bug, active};
 use highwater_base::random::SplitMix;
-use highwater_base::{Millis, Random};
+use highwater_base::{Backoff, Millis, Random};
 use highwater_disk::Disk;
 use highwater_store::cold::DiscardedObjects;
 use highwater_store::{ColdPlan, Erased, MoveError, Pace, StoreReader, UploadId};
@@ -20,8 +20,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The range of the backoff after failures, in milliseconds.
-const RETRY_MS_MIN: u64 = 1_000;
-const RETRY_MS_MAX: u64 = 10_000;
+const RETRY_MS: Backoff = Backoff { min: 1_000, max: 10_000 };
 
 /// Why a pass ended early.
 enum PassError {
@@ -73,8 +72,8 @@ impl OffloadPasses {
             data: config.data.clone(),
             holds_erasures: opened.looks_restored,
             nonces: SplitMix::new(random.next_u64()),
-            wait_ms: options.interval_ms.min(RETRY_MS_MIN),
-            retry_ms: RETRY_MS_MIN,
+            wait_ms: options.interval_ms.min(RETRY_MS.min),
+            retry_ms: RETRY_MS.min,
             options,
         })
     }
@@ -89,7 +88,7 @@ impl OffloadPasses {
         match self.pass(groups, pace) {
             Ok(()) => {
                 self.wait_ms = self.options.interval_ms;
-                self.retry_ms = RETRY_MS_MIN;
+                self.retry_ms = RETRY_MS.min;
                 if self.cold.status.succeeded() {
                     let place = self.options.store.0.place();
                     tracing::info!(event = "object_store_recovered", place, "the object store is available again");
@@ -101,7 +100,7 @@ impl OffloadPasses {
                     tracing::warn!(event = "object_store_failed", %error, "cannot offload files to the object store; retrying with backoff");
                 }
                 self.wait_ms = self.retry_ms;
-                self.retry_ms = (self.retry_ms * 2).min(RETRY_MS_MAX);
+                self.retry_ms = RETRY_MS.after(self.retry_ms);
             }
         }
     }

@@ -8,6 +8,7 @@ use crate::identity::{Identity, SharedIdentity};
 use crate::inbound::{FRAME_BYTES_MAX, Receiver};
 use crate::tls::{self, TIMEOUT};
 use bytes::{Buf as _, Bytes};
+use highwater_base::Backoff;
 use rustls::{ClientConnection, Stream};
 use socket2::SockRef;
 use std::collections::VecDeque;
@@ -244,7 +245,7 @@ impl Link {
                     }
                 }
             }
-            pause_ms = (pause_ms * 2).clamp(20, 500);
+            pause_ms = Backoff { min: 20, max: 500 }.after(pause_ms);
             drop(self.wake.wait_timeout(self.state(), Duration::from_millis(pause_ms)));
         }
     }

@@ -5,6 +5,7 @@ use crate::format::since_2;
 use crate::limits::{
     ATTEMPTS_MAX, DEDUP_SECONDS_MAX, LEASE_SECONDS_MAX, MESSAGE_BYTES_MAX, RETENTION_SECONDS_MAX, WAIT_SECONDS_MAX,
 };
+use highwater_base::Backoff;
 use serde::{Deserialize, Serialize};
 
 /// A queue's settings.
@@ -177,7 +178,6 @@ impl Settings {
     /// The delay after a nack of this attempt.
     pub(crate) fn retry_seconds(&self, attempts: u64) -> u64 {
         let Some((min, max)) = self.retry_delay else { return 0 };
-        let doublings = attempts.saturating_sub(1).min(32);
-        (min << doublings).min(max)
+        Backoff { min, max }.delay(attempts.saturating_sub(1))
     }
 }

@@ -1,7 +1,7 @@
 //! Reads and atomically replaces small files.
 
 use bytes::Bytes;
-use highwater_disk::{Disk, OpenMode};
+use highwater_disk::{Disk, OpenMode, replace_file};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -36,13 +36,7 @@ fn temporary(path: &Path) -> PathBuf {
 /// # Errors
 /// I/O errors. The file then has either its old or its new contents.
 pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = temporary(path);
-    let file = disk.open(&new, OpenMode::Create)?;
-    file.set_length(0)?;
-    file.write_at(bytes, 0)?;
-    file.sync_all()?;
-    disk.rename(&new, path)?;
-    sync_parent(disk, path)
+    replace_file(disk, path, &temporary(path), bytes)
 }
 
 /// Removes a file durably, if it exists.

@@ -8,6 +8,7 @@
 mod tests;
 
 use crate::account::AccountId;
+use highwater_base::Backoff;
 use std::collections::BTreeMap;
 
 /// Minimum time after a crawl request that the relay accepted or rejected.
@@ -169,7 +170,7 @@ impl Monitor {
     }
 
     fn back_off(&mut self, now: u64) {
-        self.recheck_at = Some(now + (RETRY_MS << self.failures).min(CRAWL_MS));
+        self.recheck_at = Some(now + Backoff { min: RETRY_MS, max: CRAWL_MS }.delay(self.failures));
         self.failures = (self.failures + 1).min(16);
     }
 }

@@ -6,7 +6,7 @@ use super::{owner_of, pds};
 use bytes::Bytes;
 use highwater_base::Digest;
 use highwater_base::codec::{DecodeError, Reader, Writer};
-use highwater_disk::{Disk, OpenMode};
+use highwater_disk::{Disk, OpenMode, replace_file};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -138,13 +138,7 @@ impl Manifest {
     /// # Errors
     /// Any I/O error.
     pub fn write(&self, disk: &dyn Disk, backup: &Path) -> io::Result<()> {
-        let temporary = backup.join(NAME_TEMPORARY);
-        let file = disk.open(&temporary, OpenMode::Create)?;
-        file.set_length(0)?;
-        file.write_at(&self.encode(), 0)?;
-        file.sync_all()?;
-        disk.rename(&temporary, &backup.join(NAME))?;
-        disk.sync_directory(backup)
+        replace_file(disk, &backup.join(NAME), &backup.join(NAME_TEMPORARY), &self.encode())
     }
 
     /// Its bytes.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
-use highwater_disk::{Disk, OpenMode};
+use highwater_disk::{Disk, OpenMode, replace_file};
 use std::io;
 use std::path::Path;
 
@@ -55,11 +55,5 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path, magic: &[u8; 8], version: u16) 
 
 /// Replaces the file `name` in `data`, durably.
 pub(crate) fn write(disk: &dyn Disk, data: &Path, temporary: &str, name: &str, record: &[u8]) -> io::Result<()> {
-    let temporary = data.join(temporary);
-    let file = disk.open(&temporary, OpenMode::Create)?;
-    file.set_length(0)?;
-    file.write_at(record, 0)?;
-    file.sync_all()?;
-    disk.rename(&temporary, &data.join(name))?;
-    disk.sync_directory(data)
+    replace_file(disk, &data.join(name), &data.join(temporary), record)
 }

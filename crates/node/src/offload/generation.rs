@@ -8,7 +8,7 @@ use crate::data_dir::small_file::{RecordError, checked, with_digest};
 use bytes::Bytes;
 use highwater_base::Random;
 use highwater_base::codec::Writer;
-use highwater_disk::{Disk, OpenMode};
+use highwater_disk::{Disk, OpenMode, replace_file};
 use highwater_store::GenerationId;
 use std::io;
 use std::path::Path;
@@ -58,13 +58,7 @@ impl GenerationFile {
 
     /// Replaces the directory's file atomically and durably.
     pub fn write(&self, disk: &dyn Disk, data: &Path) -> io::Result<()> {
-        let temporary = data.join(NAME_TEMPORARY);
-        let file = disk.open(&temporary, OpenMode::Create)?;
-        file.set_length(0)?;
-        file.write_at(&self.encode(), 0)?;
-        file.sync_all()?;
-        disk.rename(&temporary, &data.join(NAME))?;
-        disk.sync_directory(data)
+        replace_file(disk, &data.join(NAME), &data.join(NAME_TEMPORARY), &self.encode())
     }
 
     pub fn encode(&self) -> Vec<u8> {

@@ -9,7 +9,7 @@ use crate::runtime::job::{Keep, Outcome, Task};
 use crate::runtime::meta::Meta;
 use crate::services::pds::machine::PdsState;
 use highwater_base::random::SplitMix;
-use highwater_base::{GroupId, NodeId, Random as _};
+use highwater_base::{Backoff, GroupId, NodeId, Random as _};
 use highwater_cluster::{Lineage, PartitionId, ReplicaId};
 use highwater_consensus::{Base, HardState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,20 +22,19 @@ const FETCHES_MAX: usize = 2;
 const CORRUPT_MS_MIN: u64 = 2_000;
 
 /// The first and the longest pause before a task is repeated.
-const PAUSE_MS_MIN: u64 = 500;
-const PAUSE_MS_MAX: u64 = 30_000;
+const PAUSE_MS: Backoff = Backoff { min: 500, max: 30_000 };
 
 pub(super) struct Rebuilds {
     /// Each partition's next task, which waits until nothing uses its old files.
     queued: BTreeMap<u32, Task>,
     running: BTreeMap<u32, Task>,
-    backoff: BTreeMap<u32, Backoff>,
+    backoff: BTreeMap<u32, Pause>,
     generation: u64,
     random: SplitMix,
 }
 
 /// The pause after a failed task.
-struct Backoff {
+struct Pause {
     until: u64,
     pause_ms: u64,
 }
@@ -56,7 +55,7 @@ impl Rebuilds {
     }
 
     fn pause(&mut self, number: u32, pause_ms: u64, now: Now) {
-        self.backoff.insert(number, Backoff { until: now.monotonic + pause_ms, pause_ms });
+        self.backoff.insert(number, Pause { until: now.monotonic + pause_ms, pause_ms });
     }
 }
 
@@ -262,7 +261,7 @@ impl<T: Token> ShardCore<T> {
             (_, Ok(_)) => {}
             (task, Err(error)) => {
                 tracing::warn!(event = "replica_rebuild_failed", group = %owner, %error, "cannot rebuild or remove a replica; retrying");
-                let pause_ms = backoff.map_or(PAUSE_MS_MIN, |last| (last.pause_ms * 2).min(PAUSE_MS_MAX));
+                let pause_ms = PAUSE_MS.after(backoff.map_or(0, |last| last.pause_ms));
                 self.rebuilds.pause(number, pause_ms, now);
                 if !matches!(task, Task::Fetch { .. }) {
                     self.rebuilds.queued.entry(number).or_insert(task);
@@ -302,7 +301,7 @@ impl<T: Token> ShardCore<T> {
                 meta.position = partition.journal.next;
             }
             Some(partition) if !self.may_repair(partition, now) => {
-                self.rebuilds.pause(number, PAUSE_MS_MIN, now);
+                self.rebuilds.pause(number, PAUSE_MS.min, now);
                 self.rebuilds.queued.insert(number, Task::Discard);
                 return;
             }

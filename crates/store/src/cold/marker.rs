@@ -3,7 +3,7 @@
 
 use super::{GenerationId, RemoteLocation};
 use highwater_base::OwnerId;
-use highwater_disk::{Disk, OpenMode};
+use highwater_disk::{Disk, OpenMode, replace_file};
 use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -126,13 +126,7 @@ impl Marker {
 
     /// Replaces the file's marker atomically and durably.
     pub fn write(&self, disk: &dyn Disk, directory: &Path, owner: OwnerId, file: u32) -> io::Result<()> {
-        let temporary = temporary_path(directory, file);
-        let opened = disk.open(&temporary, OpenMode::Create)?;
-        opened.set_length(0)?;
-        opened.write_at(&self.encode(owner, file), 0)?;
-        opened.sync_all()?;
-        disk.rename(&temporary, &path(directory, file))?;
-        disk.sync_directory(directory)
+        replace_file(disk, &path(directory, file), &temporary_path(directory, file), &self.encode(owner, file))
     }
 }
 

@@ -8,7 +8,7 @@ use super::command::{Delivery, Entry, Owner, Rejection, Reply, Settings, Target}
 use super::links::{Cursor, Link};
 use super::pattern::Pattern;
 use crate::tail::Position;
-use highwater_base::{Millis, Offset};
+use highwater_base::{Backoff, Millis, Offset};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -203,7 +203,7 @@ impl Subscription {
             (Delivery::Accepted, Target::WakeStream(_)) => wake.until = entry.at.plus(ANNOUNCE_AGAIN_MS),
             (Delivery::Failed(why), _) => {
                 // The protocol's backoff: from 1 s to 60 s, with 20 % jitter.
-                let delay_ms = (1_000u64 << failures.min(6)).min(60_000);
+                let delay_ms = Backoff { min: 1_000, max: 60_000 }.delay(failures);
                 wake.until = entry.at.plus(delay_ms * (80 + entry.nonce % 41) / 100);
                 self.failure = Some((failures.saturating_add(1), why.clone()));
             }

@@ -47,7 +47,9 @@ pub mod service;
 mod sqs;
 mod streams;
 
-pub use crate::core::{bounded, closing, cors, limiter, mount, network, options, outbound, policy, threads, tls};
+pub use crate::core::{
+    bounded, closing, cors, limiter, mount, network, options, outbound, permits, policy, threads, tls,
+};
 pub use admin::process::count_dropped_log_line;
 pub use closing::Closing;
 #[doc(hidden)]

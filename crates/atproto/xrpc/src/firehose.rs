@@ -5,14 +5,13 @@
 pub(crate) mod handshake;
 mod message;
 mod outgoing;
-mod permits;
 pub(crate) mod socket;
 mod subscribers;
 #[cfg(test)]
 mod tests;
 
+pub use highwater_http::permits::Permits;
 pub use message::Incoming;
-pub use permits::Permits;
 pub use subscribers::SubscriberAddresses;
 
 use crate::call::Call;
@@ -23,9 +22,9 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use highwater_host::subscription::{Delivery, Subscription};
 use highwater_host::{CursorRefused, Host};
+use highwater_http::permits::{Full, Permit};
 use highwater_pds::{cursor, frame};
 use hyper_util::rt::TokioIo;
-use permits::{Full, Permit};
 use socket::{Ended, Frames, Next, POLICY};
 use std::net::IpAddr;
 use subscribers::AddressGuard;

@@ -12,7 +12,7 @@ use highwater_base::Millis;
 use highwater_http::limiter::{Bucket, Limiter, Quota, Refill};
 use highwater_pds::AccountId;
 use std::hash::Hash;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 const FIVE_MINUTES_MS: u64 = 300_000;
 const HOUR_MS: u64 = 3_600_000;
@@ -325,13 +325,7 @@ impl Limits {
     }
 }
 
-/// The unit of per-address limits: an IPv4 address, or an IPv6 /64, which one household or machine controls.
-pub(crate) fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V4(address) => IpAddr::V4(address),
-        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from(u128::from(address) >> 64 << 64)),
-    }
-}
+pub(crate) use highwater_http::permits::address_bucket as network;
 
 // Hidden aliases keep released names working.
 #[doc(hidden)]

@@ -151,7 +151,7 @@ async fn accept(
                 }
             },
         };
-        let Some(permit) = permits.take(peer.ip(), &exempt) else {
+        let Some(permit) = permits.admit(peer.ip(), &exempt) else {
             refuse(&acceptor.traffic, peer);
             continue;
         };

@@ -22,7 +22,7 @@ pub mod options;
 pub mod outbound;
 pub(crate) mod page_cursor;
 pub(crate) mod paths;
-pub(crate) mod permits;
+pub mod permits;
 pub mod policy;
 pub(crate) mod routes;
 mod stall_timeout;

@@ -93,7 +93,7 @@ impl Context {
             challenges: Seen::new(DAY_MS),
             findings: Findings::default(),
             host,
-            permits: Permits::new(&options.stream),
+            permits: Permits::new(options.stream.subscribers_max, options.stream.subscribers_per_address_max),
             subscriber_addresses: SubscriberAddresses::default(),
             limits: Limits::new(options.rates.clone()),
             uploads: Pool::new(options.uploads_max, "uploads"),

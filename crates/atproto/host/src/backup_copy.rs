@@ -4,18 +4,14 @@ use crate::backup::{Backup, BackupError, failed};
 use crate::files;
 use crate::host::Host;
 use crate::snapshot::Snapshot;
-use bytes::Bytes;
 use highwater_base::Clock as _;
-use highwater_disk::{Disk, OpenMode, OsDisk, SystemClock, create_directory_durably};
+use highwater_disk::{Disk, OsDisk, SystemClock};
+use highwater_node::backup::target;
 use highwater_node::pds::Link;
 use highwater_pds::Micros;
-use std::collections::BTreeSet;
-use std::io;
+use std::convert::identity;
 use std::path::Path;
 use std::sync::Arc;
-
-/// Bytes copied per read.
-const CHUNK_BYTES: u64 = 4 << 20;
 
 impl Host {
     /// Backs up the running PDS into an empty directory. The backup includes every write acknowledged before the call.
@@ -40,50 +36,28 @@ fn write_backup(
     to: &Path,
     snapshot: impl FnOnce() -> Result<Snapshot, BackupError>,
 ) -> Result<Backup, BackupError> {
-    match disk.list(to) {
-        Ok(names) if names.is_empty() => {}
-        Ok(_) => return Err(BackupError::NotEmpty(to.to_owned())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(failed(to)(error)),
+    if !target::is_vacant(disk, to).map_err(failed(to))? {
+        return Err(BackupError::NotEmpty(to.to_owned()));
     }
     let snapshot = snapshot()?;
-    let mut done = Backup { applied: snapshot.applied, files: 0, bytes: 0 };
-    let mut folders = BTreeSet::new();
     let (nested, top): (Vec<_>, Vec<_>) = snapshot.files().partition(|(name, _)| name.contains('/'));
-    for (name, bytes) in nested {
+    let copy = |(name, bytes): &(&str, u64)| {
         let path = to.join(name);
-        if let Some(folder) = path.parent().filter(|folder| folders.insert(folder.to_path_buf())) {
-            create_directory_durably(disk, folder).map_err(failed(folder))?;
-        }
-        let read = |offset| snapshot.read(name, offset, CHUNK_BYTES);
-        done.bytes += copy(disk, &path, bytes, read).map_err(failed(&path))?;
-        done.files += 1;
-    }
-    for folder in &folders {
-        disk.sync_directory(folder).map_err(failed(folder))?;
-    }
+        let read = |offset, length| snapshot.read(name, offset, length);
+        target::write_file(disk, &path, *bytes, identity, read).map_err(failed(&path))
+    };
+    let paths = nested.iter().map(|(name, _)| to.join(name));
+    target::in_folders(
+        disk,
+        paths,
+        |path, error| BackupError::Io { path, error },
+        || nested.iter().try_for_each(copy),
+    )?;
     // The note marks the backup as complete, so it must be written last. Its name sorts first.
     for (name, bytes) in top.into_iter().rev() {
         let path = to.join(name);
         snapshot.read(name, 0, bytes).and_then(|bytes| files::replace(disk, &path, &bytes)).map_err(failed(&path))?;
-        done.bytes += bytes;
-        done.files += 1;
     }
-    Ok(done)
-}
-
-/// Writes a file in chunks and syncs it. The caller must sync the directory.
-fn copy(disk: &dyn Disk, path: &Path, bytes: u64, read: impl Fn(u64) -> io::Result<Bytes>) -> io::Result<u64> {
-    let file = disk.open(path, OpenMode::CreateNew)?;
-    let mut offset = 0;
-    while offset < bytes {
-        let chunk = read(offset)?;
-        if chunk.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        file.write_at(&chunk, offset)?;
-        offset += chunk.len() as u64;
-    }
-    file.sync_all()?;
-    Ok(bytes)
+    let bytes = snapshot.files().map(|(_, bytes)| bytes).sum();
+    Ok(Backup { applied: snapshot.applied, files: snapshot.files().count() as u64, bytes })
 }

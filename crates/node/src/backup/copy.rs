@@ -2,12 +2,11 @@
 
 use super::manifest::{Entry, Manifest};
 use super::session::{BackupFile, BackupPlan};
-use super::{CHUNK_BYTES, ManifestError};
+use super::{ManifestError, target};
 use crate::handle::Handle;
 use bytes::Bytes;
 use highwater_base::Digest;
-use highwater_disk::{Disk, OpenMode, create_directory_durably};
-use std::collections::BTreeSet;
+use highwater_disk::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -108,23 +107,12 @@ pub fn copy(
     since: Option<&Path>,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Copied, CopyError> {
-    let failed = |path: &Path| {
-        let path = path.to_owned();
-        move |error| CopyError::Io { path, error }
-    };
-    match disk.list(to) {
-        Ok(names) if names.is_empty() => {}
-        Ok(_) => return Err(CopyError::NotEmpty(to.to_owned())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(failed(to)(error)),
+    let failed = |path, error| CopyError::Io { path, error };
+    if !target::is_vacant(disk, to).map_err(|error| failed(to.to_owned(), error))? {
+        return Err(CopyError::NotEmpty(to.to_owned()));
     }
     let since = since.map(|path| Manifest::read(disk, path).map(|manifest| (path, manifest))).transpose();
     let since = since.map_err(CopyError::Since)?;
-    let folders: BTreeSet<PathBuf> =
-        plan.files.iter().filter_map(|f| to.join(&f.path).parent().map(PathBuf::from)).collect();
-    for folder in &folders {
-        create_directory_durably(disk, folder).map_err(failed(folder))?;
-    }
     let manifest = Manifest {
         cluster_id: plan.cluster_id.clone(),
         node: plan.node,
@@ -135,14 +123,10 @@ pub fn copy(
     };
     let done = Copied { manifest, copied_bytes: 0, shared_bytes: 0 };
     let mut copier = Copier { source, disk, to, since, progress, done };
-    for file in &plan.files {
-        copier.file(file)?;
-    }
+    let paths = plan.files.iter().map(|file| to.join(&file.path));
+    target::in_folders(disk, paths, failed, || plan.files.iter().try_for_each(|file| copier.file(file)))?;
     let done = copier.done;
-    for folder in &folders {
-        disk.sync_directory(folder).map_err(failed(folder))?;
-    }
-    done.manifest.write(disk, to).map_err(failed(to))?;
+    done.manifest.write(disk, to).map_err(|error| failed(to.to_owned(), error))?;
     Ok(done)
 }
 
@@ -182,24 +166,19 @@ impl Copier<'_> {
 
     fn fetch(&mut self, file: &BackupFile) -> Result<Digest, CopyError> {
         let path = self.to.join(&file.path);
-        let failed = |error| CopyError::Io { path: path.clone(), error };
-        let copy = self.disk.open(&path, OpenMode::CreateNew).map_err(failed)?;
+        let failed = |error: io::Error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => CopyError::Short(file.path.clone()),
+            _ => CopyError::Io { path: path.clone(), error },
+        };
         let mut hasher = blake3::Hasher::new();
-        let mut offset = 0;
         let before = self.done.copied_bytes + self.done.shared_bytes;
-        while offset < file.bytes {
-            let length = CHUNK_BYTES.min(file.bytes - offset);
+        target::write_file(self.disk, &path, file.bytes, failed, |offset, length| {
             let read = self.source.read(&file.path, offset, length);
             let bytes = read.map_err(|why| CopyError::Source { path: file.path.clone(), why })?;
-            if bytes.is_empty() || bytes.len() as u64 > length {
-                return Err(CopyError::Short(file.path.clone()));
-            }
-            copy.write_at(&bytes, offset).map_err(failed)?;
             hasher.update(&bytes);
-            offset += bytes.len() as u64;
-            (self.progress)(before + offset);
-        }
-        copy.sync_all().map_err(failed)?;
+            (self.progress)(before + offset + bytes.len() as u64);
+            Ok(bytes)
+        })?;
         Ok(Digest(*hasher.finalize().as_bytes()))
     }
 }

@@ -11,6 +11,7 @@ pub(crate) mod order;
 pub mod pds;
 pub mod restore;
 pub mod session;
+pub mod target;
 pub mod verify;
 
 pub use copy::{Copied, CopyError, Local, Source, copy};

@@ -11,6 +11,7 @@ mod floods;
 mod forks;
 mod hooked;
 mod http2;
+mod hung_sync;
 mod inventory;
 mod json;
 mod keys;

@@ -3,7 +3,6 @@
 //! That happens when their API key expires, the key or account is revoked, or the bucket changes owner. Requests
 //! without a key end when the server's first key is created.
 
-use crate::hooked::{Hooked, Stage};
 use crate::keys::{KeyedServer, PATH, TEXT, secret, value};
 use crate::real::eventually;
 use crate::test_node::TestNode;
@@ -62,7 +61,8 @@ fn a_live_read_ends_with_its_key() {
     }
 }
 
-/// Sends a request except for the last byte of its body, which the caller sends.
+/// Sends a request except for the last byte of its body, which the caller sends. The server asks for the body only
+/// after it has checked the key, so a later 401 comes from the second check.
 fn send_partial_request(
     server: &Server,
     key: Option<&str>,
@@ -71,10 +71,16 @@ fn send_partial_request(
     body: &[u8],
 ) -> std::net::TcpStream {
     let bearer = key.map(|key| format!("Bearer {key}"));
-    let headers: Vec<_> = bearer.iter().map(|bearer| ("authorization", bearer.as_str())).chain([TEXT]).collect();
+    let headers: Vec<_> = bearer
+        .iter()
+        .map(|bearer| ("authorization", bearer.as_str()))
+        .chain([TEXT, ("expect", "100-continue")])
+        .collect();
     let mut stream = server.connect();
     let whole = request(method, target, &headers, body);
-    stream.write_all(&whole[..whole.len() - 1]).expect("it is taken");
+    stream.write_all(&whole[..whole.len() - body.len()]).expect("it is taken");
+    assert_eq!(RawResponse::read(&mut stream, method).status, 100, "{method} {target}");
+    stream.write_all(&body[..body.len() - 1]).expect("it is taken");
     stream
 }
 
@@ -97,7 +103,6 @@ fn half_sent_request_fails_after_revocation() {
         .iter()
         .map(|(method, target, body)| send_partial_request(&keyed.server, Some(&key), method, target, body))
         .collect();
-    std::thread::sleep(Duration::from_millis(100));
     assert_eq!(keyed.manage("DELETE", &format!("/v1/keys/{id}"), &Value::Null).status, 200);
     for (stream, (method, target, body)) in begun.iter_mut().zip(requests) {
         stream.write_all(&body[body.len() - 1..]).expect("it is taken");
@@ -114,7 +119,6 @@ fn half_sent_request_fails_once_a_key_exists() {
     let server = Server::start(TestNode::new());
     let mut thief = send_partial_request(&server, None, "POST", "/v1/keys", br#"{"scopes":["admin"]}"#);
     let mut writer = send_partial_request(&server, None, "PUT", PATH, b"late");
-    std::thread::sleep(Duration::from_millis(100));
     secret(&server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#));
     for (stream, last, method) in [(&mut thief, b"}", "POST"), (&mut writer, b"e", "PUT")] {
         stream.write_all(last).expect("it is taken");
@@ -125,7 +129,7 @@ fn half_sent_request_fails_once_a_key_exists() {
 /// Regression: an event stream showed the next owner's writes, and an upload landed in the next owner's stream.
 #[test]
 fn requests_end_when_the_bucket_changes_owner() {
-    let keyed = KeyedServer::on(Hooked::new());
+    let keyed = KeyedServer::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "p" }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "team", "plan": "p", "buckets": ["app"] }));
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
@@ -135,9 +139,7 @@ fn requests_end_when_the_bucket_changes_owner() {
     let events = format!("{PATH}?offset=now&live=sse");
     live.write_all(&request("GET", &events, &[("authorization", &bearer)], b"")).expect("it is taken");
     eventually(|| keyed.node.waiting() == 1);
-    keyed.node.seen();
     let mut upload = send_partial_request(&keyed.server, Some(&key), "POST", PATH, b"late");
-    eventually(|| keyed.node.seen().contains(&Stage::Route));
     assert_eq!(keyed.manage("PATCH", "/v1/accounts/team", &json!({ "buckets": [] })).status, 200);
     keyed.request(&keyed.admin, "POST", PATH, &[TEXT], b"the next owner's");
     let mut reported = String::new();

@@ -61,6 +61,22 @@ fn interrupted_upload(server: &Server, account: &Account, interrupt: impl FnOnce
     Vec::from_iter(lines.take_while(|line| !line.is_empty())).join("\n")
 }
 
+/// Kills the leader while the first follower among `entries` forwards an upload to it. Returns that follower.
+fn kill_leader_during_upload(lab: &Lab, entries: [u64; 2], account: &Account) -> u64 {
+    for _ in 0..5 {
+        let leader = replicated(lab, entries[1]);
+        let follower = if leader == entries[0] { entries[1] } else { entries[0] };
+        let response = interrupted_upload(&node(lab, follower), account, || lab.act("kill", leader));
+        if !response.starts_with("HTTP/1.1 200") {
+            assert!(response.starts_with("HTTP/1.1 503") && response.contains("retry-after"), "{response}");
+            return follower;
+        }
+        // Leadership had just moved, so nothing was interrupted.
+        lab.act("start", leader);
+    }
+    panic!("the killed node never led the PDS");
+}
+
 #[test]
 fn wiping_the_leader_under_load_loses_and_repeats_nothing() {
     let folder = folder();
@@ -109,12 +125,7 @@ fn wiping_the_leader_under_load_loses_and_repeats_nothing() {
     assert!(!consumer.found[events_before..].iter().any(is_reset));
 
     lab.act("start", leader);
-    let second = replicated(&lab, entry_id);
-    let rebuilt = node(&lab, if second == leader { entry_id } else { leader });
-    let response = interrupted_upload(&rebuilt, &account, || lab.act("kill", second));
-    let is_retryable = response.starts_with("HTTP/1.1 503") && response.contains("retry-after");
-    // The upload succeeds if leadership had just moved to the restarted node.
-    assert!(is_retryable || response.starts_with("HTTP/1.1 200"), "{response}");
+    let rebuilt = node(&lab, kill_leader_during_upload(&lab, [leader, entry_id], &account));
     wait_for("a write", || (account.try_write(&rebuilt, "last", "text").0 == 200).then_some(()));
     assert!(download(&rebuilt, &blob_path) == blob);
     assert_eq!(newest(&rebuilt), last + 1);

@@ -11,13 +11,11 @@ use highwater_client::Verb;
 use highwater_disk::{Disk, OpenMode, OsDisk, SystemClock, SystemRandom, create_directory_durably};
 use highwater_host::layout::Paths;
 use highwater_host::{Dependencies, OpenError, Secrets, Verified};
+use highwater_node::backup::target::write_file;
 use highwater_pds::restore::Marker;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// Bytes copied per read.
-const CHUNK_BYTES: u64 = 4 << 20;
 
 /// Asks a running server to back up its PDS.
 pub fn backup(to: &Path, target: &Target) -> Result<()> {
@@ -128,15 +126,13 @@ fn copy_recursively(disk: &OsDisk, from: &Path, to: &Path, done: &mut (u64, u64)
 }
 
 fn copy(disk: &OsDisk, from: &Path, to: &Path) -> std::io::Result<u64> {
-    let (source, target) = (disk.open(from, OpenMode::Read)?, disk.open(to, OpenMode::CreateNew)?);
-    let (length, mut offset) = (source.length()?, 0);
-    while offset < length {
-        let mut chunk = vec![0; CHUNK_BYTES.min(length - offset) as usize];
+    let source = disk.open(from, OpenMode::Read)?;
+    let length = source.length()?;
+    write_file(disk, to, length, std::convert::identity, |offset, bytes| {
+        let mut chunk = vec![0; bytes as usize];
         source.read_exact_at(&mut chunk, offset)?;
-        target.write_at(&chunk, offset)?;
-        offset += chunk.len() as u64;
-    }
-    target.sync_all()?;
+        Ok(chunk.into())
+    })?;
     Ok(length)
 }
 

@@ -4,6 +4,7 @@ use super::arguments::Work;
 use crate::exit::{self, Status};
 use crate::guard::Guarded;
 use anyhow::{Context as _, Result};
+use highwater_base::Backoff;
 use highwater_client::queue::{Message, Queues, Receive, Settle, path};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind};
@@ -216,7 +217,7 @@ impl Worker<'_> {
 
 /// Between half and all of a limit that doubles with each attempt.
 fn backoff_seconds(attempts: u64, random: u64) -> u64 {
-    let limit = (1 << attempts.clamp(1, 32)).min(BACKOFF_SECONDS_MAX);
+    let limit = Backoff { min: 2, max: BACKOFF_SECONDS_MAX }.delay(attempts.saturating_sub(1));
     limit / 2 + random % (limit / 2 + 1)
 }
 

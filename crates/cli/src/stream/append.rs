@@ -5,7 +5,7 @@ use super::producer::{self, PROBE};
 use super::{fetch_head, into_result, is_json, is_transient};
 use crate::{exit, output};
 use anyhow::{Context as _, Result};
-use highwater_base::Incarnation;
+use highwater_base::{Backoff, Incarnation};
 use highwater_client::{Append, Head, Key, Offset, Outcome, Stream, Written};
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -130,7 +130,7 @@ fn append_with_retry(
     sent: &mut Sent,
 ) -> Result<Written> {
     let begun = Instant::now();
-    let mut wait = Duration::from_millis(25);
+    let mut wait_ms = 0;
     loop {
         let probing = key.seq == PROBE;
         let body = if probing { b"0" } else { append.body };
@@ -150,7 +150,7 @@ fn append_with_retry(
         if !is_transient(&answer) || begun.elapsed() > RETRY_FOR {
             return into_result(stream, answer);
         }
-        std::thread::sleep(wait);
-        wait = (wait * 2).min(Duration::from_secs(5));
+        wait_ms = Backoff { min: 25, max: 5_000 }.after(wait_ms);
+        std::thread::sleep(Duration::from_millis(wait_ms));
     }
 }

@@ -4,6 +4,7 @@
 //! and some clients respond to every 403 by retrying at once with a higher epoch.
 
 use crate::core::limiter::{Limiter, Quota, Refill};
+use highwater_base::Backoff;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
@@ -57,7 +58,7 @@ impl Throttle {
         let debt = -self.clients.charge(client, quota, 1.0, now_ms).left as u64;
         match debt.checked_sub(1) {
             None => Duration::ZERO,
-            Some(further) => Duration::from_millis((WAIT_MS_MIN << further.min(8)).min(WAIT_MS_MAX)),
+            Some(further) => Duration::from_millis(Backoff { min: WAIT_MS_MIN, max: WAIT_MS_MAX }.delay(further)),
         }
     }
 }

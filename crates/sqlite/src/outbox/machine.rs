@@ -8,6 +8,7 @@
 
 use super::ages::Ages;
 use super::schema::{Row, Sequence, Stamp};
+use highwater_base::Backoff;
 use highwater_base::planted::{self, Bug};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -100,7 +101,7 @@ pub struct Failure {
 impl Failure {
     fn after(earlier: Option<&Self>, cause: Cause, now_ms: u64, took_ms: u64) -> Self {
         let attempts = earlier.map_or(0, |earlier| earlier.attempts);
-        let backoff_ms = (BACKOFF_MS_MIN << attempts.min(8)).min(BACKOFF_MS_MAX);
+        let backoff_ms = Backoff { min: BACKOFF_MS_MIN, max: BACKOFF_MS_MAX }.delay(attempts);
         // A queue whose requests time out leaves at least half of the time to the others.
         Self { cause, attempts: attempts.saturating_add(1), failed_at_ms: now_ms, pause_ms: backoff_ms.max(took_ms) }
     }

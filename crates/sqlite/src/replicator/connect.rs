@@ -7,7 +7,7 @@ use crate::batch::{CONTENT_TYPE, Opening, opening};
 use crate::bind::BoundStream;
 use crate::engine::Engine;
 use crate::replicator::nodes::ConnectOptions;
-use highwater_base::{Incarnation, Millis, Offset, Random};
+use highwater_base::{Backoff, Incarnation, Millis, Offset, Random};
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{
     Answer, From, Head, Identity, Outcome, PROTOCOL, Read, ReadResponse, Rejection, Stream, StreamUrl,
@@ -210,7 +210,7 @@ impl Remote {
                     _ => self.rejection(&answer),
                 });
             }
-            let bound = (100u64 << attempts.min(5)).min(2_000);
+            let bound = Backoff { min: 100, max: 2_000 }.delay(attempts);
             let requested_delay_ms = answer.retry_after_ms.unwrap_or(0).min(10_000);
             thread::sleep(Duration::from_millis((bound / 2 + random.below(bound / 2)).max(requested_delay_ms)));
         }

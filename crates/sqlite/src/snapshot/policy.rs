@@ -4,8 +4,8 @@
 
 use crate::batch::Boundary;
 use crate::batch::manifest::{CHUNKED_IMAGES_MAX, Image};
-use highwater_base::Millis;
 use highwater_base::planted::{Bug, active};
+use highwater_base::{Backoff, Millis};
 use serde::{Deserialize, Serialize};
 
 /// A shorter stream after the snapshot replays in a few milliseconds, and does not warrant a new one.
@@ -211,8 +211,8 @@ impl State {
         self.failures = if error.is_some() { self.failures.saturating_add(1) } else { 0 };
         self.last_error = error;
         let wasted_ms = if self.failures > 0 { took_ms } else { 0 };
-        self.next_attempt_ms =
-            now_ms + (PAUSE_MS_MIN.max(wasted_ms * PAUSE_FACTOR) << self.failures.min(12)).min(PAUSE_MS_MAX);
+        let pause_ms = Backoff { min: PAUSE_MS_MIN.max(wasted_ms * PAUSE_FACTOR), max: PAUSE_MS_MAX };
+        self.next_attempt_ms = now_ms + pause_ms.delay(self.failures);
     }
 }
 

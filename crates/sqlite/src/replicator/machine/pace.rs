@@ -1,7 +1,7 @@
 //! Retry backoff and batch sizing.
 
 use crate::batch::BATCH_BYTES_MAX;
-use highwater_base::Random;
+use highwater_base::{Backoff, Random};
 
 /// The first wait's bound, in milliseconds; it doubles with each failed attempt.
 const BACKOFF_MS_MIN: u64 = 25;
@@ -23,8 +23,7 @@ const BATCH_MS: u64 = 2_000;
 /// The delay after `attempts` consecutive failures: full jitter below a limit that doubles from 25 ms to 5 s. It is at
 /// least the delay that the response requested, up to a minute.
 pub(super) fn backoff_ms(attempts: u32, retry_after_ms: Option<u64>, random: &mut dyn Random) -> u64 {
-    let doublings = attempts.saturating_sub(1).min(8);
-    let bound = (BACKOFF_MS_MIN << doublings).min(BACKOFF_MS_MAX);
+    let bound = Backoff { min: BACKOFF_MS_MIN, max: BACKOFF_MS_MAX }.delay(attempts.saturating_sub(1));
     random.below(bound).max(requested_delay_ms(retry_after_ms))
 }
 

@@ -13,7 +13,9 @@
 //! - [`codec`]: the binary codec of stored and transmitted records
 //! - [`text`]: text files with byte-order marks
 //! - [`clock`], [`random`]: time and entropy, real in production and simulated in tests
+//! - [`backoff`]: delays between retries
 //! - [`limits`]: the limits, each with its reason
+//! - [`invariant`]: how a state machine reports a broken invariant
 //! - [`planted`]: deliberate bugs that the simulator must find
 //!
 //! # Invariants
@@ -23,11 +25,13 @@
 //! # Must not depend on
 //! Any other crate of the workspace.
 
+pub mod backoff;
 pub mod clock;
 pub mod codec;
 pub mod digest;
 pub mod id;
 pub mod incarnation;
+pub mod invariant;
 pub mod limits;
 pub mod offset;
 pub mod planted;
@@ -35,9 +39,11 @@ pub mod random;
 pub mod text;
 pub mod wire;
 
+pub use backoff::Backoff;
 pub use clock::{Clock, Millis};
 pub use digest::Digest;
 pub use id::{GroupId, NodeId, OwnerId};
 pub use incarnation::Incarnation;
+pub use invariant::Broken;
 pub use offset::Offset;
 pub use random::Random;

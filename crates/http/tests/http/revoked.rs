@@ -3,9 +3,9 @@
 //! That happens when their API key expires, the key or account is revoked, or the bucket changes owner. Requests
 //! without a key end when the server's first key is created.
 
-use crate::fake::{Fake, Stage};
 use crate::keys::{KeyedServer, PATH, TEXT, secret, value};
 use crate::real::eventually;
+use crate::test_node::TestNode;
 use crate::wire::{RawResponse, Server, request};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -21,7 +21,7 @@ fn a_live_read_ends_with_its_key() {
             assert_eq!(revoked.status, 200);
         }),
         ("expired", |keyed, id| {
-            keyed.fake.advance_clock(1_000);
+            keyed.node.advance_clock(1_000);
             let ended = json!({ "expires_ms": 1 });
             assert_eq!(keyed.manage("PATCH", &format!("/v1/keys/{id}"), &ended).status, 200);
         }),
@@ -40,7 +40,7 @@ fn a_live_read_ends_with_its_key() {
             let mut reader = keyed.server.connect();
             let target = format!("{PATH}?offset=1&live={live}");
             reader.write_all(&request("GET", &target, &[("authorization", &bearer)], b"")).expect("taken");
-            eventually(|| keyed.fake.waiting() == 1);
+            eventually(|| keyed.node.waiting() == 1);
             end(&keyed, &id);
             // The socket's read timeout is 10 s, so the test fails if the server lets the live read run to its own
             // timeout.
@@ -61,7 +61,8 @@ fn a_live_read_ends_with_its_key() {
     }
 }
 
-/// Sends a request except for the last byte of its body, which the caller sends.
+/// Sends a request except for the last byte of its body, which the caller sends. The server asks for the body only
+/// after it has checked the key, so a later 401 comes from the second check.
 fn send_partial_request(
     server: &Server,
     key: Option<&str>,
@@ -70,10 +71,16 @@ fn send_partial_request(
     body: &[u8],
 ) -> std::net::TcpStream {
     let bearer = key.map(|key| format!("Bearer {key}"));
-    let headers: Vec<_> = bearer.iter().map(|bearer| ("authorization", bearer.as_str())).chain([TEXT]).collect();
+    let headers: Vec<_> = bearer
+        .iter()
+        .map(|bearer| ("authorization", bearer.as_str()))
+        .chain([TEXT, ("expect", "100-continue")])
+        .collect();
     let mut stream = server.connect();
     let whole = request(method, target, &headers, body);
-    stream.write_all(&whole[..whole.len() - 1]).expect("it is taken");
+    stream.write_all(&whole[..whole.len() - body.len()]).expect("it is taken");
+    assert_eq!(RawResponse::read(&mut stream, method).status, 100, "{method} {target}");
+    stream.write_all(&body[..body.len() - 1]).expect("it is taken");
     stream
 }
 
@@ -96,7 +103,6 @@ fn half_sent_request_fails_after_revocation() {
         .iter()
         .map(|(method, target, body)| send_partial_request(&keyed.server, Some(&key), method, target, body))
         .collect();
-    std::thread::sleep(Duration::from_millis(100));
     assert_eq!(keyed.manage("DELETE", &format!("/v1/keys/{id}"), &Value::Null).status, 200);
     for (stream, (method, target, body)) in begun.iter_mut().zip(requests) {
         stream.write_all(&body[body.len() - 1..]).expect("it is taken");
@@ -110,11 +116,9 @@ fn half_sent_request_fails_after_revocation() {
 
 #[test]
 fn half_sent_request_fails_once_a_key_exists() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let server = Server::start(TestNode::new());
     let mut thief = send_partial_request(&server, None, "POST", "/v1/keys", br#"{"scopes":["admin"]}"#);
     let mut writer = send_partial_request(&server, None, "PUT", PATH, b"late");
-    std::thread::sleep(Duration::from_millis(100));
     secret(&server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#));
     for (stream, last, method) in [(&mut thief, b"}", "POST"), (&mut writer, b"e", "PUT")] {
         stream.write_all(last).expect("it is taken");
@@ -134,10 +138,8 @@ fn requests_end_when_the_bucket_changes_owner() {
     let mut live = keyed.server.connect();
     let events = format!("{PATH}?offset=now&live=sse");
     live.write_all(&request("GET", &events, &[("authorization", &bearer)], b"")).expect("it is taken");
-    eventually(|| keyed.fake.waiting() == 1);
-    keyed.fake.seen();
+    eventually(|| keyed.node.waiting() == 1);
     let mut upload = send_partial_request(&keyed.server, Some(&key), "POST", PATH, b"late");
-    eventually(|| keyed.fake.seen().contains(&Stage::Route));
     assert_eq!(keyed.manage("PATCH", "/v1/accounts/team", &json!({ "buckets": [] })).status, 200);
     keyed.request(&keyed.admin, "POST", PATH, &[TEXT], b"the next owner's");
     let mut reported = String::new();
@@ -158,7 +160,7 @@ fn requests_end_when_the_bucket_changes_owner() {
 fn long_response_is_aborted_on_revocation() {
     const BYTES: usize = 24 << 20;
     const SNAPSHOT: &str = "/v1/stream/app/db/snapshot/0";
-    let keyed = KeyedServer::start();
+    let keyed = KeyedServer::on(TestNode::large());
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], &vec![b'x'; BYTES]);
     assert_eq!(keyed.request(&keyed.admin, "PUT", SNAPSHOT, &[TEXT], &vec![b's'; BYTES]).status, 204);
     let json = [("content-type", "application/json")];
@@ -187,13 +189,13 @@ fn long_response_is_aborted_on_revocation() {
 
 #[test]
 fn a_live_read_of_an_open_server_ends_with_the_first_key() {
-    let fake = Fake::new();
-    let server = Server::start(fake.clone());
+    let node = TestNode::new();
+    let server = Server::start(node.clone());
     server.request("PUT", PATH, &[TEXT], b"");
     let mut reader = server.connect();
     let target = format!("{PATH}?offset=0&live=long-poll&timeout_ms=50000");
     reader.write_all(&request("GET", &target, &[], b"")).expect("taken");
-    while fake.waiting() == 0 {
+    while node.waiting() == 0 {
         std::thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#).status, 201);

@@ -3,12 +3,15 @@
 //! A partition is one replicated log: a stream group, the control group, a spool of queues, or the PDS. A *pin* keeps a
 //! checkpoint's files on disk while a backup or another node copies them.
 
+use super::answer::Answer;
 use super::checkpoint::CheckpointState;
-use super::input::{Answer, Output, Proposal};
+use super::input::Output;
 use super::journal::Journal;
 use super::meta::Meta;
+use super::proposal::Proposal;
 use super::replay::Changes;
-use crate::api::{GroupState, GroupStatus, StorageBytes, Unavailable};
+use super::request::Failure;
+use crate::api::{GroupState, GroupStatus, Retirement, StorageBytes, Unavailable};
 use crate::replication::Replication;
 use highwater_base::{GroupId, OwnerId};
 use highwater_cluster::report::ReplicaReportV3;
@@ -17,9 +20,6 @@ use highwater_consensus::Entry;
 use highwater_store::{CheckpointDone, CheckpointError, Store};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-
-/// Builds the failure response that a caller expects.
-pub(crate) type Failure = fn(Unavailable) -> Answer;
 
 /// A proposal that is not yet applied.
 pub(crate) struct Waiting<T> {
@@ -38,7 +38,7 @@ impl<T> Waiting<T> {
 /// A replica that is closed as soon as its whole log is in a checkpoint.
 pub(crate) struct Leaving {
     /// The reason that the status reports once it is closed.
-    pub reason: &'static str,
+    pub reason: Retirement,
     /// The name under which the checkpoint is kept in `divergent/`.
     pub keep_as: Option<String>,
     /// Whether its replication has stopped.
@@ -124,8 +124,14 @@ impl<T> Partition<T> {
     }
 
     /// Proposes a caller's write, or responds that this replica does not lead.
-    pub fn propose_write(&mut self, token: T, proposal: Proposal, uncommitted: &mut u64, out: &mut Vec<Output<T>>) {
-        let mut caller = Some((token, proposal.failure()));
+    pub fn propose_write(
+        &mut self,
+        caller: (T, Failure),
+        proposal: Proposal,
+        uncommitted: &mut u64,
+        out: &mut Vec<Output<T>>,
+    ) {
+        let mut caller = Some(caller);
         self.propose(proposal.record, &mut caller, uncommitted);
         if let Some((token, failure)) = caller {
             out.push(Output::Answer(token, failure(self.no_leader())));
@@ -164,10 +170,12 @@ impl<T> Partition<T> {
         compaction_bytes_max: u64,
         with_history: bool,
     ) -> Output<T> {
+        assert!(self.is_running(), "a stopped partition may have applied part of an entry");
         self.pins_running.append(&mut self.pins);
         let position = self.journal.resume_position();
         let history = with_history.then(|| self.journal.history.clone());
         let meta = Meta { base: self.replication.base(), machine, replica: self.replica, position, history };
+        assert_eq!(meta.base.index, self.journal.last_applied(), "a checkpoint must name the entry that it ends with");
         self.checkpoint.begin(position, self.journal.unapplied().front().map(|stored| stored.location.segment));
         Output::Checkpoint(
             self.id,
@@ -188,6 +196,7 @@ impl<T> Partition<T> {
         };
         let Some((position, log_bytes)) = self.checkpoint.succeeded() else { return };
         tracing::debug!(event = "checkpoint_ended", group = %self.owner, applied = done.applied(), log_bytes, "checkpoint finished");
+        assert!(position <= self.journal.durable, "the WAL must keep frames that no checkpoint holds");
         self.compacted_bytes += done.copied_bytes();
         let reclaim = self.store.finish_checkpoint(done);
         for token in self.pins_running.drain(..) {

@@ -2,14 +2,16 @@
 //! leader makes cluster-wide decisions, such as electing spool primaries.
 
 use crate::api::{ControlAnswer, Durability, Unavailable};
+use crate::runtime::answer::Answer;
 use crate::runtime::error::PartitionError;
-use crate::runtime::input::{Answer, Now, Output, Proposal};
+use crate::runtime::input::{Now, Output};
 use crate::runtime::partition::Partition;
+use crate::runtime::proposal::Proposal;
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::Request;
 use crate::runtime::service::{Applied, Context, Service};
 use bytes::Bytes;
-use highwater_base::NodeId;
+use highwater_base::{Broken, NodeId};
 use highwater_cluster::election::Elections;
 use highwater_cluster::lease::Granter;
 use highwater_cluster::spool::REPLICAS_MAX;
@@ -51,6 +53,11 @@ fn can_revoke(operation: &Operation, before: &View) -> bool {
 }
 
 impl ControlState {
+    pub fn check_invariants(&self) -> Result<(), Broken> {
+        self.keys.check_invariants()?;
+        self.topology.check_invariants()
+    }
+
     /// The `numReplicas` that an account's default spool should have, given enough nodes. A deleted account wants none.
     pub fn wanted_replicas(&self, account: &str) -> usize {
         let view = self.keys.view();
@@ -277,9 +284,12 @@ impl<T> Service<T> for Control<T> {
     }
 
     fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool {
+        let failure = request.failure();
         match request {
-            Request::Write(proposal) => self.partition.propose_write(token, proposal, cx.uncommitted, cx.out),
-            Request::ControlIndex => match self.partition.confirm() {
+            Request::ChangeControl { proposal } | Request::ChangeTopology { proposal } => {
+                self.partition.propose_write((token, failure), proposal, cx.uncommitted, cx.out)
+            }
+            Request::ControlIndex {} => match self.partition.confirm() {
                 Some(context) => drop(self.index_queries.insert(context, token)),
                 None => cx.out.push(Output::Answer(token, Answer::Topology(Err(self.partition.no_leader())))),
             },

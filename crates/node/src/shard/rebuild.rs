@@ -4,19 +4,16 @@
 //! leader adds as a learner. Old files are deleted only after a verified snapshot has replaced them.
 
 use super::{Job, JobDone, Now, Output, Partition, ShardCore, Slot, Token};
-use crate::api::{GroupState, Unavailable};
+use crate::api::{Retirement, Unavailable};
 use crate::runtime::job::{Keep, Outcome, Task};
 use crate::runtime::meta::Meta;
 use crate::services::pds::machine::PdsState;
 use highwater_base::random::SplitMix;
-use highwater_base::{GroupId, NodeId, Random as _};
+use highwater_base::{Backoff, GroupId, NodeId, Random as _};
 use highwater_cluster::{Lineage, PartitionId, ReplicaId};
 use highwater_consensus::{Base, HardState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-pub(super) const ROLLED_BACK: &str =
-    "its files are an older copy, so it must not vote. It is rebuilt once the group has a leader";
 
 /// Snapshots fetched at a time.
 const FETCHES_MAX: usize = 2;
@@ -25,20 +22,19 @@ const FETCHES_MAX: usize = 2;
 const CORRUPT_MS_MIN: u64 = 2_000;
 
 /// The first and the longest pause before a task is repeated.
-const PAUSE_MS_MIN: u64 = 500;
-const PAUSE_MS_MAX: u64 = 30_000;
+const PAUSE_MS: Backoff = Backoff { min: 500, max: 30_000 };
 
 pub(super) struct Rebuilds {
     /// Each partition's next task, which waits until nothing uses its old files.
     queued: BTreeMap<u32, Task>,
     running: BTreeMap<u32, Task>,
-    backoff: BTreeMap<u32, Backoff>,
+    backoff: BTreeMap<u32, Pause>,
     generation: u64,
     random: SplitMix,
 }
 
 /// The pause after a failed task.
-struct Backoff {
+struct Pause {
     until: u64,
     pause_ms: u64,
 }
@@ -59,7 +55,7 @@ impl Rebuilds {
     }
 
     fn pause(&mut self, number: u32, pause_ms: u64, now: Now) {
-        self.backoff.insert(number, Backoff { until: now.monotonic + pause_ms, pause_ms });
+        self.backoff.insert(number, Pause { until: now.monotonic + pause_ms, pause_ms });
     }
 }
 
@@ -77,20 +73,27 @@ impl<T: Token> ShardCore<T> {
         }
         if self.id_of(number).is_spool() {
             // It may turn out to be the spool's last replica.
-            self.begin_leaving(number, ROLLED_BACK, None);
+            self.begin_leaving(number, Retirement::RolledBack, None);
         } else {
-            self.close_for(
-                number,
-                Task::Retire { keep: Keep::Nothing },
-                GroupState::Damaged(ROLLED_BACK.to_owned()),
-                out,
-            );
+            self.close_for(number, Task::Retire { keep: Keep::Nothing }, Some(Retirement::RolledBack), out);
         }
     }
 
-    pub(super) fn close_for(&mut self, number: u32, task: Task, state: GroupState, out: &mut Vec<Output<T>>) {
+    /// Why this node's replica of a partition is retired, if it is.
+    #[must_use]
+    pub fn retirement(&self, number: u32) -> Option<Retirement> {
+        if let Some(Slot::Down(_, retirement)) = self.slots.get(&number) { *retirement } else { None }
+    }
+
+    pub(super) fn close_for(
+        &mut self,
+        number: u32,
+        task: Task,
+        retirement: Option<Retirement>,
+        out: &mut Vec<Output<T>>,
+    ) {
         self.abandon(number, &Unavailable::NoLeader { group: number }, out);
-        self.slots.insert(number, Slot::Down(state));
+        self.slots.insert(number, Slot::closed(retirement));
         self.rebuilds.queued.insert(number, task);
         out.extend([Output::Reader(GroupId(number), None), Output::Abandon(self.opener.stores.owner(number))]);
     }
@@ -136,7 +139,7 @@ impl<T: Token> ShardCore<T> {
                 return self.create_copy(number, out);
             }
             None if current && id.as_spool().is_some_and(|spool| spool <= last_spool) => {
-                return self.close_for(number, Task::Remove { keep: Keep::Nothing }, GroupState::Starting, out);
+                return self.close_for(number, Task::Remove { keep: Keep::Nothing }, None, out);
             }
             _ => {}
         }
@@ -149,7 +152,7 @@ impl<T: Token> ShardCore<T> {
                     self.set_aside(number);
                 } else {
                     let keep = self.closed_copy(number);
-                    self.close_for(number, Task::Remove { keep }, GroupState::Starting, out);
+                    self.close_for(number, Task::Remove { keep }, None, out);
                 }
             }
             return;
@@ -182,7 +185,7 @@ impl<T: Token> ShardCore<T> {
         let generation = self.rebuilds.generation;
         let meta = Box::new(Meta::new(Base::bootstrap(NodeId(id.0)), id));
         let keep = self.closed_copy(number);
-        self.close_for(number, Task::Install { generation, meta, keep }, GroupState::Starting, out);
+        self.close_for(number, Task::Install { generation, meta, keep }, None, out);
     }
 
     /// What to keep of a spool's or the PDS's files that are not open and are about to be replaced or removed.
@@ -249,7 +252,7 @@ impl<T: Token> ShardCore<T> {
                 tracing::info!(event = "replica_installed", group = %owner, index = replay.log.last(), "installed a replica");
                 out.push(Output::Reader(id, Some(replay.store.reader(self.opener.log.clone()))));
                 let slot = Slot::start(number, self.id_of(number), *replay, None, &mut self.rebuilds.random);
-                self.slots.insert(number, slot.unwrap_or_else(|reason| Slot::Down(GroupState::Damaged(reason))));
+                self.slots.insert(number, slot.unwrap_or_else(|error| Slot::failed(&error)));
                 self.dirty.insert(number);
             }
             (Task::Remove { .. }, Ok(_)) => {
@@ -258,7 +261,7 @@ impl<T: Token> ShardCore<T> {
             (_, Ok(_)) => {}
             (task, Err(error)) => {
                 tracing::warn!(event = "replica_rebuild_failed", group = %owner, %error, "cannot rebuild or remove a replica; retrying");
-                let pause_ms = backoff.map_or(PAUSE_MS_MIN, |last| (last.pause_ms * 2).min(PAUSE_MS_MAX));
+                let pause_ms = PAUSE_MS.after(backoff.map_or(0, |last| last.pause_ms));
                 self.rebuilds.pause(number, pause_ms, now);
                 if !matches!(task, Task::Fetch { .. }) {
                     self.rebuilds.queued.entry(number).or_insert(task);
@@ -298,13 +301,13 @@ impl<T: Token> ShardCore<T> {
                 meta.position = partition.journal.next;
             }
             Some(partition) if !self.may_repair(partition, now) => {
-                self.rebuilds.pause(number, PAUSE_MS_MIN, now);
+                self.rebuilds.pause(number, PAUSE_MS.min, now);
                 self.rebuilds.queued.insert(number, Task::Discard);
                 return;
             }
             _ => meta.replica = ReplicaId::new(self.cluster.node, self.rebuilds.random.next_u64()),
         }
         meta.base.hard_state = state;
-        self.close_for(number, Task::Install { generation, meta: Box::new(meta), keep }, GroupState::Starting, out);
+        self.close_for(number, Task::Install { generation, meta: Box::new(meta), keep }, None, out);
     }
 }

@@ -6,12 +6,13 @@
 
 use super::faults::{change_topology, heal, isolate};
 use super::world::{Cluster, Workload, spool_partition};
+use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
 use highwater_node::Unavailable;
 use highwater_node::handle::queues::{DEFAULT_SPOOL, QueueAnswer, REPLICAS_MAX};
-use highwater_node::shard::{Answer, Input};
+use highwater_node::shard::{Answer, Input, request};
 use highwater_queue::api::{Delivery, Manage, Receive, Settle};
 use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +66,7 @@ pub struct Queues {
 }
 
 fn input(token: u64, spool: u32, request: Request) -> Input<u64> {
-    Input::Queue { token, spool, queue: "q".to_owned(), request }
+    Input::request(token, request::Queue { spool, queue: "q".to_owned(), request })
 }
 
 fn send(number: usize) -> Request {
@@ -292,6 +293,7 @@ impl Workload for Queues {
     }
 
     fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        begin_final_check();
         self.stopped = true;
         cluster.run_for(4_000, self)?;
         for id in [2, 1] {

@@ -9,12 +9,13 @@ mod ledger;
 use super::faults::change_topology;
 use super::routed_calls::{Call, CallingNode, Progress};
 use super::world::{Cluster, Workload, spool_partition};
+use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
 use highwater_node::handle::queues::routing::{self, QueueName};
 use highwater_node::handle::queues::{QueueError, Served};
-use highwater_node::shard::{Answer, Input};
+use highwater_node::shard::{Answer, Input, request};
 use highwater_queue::api::{Caller, Delivery, Manage, Receive, Settle, Task, TaskKind, TaskState};
 use highwater_queue::limits::BATCH_MAX;
 use highwater_queue::schedule::Definition;
@@ -319,7 +320,8 @@ impl Routing {
 
     /// Bypasses the routing, as a lagging node of an earlier release did.
     fn write_to_spool(&mut self, cluster: &mut Cluster, spool: u32, request: &Request) -> Checked {
-        let input = |token| Input::Queue { token, spool, queue: OLD.to_owned(), request: request.clone() };
+        let input =
+            |token| Input::request(token, request::Queue { spool, queue: OLD.to_owned(), request: request.clone() });
         cluster
             .call(self, spool_partition(spool), input, |_, answer| matches!(answer, Answer::Queue(Ok(_))).then_some(()))
     }
@@ -350,7 +352,8 @@ impl Routing {
         let only_old = recovered.len() == 1 && recovered.keys().all(|name| name.starts_with("old-recovered-2-"));
         hold(Invariant::OneQueuePerName, only_old, || format!("recovered: {recovered:?}"))?;
         let name = recovered.into_keys().next().expect("checked above");
-        let describe = |token| Input::Queue { token, spool: 2, queue: name.clone(), request: Request::Describe };
+        let describe =
+            |token| Input::request(token, request::Queue { spool: 2, queue: name.clone(), request: Request::Describe });
         let ready = cluster.call(self, spool_partition(2), describe, |_, answer| match answer {
             Answer::Queue(Ok(located)) => match located.answer.result {
                 Ok(Response::Queue(queue, _)) => Some(queue.ready),
@@ -402,6 +405,7 @@ impl Workload for Routing {
     }
 
     fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        begin_final_check();
         self.clients_run = false;
         // Long enough for every late request to arrive.
         let mut quiet_seconds = 0;

@@ -7,6 +7,7 @@
 use super::impairments::Impairments;
 use super::pds_server::PdsServers;
 use super::snapshot::{Snapshot, scrub};
+use crate::detection::assert_state;
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::schedule::Schedule;
 use crate::trace::Trace;
@@ -15,7 +16,8 @@ use highwater_base::{Millis, Random as _};
 use highwater_cluster::version;
 use highwater_consensus::Message;
 use highwater_disk::{Disk, SimDisk};
-use highwater_node::shard::{Answer, Export, Input, Packet};
+use highwater_node::api::Retirement;
+use highwater_node::shard::{Answer, Export, Input, Packet, request};
 use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{Config, GroupState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -373,7 +375,7 @@ impl Cluster {
                 .get_mut(&from)
                 .filter(|_| !self.blocked_links.contains(&(from, node)))
                 .ok_or(io::ErrorKind::NotConnected)?;
-            source.threadless.turn([Input::Export { token: 0, group }]);
+            source.threadless.turn([Input::request(0, request::Export { group })]);
             source.threadless.checkpoint();
             let (mut pins, others): (Vec<_>, Vec<_>) =
                 source.threadless.answers().into_iter().partition(|(token, _)| *token == 0);
@@ -414,6 +416,7 @@ impl Cluster {
         hold(Invariant::Heals, process.threadless.failed().is_none(), || {
             format!("node {node}: {:?}", process.threadless.failed())
         })?;
+        assert_state(process.threadless.check_invariants())?;
         let (packets, mut voted) = (process.threadless.packets(), false);
         let answers = Vec::from_iter(process.answers.drain(..).chain(process.threadless.answers()));
         if process.threadless.appends_waiting() > 0 && !std::mem::replace(&mut process.syncing, true) {
@@ -490,13 +493,13 @@ impl Cluster {
             hold(Invariant::OneLeader, is_only_leader, || format!("g{group}: {replica:?} is the second of its term"))?;
         }
         for (number, state) in core.states() {
-            let diverged = matches!(state, GroupState::Damaged(why) if why.contains("history differs"));
+            let retirement = core.retirement(number);
+            let diverged = retirement == Some(Retirement::Diverged);
             hold(Invariant::ReplicasAgree, tampered || !diverged, || {
                 format!("node {node}, partition {number}: {state:?}")
             })?;
             // A replica whose removal a crash interrupted is retired too.
-            let is_retired = |why: &str| why.contains("older copy") || why.contains("PDS was restored");
-            let broken = matches!(state, GroupState::Damaged(why) | GroupState::Stopped(why) if !is_retired(why));
+            let broken = retirement.is_none() && matches!(state, GroupState::Damaged(_) | GroupState::Stopped(_));
             hold(Invariant::RestartAgrees, tampered || !broken, || {
                 format!("node {node}, partition {number}: {state:?}")
             })?;

@@ -11,8 +11,9 @@ use super::machine::{admit, evict, is_stored, lookup, resident_bytes};
 use super::read::PendingRead;
 use super::wait::Waiter;
 use crate::api::{ReadRequest, Unavailable};
+use crate::runtime::answer::Answer;
 use crate::runtime::error::PartitionError;
-use crate::runtime::input::{Answer, Now, Output};
+use crate::runtime::input::{Now, Output};
 use highwater_store::{Found, LookupError};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -199,7 +200,7 @@ impl<T> Streams<T> {
         result: Result<Vec<Found>, LookupError>,
         took_us: u64,
         monotonic: u64,
-    ) -> Result<(), String> {
+    ) -> Result<(), PartitionError> {
         self.cache.loading = false;
         self.cache.stats.loads += 1;
         self.cache.stats.loads_us += took_us;
@@ -228,7 +229,7 @@ impl<T> Streams<T> {
                 self.cache.failures += 1;
                 Ok(())
             }
-            Err(error) => Err(PartitionError::ReadIndex(error).into()),
+            Err(error) => Err(PartitionError::ReadIndex(error)),
         }
     }
 

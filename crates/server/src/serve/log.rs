@@ -35,7 +35,9 @@ pub fn filter(settings: &Settings) -> Result<EnvFilter> {
             LEVELS.join(", ")
         );
     }
-    EnvFilter::try_new(text).with_context(|| format!("log = {text:?}"))
+    // Filters of earlier releases know these modules by that name.
+    EnvFilter::try_new(text.replace("highwater::serve", "highwater_server::serve"))
+        .with_context(|| format!("log = {text:?}"))
 }
 
 /// How much is logged, from nothing to everything.
@@ -59,6 +61,7 @@ mod tests {
         for right in ["info", "WARN", "off", "info,highwater_http=debug"] {
             assert!(filtered(right).is_ok(), "{right}");
         }
+        assert_eq!(filtered("highwater::serve=debug").unwrap().to_string(), "highwater_server::serve=debug");
         for wrong in ["verbose", "highwater_http", "info,verbose", "", "infos", "info,"] {
             let error = filtered(wrong).unwrap_err().to_string();
             assert!(error.contains("unknown level") && error.contains("trace"), "{wrong}: {error}");

@@ -6,6 +6,7 @@
 
 use super::retention::WINDOW_MS;
 use super::{Context, Database, RestoredFrom};
+use crate::detection::assert_state;
 use crate::invariants::{Checked, Invariant, hold};
 use crate::message::{ClientRequest, Reply as NetworkReply};
 use crate::oracle::Oracle;
@@ -142,6 +143,7 @@ impl Database {
         if replicator.machine.deadline().is_some_and(|at| at <= context.now_ms) {
             step(replicator, &engine, Event::Timer, context.now_ms);
         }
+        assert_state(replicator.machine.check_invariants())?;
         if replicator.blocked_until_ms.is_some_and(|until| until > context.now_ms) {
             return Ok(());
         }

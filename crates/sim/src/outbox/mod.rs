@@ -8,7 +8,7 @@
 mod database;
 pub(crate) mod spool;
 
-use crate::detection::begin_final_check;
+use crate::detection::{assert_state, begin_final_check};
 use crate::invariants::{Checked, Invariant, hold};
 use crate::run::{Failure, Report};
 use crate::trace::Trace;
@@ -268,6 +268,7 @@ impl World {
             return self.finish_send(site_id, batch, jobs, with_faults);
         }
         let Site { database, relay, in_flight, .. } = &mut self.sites[site_id];
+        assert_state(relay.check_invariants())?;
         let view = database.view(self.now_ms);
         let action = relay.next(view);
         self.trace.note(self.now_ms, format_args!("relay {site_id}: {action:?}"));

@@ -8,8 +8,8 @@
 
 use super::ages::Ages;
 use super::schema::{Row, Sequence, Stamp};
-use highwater_base::Backoff;
 use highwater_base::planted::{self, Bug};
+use highwater_base::{Backoff, Broken, require};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -186,6 +186,20 @@ impl Machine {
     /// Forgets what it knows of the table. What the queues have confirmed stays true.
     pub fn restart(&mut self) {
         *self = Self { confirmed: std::mem::take(&mut self.confirmed), ages: self.ages, ..Self::default() };
+    }
+
+    /// Checks that backlogs and acknowledgements cover only rows that were scanned.
+    /// # Errors
+    /// The first invariant that does not hold.
+    pub fn check_invariants(&self) -> Result<(), Broken> {
+        let newest_id = self.newest.as_ref().map_or(0, |newest| newest.id);
+        require!(self.replicated_id <= newest_id, "row {} of {newest_id}", self.replicated_id);
+        require!(self.unreplicated.iter().all(|rows| rows.last_id <= newest_id), "{:?}", self.unreplicated);
+        for (queue, backlog) in &self.backlogs {
+            require!(backlog.first.queue == *queue && backlog.last_id <= newest_id, "{backlog:?}");
+            require!(backlog.rows > 0 && (1..=BATCH_ROWS_MAX).contains(&backlog.batch_rows), "{backlog:?}");
+        }
+        Ok(())
     }
 
     /// The next action.

@@ -16,6 +16,7 @@
 mod claim;
 mod failures;
 pub(crate) mod gap;
+mod invariants;
 mod owner;
 mod pace;
 mod synced;

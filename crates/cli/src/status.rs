@@ -77,8 +77,9 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
 
 fn offsite(status: &OffsiteStatus) -> String {
     let url = &status.url;
+    let at_least = if status.last_point_ms.is_none() { "at least " } else { "" };
     match status.lag_ms.div_ceil(1_000) {
         0 => format!("{url}, up to date"),
-        lag => format!("{url}, {} behind", humantime::format_duration(std::time::Duration::from_secs(lag))),
+        lag => format!("{url}, {at_least}{} behind", humantime::format_duration(std::time::Duration::from_secs(lag))),
     }
 }

@@ -51,6 +51,13 @@ pub fn rejoin(
         ),
         None => eprintln!("{} already follows its stream's current history", file.display()),
     }
+    for earlier in super::status::read(file)?.page()["lost"].as_array().into_iter().flatten() {
+        if let Some(path) = earlier["path"].as_str().filter(|_| earlier["reason"] == "history") {
+            eprintln!(
+                "warning: another machine wrote first after a restore, so {path} may have commits that the stream lacks"
+            );
+        }
+    }
     push::run(file, timeout_s, client, json)
 }
 

@@ -13,7 +13,9 @@ pub(super) fn add_problems(status: &OffsiteStatus, list: &mut List) {
     if status.error.is_some() || status.lag_ms > status.interval_ms + ROUND_MS_MAX {
         let lag = humantime::format_duration(Duration::from_secs(status.lag_ms / 1_000));
         let cause = status.error.as_deref().unwrap_or("the upload is still running");
-        list.add(&kind::OFFSITE_BEHIND, SCOPE, format!("the off-site backup is {lag} behind: {cause}"));
+        // Until the bucket has responded, nothing is known of the writes before this node's start.
+        let at_least = if status.last_point_ms.is_none() { "at least " } else { "" };
+        list.add(&kind::OFFSITE_BEHIND, SCOPE, format!("the off-site backup is {at_least}{lag} behind: {cause}"));
     }
     if status.shared {
         let message = format!("another server also backs up to {}; give one of them another prefix", status.url);

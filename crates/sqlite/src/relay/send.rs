@@ -6,12 +6,15 @@ use crate::outbox::machine::Cause;
 use crate::replicator::ConnectOptions;
 use highwater_api::messages::SentBatch;
 use highwater_api::problem::Kind;
-use highwater_client::Options;
 use highwater_client::queue::{self, QueueError, Queues};
-use std::time::Duration;
+use highwater_client::{Options, Outcome, Stream, StreamUrl};
+use std::time::{Duration, Instant};
 
 /// Time without progress after which a request fails. The server's own timeout for a spool is half of this.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// For this long after a confirmed send, the server cannot have been restored without a request failing.
+const SAME_HISTORY: Duration = Duration::from_millis(500);
 
 /// Characters of an error that are kept for the status.
 const ERROR_CHARS_MAX: usize = 400;
@@ -19,13 +22,17 @@ const ERROR_CHARS_MAX: usize = 400;
 /// The options for a new client.
 pub(crate) type ClientOptions = Box<dyn Fn() -> Options + Send + Sync>;
 
-/// A connection, and the stream URL for which it was opened.
 #[derive(Default)]
-pub(super) struct Sender(Option<(String, Queues)>);
+pub(super) struct Sender {
+    /// A connection, and the stream URL for which it was opened.
+    connection: Option<(String, Queues)>,
+    /// When the last send began, if it was confirmed.
+    confirmed_at: Option<Instant>,
+}
 
 impl Sender {
     pub fn is_connected(&self) -> bool {
-        self.0.is_some()
+        self.connection.is_some()
     }
 
     /// Makes one attempt at a request of `count` messages. The machine decides when to retry.
@@ -39,17 +46,27 @@ impl Sender {
         count: usize,
     ) -> Result<Option<u64>, Cause> {
         let url = engine.binding().url;
-        let queues = match self.0.take() {
+        let queues = match self.connection.take() {
             Some((connected_to, queues)) if connected_to == url => queues,
             _ => connect(engine, options(), &url)?,
         };
+        let began = Instant::now();
+        if self.confirmed_at.take().is_none_or(|at| began - at > SAME_HISTORY)
+            && let Err(cause) = check_history(engine, &queues, &url)
+        {
+            self.connection = Some((url, queues));
+            return Err(cause);
+        }
         let response = queues.post_once(&queue::path(queue, "/messages/batch"), request);
         // A new client reads the token file again.
         if !matches!(&response, Err(QueueError::Rejected(problem)) if problem.status == 401) {
-            self.0 = Some((url, queues));
+            self.connection = Some((url, queues));
         }
         match response.map(serde_json::from_value::<SentBatch>) {
-            Ok(Ok(sent)) if sent.ids.len() == count => Ok(sent.offsite_lag_ms),
+            Ok(Ok(sent)) if sent.ids.len() == count => {
+                self.confirmed_at = Some(began);
+                Ok(sent.offsite_lag_ms)
+            }
             Ok(_) => Err(cause("unconfirmed", "the response is not from Highwater's queue API", false)),
             Err(QueueError::Rejected(problem)) => {
                 let rejected =
@@ -59,6 +76,23 @@ impl Sender {
             Err(QueueError::NotSent(text)) => Err(cause("unreachable", &text, false)),
             Err(QueueError::Unconfirmed(text)) => Err(cause("unconfirmed", &text, false)),
         }
+    }
+}
+
+/// Fails unless the server still has the history that acknowledged the rows. A restored queue that got a later row
+/// first would drop the earlier ones as duplicates, when `db rejoin` sends them again.
+fn check_history(engine: &Engine, queues: &Queues, url: &str) -> Result<(), Cause> {
+    const REPLACED: &str = "the database's stream was restored, recreated or deleted; see `highwater db rejoin`";
+    let url = StreamUrl::parse(url).map_err(|error| cause("url", &error.to_string(), true))?;
+    let answer = Stream::new(queues.client().clone(), url).head().1.answer;
+    match (&answer.outcome, answer.status) {
+        (Outcome::Done(head), _) if head.incarnation == engine.binding().incarnation => Ok(()),
+        (Outcome::Done(_), _) | (_, 404 | 410) => Err(cause("history", REPLACED, true)),
+        // The send says what is wrong with the key.
+        (_, 401..=403) => Ok(()),
+        (_, 0) => Err(cause("unreachable", &answer.describe(), false)),
+        (_, 429) => Err(cause(Kind::RateLimited.name(), &answer.describe(), false)),
+        _ => Err(cause("unavailable", &answer.describe(), false)),
     }
 }
 

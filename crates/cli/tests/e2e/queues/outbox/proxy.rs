@@ -1,4 +1,4 @@
-//! A TCP proxy that can break stream requests and queue requests separately. The two kinds never share a connection.
+//! A TCP proxy that can break stream requests and queue requests separately.
 
 use crate::tcp_proxy::{self, Verdict};
 use std::sync::{Arc, Mutex};
@@ -31,7 +31,10 @@ impl Proxy {
         let port = tcp_proxy::start(
             server_port,
             move |is_queues: &mut Option<bool>, request| {
-                is_queues.get_or_insert(request.starts_with(b"POST /v1/queues"));
+                // The relay checks its stream on the connection that it sends on.
+                if request.starts_with(b"POST /v1/") || request.starts_with(b"HEAD /v1/") {
+                    *is_queues = Some(request.starts_with(b"POST /v1/queues"));
+                }
                 Verdict::pass_if(link(&inward, *is_queues) != Link::Cut)
             },
             move |is_queues, _| Verdict::pass_if(link(&outward, *is_queues) == Link::Up),

@@ -1,6 +1,7 @@
 //! `highwater db rejoin`: a database continues after its server was restored from an older backup.
 
-use super::{Shop, drained, order};
+use super::proxy::Link;
+use super::{Shop, drained, held, jobs, order};
 use crate::fixture::{ProcessOutput, copy_folder, highwater, text};
 use crate::offsite::{Bucket, append_and_wait};
 use crate::pds::base;
@@ -104,4 +105,23 @@ fn rejoin_sends_the_jobs_that_were_sent_while_the_bucket_was_down() {
     bucket.replace(&mut shop.server, &[]);
     rejoin(&shop.file, &[]).ok();
     shop.assert_matches("jobs", &names);
+}
+
+#[test]
+fn a_running_application_sends_no_job_to_a_restored_server_before_the_rejoin() {
+    let (mut shop, mut session) = Shop::start();
+    back_up(&shop);
+    order(&mut session, "jobs", "lost by the server");
+    drained(&mut session, &shop.file);
+    shop.proxy.set_queues(Link::Cut);
+    order(&mut session, "jobs", "unsent");
+    session.synced(&shop.file);
+    shop.server.kill();
+    shop.proxy.set_queues(Link::Up);
+    restore_server(&mut shop);
+    held(&shop.file, "history");
+    assert!(jobs(&shop.api, "jobs").is_empty());
+    session.kill();
+    rejoin(&shop.file, &[]).ok();
+    shop.assert_matches("jobs", &["lost by the server", "unsent"]);
 }

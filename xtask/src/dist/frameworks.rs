@@ -41,6 +41,10 @@ exports:
 }
 
 fn declared_symbol(line: &str) -> Option<String> {
+    // A macro declares these, from lines such as `Name => kSecKeyAlgorithmName,`.
+    if let Some((_, name)) = line.split_once("=> kSecKeyAlgorithm") {
+        return Some(format!("_kSecKeyAlgorithm{}", name.trim_end_matches(',')));
+    }
     let prefixes = ["pub fn ", "pub static mut ", "pub static "];
     let declaration = prefixes.iter().find_map(|prefix| line.trim_start().strip_prefix(prefix))?;
     let (name, _) = declaration.split_once(['(', ':', '<'])?;

@@ -91,7 +91,7 @@ fn check_history(engine: &Engine, queues: &Queues, url: &str) -> Result<(), Caus
         // The send says what is wrong with the key.
         (_, 401..=403) => Ok(()),
         (_, 0) => Err(cause("unreachable", &answer.describe(), false)),
-        (_, 429) => Err(cause(Kind::RateLimited.name(), &answer.describe(), false)),
+        (_, 429) => Err(cause(&Kind::RateLimited.name(), &answer.describe(), false)),
         _ => Err(cause("unavailable", &answer.describe(), false)),
     }
 }

@@ -1,6 +1,6 @@
 //! Test fixtures: a directory on the real disk, a server that can be killed, and the `highwater` binary.
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 use std::ffi::OsStr;
@@ -132,6 +132,11 @@ pub fn copy_folder(from: &Path, to: &Path) {
 pub fn signal(child: &Child, signal: Signal) {
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("a process id");
     kill_process(pid, signal).expect("the process is there");
+    if signal == Signal::STOP {
+        // Its other threads run until one of them has taken the signal.
+        waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)
+            .expect("it stops");
+    }
 }
 
 /// `highwater serve` on a directory and a port that it keeps through every restart.

@@ -51,8 +51,10 @@ fn status(url: &str) -> Value {
 
 /// Appends, and waits until the node at `url` reports that the bucket has everything.
 pub fn append_and_wait(url: &str, bytes: &str) {
-    let began_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock").as_millis() as u64;
     append(url, bytes);
+    // The status can be a second old. A point of a later write shows that it is from after the append.
+    let began_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock").as_millis() as u64;
+    highwater(["stream", "create", &format!("marks/{began_ms}"), "--url", url]).ok();
     wait_for("a round", || {
         let offsite = status(url)["offsite"].take();
         (offsite["lag_ms"] == 0 && offsite["last_point_ms"].as_u64()? >= began_ms).then_some(())

@@ -47,7 +47,7 @@ def outage():
 
 class Case(unittest.TestCase):
     def setUp(self):
-        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="é ?#%'")))
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="é ?#%'", ignore_cleanup_errors=True)))
         self.name = uuid.uuid4().hex
         self.url = f"{SERVER}/v1/stream/tests/{self.name}"
 

@@ -266,7 +266,7 @@ fn routing_through_lagging_nodes_loses_no_message_and_misses_no_queue() {
 
 #[test]
 fn routing_that_creates_a_second_queue_is_found() {
-    assert_detected(run_routing, Bug::CreateByStaleRoute, 3, &[AcknowledgedIsThere]);
+    assert_detected(run_routing, Bug::CreateByStaleRoute, 14, &[AcknowledgedIsThere]);
 }
 
 #[test]

@@ -25,6 +25,7 @@ export const DATABASE_TYPE = "application/vnd.ursula.sqlite-vfs.v2";
 
 /** A node that is paused or cut off accepts a connection and never responds. */
 const READ_TIMEOUT_MS = 10_000;
+const RETRY_MS = 2000;
 
 export const streamUrl = (path: string): string => `/v1/stream/${path.split("/").map(encodeURIComponent).join("/")}`;
 
@@ -75,7 +76,8 @@ export function useLoaded<T>(identity: string, fetchData: () => Promise<T>, ever
       const next: Loaded<T> = await fetchData().then((data) => ({ data }), (error: ApiError) => ({ error }));
       if (own !== latest) return;
       setState((old) => ({ data: old.data, ...next }));
-      if (everyMs && next.error?.status !== 403) timer = window.setTimeout(load, everyMs);
+      const isOutage = next.error?.status === 0 || next.error?.status === 503;
+      if (isOutage || (everyMs && next.error?.status !== 403)) timer = window.setTimeout(load, everyMs || RETRY_MS);
     };
     setState({});
     void load();

@@ -1,5 +1,5 @@
 import { type VNode, render } from "preact";
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { type ApiError, api, session, useApi } from "./api";
 import { Banner } from "./banner";
 import { AccountPage, AccountsPage } from "./pages/accounts";
@@ -79,8 +79,11 @@ function SignIn(): VNode {
 
 function Console({ route }: { route: string }): VNode | null {
   const { data, error } = useApi<{ accounts: { name: string }[] }>("/v1/accounts");
+  // A later outage says nothing about the key.
+  const isLimited = useRef(false);
+  isLimited.current ||= error?.status === 403;
   if (!data && !error) return null;
-  const admin = error?.status !== 403;
+  const admin = !isLimited.current;
   const sections = SECTIONS.filter((section) => admin || !section.needsAdmin);
   const [name, ...rest] = route.slice(1).split("/");
   const item = decode(rest.join("/"));

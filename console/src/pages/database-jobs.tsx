@@ -26,6 +26,7 @@ export function PendingJobs({ lineages, accounts }: { lineages: string[]; accoun
     <Card title="Pending jobs">
       <Table head={["Queue", "Ready", "Running", "Delayed", "Dead", "Oldest"]} rows={rows} />
       <ScanStatus scan={scan} noun="job" />
+      <p class="muted">Covers the queues that your key may see.</p>
       {unavailable.length > 0 && <p class="warn">Not counted, because they are unavailable: {listed(unavailable)}.</p>}
     </Card>
   );

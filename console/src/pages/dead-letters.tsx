@@ -20,7 +20,7 @@ export function DeadLettersPage(): VNode {
     queue.stats ? count(held(queue)) : <Badge tone="bad">unavailable</Badge>,
     listed((sources.get(queue.name) ?? [queue]).map(({ name }) => name)),
   ]);
-  return <Card title="Dead letters" of={queues}><Table head={["Queue", "Messages", "Failed in"]} rows={rows} empty="No queue has dead messages, and the dead-letter queues are empty." /></Card>;
+  return <Card title="Dead letters" of={queues}><Table head={["Queue", "Messages", "Failed in"]} rows={rows} empty="The queues that your key may see in this account have no dead letters." /></Card>;
 }
 
 /** In a dead-letter queue they are ordinary messages. Any other queue lists its own by state, however long its backlog. */

@@ -119,7 +119,16 @@ impl DurableStream {
     }
 
     fn read_chunk(&self, read: Read) -> Result<ReadResponse, Error> {
-        self.stream.read(&Read { incarnation: Some(self.incarnation), ..read }).1.into_result()
+        let read = Read { incarnation: Some(self.incarnation), ..read };
+        let answer = self.stream.read(&read).1;
+        // The server checks the offset first, although another history would be the cause.
+        if matches!(answer.status, 410 | 416) {
+            let at_end = self.stream.read(&Read { from: Position::Now, wait_ms: None, ..read }).1;
+            if at_end.status == 412 {
+                return at_end.into_result();
+            }
+        }
+        answer.into_result()
     }
 
     fn write(&self, body: &[u8], key: Option<Key>, close: bool) -> Result<Written, Error> {

@@ -94,8 +94,12 @@ impl Server {
             _ => Status::Failed,
         };
         let hint = match answer.status {
-            401 if path.starts_with("/v1/databases") => "; give a key with the scope read in HIGHWATER_TOKEN",
-            401 => "; give a key with the scope admin in HIGHWATER_TOKEN or --key",
+            401 if path.starts_with("/v1/databases") => {
+                "; give a key with the scope read in HIGHWATER_TOKEN, or in HIGHWATER_TOKEN_FILE if that is set"
+            }
+            401 => {
+                "; give a key with the scope admin in HIGHWATER_TOKEN or --key. HIGHWATER_TOKEN_FILE overrides that variable"
+            }
             status => setup::advice(&self.url, status),
         };
         Err(exit::with(status, format!("{url}: {said}{hint}")))

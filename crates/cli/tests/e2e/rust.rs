@@ -4,7 +4,7 @@ use crate::content::stock;
 use crate::fixture::{self, WAIT_TIMEOUT, folder};
 use crate::tcp_proxy::{self, Verdict};
 use highwater_client::queue::Receive;
-use highwater_client::{Error, Key, Position, Server};
+use highwater_client::{Error, Key, Offset, Position, Server};
 use highwater_sqlite::db::{self, Event, NewMessage, Options, RestoreMode, Role};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -40,7 +40,9 @@ fn follower_continues_after_an_outage_and_stops_at_another_history() {
         assert_eq!(next.join().unwrap().unwrap().unwrap().body, "[4]");
     });
     stream.delete().unwrap();
-    server.create_stream("a/b c?", "application/json").unwrap().append("[5, 6, 7, 8]").unwrap();
+    let recreated = server.create_stream("a/b c?", "application/json").unwrap();
+    assert!(matches!(stream.read(Position::At(Offset(4))), Err(Error::Rejected { status: 412, .. })));
+    recreated.append("[5, 6, 7, 8]").unwrap();
     assert!(matches!(follower.next(), Some(Err(Error::Rejected { status: 412, .. }))));
     assert!(follower.next().is_none());
 }

@@ -228,6 +228,6 @@ test("a tenant gets a plan, an account and a key, and its usage is shown against
   await fill("API key", key);
   await click("Sign in");
   await click("Dead letters", "link");
-  await see("No queue has dead messages");
+  await see("have no dead letters");
   assert.deepEqual(await page.locator("nav a").allInnerTexts(), ["Databases", "Queues", "Dead letters", "Spools"]);
 });

@@ -14,6 +14,7 @@ use std::sync::Arc;
 pub struct Server {
     client: Arc<Client>,
     url: String,
+    queues: Queues,
 }
 
 impl Server {
@@ -31,7 +32,9 @@ impl Server {
     /// # Errors
     /// [`Error::Setup`].
     pub fn with_client(url: &str, client: Client) -> Result<Self, Error> {
-        let server = Self { client: Arc::new(client), url: url.trim().trim_end_matches('/').to_owned() };
+        let client = Arc::new(client);
+        let base = url.trim().trim_end_matches('/');
+        let server = Self { queues: Queues::new(Arc::clone(&client), base), client, url: base.to_owned() };
         if server.stream("any").is_err() || url.contains("/v1/stream") {
             return Err(Error::Setup(format!("{url:?} is not a server URL; use a form such as http://127.0.0.1:4437")));
         }
@@ -62,7 +65,7 @@ impl Server {
     /// The server's queues.
     #[must_use]
     pub fn queues(&self) -> Queues {
-        Queues::new(Arc::clone(&self.client), &self.url)
+        self.queues.clone()
     }
 
     fn stream(&self, path: &str) -> Result<Stream, Error> {

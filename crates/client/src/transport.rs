@@ -53,6 +53,11 @@ pub fn with_deadline<T>(deadline: Instant, requests: impl FnOnce() -> T) -> T {
     requests()
 }
 
+/// Whether this thread is inside [`with_deadline`].
+pub(crate) fn has_deadline() -> bool {
+    DEADLINE.get().is_some()
+}
+
 /// Shortens `timeout` to this thread's deadline, and fails once that has passed.
 fn until_deadline(timeout: Duration) -> Result<Duration, Error> {
     let Some(deadline) = DEADLINE.get() else { return Ok(timeout) };
@@ -181,7 +186,7 @@ impl ProgressTransport {
     /// Called before each read and write. A pooled connection serves threads with and without a deadline.
     fn check_deadline(&mut self) -> Result<(), Error> {
         until_deadline(self.timeout)?;
-        if self.has_deadline != DEADLINE.get().is_some() {
+        if self.has_deadline != has_deadline() {
             self.has_deadline = !self.has_deadline;
             self.set_socket_timeouts()?;
         }

@@ -3,9 +3,15 @@
 //! A received message is leased, and the caller settles the lease, for example with an ack. Unlike a stream request, a
 //! queue request is retried for as long as that is safe.
 
+mod batcher;
+mod error;
+
+pub use error::{Problem, QueueError};
+
 use crate::exchange::{Client, Request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use batcher::Batcher;
 use highwater_api::messages::{self as api, Encoding, Received, SentBatch, Settled};
 use highwater_api::queues::Queue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -20,39 +26,6 @@ pub use ureq::http::Method;
 
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// An error response.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Problem {
-    /// The HTTP status.
-    pub status: u16,
-    /// What to match on, such as `stale_token`.
-    pub code: String,
-    /// The explanation.
-    pub detail: String,
-}
-
-/// Why a request failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum QueueError {
-    /// The server did not execute it.
-    #[error("{}: {}", .0.code, .0.detail)]
-    Rejected(Problem),
-    /// It did not reach a server.
-    #[error("{0}; nothing was sent")]
-    NotSent(String),
-    /// It may have taken effect.
-    #[error("the outcome is unknown: {0}")]
-    Unconfirmed(String),
-}
-
-impl QueueError {
-    /// Whether the cause may be temporary. That does not make a retry safe.
-    #[must_use]
-    pub fn is_transient(&self) -> bool {
-        !matches!(self, Self::Rejected(problem) if !matches!(problem.status, 429 | 503 | 507))
-    }
-}
 
 /// A message body in its wire encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,10 +179,14 @@ enum RetryPolicy<'a> {
 }
 
 /// The queues of a server or, with [`Client::with_nodes`], of a cluster.
+///
+/// Threads that send or ack at the same time, through this or its clones, share requests. Each call has its own result.
 #[derive(Debug, Clone)]
 pub struct Queues {
     client: Arc<Client>,
     url: String,
+    sends: Arc<Batcher<Sent>>,
+    acks: Arc<Batcher<bool>>,
     /// The account that an admin key acts for.
     pub account: Option<String>,
     /// No retry starts later than this. Ten seconds by default.
@@ -251,6 +228,8 @@ impl Queues {
         Self {
             client: client.into(),
             url: url.trim_end_matches('/').to_owned(),
+            sends: Arc::default(),
+            acks: Arc::default(),
             account: None,
             retry_for: Duration::from_secs(10),
         }
@@ -275,10 +254,15 @@ impl Queues {
     pub fn send(&self, queue: &str, messages: &[NewMessage]) -> Result<Vec<Sent>, QueueError> {
         let repeat =
             if messages.iter().all(|one| one.key.is_some()) { RetryPolicy::Keyed(queue) } else { RetryPolicy::Never };
-        let sent =
-            self.retry(&Method::POST, &path(queue, "/messages/batch"), &json!({"messages": messages}), &repeat)?;
-        let SentBatch { ids, duplicates, .. } = decode(&sent)?;
-        Ok(ids.into_iter().zip(duplicates).map(|(id, duplicate)| Sent { id, duplicate }).collect())
+        let target = path(queue, "/messages/batch");
+        let items =
+            Vec::from_iter(messages.iter().map(|one| serde_json::to_string(one).expect("its keys are strings")));
+        let post = |items: &str| {
+            let body = format!(r#"{{"messages":[{items}]}}"#);
+            let SentBatch { ids, duplicates, .. } = decode(&self.post_once(&target, body.as_bytes())?)?;
+            Ok(ids.into_iter().zip(duplicates).map(|(id, duplicate)| Sent { id, duplicate }).collect())
+        };
+        self.retry(&repeat, || self.sends.submit(&self.url_of(&target), &items, post))
     }
 
     /// Leases messages. Empty if none came in time.
@@ -290,7 +274,8 @@ impl Queues {
         loop {
             let wait = left.min(self.wait_seconds()).min(20);
             (body["waitSeconds"], left) = (wait.into(), left - wait);
-            let received = self.retry(&Method::POST, &path(queue, "/receive"), &body, &RetryPolicy::Always)?;
+            let post = || self.post_once(&path(queue, "/receive"), body.to_string().as_bytes());
+            let received = self.retry(&RetryPolicy::Always, post)?;
             let Received { messages } = decode(&received)?;
             if left == 0 || !messages.is_empty() {
                 return messages.into_iter().map(leased).collect();
@@ -302,12 +287,23 @@ impl Queues {
     /// # Errors
     /// [`QueueError`].
     pub fn settle(&self, queue: &str, leases: &[impl AsRef<str>], how: &Settle) -> Result<Vec<bool>, QueueError> {
-        let mut operations = vec![json!(how); leases.len()];
-        operations.iter_mut().zip(leases).for_each(|(operation, lease)| operation["lease"] = lease.as_ref().into());
-        let body = json!({"operations": operations});
-        let Settled { results } =
-            decode(&self.retry(&Method::POST, &path(queue, "/settle"), &body, &RetryPolicy::Always)?)?;
-        Ok(results.iter().map(|result| result.status == 204).collect())
+        let target = path(queue, "/settle");
+        let mut operation = json!(how);
+        let mut items = Vec::new();
+        for lease in leases {
+            operation["lease"] = lease.as_ref().into();
+            items.push(operation.to_string());
+        }
+        let post = |items: &str| {
+            let body = format!(r#"{{"operations":[{items}]}}"#);
+            let Settled { results } = decode(&self.post_once(&target, body.as_bytes())?)?;
+            Ok(results.iter().map(|result| result.status == 204).collect())
+        };
+        self.retry(&RetryPolicy::Always, || match how {
+            Settle::Ack => self.acks.submit(&self.url_of(&target), &items, post),
+            // An extension must not wait behind an ack that waits for replicas.
+            _ => post(&items.join(",")),
+        })
     }
 
     /// Reads any resource of the queue API.
@@ -322,7 +318,8 @@ impl Queues {
     /// [`QueueError`].
     pub fn request(&self, method: Method, path: &str, body: &Value) -> Result<Value, QueueError> {
         let repeat = if matches!(method, Method::GET | Method::PUT) { RetryPolicy::Always } else { RetryPolicy::Never };
-        self.retry(&method, path, body, &repeat)
+        let encoded = (!body.is_null()).then(|| body.to_string());
+        self.retry(&repeat, || self.attempt(&method, path, encoded.as_deref().map(str::as_bytes)))
     }
 
     /// How long the server may wait before it responds: half of the connection's timeout, and at least a second.
@@ -330,15 +327,8 @@ impl Queues {
         (self.client.timeout().as_secs() / 2).max(1)
     }
 
-    fn retry(
-        &self,
-        method: &Method,
-        target: &str,
-        body: &Value,
-        repeat: &RetryPolicy<'_>,
-    ) -> Result<Value, QueueError> {
+    fn retry<T>(&self, repeat: &RetryPolicy<'_>, attempt: impl Fn() -> Result<T, QueueError>) -> Result<T, QueueError> {
         let (begun, mut unconfirmed) = (Instant::now(), None);
-        let encoded = (!body.is_null()).then(|| body.to_string());
         let may_repeat = || match repeat {
             RetryPolicy::Never => false,
             RetryPolicy::Always => true,
@@ -349,7 +339,7 @@ impl Queues {
             }
         };
         loop {
-            let error = match self.attempt(method, target, encoded.as_deref().map(str::as_bytes)) {
+            let error = match attempt() {
                 Ok(value) => return Ok(value),
                 Err(error @ QueueError::Unconfirmed(_)) => unconfirmed.insert(error).clone(),
                 Err(error) => error,
@@ -370,12 +360,16 @@ impl Queues {
         self.attempt(&Method::POST, path, Some(body))
     }
 
-    fn attempt(&self, method: &Method, target: &str, body: Option<&[u8]>) -> Result<Value, QueueError> {
+    fn url_of(&self, target: &str) -> String {
         let separator = if target.contains('?') { '&' } else { '?' };
         let account = self.account.as_ref().map(|name| format!("{separator}account={}", segment(name)));
+        format!("{}{target}{}", self.url, account.unwrap_or_default())
+    }
+
+    fn attempt(&self, method: &Method, target: &str, body: Option<&[u8]>) -> Result<Value, QueueError> {
         let request = Request {
             method: method.clone(),
-            url: format!("{}{target}{}", self.url, account.unwrap_or_default()),
+            url: self.url_of(target),
             headers: vec![
                 ("content-type", "application/json".to_owned()),
                 ("prefer", format!("wait={}", self.wait_seconds())),

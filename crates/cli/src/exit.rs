@@ -46,13 +46,38 @@ pub fn report(error: &anyhow::Error) -> ExitCode {
     if broken && output_closed() {
         return ExitCode::from(OUTPUT_CLOSED);
     }
-    eprintln!("highwater: {error:#}");
+    eprintln!("highwater: {}", with_causes(error));
     let default = if error.is::<SetupError>() || error.is::<UrlError>() { Status::Wrong } else { Status::Failed };
     let status = status_of(error).unwrap_or(default);
     ExitCode::from(status as u8)
 }
 
+/// Leaves out each cause that the error above it has already quoted.
+fn with_causes(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().skip(1).map(|cause| format!(": {cause}")) {
+        if !text.contains(&cause) {
+            text += &cause;
+        }
+    }
+    text
+}
+
 /// Whether an error ends the program with `status`.
 pub fn is(error: &anyhow::Error, status: Status) -> bool {
     status_of(error) == Some(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_is_printed_once() {
+        let error = SetupError::CaUnreadable { path: "ca.pem".into(), source: std::io::Error::other("gone") };
+        assert_eq!(
+            with_causes(&anyhow::Error::from(error).context("no client")),
+            "no client: cannot read the certificates in ca.pem: gone; check HIGHWATER_CA_FILE"
+        );
+    }
 }

@@ -151,7 +151,7 @@ pub enum StreamRejection {
         current: Option<Incarnation>,
     },
     /// `STREAM_ALREADY_EXISTS_CONFLICT`, 409.
-    #[error("a stream with different settings already exists at this path")]
+    #[error("a stream already exists at this path, with a different content type, expiry or closed state")]
     AlreadyExists,
     /// `PRODUCER_EPOCH_CLOSED` with `by=claim`, 403.
     #[error("this producer was fenced: a newer epoch was claimed")]

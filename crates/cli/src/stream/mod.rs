@@ -105,7 +105,7 @@ fn is_transient<T>(stream: &Stream, answer: &Answer<T>) -> bool {
 fn advice(url: &str, rejection: &Rejection) -> String {
     match (rejection.status, rejection.next) {
         (403 | 404, _) if !url.contains("/v1/stream/") => "; stream URLs contain /v1/stream/".to_owned(),
-        (403 | 404, _) if url.split('/').nth(3) != Some("v1") => {
+        (403 | 404, _) if url.split('/').skip(3).take(2).ne(["v1", "stream"]) => {
             "; the path usually starts with /v1/stream/, so check the URL, --url or HIGHWATER_URL".to_owned()
         }
         (401, _) => "; set a valid API key in HIGHWATER_TOKEN_FILE or HIGHWATER_TOKEN".to_owned(),

@@ -53,6 +53,7 @@ fn wrong_settings_are_named() {
     assert_all_fail(&format!("https://{secure}"), &[], 2, &["HIGHWATER_CA_FILE"]);
     assert_all_fail(&format!("https://{secure}"), &[("HIGHWATER_CA_FILE", text(&certificate))], 2, &["another host"]);
     assert_all_fail(&format!("{url}/api"), &[], 3, &["path", "HIGHWATER_URL"]);
+    assert_all_fail(&format!("{url}/v1"), &[], 3, &["path", "HIGHWATER_URL"]);
     for line in ["health --wait 1h", "pds follow", &format!("backup {}", text(&absent))] {
         run(line, &format!("https://{plain}"), &[]).fails(2, &["use an http:// URL"]);
     }

@@ -230,8 +230,13 @@ impl Session {
         while self.cleanup.is_running() && (steps < CLEANUP_STEPS_MIN || source.monotonic() < until) {
             // The scrub comes first, because the cleanup stops at a corrupt manifest.
             if let Some(pack) = self.scrub.next_pack() {
-                let bytes = self.rounds.verify_pack(pack).inspect_err(|_| self.scrub.fail())?;
-                self.scrub.advance(bytes);
+                match self.rounds.verify_pack(pack) {
+                    Ok(bytes) => self.scrub.advance(bytes),
+                    Err(error) => {
+                        self.scrub.fail();
+                        return Err(error);
+                    }
+                }
                 // Its reads are large, so only one may delay a round.
                 steps = CLEANUP_STEPS_MIN;
                 continue;

@@ -24,7 +24,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, Uri, header};
+use axum::http::{HeaderValue, Method, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use highwater_control::{Scope, View};
@@ -78,7 +78,8 @@ impl<S: Service> App<S> {
         let app = Arc::new(self.clone());
         let direct = move |request: Request| -> ResponseFuture {
             let app = Arc::clone(&app);
-            let (exchange, mut head, body) = Exchange::begin(&app.context, request);
+            let (mut head, body) = request.into_parts();
+            let (mut exchange, body) = Exchange::begin(&app.context, &mut head, body);
             Box::pin(async move {
                 let mut response = match body {
                     Ok(body) => fallback(&app, &mut head, body).await,
@@ -87,7 +88,7 @@ impl<S: Service> App<S> {
                 if auth::is_auth_failure(&response) {
                     response = Box::pin(exchange.confirm_rejection(&app.context, &head, response)).await;
                 }
-                let response = exchange.end(&app.context, response).await;
+                exchange.end(&app.context, &mut response).await;
                 Ok(if head.method == Method::HEAD { without_body(response) } else { response })
             })
         };
@@ -120,12 +121,14 @@ fn routes<S: Service>(app: App<S>) -> Router {
 }
 
 async fn layer<S: Service>(State(context): State<Context<S>>, request: Request, next: Next) -> Response {
-    let (exchange, head, body) = Exchange::begin(&context, request);
-    let response = match body {
+    let (mut head, body) = request.into_parts();
+    let (mut exchange, body) = Exchange::begin(&context, &mut head, body);
+    let mut response = match body {
         Ok(body) => next.run(Request::from_parts(head, body)).await,
         Err(rejection) => exchange.confirm_rejection(&context, &head, *rejection).await,
     };
-    exchange.end(&context, response).await
+    exchange.end(&context, &mut response).await;
+    response
 }
 
 /// Turns a response into one for HEAD, which keeps the length but has no body.
@@ -145,6 +148,7 @@ struct Exchange {
     streams: bool,
     xrpc: bool,
     is_head: bool,
+    /// A POST to a stream that no browser page has sent.
     plain_post: bool,
     open: bool,
     allowed_origins: AllowedOrigins,
@@ -158,27 +162,18 @@ struct Exchange {
 
 impl Exchange {
     /// Authorizes a request. Returns its body, or the response that rejects it.
-    fn begin<S: Service>(context: &Context<S>, request: Request) -> (Self, Parts, Result<Body, Box<Response>>) {
-        let (request, unread_body) = drain::watch(request);
-        let (mut head, body) = request.into_parts();
-        let (arrival, streams) = (resolve_client_address(&mut head), below_streams(head.uri.path()).is_some());
-        let mut credential = head.headers.get(header::AUTHORIZATION).cloned();
-        if streams && head.method == Method::POST {
-            // An append that waits for its sync must not hold the read buffer, or hyper allocates a new one.
-            head.uri = copy_uri(&head.uri);
-            credential = credential.and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
-        }
-        if is_sqs(&head) {
-            // Every signature is different, so repeated failures are recognised by their address.
-            credential = None;
-        }
-        let observed = Observed::begin(&head, &arrival);
-        let Authorized { open, allowed_origins, body, view } = authorize(context, &mut head, &arrival, body);
+    fn begin<S: Service>(context: &Context<S>, head: &mut Parts, body: Body) -> (Self, Result<Body, Box<Response>>) {
+        let (body, unread_body) = drain::watch(head, body);
+        let (arrival, streams) = (resolve_client_address(head), below_streams(head.uri.path()).is_some());
+        // Every SQS signature is different, so repeated failures are recognised by their address.
+        let credential = head.headers.get(header::AUTHORIZATION).filter(|_| !is_sqs(head)).cloned();
+        let observed = Observed::begin(head, &arrival);
+        let Authorized { open, allowed_origins, body, view } = authorize(context, head, &arrival, body);
         let exchange = Self {
             streams,
             xrpc: is_xrpc(head.uri.path()),
             is_head: head.method == Method::HEAD,
-            plain_post: head.method == Method::POST && !head.headers.contains_key(header::ORIGIN),
+            plain_post: streams && head.method == Method::POST && !head.headers.contains_key(header::ORIGIN),
             open,
             allowed_origins,
             unread_body,
@@ -187,8 +182,8 @@ impl Exchange {
             credential,
             view,
         };
-        let body = body.map_err(|(error, _)| Box::new(rejection(&head, error)));
-        (exchange, head, body)
+        let body = body.map_err(|(error, _)| Box::new(rejection(head, error)));
+        (exchange, body)
     }
 
     /// Replaces a 401 or 403 by a retryable error unless this node's keys are current: another node may just have
@@ -210,31 +205,30 @@ impl Exchange {
     }
 
     /// Adds the shared headers, counts the response, and drains an unread body.
-    async fn end<S: Service>(self, context: &Context<S>, mut response: Response) -> Response {
-        if self.streams {
-            if self.is_head && (self.open || auth::may_identify_server(response.status())) {
-                identify(response.headers_mut(), context.service.identity());
-            }
-            if self.plain_post && response.status().is_success() && response.body().is_end_stream() {
-                cors::mark_plain_append(response.headers_mut());
-            } else {
+    async fn end<S: Service>(&mut self, context: &Context<S>, response: &mut Response) {
+        if self.streams && self.is_head && (self.open || auth::may_identify_server(response.status())) {
+            identify(response.headers_mut(), context.service.identity());
+        }
+        if self.plain_post && response.status().is_success() && response.body().is_end_stream() {
+            cors::mark_plain_append(response.headers_mut());
+        } else {
+            if self.streams {
                 cors::mark_stream(response.headers_mut(), &self.allowed_origins);
             }
+            if self.xrpc {
+                cors::mark_shared(response.headers_mut());
+            }
+            cors::mark(response.headers_mut());
         }
-        if self.xrpc {
-            cors::mark_shared(response.headers_mut());
-        }
-        cors::mark(response.headers_mut());
         date_header::mark(response.headers_mut(), context.service.wall());
-        self.observed.end(&context.counts, &context.traffic, &context.options, &response);
-        if let Some(unread_body) = self.unread_body {
-            response = unread_body.follow(response, &context.options);
+        self.observed.end(&context.counts, &context.traffic, &context.options, response);
+        if let Some(unread_body) = self.unread_body.take() {
+            unread_body.follow(response, &context.options);
         }
         // The PDS limits failed requests itself.
-        if !self.open && !self.xrpc && auth::is_auth_failure(&response) {
+        if !self.open && !self.xrpc && auth::is_auth_failure(response) {
             Box::pin(context.guard.delay_rejection(auth::throttle_key(self.credential.as_ref(), self.client))).await;
         }
-        response
     }
 }
 
@@ -249,12 +243,6 @@ fn rejection(head: &Parts, error: Error) -> Response {
     } else {
         error.into_response()
     }
-}
-
-/// A copy that shares no memory with the original, if that has only a path and a query.
-fn copy_uri(uri: &Uri) -> Uri {
-    let target = uri.path_and_query().filter(|_| uri.authority().is_none());
-    target.and_then(|target| target.as_str().parse().ok()).unwrap_or_else(|| uri.clone())
 }
 
 /// The result of authorizing a request.

@@ -9,9 +9,9 @@ use crate::core::policy::{Arrival, ListenerPolicy};
 use crate::core::routes::{ResponseFuture, Routes};
 use crate::core::stall_timeout::{ConnectionResources, StallTimeout};
 use crate::core::traffic::{self, Traffic};
-use crate::core::wakeups::poll_when_woken;
+use crate::core::wakeups::{Http1Body, poll_when_woken};
 use axum::body::Body;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Version, header};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -191,7 +191,8 @@ impl hyper::service::Service<hyper::Request<Incoming>> for ConnectionService {
 
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
         self.has_request.store(true, Ordering::Relaxed);
-        let mut request = request.map(Body::new);
+        let is_http1 = request.version() <= Version::HTTP_11;
+        let mut request = request.map(|body| if is_http1 { Body::new(Http1Body(body)) } else { Body::new(body) });
         request.extensions_mut().insert(self.arrival.clone());
         // Only upgrades need their own task, which would slow down every other request.
         if !request.headers().contains_key(header::UPGRADE) {

@@ -105,11 +105,12 @@ pub(crate) fn mark_stream(headers: &mut HeaderMap, allowed_origins: &AllowedOrig
     STREAMS.allow(origin, headers);
 }
 
-/// Adds minimal CORS headers to a successful append whose request had no `Origin`. Browsers send that header with every
+/// Adds the browser headers to a successful append whose request had no `Origin`. Browsers send that header with every
 /// POST, and the response has no body and is not cached, so no client would use the other headers of [`mark_stream`].
 /// They would be two thirds of the response's bytes.
 pub(crate) fn mark_plain_append(headers: &mut HeaderMap) {
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, ANY_ORIGIN);
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, NO_SNIFF);
     mark_shared(headers);
 }
 
@@ -132,7 +133,5 @@ fn vary_by_origin(headers: &mut HeaderMap) {
 /// Adds the headers that every response has.
 pub(crate) fn mark(headers: &mut HeaderMap) {
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, NO_SNIFF);
-    if !headers.contains_key(names::CROSS_ORIGIN_RESOURCE_POLICY) {
-        headers.insert(names::CROSS_ORIGIN_RESOURCE_POLICY, SAME_ORIGIN);
-    }
+    headers.entry(names::CROSS_ORIGIN_RESOURCE_POLICY).or_insert(SAME_ORIGIN);
 }

@@ -2,6 +2,7 @@
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use highwater_base::Millis;
+use std::cell::RefCell;
 
 /// Reads a time with any zone. A time before 1970 becomes 0; digits beyond milliseconds are dropped.
 pub(crate) fn parse_time(text: &str) -> Option<Millis> {
@@ -12,6 +13,19 @@ pub(crate) fn parse_time(text: &str) -> Option<Millis> {
 
 /// Formats a time in UTC, to the millisecond.
 pub(crate) fn render(at: Millis) -> String {
+    thread_local! {
+        /// The messages of one batch usually have the same time.
+        static LAST: RefCell<(Millis, String)> = RefCell::new((Millis(0), format(Millis(0))));
+    }
+    LAST.with_borrow_mut(|last| {
+        if last.0 != at {
+            *last = (at, format(at));
+        }
+        last.1.clone()
+    })
+}
+
+fn format(at: Millis) -> String {
     let time = i64::try_from(at.0).ok().and_then(DateTime::from_timestamp_millis);
     time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
 }

@@ -10,7 +10,7 @@
 use crate::core::headers;
 use crate::core::options::HttpOptions;
 use axum::body::Body;
-use axum::extract::Request;
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -25,16 +25,15 @@ use tokio::time::{Instant, timeout_at};
 /// Receives a request body that its handler drops unread.
 type Slot = Arc<Mutex<Option<Body>>>;
 
-/// Wraps a request so that its body outlives the handler, and returns a handle to it.
-pub(crate) fn watch(request: Request) -> (Request, Option<UnreadBody>) {
-    if request.body().is_end_stream() {
-        return (request, None);
+/// Wraps a request's body so that it outlives the handler, and returns a handle to it.
+pub(crate) fn watch(head: &Parts, body: Body) -> (Body, Option<UnreadBody>) {
+    if body.is_end_stream() {
+        return (body, None);
     }
     let slot = Slot::default();
-    let expected = request.version() <= Version::HTTP_11 && headers::expects_continue(request.headers());
+    let expected = head.version <= Version::HTTP_11 && headers::expects_continue(&head.headers);
     let unread_body = UnreadBody { slot: slot.clone(), expected };
-    let (head, body) = request.into_parts();
-    (Request::from_parts(head, Body::new(Watched { body: Some(body), slot })), Some(unread_body))
+    (Body::new(Watched { body: Some(body), slot }), Some(unread_body))
 }
 
 /// The body of a request, if its handler left it.
@@ -46,9 +45,9 @@ pub(crate) struct UnreadBody {
 
 impl UnreadBody {
     /// Drains the rest of the body once `response` is sent.
-    pub(crate) fn follow(self, response: Response, options: &HttpOptions) -> Response {
+    pub(crate) fn follow(self, response: &mut Response, options: &HttpOptions) {
         let left = self.slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(left) = left.filter(|body| !body.is_end_stream()) else { return response };
+        let Some(left) = left.filter(|body| !body.is_end_stream()) else { return };
         // A client must learn that its body is too large, however large that is. The time limits still apply.
         let is_too_large = response.status() == StatusCode::PAYLOAD_TOO_LARGE;
         let drain = Drain {
@@ -56,12 +55,12 @@ impl UnreadBody {
             total: Duration::from_millis(options.drain_ms_max),
             idle: Duration::from_millis(options.drain_idle_ms_max),
         };
-        let (mut head, body) = response.into_parts();
         if self.expected {
             // The next bytes could be the body or a new request, so close the connection.
-            head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        Response::from_parts(head, Body::new(DrainOnDrop { body, left: Some((left, drain)) }))
+        let body = std::mem::take(response.body_mut());
+        *response.body_mut() = Body::new(DrainOnDrop { body, left: Some((left, drain)) });
     }
 }
 

@@ -26,33 +26,32 @@ pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display
 
 /// As [`set`], without the formatter, which pads one character at a time.
 pub(crate) fn set_offset(headers: &mut HeaderMap, name: HeaderName, offset: Offset) {
-    headers.insert(name, decimal(offset.0, 20));
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(offset.0).as_bytes();
+    let mut padded = [b'0'; 20];
+    padded[20 - digits.len()..].copy_from_slice(digits);
+    headers.insert(name, HeaderValue::from_bytes(&padded).expect("digits are a header value"));
 }
 
 /// Sets a header to a number, faster than [`set`].
 pub(crate) fn set_number(headers: &mut HeaderMap, name: HeaderName, number: u64) {
-    headers.insert(name, decimal(number, 1));
+    headers.insert(name, decimal(number));
 }
 
-/// Pads with zeros to `width` digits.
-fn decimal(mut rest: u64, width: usize) -> HeaderValue {
-    let (mut digits, mut start) = ([b'0'; 20], 20);
-    while rest > 0 {
-        start -= 1;
-        digits[start] += (rest % 10) as u8;
-        rest /= 10;
-    }
-    HeaderValue::from_bytes(&digits[start.min(20 - width)..]).expect("digits are a header value")
+/// Unlike `HeaderValue::from`, this allocates once.
+pub(crate) fn decimal(number: u64) -> HeaderValue {
+    HeaderValue::from_str(itoa::Buffer::new().format(number)).expect("digits are a header value")
 }
 
 /// Reports how many replicas had synced the write, out of how many, as an RFC 9651 dictionary.
 pub(crate) fn durability(headers: &mut HeaderMap, durability: Durability) {
-    const SINGLE: HeaderValue = HeaderValue::from_static("synced=1, of=1");
-    if durability == (Durability { synced: 1, of: 1 }) {
-        headers.insert(names::HIGHWATER_DURABILITY, SINGLE);
-        return;
-    }
-    set(headers, names::HIGHWATER_DURABILITY, format_args!("synced={}, of={}", durability.synced, durability.of));
+    let usual = match (durability.synced, durability.of) {
+        (1, 1) => const { HeaderValue::from_static("synced=1, of=1") },
+        (2, 3) => const { HeaderValue::from_static("synced=2, of=3") },
+        (3, 3) => const { HeaderValue::from_static("synced=3, of=3") },
+        (synced, of) => return set(headers, names::HIGHWATER_DURABILITY, format_args!("synced={synced}, of={of}")),
+    };
+    headers.insert(names::HIGHWATER_DURABILITY, usual);
 }
 
 /// Returns a header's single value, trimmed.
@@ -66,7 +65,7 @@ pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName, code: Code) 
         return Err(Error::new(code, format!("{name} must not be repeated")));
     }
     let text = value.to_str().map_err(|_| Error::new(code, format!("{name} must be visible ASCII")))?;
-    Ok(Some(text.trim_matches([' ', '\t'])))
+    Ok(Some(text.trim_ascii()))
 }
 
 /// Whether the client waits for `100 Continue` before it sends the body.

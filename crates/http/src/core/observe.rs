@@ -49,7 +49,7 @@ impl Observed {
     }
 
     /// Records the request once its response head is ready.
-    pub(crate) fn end(self, counts: &Counts, traffic: &Traffic, options: &HttpOptions, response: &Response) {
+    pub(crate) fn end(&self, counts: &Counts, traffic: &Traffic, options: &HttpOptions, response: &Response) {
         let took = self.begun.elapsed();
         let error = response.extensions().get::<Code>().copied();
         counts.count(&self.method, response.status(), error, self.work, took);

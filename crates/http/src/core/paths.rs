@@ -67,7 +67,7 @@ pub(crate) fn is_send(path: &str) -> bool {
 
 /// Whether a POST to this path receives messages.
 pub(crate) fn is_receive(path: &str) -> bool {
-    below_queue(path) == Some("receive")
+    path.ends_with("/receive") && below_queue(path) == Some("receive")
 }
 
 /// Whether a POST to this path can change only leases, and so can be served without a majority of the cluster.

@@ -1,5 +1,7 @@
 //! Reduces the cost of waking connection tasks: batches wake-ups from other threads, and skips needless polls.
 
+use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +12,59 @@ use tokio::sync::Notify;
 
 thread_local! {
     static THREAD: ThreadId = thread::current().id();
+    /// Set while a [`HeldWakeups`] exists.
+    static IS_HOLDING: Cell<bool> = const { Cell::new(false) };
+    static HELD: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Delays the wake-ups that this thread causes for connections, until dropped.
+struct HeldWakeups;
+
+impl HeldWakeups {
+    fn begin() -> Self {
+        IS_HOLDING.set(true);
+        Self
+    }
+
+    fn discard(self) {
+        HELD.with_borrow_mut(Vec::clear);
+    }
+}
+
+impl Drop for HeldWakeups {
+    fn drop(&mut self) {
+        IS_HOLDING.set(false);
+        while let Some(task) = HELD.with_borrow_mut(Vec::pop) {
+            task.wake();
+        }
+    }
+}
+
+/// A request body that does not wake its connection for the last chunk.
+///
+/// hyper asks the connection for more whenever a chunk is taken. For a small request, that is one poll in three.
+pub(crate) struct Http1Body(pub Incoming);
+
+impl Body for Http1Body {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let held = HeldWakeups::begin();
+        let frame = Pin::new(&mut self.0).poll_frame(cx);
+        if frame.is_ready() && self.0.is_end_stream() {
+            held.discard();
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.size_hint()
+    }
 }
 
 /// Collects the wake-ups that other threads have for one connection thread.
@@ -33,6 +88,9 @@ impl Wake for Batched {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
+        if IS_HOLDING.get() {
+            return HELD.with_borrow_mut(|held| held.push(self.task.clone()));
+        }
         if THREAD.try_with(|thread| *thread == self.thread).unwrap_or(true) {
             return self.task.wake_by_ref();
         }

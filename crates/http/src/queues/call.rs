@@ -12,7 +12,7 @@ use crate::core::paths::is_send;
 use crate::error::Error;
 use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use highwater_control::{Key, Scope};
@@ -29,6 +29,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::time::Duration;
+
+static PREFER: HeaderName = HeaderName::from_static("prefer");
 
 /// JSON takes up to six bytes for one byte of text.
 const SEND_BYTES_MAX: u64 = 8 * MESSAGE_BYTES_MAX as u64;
@@ -227,7 +229,7 @@ impl<'a> Call<'a> {
         if let Some(wait) = self.confirm_wait {
             return wait;
         }
-        let values = self.head.headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
+        let values = self.head.headers.get_all(&PREFER).into_iter().filter_map(|value| value.to_str().ok());
         let mut pairs = values.flat_map(|value| value.split([',', ';'])).filter_map(|pair| pair.split_once('='));
         let wait = pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case("wait"));
         let seconds = wait.and_then(|(_, seconds)| seconds.trim_matches([' ', '"']).parse().ok());
@@ -382,7 +384,11 @@ impl<'a> Call<'a> {
 
 /// Also accepts what `curl -d` and `fetch` send by default.
 fn check_media_type(head: &Parts) -> Result<(), Problem> {
-    let given = head.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    let value = head.headers.get(header::CONTENT_TYPE);
+    if value.is_some_and(|value| value == "application/json") {
+        return Ok(());
+    }
+    let given = value.and_then(|value| value.to_str().ok()?.split(';').next());
     let accepted =
         ["application/json", "", "application/x-www-form-urlencoded", "text/plain", "application/merge-patch+json"];
     if accepted.iter().any(|kind| kind.eq_ignore_ascii_case(given.unwrap_or_default().trim())) {

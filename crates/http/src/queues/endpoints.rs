@@ -161,19 +161,23 @@ impl Endpoint {
     /// The parameters of a matching path. No valid name or ID needs percent-encoding.
     fn parameters<'a>(&self, path: &'a str) -> Option<[&'a str; 2]> {
         let mut found = [""; 2];
-        let mut segments = path.split('/');
-        let mut free = found.iter_mut();
-        for expected in self.path.split('/') {
-            let segment = segments.next()?;
-            if expected.starts_with('{') && !segment.is_empty() {
-                let parameter = free.next()?;
-                *parameter = segment;
-            } else if segment != expected {
+        let (mut template, mut rest) = (self.path, path);
+        for parameter in &mut found {
+            let Some((literal, placeholder)) = template.split_once('{') else { break };
+            rest = rest.strip_prefix(literal)?;
+            (*parameter, rest) = split_segment(rest);
+            if parameter.is_empty() {
                 return None;
             }
+            template = split_segment(placeholder).1;
         }
-        segments.next().is_none().then_some(found)
+        (template == rest).then_some(found)
     }
+}
+
+/// Splits before the first slash.
+fn split_segment(path: &str) -> (&str, &str) {
+    path.split_at(path.bytes().position(|byte| byte == b'/').unwrap_or(path.len()))
 }
 
 pub(super) fn find<'a>(method: &Method, path: &'a str) -> Result<(&'static Endpoint, [&'a str; 2]), Problem> {

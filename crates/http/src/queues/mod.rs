@@ -27,7 +27,7 @@ use crate::error::Error;
 use crate::names;
 use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, header};
+use axum::http::{HeaderName, header};
 use axum::response::Response;
 use std::hash::{BuildHasher, RandomState};
 
@@ -64,7 +64,7 @@ async fn route(app: &Queues, head: &Parts, body: Body) -> Result<Response, Probl
     let served = async {
         let mut response = finish(head, (endpoint.handler)(&mut call, body).await);
         if let Some(epoch) = call.epoch {
-            response.headers_mut().insert(SPOOL_EPOCH, epoch.into());
+            headers::set_number(response.headers_mut(), SPOOL_EPOCH, epoch);
         }
         if let Some(durability) = call.durability.filter(|_| response.status().is_success()) {
             headers::durability(response.headers_mut(), durability);
@@ -84,7 +84,7 @@ async fn route(app: &Queues, head: &Parts, body: Body) -> Result<Response, Probl
 
 fn finish(head: &Parts, result: Result<Response, Problem>) -> Response {
     let given = head.headers.get(REQUEST_ID).filter(|id| (1..=128).contains(&id.len()) && id.to_str().is_ok());
-    let id = given.cloned().unwrap_or_else(|| HeaderValue::from(RandomState::new().hash_one(())));
+    let id = given.cloned().unwrap_or_else(|| headers::decimal(RandomState::new().hash_one(())));
     let mut response =
         result.unwrap_or_else(|problem| problem.render(head.uri.path(), id.to_str().unwrap_or_default()));
     response.headers_mut().insert(REQUEST_ID, id);

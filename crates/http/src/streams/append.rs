@@ -60,15 +60,14 @@ pub(crate) async fn append<S: Service>(
 ) -> Result<Response, Error> {
     let requested = AppendHead::parse(&head.headers)?;
     app.service.route(&path)?;
-    let worth_asking =
-        headers::expects_continue(&head.headers) || body.size_hint().exact().is_some_and(|n| n >= EARLY_BYTES_MIN);
-    if let (true, Some(incarnation), Some(key)) = (worth_asking, requested.incarnation, &requested.producer)
+    if let (Some(incarnation), Some(key)) = (requested.incarnation, &requested.producer)
+        && (headers::expects_continue(&head.headers) || body.size_hint().exact() >= Some(EARLY_BYTES_MIN))
         && let Some(earlier) = Box::pin(app.service.early(&path, incarnation, key)).await?
     {
         return response::write(earlier, head);
     }
     let whole = app.read_body(body, head).await?;
-    // The values point into the connection's read buffer, which hyper can reuse only once they are gone.
+    // The response reuses the map.
     head.headers.clear();
     let digest = requested.producer.as_ref().and_then(|key| key.digest);
     let digest_matches = body::digest_matches(&whole.bytes, digest).await;

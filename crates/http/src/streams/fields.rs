@@ -55,8 +55,8 @@ pub(crate) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Error>
 }
 
 fn normalise(text: &str) -> String {
-    // Fast path for a single part that is already normalised.
-    if text.bytes().all(|byte| byte.is_ascii_lowercase() || matches!(byte, b'/' | b'-' | b'.' | b'+' | b'0'..=b'9')) {
+    // Fast path for a single part that is already normalised. Without an early exit, the loop is vectorised.
+    if text.bytes().fold(true, |all, byte| all & matches!(byte, b'a'..=b'z' | b'+'..=b'9')) {
         return text.to_owned();
     }
     let parts = text.split(';').map(|part| part.trim_matches([' ', '\t']).to_ascii_lowercase());

@@ -208,7 +208,10 @@ impl Reader {
     /// # Errors
     /// `Short`, or `Invalid` if it is not UTF-8.
     pub fn string(&mut self) -> Result<String, DecodeError> {
-        String::from_utf8(self.bytes()?.to_vec()).map_err(|_| DecodeError::Invalid("text"))
+        let length = self.u32()? as usize;
+        let bytes = self.rest.get(..length).ok_or(DecodeError::Short)?.to_vec();
+        self.rest.advance(length);
+        String::from_utf8(bytes).map_err(|_| DecodeError::Invalid("text"))
     }
 
     /// Takes a flag, and the following value if it is set.

@@ -3,7 +3,7 @@
 //! The format is positional. Reordering the fields or variants of an encoded type changes it.
 
 use crate::codec::DecodeError;
-use postcard::ser_flavors::Flavor;
+use postcard::ser_flavors::{Flavor, Size};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -14,7 +14,25 @@ use serde::de::DeserializeOwned;
 pub fn encode<T: Serialize + ?Sized>(prefix: &[u8], value: &T) -> Vec<u8> {
     let mut buffer = Vec::with_capacity(prefix.len() + 512);
     buffer.extend_from_slice(prefix);
-    postcard::serialize_with_flavor(value, Buffer(buffer)).expect("every encoded sequence has a length")
+    encode_into(&mut buffer, value);
+    buffer
+}
+
+/// Appends the encoding of `value` to `buffer`.
+/// # Panics
+/// As [`encode`].
+pub fn encode_into<T: Serialize + ?Sized>(buffer: &mut Vec<u8>, value: &T) {
+    postcard::serialize_with_flavor(value, Buffer(buffer)).expect("every encoded sequence has a length");
+}
+
+/// Encodes a value that holds many byte strings. It is measured first, because a growing buffer would copy them again.
+/// # Panics
+/// As [`encode`].
+#[must_use]
+pub fn encode_exact<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
+    let mut buffer = Vec::with_capacity(postcard::serialize_with_flavor(value, Size::default()).unwrap_or(0));
+    encode_into(&mut buffer, value);
+    buffer
 }
 
 /// Decodes exactly one value.
@@ -38,10 +56,10 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), De
     }
 }
 
-struct Buffer(Vec<u8>);
+struct Buffer<'a>(&'a mut Vec<u8>);
 
-impl Flavor for Buffer {
-    type Output = Vec<u8>;
+impl Flavor for Buffer<'_> {
+    type Output = ();
 
     #[inline]
     fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
@@ -55,8 +73,8 @@ impl Flavor for Buffer {
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<Vec<u8>> {
-        Ok(self.0)
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
     }
 }
 

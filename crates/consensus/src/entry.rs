@@ -49,7 +49,7 @@ impl Entry {
         record.into()
     }
 
-    fn header(kind: EntryKind, term: u64) -> [u8; ENTRY_HEADER_BYTES] {
+    pub(crate) fn header(kind: EntryKind, term: u64) -> [u8; ENTRY_HEADER_BYTES] {
         let mut header = [0; ENTRY_HEADER_BYTES];
         header[0] = FORMAT_VERSION;
         header[1] = match kind {

@@ -17,7 +17,7 @@ use highwater_base::planted::{Bug, active};
 use highwater_base::random::SplitMix;
 use raft::eraftpb::{self, MessageType};
 use raft::{RawNode, StateRole};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use thiserror::Error;
 
@@ -119,8 +119,8 @@ pub struct Group {
     raw: RawNode<MemoryLog>,
     seed: u64,
     election_ticks_min: usize,
-    /// Proposals of this replica's own leadership that are not yet committed: index to term.
-    proposals: BTreeMap<u64, u64>,
+    /// Proposals of this replica's own leadership that are not yet committed: index and term, oldest first.
+    proposals: VecDeque<(u64, u64)>,
     reads_pending: BTreeSet<u64>,
     reads_lost: Vec<u64>,
     proposals_lost: Vec<u64>,
@@ -206,7 +206,7 @@ impl Group {
             raw,
             seed: random.next_u64(),
             election_ticks_min: options.election_ticks_min,
-            proposals: BTreeMap::new(),
+            proposals: VecDeque::new(),
             reads_pending: BTreeSet::new(),
             reads_lost: Vec::new(),
             proposals_lost: Vec::new(),
@@ -275,11 +275,11 @@ impl Group {
     pub fn propose(&mut self, mut record: Vec<u8>) -> Result<(u64, u64), NotLeader> {
         assert!(record.len() >= ENTRY_HEADER_BYTES, "a command's record must include space for the header");
         let term = self.leader_term.filter(|_| self.accepts_proposals()).ok_or(NotLeader)?;
-        record[..ENTRY_HEADER_BYTES].copy_from_slice(&Entry::record(EntryKind::Command, term, &[]));
+        record[..ENTRY_HEADER_BYTES].copy_from_slice(&Entry::header(EntryKind::Command, term));
         self.queued.push(eraftpb::Entry { data: Bytes::from(record), ..Default::default() });
         let index = self.raw.raft.raft_log.last_index() + self.queued.len() as u64;
         debug_assert_eq!(self.raw.raft.term, term);
-        self.proposals.insert(index, term);
+        self.proposals.push_back((index, term));
         Ok((term, index))
     }
 
@@ -354,8 +354,8 @@ impl Group {
         }
         assert!(ready.committed.is_sorted_by(|a, b| a.index + 1 == b.index), "committed entries must be consecutive");
         for entry in &ready.committed {
-            match self.proposals.remove(&entry.index) {
-                Some(term) if term != entry.term => ready.proposals_lost.push(entry.index),
+            match self.proposals.pop_front_if(|(index, _)| *index == entry.index) {
+                Some((_, term)) if term != entry.term => ready.proposals_lost.push(entry.index),
                 _ => {}
             }
         }
@@ -368,6 +368,7 @@ impl Group {
     /// of the new members may then be unable to elect a leader.
     fn release_committed(&mut self, entries: Vec<eraftpb::Entry>, ready: &mut Ready) -> bool {
         let mut membership = false;
+        ready.committed.reserve(entries.len());
         for entry in entries.into_iter().map(Entry::from_raft) {
             membership |= entry.kind == EntryKind::Membership && !active(Bug::UnpersistedMembership);
             if membership || !self.withheld.is_empty() {
@@ -537,7 +538,7 @@ impl Group {
         raft.set_randomized_election_timeout(self.election_ticks_min + spread);
         let leader_term = (raft.state == StateRole::Leader).then_some(raft.term);
         if leader_term != self.leader_term {
-            self.proposals_lost.extend(std::mem::take(&mut self.proposals).into_keys());
+            self.proposals_lost.extend(std::mem::take(&mut self.proposals).into_iter().map(|(index, _)| index));
             self.reads_lost.extend(std::mem::take(&mut self.reads_pending));
             self.leader_term = leader_term;
         }

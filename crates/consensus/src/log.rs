@@ -113,7 +113,7 @@ impl Storage for MemoryLog {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.oldest().0 {
+        if low <= self.base_index && low <= self.oldest().0 {
             return Err(Error::Store(StorageError::Compacted));
         }
         if low <= self.base_index && context.can_async() && !self.may_read.take() {

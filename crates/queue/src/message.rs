@@ -150,9 +150,9 @@ impl Content {
     }
 
     /// The stored form. It has no version number: the fields of version 2 come last, and only if one is set.
-    fn encode(&self) -> Vec<u8> {
+    fn encode_into(&self, payload: &mut Vec<u8>) {
         let version = if self.origin.is_none() && self.sqs.is_none() { Version::One } else { Version::Two };
-        version.encode(&[], self)
+        version.scope(|| wire::encode_into(payload, self));
     }
 
     /// Reads the stored form.
@@ -189,13 +189,13 @@ impl Message {
     /// Appends the content to `payload`.
     pub(crate) fn encode(self, payload: &mut Vec<u8>) -> Item {
         let Self { content, delay_ms, ttl_seconds } = self;
-        let encoded = content.encode();
-        payload.extend_from_slice(&encoded);
+        let start = payload.len();
+        content.encode_into(payload);
         let dedup = content.key.as_ref().map(|key| (hash(key.as_bytes()), hash(&content.body)));
         let sqs =
             content.sqs.as_ref().map(|sqs| SqsItem { size: content.size() as u32, key_from_body: sqs.key_from_body });
         let Content { priority, group, origin, .. } = content;
-        Item { length: encoded.len() as u32, dedup, delay_ms, ttl_seconds, priority, group, origin, sqs }
+        Item { length: (payload.len() - start) as u32, dedup, delay_ms, ttl_seconds, priority, group, origin, sqs }
     }
 }
 

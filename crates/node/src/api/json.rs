@@ -16,7 +16,8 @@ pub const MESSAGE_BYTES_MAX: u64 = REQUEST_BYTES_MAX + 1;
 /// Whether a normalised content type asks for JSON mode.
 #[must_use]
 pub fn is_json(content_type: &str) -> bool {
-    content_type.split(';').next().is_some_and(|kind| kind.trim() == "application/json")
+    let rest = content_type.trim_start().strip_prefix("application/json").map(str::trim_start);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(';'))
 }
 
 /// The length of the first message, if it is complete.

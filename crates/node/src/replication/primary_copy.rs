@@ -49,7 +49,7 @@ impl Replication for PrimaryCopy {
     }
 
     fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)> {
-        self.copy.take_messages().into_iter().map(|(to, message)| (to, wire::encode(&[], &message))).collect()
+        self.copy.take_messages().into_iter().map(|(to, message)| (to, wire::encode_exact(&message))).collect()
     }
 
     fn apply_membership(&mut self, entry: &Entry) -> Result<(), MembershipError> {

@@ -59,7 +59,7 @@ impl Packet {
     /// Encodes it for a peer. `version` gives the protocol version of the connection; only a report depends on it.
     #[must_use]
     pub fn encode(&self, version: impl FnOnce() -> Option<u16>) -> Vec<u8> {
-        let bytes = wire::encode(&[], self);
+        let bytes = wire::encode_exact(self);
         let Some(report) = &self.report else { return bytes };
         match version() {
             Some(V7..) => report.encode_v7(&report.encode_v6(&report.encode_v4(&report.encode_v3(&bytes)))),

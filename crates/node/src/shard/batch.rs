@@ -21,6 +21,7 @@ impl<T: Token> ShardCore<T> {
         self.cluster.flush(out);
         if self.in_flight.is_none() && self.failed.is_none() && !self.next.frames.is_empty() {
             let batch = std::mem::take(&mut self.next);
+            self.next.frames.reserve(batch.frames.len());
             out.push(Output::Append(batch.frames.clone()));
             self.in_flight = Some(batch);
             self.in_flight_since = self.ticks;

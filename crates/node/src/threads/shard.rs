@@ -325,6 +325,7 @@ impl Shard {
     /// Performs the core's outputs. Replies and WAL appends are slow, so they are returned to be done outside the lock.
     fn perform(&self, engine: &mut Engine) -> DeferredWork {
         let mut due = DeferredWork::default();
+        due.answers.reserve(engine.out.len());
         let mut loads = Vec::new();
         for output in engine.out.drain(..) {
             match output {

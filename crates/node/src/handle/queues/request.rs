@@ -115,11 +115,12 @@ impl Handle {
         confirm_wait: Duration,
     ) -> Result<QueueAnswer, Unavailable> {
         let retry = if request.is_write() { Retry { timeout: confirm_wait, ..Retry::WRITE } } else { Retry::READ };
-        let remote = |node| self.forward_to(node, spool, queue, remaining(request, began).into_owned());
+        // Boxed, so that the future of a local request does not carry its state.
+        let remote = |node| Box::pin(self.forward_to(node, spool, queue, remaining(request, began).into_owned()));
         let local = || async move { self.queue_here(spool, queue, &remaining(request, began)).await };
         let partition = self.number_of(PartitionId::Spool(spool));
         // Also on a single node, which elects itself after every start.
-        let attempts = self.at_leader(partition, retry, remote, local);
+        let attempts = std::pin::pin!(self.at_leader(partition, retry, remote, local));
         let Request::Receive(receive) = request else { return attempts.await };
         let limit = (Duration::from_secs(receive.wait_seconds) + RECEIVE_SLACK).max(RECEIVE_TIMEOUT_MIN);
         timeout_at(began + limit, attempts).await.unwrap_or(Err(Unavailable::NoLeader { group: partition }))

@@ -68,9 +68,10 @@ export class PermanentFailure extends Error {
 
 export type Encoded<T extends Message> = T & { body: string; encoding?: string };
 
-export function encodeMessage({ body, ...options }: NewMessage): object {
-  if (typeof body === "string") return { ...options, body };
-  if (body instanceof Uint8Array) return { ...options, body: Buffer.from(body).toString("base64"), encoding: "base64" };
+export function encodeMessage(message: NewMessage): object {
+  const { body } = message;
+  if (typeof body === "string") return { ...message, body };
+  if (body instanceof Uint8Array) return { ...message, body: Buffer.from(body).toString("base64"), encoding: "base64" };
   throw new TypeError("the body must be a string or bytes; use JSON.stringify for other values");
 }
 

@@ -191,5 +191,7 @@ function rejectNonFinite(field: string, value: unknown): unknown {
 }
 
 export function encodeBody(body: object): string {
-  return JSON.stringify(body, rejectNonFinite);
+  const text = JSON.stringify(body);
+  // A replacer slows every value down.
+  return text.includes("null") ? JSON.stringify(body, rejectNonFinite) : text;
 }

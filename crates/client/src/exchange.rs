@@ -227,8 +227,11 @@ impl Client {
             None => agent.run(builder.body(())?)?,
         };
         let body = response.body_mut().with_config().limit(request.answer_bytes_max).read_to_vec()?;
-        let headers = response.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
-        Ok(Reply { status: response.status().as_u16(), headers: Headers::new(headers), body: body.into() })
+        Ok(Reply {
+            status: response.status().as_u16(),
+            headers: Headers::of_map(response.headers()),
+            body: body.into(),
+        })
     }
 
     fn agents(&self, url: &str) -> Agents {

@@ -1,7 +1,9 @@
 //! Strict parsing of response headers.
 
 use highwater_base::{Incarnation, Offset, limits};
+use std::ops::Range;
 use thiserror::Error;
+use ureq::http::HeaderMap;
 
 /// Why a header is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -22,19 +24,51 @@ pub enum HeaderFault {
 
 /// Response headers in arrival order. Names are case-insensitive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Headers(Vec<(String, Vec<u8>)>);
+pub struct Headers {
+    /// All names and values, in one allocation.
+    bytes: Vec<u8>,
+    /// Where each name and its value are.
+    fields: Vec<(Range<usize>, Range<usize>)>,
+}
 
 impl Headers {
     /// Collects fields.
     pub fn new<N: Into<String>, V: Into<Vec<u8>>>(fields: impl IntoIterator<Item = (N, V)>) -> Self {
-        Self(fields.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
+        let mut headers = Self::default();
+        for (name, value) in fields {
+            headers.push(&name.into(), &value.into());
+        }
+        headers
+    }
+
+    pub(crate) fn of_map(map: &HeaderMap) -> Self {
+        const USUAL_BYTES: usize = 512;
+        let mut headers = Self { bytes: Vec::with_capacity(USUAL_BYTES), fields: Vec::with_capacity(map.len()) };
+        for (name, value) in map {
+            headers.push(name.as_str(), value.as_bytes());
+        }
+        headers
+    }
+
+    fn push(&mut self, name: &str, value: &[u8]) {
+        let name_start = self.bytes.len();
+        let value_start = name_start + name.len();
+        self.bytes.extend_from_slice(name.as_bytes());
+        self.bytes.extend_from_slice(value);
+        self.fields.push((name_start..value_start, value_start..self.bytes.len()));
+    }
+
+    fn values(&self, wanted: &str) -> impl Iterator<Item = &[u8]> {
+        let named =
+            self.fields.iter().filter(|(name, _)| self.bytes[name.clone()].eq_ignore_ascii_case(wanted.as_bytes()));
+        named.map(|(_, value)| &self.bytes[value.clone()])
     }
 
     /// Returns a header's single value, trimmed.
     /// # Errors
     /// `Repeated`; `Malformed` if the value is not text.
     pub fn text(&self, name: &'static str) -> Result<Option<&str>, HeaderFault> {
-        let mut values = self.0.iter().filter(|(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, value)| value);
+        let mut values = self.values(name);
         let Some(value) = values.next() else { return Ok(None) };
         if values.next().is_some() {
             return Err(HeaderFault::Repeated(name));
@@ -46,7 +80,7 @@ impl Headers {
     /// Whether the header is present.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(n, _)| n.eq_ignore_ascii_case(name))
+        self.values(name).next().is_some()
     }
 
     /// Parses a header with `parse`.

@@ -4,6 +4,8 @@ use highwater_disk::File;
 use std::io;
 
 const BYTES_MAX: usize = 96 << 10;
+/// Three frames of the default page size, so that a small commit allocates once.
+const USUAL_BYTES: usize = 13 << 10;
 
 /// Consecutive bytes that are not in the file yet.
 #[derive(Default)]
@@ -22,6 +24,9 @@ impl Frames {
         if offset != self.offset + self.bytes.len() as u64 || self.bytes.len() + bytes.len() > BYTES_MAX {
             self.flush(wal)?;
             self.offset = offset;
+        }
+        if self.bytes.is_empty() {
+            self.bytes.reserve(USUAL_BYTES);
         }
         self.bytes.extend_from_slice(bytes);
         Ok(())

@@ -44,6 +44,8 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: rustup toolchain install
+      - run: rustup component add llvm-tools
+      - run: sudo apt-get update && sudo apt-get install -y libsqlite3-dev
       - name: Build the packages
         run: |
           options=()

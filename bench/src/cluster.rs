@@ -28,7 +28,7 @@ pub const TABLE: [Workload; 9] = [
 ];
 
 /// Creates streams `s0` and so on, and returns an append to each.
-fn appends(subject: &Subject, count: usize, bytes: usize) -> Result<Vec<Vec<u8>>> {
+pub fn appends(subject: &Subject, count: usize, bytes: usize) -> Result<Vec<Vec<u8>>> {
     retry(|| block_on(subject.create("s", count, "application/octet-stream")))?;
     Ok(requests(subject, count, bytes))
 }
@@ -48,7 +48,7 @@ fn single(setup: Setup, writers: usize) -> Result<Report> {
 }
 
 /// The node that leads each of the first streams.
-fn leaders(nodes: &Nodes, count: usize) -> Result<Vec<usize>> {
+pub fn leaders(nodes: &Nodes, count: usize) -> Result<Vec<usize>> {
     let groups = nodes.settle()?.groups;
     let group = |number| highwater_node::api::route::group_of(&format!("bench/s{number}"), groups.len() as u32).0;
     (0..count).map(|number| Ok(groups[group(number) as usize].leader.context("no leader")? as usize - 1)).collect()

@@ -1,15 +1,19 @@
 //! A server process on loopback, with a temporary directory. Dropping it kills the process.
 
 use anyhow::{Context as _, Result, bail};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Makes dropping wait for a clean exit, at which an instrumented build writes its profile.
+pub static STOPS_CLEANLY: AtomicBool = AtomicBool::new(false);
 
 pub struct Daemon {
     pub address: SocketAddr,
@@ -63,6 +67,11 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
+        if let Some(child) = self.child.as_mut().filter(|_| STOPS_CLEANLY.load(Ordering::Relaxed))
+            && kill_process(Pid::from_child(child), Signal::TERM).is_ok()
+        {
+            drop(retry(|| child.try_wait()?.context("still running")));
+        }
         self.kill();
     }
 }

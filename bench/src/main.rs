@@ -6,10 +6,12 @@
 
 mod against;
 mod appends;
+mod application;
 mod bounds;
 mod calibrate;
 mod cell;
 mod cluster;
+mod cost;
 mod daemon;
 mod database;
 mod growth;
@@ -27,6 +29,7 @@ mod repositories;
 mod server;
 mod streams;
 mod subject;
+mod train;
 mod wire;
 
 use anyhow::{Context as _, Result, ensure};
@@ -110,6 +113,13 @@ enum Command {
         #[arg(long)]
         baseline: Option<PathBuf>,
     },
+    /// Count the instructions, allocations and system calls of each operation, and compare them with a baseline
+    Cost(cost::Arguments),
+    /// Run the workloads that profile-guided optimization learns from
+    Train {
+        /// The directory of the instrumented executable and extension
+        directory: PathBuf,
+    },
     /// Run every benchmark briefly, to check that it works
     Smoke,
     /// Measure the physical limits alone
@@ -187,6 +197,8 @@ fn main() -> Result<()> {
         Command::Pds { options, baseline } => {
             measure(repositories::bots::cells(baseline), options, Duration::from_millis(500))
         }
+        Command::Cost(arguments) => cost::run(&arguments),
+        Command::Train { directory } => train::run(&directory),
         Command::Smoke => smoke(),
         Command::Against(arguments) => against::run(&arguments),
         Command::AgainstRepositories(arguments) => repositories::against(&arguments),

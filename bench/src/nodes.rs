@@ -47,6 +47,8 @@ pub struct Nodes<'a> {
     setup: Setup<'a>,
     /// Further flags for `serve`.
     flags: &'a [&'a str],
+    /// A program that runs each server, with its arguments. Empty for none.
+    launcher: Vec<String>,
     pub all: Vec<Daemon>,
 }
 
@@ -56,8 +58,12 @@ impl<'a> Nodes<'a> {
     }
 
     pub fn start_with(setup: Setup<'a>, count: usize, flags: &'a [&'a str]) -> Result<Self> {
+        Self::launch(setup, count, flags, Vec::new())
+    }
+
+    pub fn launch(setup: Setup<'a>, count: usize, flags: &'a [&'a str], launcher: Vec<String>) -> Result<Self> {
         let all = (0..count).map(|_| Daemon::new(setup.directory)).collect::<Result<_>>()?;
-        let mut nodes = Self { setup, flags, all };
+        let mut nodes = Self { setup, flags, launcher, all };
         nodes.serve(0)?;
         if count > 1 {
             nodes.enroll(setup.command().args(["cluster", "init"]))?;
@@ -80,6 +86,11 @@ impl<'a> Nodes<'a> {
     /// Starts a node and waits until it is ready.
     pub fn serve(&mut self, node: usize) -> Result<()> {
         let (mut command, daemon) = (self.setup.command(), &mut self.all[node]);
+        if let Some((program, arguments)) = self.launcher.split_first() {
+            command = Command::new(program);
+            command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "PATH"));
+            command.args(arguments).arg(self.setup.binary);
+        }
         command.args(["serve", "--listen", &daemon.address.to_string(), "--data"]).arg(daemon.path("data"));
         daemon.start(command.args(self.flags))?;
         retry(|| block_on(load::get(&self.subject(node), "/readyz"))).map(drop)

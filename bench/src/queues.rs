@@ -1,6 +1,6 @@
 //! Benchmarks one queue against Highwater streams and other brokers. Every connection has one request in flight.
 
-mod sqs;
+pub mod sqs;
 
 use crate::appends;
 use crate::cell::Row;
@@ -43,24 +43,30 @@ fn post(operation: &str, body: &Value) -> Vec<u8> {
     request("POST", &format!("{QUEUE}/{operation}"), JSON, body.to_string().as_bytes())
 }
 
-fn send() -> Vec<u8> {
+pub fn send() -> Vec<u8> {
     post("messages", &json!({ "body": "x".repeat(BYTES) }))
 }
 
-fn batch(bytes: usize) -> Vec<u8> {
+pub fn batch(bytes: usize) -> Vec<u8> {
     post("messages/batch", &json!({ "messages": vec![json!({ "body": "x".repeat(bytes) }); 100] }))
 }
 
 /// Starts one node per replica, and creates the queue in a spool (its replicated storage) with that many replicas.
 fn start(setup: Setup, copies: usize) -> Result<Nodes> {
     let nodes = Nodes::start(setup, copies)?;
-    let spool = json!({ "name": "bench", "numReplicas": copies, "numSync": copies / 2 });
-    nodes.json::<Value>(0, &request("POST", "/v1/spools", JSON, spool.to_string().as_bytes()))?;
-    retry(|| nodes.json::<Value>(0, &request("PUT", QUEUE, JSON, br#"{"spool":"bench"}"#)))?;
+    create(&nodes)?;
     Ok(nodes)
 }
 
-fn primary(nodes: &Nodes) -> Result<usize> {
+/// Creates the queue, with a replica on each node.
+pub fn create(nodes: &Nodes) -> Result<()> {
+    let copies = nodes.all.len();
+    let spool = json!({ "name": "bench", "numReplicas": copies, "numSync": copies / 2 });
+    nodes.json::<Value>(0, &request("POST", "/v1/spools", JSON, spool.to_string().as_bytes()))?;
+    retry(|| nodes.json::<Value>(0, &request("PUT", QUEUE, JSON, br#"{"spool":"bench"}"#))).map(drop)
+}
+
+pub fn primary(nodes: &Nodes) -> Result<usize> {
     let spool = nodes.settle()?.spools.into_iter().find(|spool| spool.name == "bench");
     Ok(spool.and_then(|spool| spool.primary).context("the spool has no primary")? as usize - 1)
 }
@@ -97,12 +103,12 @@ fn batches(setup: Setup) -> Result<Vec<Row>> {
 
 /// Receives and acks one message, optionally after sending one.
 #[derive(Clone)]
-struct Worker {
+pub struct Worker {
     send: Option<Vec<u8>>,
     receive: Vec<u8>,
 }
 
-fn workers(send: Option<Vec<u8>>) -> Vec<Worker> {
+pub fn workers(send: Option<Vec<u8>>) -> Vec<Worker> {
     vec![Worker { send, receive: post("receive", &json!({ "max": 1, "waitSeconds": 5 })) }; 64]
 }
 

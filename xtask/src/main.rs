@@ -3,6 +3,7 @@
 
 mod changed;
 mod console;
+mod cost;
 mod dist;
 mod dist_test;
 mod failover;
@@ -53,8 +54,9 @@ usage: cargo xtask <command>
           replicas [--from DIRECTORY]: lag, takeover and read rate, beside stock SQLite and Litestream
           offsite [--from DIRECTORY]: the off-site backup beside Litestream, on SeaweedFS
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
+  cost    count instructions, allocations and system calls against bench/cost.json; --record updates that
   dist    build the packages for this machine, or for each --target TRIPLE; --from DIRECTORY packages an existing
-          build; --unoptimized makes cross builds quick, to try out packaging
+          build; --unoptimized makes cross builds quick, to try out packaging; --profile-data FILE skips training
   dist-test     install the Linux packages of `dist --target` in Debian roots and use them; --install as above
   portable      run the code for macOS on Linux
   packages      test the wheel and the npm package of the last debug build
@@ -105,6 +107,7 @@ fn run() -> Result<()> {
             tools::check(&["demo"]).and_then(|()| process::build()).and_then(|()| failover::run(rest))
         }
         ["upgrade", rest @ ..] => upgrade::check(rest),
+        ["cost", rest @ ..] => cost::run(rest),
         ["dist", rest @ ..] => dist::release(rest),
         ["dist-test"] => dist_test::run(false),
         ["dist-test", "--install"] => dist_test::run(true),

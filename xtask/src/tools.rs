@@ -33,6 +33,7 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["/usr/sbin/debootstrap", "--version"], Debian("debootstrap debian-archive-keyring"), &["dist-test"]),
     (&["qemu-aarch64-static", "--version"], Debian("qemu-user-static"), &["dist-test"]),
     (&["ip", "-V"], Debian("iproute2"), &["dist-test"]),
+    (&["valgrind", "--version"], Debian("valgrind"), &["cost"]),
     (&["c++", "--version"], Debian("g++"), &["fuzz"]),
     (&["openssl", "version"], Debian("openssl"), &["tests", "clients"]),
     (&["/usr/bin/sqlite3", "--version"], Debian("sqlite3"), &["tests", "packages", "sqlite"]),

@@ -105,7 +105,7 @@ fn drive(setup: Setup, address: SocketAddr, signer: Signer, cycle: bool, reconne
     Ok(load::drive(&[address], vec![worker; CONNECTIONS], setup.timed())?.per_second)
 }
 
-fn highwater(setup: Setup, cycle: bool) -> Result<f64> {
+pub fn highwater(setup: Setup, cycle: bool) -> Result<f64> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let nodes = start(setup, 1)?;
     let key: Value = nodes.json(0, &request("POST", "/v1/keys", JSON, br#"{"scopes":["admin"]}"#))?;

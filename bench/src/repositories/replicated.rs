@@ -30,7 +30,8 @@ struct Subject<'a> {
 impl<'a> Subject<'a> {
     fn start(setup: Setup<'a>, count: usize) -> Result<Self> {
         let nodes = Nodes::start_with(setup, count, &["--pds-rate-limits", "false"])?;
-        let accounts = (0..ACCOUNTS).map(|_| Account::create(nodes.all[0].address)).collect::<Result<_>>()?;
+        let accounts =
+            (0..ACCOUNTS).map(|_| Account::create(setup.binary, nodes.all[0].address)).collect::<Result<_>>()?;
         Ok(Self { nodes, accounts })
     }
 

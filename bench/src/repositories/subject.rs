@@ -24,10 +24,10 @@ pub struct Account {
 
 impl Account {
     /// Creates an account on a Highwater server, and logs in.
-    pub fn create(address: SocketAddr) -> Result<Self> {
+    pub fn create(binary: &Path, address: SocketAddr) -> Result<Self> {
         let url = format!("http://{address}");
         let words = ["pds", "account", "create", "--json", "--url", &url];
-        let created = Command::new(program()?).args(words).output()?;
+        let created = Command::new(binary).args(words).output()?;
         ensure!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
         let created: Value = serde_json::from_slice(&created.stdout)?;
         let text = |name: &str| created[name].as_str().with_context(|| format!("{name} of an account"));
@@ -150,7 +150,7 @@ impl Host {
     /// The server as a benchmark target, with eight new accounts.
     pub fn subject(&self) -> Result<Subject> {
         const ACCOUNTS: usize = 8;
-        let accounts = (0..ACCOUNTS).map(|_| Account::create(self.address)).collect::<Result<_>>()?;
+        let accounts = (0..ACCOUNTS).map(|_| Account::create(&program()?, self.address)).collect::<Result<_>>()?;
         Ok(Subject { address: self.address, accounts, pid: Some(self.child.id()) })
     }
 }

@@ -12,6 +12,9 @@ use std::process::Command;
 pub const SELECTION: [&str; 4] =
     ["--locked", "--package=highwater", "--package=highwater-sqlite", "--features=highwater/s3"];
 
+/// A profile marks the cold code, which is then optimized for size. That leaves room for LTO at level 3.
+pub const PGO_SETTINGS: [&str; 1] = ["--config=profile.dist.package.highwater.opt-level=3"];
+
 /// Builds with the system's C compiler and libraries, and returns the directory of the result.
 pub fn native() -> Result<PathBuf> {
     checked(cargo("build", &[])?.args(SELECTION))?;
@@ -19,8 +22,12 @@ pub fn native() -> Result<PathBuf> {
 }
 
 /// Builds for the oldest supported version of `target`, and returns the directory of the result.
-pub fn cross(target: Target, optimized: bool) -> Result<PathBuf> {
+pub fn cross(target: Target, optimized: bool, profile: Option<&Path>) -> Result<PathBuf> {
     let mut flags = Vec::new();
+    if let Some(profile) = profile {
+        // The symbols are for `cargo xtask cost`. Packaging removes them.
+        flags.extend([format!("-Cprofile-use={}", profile.display()), "-Cstrip=none".to_owned()]);
+    }
     if !optimized {
         flags.push("-Copt-level=0".to_owned());
     }
@@ -35,6 +42,9 @@ pub fn cross(target: Target, optimized: bool) -> Result<PathBuf> {
         }
     }
     let mut cargo = cargo("zigbuild", &flags)?;
+    if profile.is_some() {
+        cargo.args(PGO_SETTINGS);
+    }
     if !optimized {
         cargo.envs([("CARGO_PROFILE_DIST_OPT_LEVEL", "0"), ("CARGO_PROFILE_DIST_LTO", "off")]);
     }
@@ -55,6 +65,12 @@ pub fn cross(target: Target, optimized: bool) -> Result<PathBuf> {
 pub fn host_executable() -> Result<PathBuf> {
     checked(command("cargo").arg("build").args(SELECTION).env("HIGHWATER_COMMIT", commit()))?;
     Ok(target_directory().join("debug/highwater"))
+}
+
+/// Builds the benchmark runner without optimization, for work that is not timed. Returns its path.
+pub fn debug_bench() -> Result<String> {
+    checked(command("cargo").args(["build", "--locked", "-p", "highwater-bench"]))?;
+    Ok(target_directory().join("debug/highwater-bench").display().to_string())
 }
 
 /// Installs Zig, `cargo-zigbuild`, `patchelf` and `auditwheel`, and returns the directory of their commands.
@@ -97,7 +113,7 @@ fn commit() -> String {
     commit.unwrap_or_default().trim().to_owned()
 }
 
-fn sysroot() -> Result<PathBuf> {
+pub fn sysroot() -> Result<PathBuf> {
     Ok(checked(command("rustc").arg("--print=sysroot"))?.trim().into())
 }
 

@@ -1,9 +1,10 @@
-//! Builds the release packages. Equal sources and tools give equal bytes.
+//! Builds the release packages. Equal sources, tools and profile data give equal bytes.
 
 pub mod compile;
 mod frameworks;
 mod languages;
 mod notices;
+mod pgo;
 mod stage;
 mod system;
 pub mod target;
@@ -20,8 +21,7 @@ use target::{System, Target};
 
 const EXECUTABLE_BYTES_MAX: u64 = 40_000_000;
 const WHEEL_BYTES_MAX: u64 = 20_000_000;
-const USAGE: &str =
-    "usage: cargo xtask dist [--unoptimized] [--target TRIPLE [--from DIRECTORY]]... | --from DIRECTORY";
+const USAGE: &str = "usage: cargo xtask dist [--unoptimized] [--profile-data FILE] [--target TRIPLE [--from DIRECTORY]]... | --from DIRECTORY";
 
 pub struct Packages {
     pub platforms: Vec<PlatformPackages>,
@@ -79,16 +79,24 @@ pub fn directory() -> PathBuf {
 pub fn release(arguments: &[&str]) -> Result<()> {
     crate::tools::check(&["dist"])?;
     let optimized = !arguments.contains(&"--unoptimized");
-    let arguments = Vec::from_iter(arguments.iter().copied().filter(|word| *word != "--unoptimized"));
+    let mut arguments = Vec::from_iter(arguments.iter().copied().filter(|word| *word != "--unoptimized"));
+    let recorded = take_option(&mut arguments, "--profile-data");
+    let mut profile = None;
     let mut builds = Vec::new();
     if arguments.contains(&"--target") {
         for (target, from) in parse_targets(&arguments)? {
-            let directory =
-                from.map_or_else(|| compile::cross(target, optimized), |from| artifacts(&["--from", from]))?;
+            let directory = match from {
+                Some(from) => artifacts(&["--from", from])?,
+                None if optimized && target == Target::HOST && target.system != System::MacOs => {
+                    profile = Some(pgo::profile(recorded)?);
+                    compile::cross(target, optimized, profile.as_deref())?
+                }
+                None => compile::cross(target, optimized, None)?,
+            };
             builds.push(Build { target, directory, is_cross: true });
         }
     } else {
-        ensure!(optimized && matches!(arguments[..], [] | ["--from", _]), USAGE);
+        ensure!(optimized && recorded.is_none() && matches!(arguments[..], [] | ["--from", _]), USAGE);
         builds.push(Build::native(&artifacts(&arguments)?));
     }
 
@@ -101,6 +109,9 @@ pub fn release(arguments: &[&str]) -> Result<()> {
     let checksums = out.join("SHA256SUMS");
     fs::write(&checksums, "")?;
     let packages = package(&builds, &out)?;
+    if let Some(profile) = profile {
+        fs::copy(&profile, out.join(profile.file_name().unwrap_or_default()))?;
+    }
     let names = package_names(&out)?;
     for name in &names {
         println!("{:>10} bytes  {}", out.join(name).metadata()?.len(), out.join(name).display());
@@ -116,6 +127,12 @@ pub fn release(arguments: &[&str]) -> Result<()> {
         }
     }
     Ok(fs::write(checksums, checked(command("sha256sum").args(names).current_dir(&out))?)?)
+}
+
+/// Removes an option with its value, and returns that.
+fn take_option<'a>(arguments: &mut Vec<&'a str>, name: &str) -> Option<&'a str> {
+    let at = arguments.windows(2).position(|pair| pair[0] == name)?;
+    arguments.drain(at..at + 2).next_back()
 }
 
 /// Each `--target`, with the directory of the `--from` that follows it.
@@ -136,7 +153,7 @@ fn package_names(directory: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        if [".whl", ".tgz", ".tar.gz", ".deb"].iter().any(|suffix| name.ends_with(suffix)) {
+        if [".whl", ".tgz", ".tar.gz", ".deb", ".profdata"].iter().any(|suffix| name.ends_with(suffix)) {
             names.push(name);
         }
     }

@@ -12,8 +12,13 @@ use std::process::Command;
 pub const SELECTION: [&str; 4] =
     ["--locked", "--package=highwater", "--package=highwater-sqlite", "--features=highwater/s3"];
 
-/// A profile marks the cold code, which is then optimized for size. That leaves room for LTO at level 3.
-pub const PGO_SETTINGS: [&str; 1] = ["--config=profile.dist.package.highwater.opt-level=3"];
+/// Arguments of cargo for the instrumented build, and for the one that uses its profile.
+pub const PGO_SETTINGS: [&str; 2] = [
+    // Cold code is now optimized for size, which leaves room for LTO at level 3.
+    "--config=profile.dist.package.highwater.opt-level=3",
+    // `cargo zigbuild` would turn this off, which changes the symbol names.
+    "--config=target-applies-to-host=true",
+];
 
 /// Builds with the system's C compiler and libraries, and returns the directory of the result.
 pub fn native() -> Result<PathBuf> {

@@ -88,8 +88,10 @@ pub fn release(arguments: &[&str]) -> Result<()> {
             let directory = match from {
                 Some(from) => artifacts(&["--from", from])?,
                 None if optimized && target == Target::HOST && target.system != System::MacOs => {
-                    profile = Some(pgo::profile(recorded)?);
-                    compile::cross(target, optimized, profile.as_deref())?
+                    let profile = profile.insert(pgo::profile(recorded)?);
+                    let built = compile::cross(target, optimized, Some(profile))?;
+                    pgo::check_fit(profile, &built)?;
+                    built
                 }
                 None => compile::cross(target, optimized, None)?,
             };

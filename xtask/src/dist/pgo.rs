@@ -5,7 +5,7 @@
 use super::compile::{self, PGO_SETTINGS, SELECTION, sysroot, target_directory};
 use super::target::Target;
 use crate::process::{checked, command, run};
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -23,6 +23,16 @@ pub fn profile(recorded: Option<&str>) -> Result<PathBuf> {
         fs::write(&profile, bytes)?;
     }
     Ok(profile)
+}
+
+/// Fails unless the profile names a function of the built server. The compiler silently ignores one that does not fit.
+pub fn check_fit(profile: &Path, built: &Path) -> Result<()> {
+    let symbols = checked(command("nm").arg(built.join("highwater")))?;
+    let mut names = symbols.split_whitespace().filter(|name| name.starts_with("_ZN14highwater_http"));
+    let recorded = fs::read(profile)?;
+    let recorded = String::from_utf8_lossy(&recorded);
+    ensure!(names.any(|name| recorded.contains(name)), "the profile data is from another version or toolchain");
+    Ok(())
 }
 
 fn train(directory: &Path) -> Result<Vec<u8>> {

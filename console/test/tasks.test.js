@@ -231,3 +231,12 @@ test("a tenant gets a plan, an account and a key, and its usage is shown against
   await see("have no dead letters");
   assert.deepEqual(await page.locator("nav a").allInnerTexts(), ["Databases", "Queues", "Dead letters", "Spools"]);
 });
+
+test("a limited key keeps its pages through an outage", async () => {
+  await page.route("**/v1/accounts", (route) => route.abort());
+  await page.evaluate(() => globalThis.dispatchEvent(new globalThis.Event("changed")));
+  for (let attempt = 0; attempt < 2; attempt += 1) await page.waitForRequest("**/v1/accounts");
+  assert.deepEqual(await page.locator("nav a").allInnerTexts(), ["Databases", "Queues", "Dead letters", "Spools"]);
+  assert.equal(await page.locator(".banner").count(), 0);
+  await page.unrouteAll();
+});

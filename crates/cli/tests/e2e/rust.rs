@@ -3,7 +3,7 @@
 use crate::content::stock;
 use crate::fixture::{self, WAIT_TIMEOUT, folder};
 use crate::tcp_proxy::{self, Verdict};
-use highwater_client::queue::Receive;
+use highwater_client::queue::{self, QueueError, Receive, Settle};
 use highwater_client::{Error, Key, Offset, Position, Server};
 use highwater_sqlite::db::{self, Event, NewMessage, Options, RestoreMode, Role};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -103,4 +103,34 @@ fn database_sends_committed_jobs_and_is_restored_and_followed() {
     for name in ["copy.db", "followed.db"] {
         assert_eq!(stock(&file(name), "SELECT n FROM t").trim(), "7");
     }
+}
+
+#[test]
+fn concurrent_sends_and_acks_each_get_their_own_result() {
+    let folder = folder();
+    let running = fixture::Server::start(folder.path());
+    let server = connect(running.port);
+    server.queues().create("jobs").unwrap();
+    let work = |thread: usize| {
+        let queues = server.queues();
+        for round in 0..8 {
+            let body = format!("{thread} {round}");
+            let message = queue::NewMessage::new(body.as_str());
+            if thread == round {
+                let invalid = queues.send("jobs", &[queue::NewMessage { priority: 99, ..message.clone() }]);
+                assert!(matches!(invalid, Err(QueueError::Rejected(_))), "{invalid:?}");
+            }
+            let sent = queues.send("jobs", &[queue::NewMessage { group: Some(body.clone()), ..message }]).unwrap();
+            let received = queues.receive("jobs", &Receive { groups: vec![body], ..Receive::default() }).unwrap();
+            assert_eq!(received[0].id, sent[0].id);
+            assert_eq!(queues.settle("jobs", &["ended", &received[0].lease], &Settle::Ack).unwrap(), [false, true]);
+        }
+    };
+    std::thread::scope(|scope| {
+        for thread in 0..16 {
+            scope.spawn(move || work(thread));
+        }
+    });
+    let stats = server.queues().get("/v1/queues/jobs/stats").unwrap();
+    assert_eq!([&stats["sent"], &stats["acked"]], [128, 128]);
 }

@@ -80,8 +80,10 @@ mod tests {
     #[test]
     fn fast_number_formatting_matches_display() {
         for number in [0, 7, 10, 1 << 53, u64::MAX] {
-            assert_eq!(decimal(number, 1), number.to_string());
-            assert_eq!(decimal(number, 20), Offset(number).to_string());
+            assert_eq!(decimal(number), number.to_string());
+            let mut headers = HeaderMap::new();
+            set_offset(&mut headers, names::STREAM_OFFSET, Offset(number));
+            assert_eq!(headers[names::STREAM_OFFSET], Offset(number).to_string());
         }
     }
 }

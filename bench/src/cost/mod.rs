@@ -64,11 +64,17 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         baseline.extend(rows);
         return Ok(fs::write(path, serde_json::to_string_pretty(&baseline)? + "\n")?);
     }
+    rows.retain(|name, _| is_repeatable(name));
     rows.retain(|name, counts| {
         baseline.get(name).is_some_and(|old| counts.instructions > old.instructions * GROWTH_MAX)
     });
     ensure!(rows.is_empty(), "over {GROWTH_MAX} times the baseline's instructions: {:?}", rows.keys());
     Ok(())
+}
+
+/// The other rows include heartbeats or polling, which grow with the time that a run takes.
+fn is_repeatable(name: &str) -> bool {
+    !name.starts_with("three nodes") && !name.ends_with("128 databases")
 }
 
 /// Each count, with its change since the baseline.

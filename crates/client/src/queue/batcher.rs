@@ -134,10 +134,11 @@ impl<T> Turn<'_, T> {
         for call in others {
             call.resume(if is_shared { Next::Return(Err(error.clone())) } else { Next::SendAlone });
         }
-        if !matches!(error, QueueError::Rejected(_)) {
-            // Otherwise each batch would wait for the timeout of the one before it.
+        if let QueueError::NotSent(cause) | QueueError::Unconfirmed(cause) = &error {
+            // The waiting calls may have used up their time, so each decides for itself whether to retry.
+            let unsent = QueueError::NotSent(format!("the request ahead failed: {cause}"));
             while let Some(call) = self.take_if(|_| true) {
-                call.resume(Next::SendAlone);
+                call.resume(Next::Return(Err(unsent.clone())));
             }
         }
         is_shared.then_some(error)
@@ -241,10 +242,9 @@ mod tests {
     }
 
     #[test]
-    fn calls_behind_a_lost_request_make_their_own_attempts() {
-        let calls = ["lost", "a", "b"];
-        let (requests, results) = overlap(&calls);
-        assert_eq!(requests.len(), 3);
-        assert_eq!(results, calls.map(respond));
+    fn calls_behind_a_lost_request_are_not_sent() {
+        let (requests, results) = overlap(&["lost", "a", "b"]);
+        assert_eq!(requests, ["lost"]);
+        assert!(matches!(results[1..], [Err(QueueError::NotSent(_)), Err(QueueError::NotSent(_))]), "{results:?}");
     }
 }

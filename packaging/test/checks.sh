@@ -12,7 +12,7 @@ cd /tmp
 
 expect() { [ "$1" = "$2" ] || { echo "expected '$2', found '$1'" >&2; return 1; }; }
 
-install_tarball() { tar -xf "$tarball" --strip-components=1 -C /usr/local; }
+install_tarball() { mkdir -p /usr/local && tar -xf "$tarball" --strip-components=1 -C /usr/local; }
 
 serve() {
   highwater serve --data "$@" &

@@ -56,7 +56,7 @@ usage: cargo xtask <command>
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
   cost    count instructions, allocations and system calls against bench/cost.json; --record updates that
   dist    build the packages for this machine, or for each --target TRIPLE; --from DIRECTORY packages an existing
-          build; --unoptimized makes cross builds quick, to try out packaging; --profile-data FILE skips training
+          build; --profile-data FILE skips training
   dist-test     install the Linux packages of `dist --target` in Debian roots and use them; --install as above
   portable      run the code for macOS on Linux
   packages      test the wheel and the npm package of the last debug build

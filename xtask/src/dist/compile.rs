@@ -27,14 +27,11 @@ pub fn native() -> Result<PathBuf> {
 }
 
 /// Builds for the oldest supported version of `target`, and returns the directory of the result.
-pub fn cross(target: Target, optimized: bool, profile: Option<&Path>) -> Result<PathBuf> {
+pub fn cross(target: Target, profile: Option<&Path>) -> Result<PathBuf> {
     let mut flags = Vec::new();
     if let Some(profile) = profile {
         // The symbols are for `cargo xtask cost`. Packaging removes them.
         flags.extend([format!("-Cprofile-use={}", profile.display()), "-Cstrip=none".to_owned()]);
-    }
-    if !optimized {
-        flags.push("-Copt-level=0".to_owned());
     }
     match target.system {
         System::Glibc => {}
@@ -50,16 +47,13 @@ pub fn cross(target: Target, optimized: bool, profile: Option<&Path>) -> Result<
     if profile.is_some() {
         cargo.args(PGO_SETTINGS);
     }
-    if !optimized {
-        cargo.envs([("CARGO_PROFILE_DIST_OPT_LEVEL", "0"), ("CARGO_PROFILE_DIST_LTO", "off")]);
-    }
     let (triple, libraries) = (target.triple(), sysroot()?.join("lib/rustlib"));
     if !libraries.join(&triple).exists() {
         ensure!(libraries.join("src").exists(), "run `rustup target add {triple}` or `rustup component add rust-src`");
         cargo.arg("-Zbuild-std=std,panic_unwind").env("RUSTC_BOOTSTRAP", "1");
     }
     let versioned = if target.system == System::Glibc { format!("{triple}.{GLIBC}") } else { triple.clone() };
-    let directory = target_directory().join(if optimized { "cross" } else { "cross-unoptimized" });
+    let directory = target_directory().join("cross");
     cargo.args(SELECTION).args(["--target", &versioned, "--target-dir"]).arg(&directory);
     cargo.env("PATH", format!("{}:{}", cross_tools()?.display(), std::env::var("PATH")?));
     checked(cargo.env("MACOSX_DEPLOYMENT_TARGET", MACOS))?;

@@ -21,7 +21,8 @@ use target::{System, Target};
 
 const EXECUTABLE_BYTES_MAX: u64 = 40_000_000;
 const WHEEL_BYTES_MAX: u64 = 20_000_000;
-const USAGE: &str = "usage: cargo xtask dist [--unoptimized] [--profile-data FILE] [--target TRIPLE [--from DIRECTORY]]... | --from DIRECTORY";
+const USAGE: &str =
+    "usage: cargo xtask dist [--profile-data FILE] [--target TRIPLE [--from DIRECTORY]]... | --from DIRECTORY";
 
 pub struct Packages {
     pub platforms: Vec<PlatformPackages>,
@@ -78,8 +79,7 @@ pub fn directory() -> PathBuf {
 /// `cargo xtask dist`: replaces the packages in [`directory`].
 pub fn release(arguments: &[&str]) -> Result<()> {
     crate::tools::check(&["dist"])?;
-    let optimized = !arguments.contains(&"--unoptimized");
-    let mut arguments = Vec::from_iter(arguments.iter().copied().filter(|word| *word != "--unoptimized"));
+    let mut arguments = arguments.to_vec();
     let recorded = take_option(&mut arguments, "--profile-data");
     let mut profile = None;
     let mut builds = Vec::new();
@@ -87,18 +87,18 @@ pub fn release(arguments: &[&str]) -> Result<()> {
         for (target, from) in parse_targets(&arguments)? {
             let directory = match from {
                 Some(from) => artifacts(&["--from", from])?,
-                None if optimized && target == Target::HOST && target.system != System::MacOs => {
+                None if target == Target::HOST && target.system != System::MacOs => {
                     let profile = profile.insert(pgo::profile(recorded)?);
-                    let built = compile::cross(target, optimized, Some(profile))?;
+                    let built = compile::cross(target, Some(profile))?;
                     pgo::check_fit(profile, &built)?;
                     built
                 }
-                None => compile::cross(target, optimized, None)?,
+                None => compile::cross(target, None)?,
             };
             builds.push(Build { target, directory, is_cross: true });
         }
     } else {
-        ensure!(optimized && recorded.is_none() && matches!(arguments[..], [] | ["--from", _]), USAGE);
+        ensure!(recorded.is_none() && matches!(arguments[..], [] | ["--from", _]), USAGE);
         builds.push(Build::native(&artifacts(&arguments)?));
     }
 
@@ -120,13 +120,8 @@ pub fn release(arguments: &[&str]) -> Result<()> {
     }
     for (build, PlatformPackages { wheel, executable_bytes, .. }) in builds.iter().zip(packages.platforms) {
         println!("{executable_bytes:>10} bytes  the executable for {}", build.target.triple());
-        if optimized {
-            ensure!(
-                executable_bytes < EXECUTABLE_BYTES_MAX,
-                "the executable must be under {EXECUTABLE_BYTES_MAX} bytes"
-            );
-            ensure!(wheel.metadata()?.len() < WHEEL_BYTES_MAX, "the wheel must be under {WHEEL_BYTES_MAX} bytes");
-        }
+        ensure!(executable_bytes < EXECUTABLE_BYTES_MAX, "the executable must be under {EXECUTABLE_BYTES_MAX} bytes");
+        ensure!(wheel.metadata()?.len() < WHEEL_BYTES_MAX, "the wheel must be under {WHEEL_BYTES_MAX} bytes");
     }
     Ok(fs::write(checksums, checked(command("sha256sum").args(names).current_dir(&out))?)?)
 }

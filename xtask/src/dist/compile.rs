@@ -47,9 +47,8 @@ pub fn cross(target: Target, profile: Option<&Path>) -> Result<PathBuf> {
     if profile.is_some() {
         cargo.args(PGO_SETTINGS);
     }
-    let (triple, libraries) = (target.triple(), sysroot()?.join("lib/rustlib"));
-    if !libraries.join(&triple).exists() {
-        ensure!(libraries.join("src").exists(), "run `rustup target add {triple}` or `rustup component add rust-src`");
+    let triple = target.triple();
+    if needs_std_build(target)? {
         cargo.arg("-Zbuild-std=std,panic_unwind").env("RUSTC_BOOTSTRAP", "1");
     }
     let versioned = if target.system == System::Glibc { format!("{triple}.{GLIBC}") } else { triple.clone() };
@@ -58,6 +57,16 @@ pub fn cross(target: Target, profile: Option<&Path>) -> Result<PathBuf> {
     cargo.env("PATH", format!("{}:{}", cross_tools()?.display(), std::env::var("PATH")?));
     checked(cargo.env("MACOSX_DEPLOYMENT_TARGET", MACOS))?;
     Ok(directory.join(triple).join("dist"))
+}
+
+/// Whether rustup lacks the target's standard library. Fails if it lacks the source too.
+pub fn needs_std_build(target: Target) -> Result<bool> {
+    let (triple, libraries) = (target.triple(), sysroot()?.join("lib/rustlib"));
+    if libraries.join(&triple).exists() {
+        return Ok(false);
+    }
+    ensure!(libraries.join("src").exists(), "run `rustup target add {triple}` or `rustup component add rust-src`");
+    Ok(true)
 }
 
 /// A debug executable for this machine. It writes the man pages of targets that cannot run here.

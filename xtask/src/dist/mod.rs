@@ -84,16 +84,24 @@ pub fn release(arguments: &[&str]) -> Result<()> {
     let mut profile = None;
     let mut builds = Vec::new();
     if arguments.contains(&"--target") {
-        for (target, from) in parse_targets(&arguments)? {
-            let directory = match from {
-                Some(from) => artifacts(&["--from", from])?,
-                None if target == Target::HOST && target.system != System::MacOs => {
-                    let profile = profile.insert(pgo::profile(recorded)?);
+        let targets = parse_targets(&arguments)?;
+        // Each build takes many minutes, so what is missing is reported before the first.
+        for (target, _) in targets.iter().filter(|(_, from)| from.is_none()) {
+            compile::needs_std_build(*target)?;
+        }
+        if Target::HOST.system != System::MacOs && targets.contains(&(Target::HOST, None)) {
+            profile = Some(pgo::profile(recorded)?);
+        }
+        ensure!(profile.is_some() || recorded.is_none(), "--profile-data fits only a Linux build for this machine");
+        for (target, from) in targets {
+            let directory = match (from, &profile) {
+                (Some(from), _) => artifacts(&["--from", from])?,
+                (None, Some(profile)) if target == Target::HOST => {
                     let built = compile::cross(target, Some(profile))?;
                     pgo::check_fit(profile, &built)?;
                     built
                 }
-                None => compile::cross(target, None)?,
+                (None, _) => compile::cross(target, None)?,
             };
             builds.push(Build { target, directory, is_cross: true });
         }

@@ -7,6 +7,7 @@ import { mkdirSync, renameSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { dirname } from "node:path";
 import { after, afterEach, before, test } from "node:test";
+import { clearInterval, setInterval } from "node:timers";
 import { MARKUP, binary, click, dir, errors, fill, get, highwater, page, post, put, runCommand, see, shot, start, stop, url } from "./harness.js";
 
 const row = (name) => page.getByRole("row", { name });
@@ -187,7 +188,7 @@ test("a tenant gets a plan, an account and a key, and its usage is shown against
   await fill("Storage", "lots");
   await click("Save limits");
   await see("Storage: write a size");
-  for (const [label, value] of Object.entries({ Storage: "1.5 GiB", Queues: "2", Messages: "10,000", Schedules: "" })) await fill(label, value);
+  for (const [label, value] of Object.entries({ Storage: "1.5 GiB", Queues: "2", Messages: "10,000", Schedules: "", "Requests per second": "500" })) await fill(label, value);
   await click("Save limits");
   await see("Saved.");
   const plan = await get("/v1/plans/small");
@@ -210,6 +211,9 @@ test("a tenant gets a plan, an account and a key, and its usage is shown against
   await shot("accounts");
   await click("acme", "link");
   await page.getByRole("group", { name: "Queues" }).getByText("2 of 2").waitFor();
+  const rate = page.getByRole("group", { name: "Requests per second" });
+  await rate.getByText("0 of 500").waitFor();
+  await page.getByRole("group", { name: "Request burst" }).getByText("0 of 500").waitFor();
   await page.getByLabel("manage").check();
   await fill("Note", MARKUP);
   await click("Create key");
@@ -223,6 +227,8 @@ test("a tenant gets a plan, an account and a key, and its usage is shown against
   await click("Reinstate account");
   await button("Revoke account").waitFor();
   assert.equal(await works(), true);
+  const load = setInterval(works, 200);
+  await rate.getByText(/^[1-9] of 500/).waitFor().finally(() => clearInterval(load));
 
   await click("Sign out");
   await fill("API key", key);

@@ -8,6 +8,20 @@ import { type Account, LIMITS, LIMIT_NAMES, type Limit, type Plan, amount } from
 
 interface Usage {
   resources: { name: string; used: number | null; limit: number | null }[];
+  rates?: { name: Limit; used: number; limit: number }[];
+}
+
+interface Measure {
+  name: Limit;
+  used: number | null;
+  limit: number | null;
+}
+
+function measures(usage?: Usage): Measure[] {
+  if (!usage) return [];
+  const counts = usage.resources.map((resource) => ({ ...resource, name: `${resource.name}_max` as Limit }));
+  // During an upgrade, an older node may answer.
+  return [...counts, ...(usage.rates ?? [])];
 }
 
 const useUsage = (account: string, everyMs = 0): Loaded<Usage> => useApi<Usage>(`/v1/usage?account=${encodeURIComponent(account)}`, everyMs);
@@ -15,8 +29,8 @@ const state = (account: Account): VNode => <Badge tone={account.state === "activ
 
 function NearestLimit({ account }: { account: string }): VNode {
   const { data, error } = useUsage(account);
-  const limited = data?.resources.flatMap(({ name, used, limit }) => (used && limit !== null ? [{ label: LIMITS[`${name}_max` as Limit] ?? name, used, limit }] : []));
-  const nearest = limited?.toSorted((a, b) => b.used / b.limit - a.used / a.limit)[0];
+  const limited = measures(data).flatMap(({ name, used, limit }) => (used && limit !== null ? [{ label: LIMITS[name] ?? name, used, limit }] : []));
+  const nearest = limited.toSorted((a, b) => b.used / b.limit - a.used / a.limit)[0];
   return nearest ? <><Meter {...nearest} /> {nearest.label}</> : <>{error?.message ?? "–"}</>;
 }
 
@@ -62,10 +76,11 @@ export function AccountsPage(): VNode {
 function UsageTable({ account, plan }: { account: string; plan: Plan }): VNode {
   const usage = useUsage(account, 5000);
   const spools = useApi<{ spools: Spool[] }>(`/v1/spools?account=${encodeURIComponent(account)}`).data?.spools;
-  const measured = new Map(usage.data?.resources.map(({ name, used }) => [`${name}_max`, used]));
-  measured.set("replicas", spools ? Math.max(0, ...spools.map((spool) => spool.numReplicas)) : null);
+  const measured = new Map(measures(usage.data).map((measure) => [measure.name, measure]));
+  const copies = spools ? Math.max(0, ...spools.map((spool) => spool.numReplicas)) : null;
+  measured.set("replicas", { name: "replicas", used: copies, limit: plan.replicas });
   const rows = LIMIT_NAMES.map((name) => {
-    const [used, limit] = [measured.get(name), plan[name]];
+    const { used, limit } = measured.get(name) ?? { used: undefined, limit: plan[name] };
     return (
       <div role="group" aria-label={LIMITS[name]}>
         <div class="muted">{LIMITS[name]}</div>

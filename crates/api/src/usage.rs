@@ -54,6 +54,20 @@ pub struct Usage {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required = true))]
     pub resources: Vec<ResourceUsage>,
+    /// The rates that the plan limits.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
+    pub rates: Vec<RateUsage>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RateUsage {
+    /// The name of its limit in a plan.
+    pub name: String,
+    /// The cluster's average over five seconds. For `requests_burst`, how much of it is spent.
+    pub used: u64,
+    pub limit: u64,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -53,7 +53,9 @@ pub fn run(command: AccountCommand, nodes: &Nodes) -> Result<()> {
                 let limit = resource.limit.map_or_else(|| "none".to_owned(), |limit| limit.to_string());
                 vec![text(&resource.name), text(&resource.used), limit]
             };
-            let rows: Vec<_> = response::parse::<Usage>(&usage)?.resources.iter().map(row).collect();
+            let Usage { resources, rates, .. } = response::parse(&usage)?;
+            let mut rows: Vec<_> = resources.iter().map(row).collect();
+            rows.extend(rates.iter().map(|rate| vec![text(&rate.name), text(&rate.used), text(&rate.limit)]));
             columns(&["RESOURCE", "USED", "LIMIT"], &rows)
         }
         AccountCommand::List { target } => {

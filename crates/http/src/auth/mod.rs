@@ -9,6 +9,7 @@ mod live;
 mod open_requests;
 mod quota;
 mod rates;
+mod recent;
 pub(crate) mod restricted;
 mod throttle;
 
@@ -24,8 +25,9 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
+use highwater_api::usage::RateUsage;
 use highwater_base::Millis;
-use highwater_control::{Credential, Denied, Key, KeyId, Resource, Scope, View};
+use highwater_control::{Credential, Denied, Key, KeyId, PlanLimits, Resource, Scope, View};
 use highwater_node::api::usage::{RateLimiter, Spent};
 use highwater_node::read_budget::ClientId;
 use open_requests::{OpenRequest, OpenRequests};
@@ -165,6 +167,11 @@ impl Guard {
         }
         let usage = self.subscription_usage.lock().unwrap_or_else(PoisonError::into_inner);
         usage.get(&(account.to_owned(), resource)).copied().unwrap_or(0)
+    }
+
+    /// An account's use of the rates that its plan limits.
+    pub(crate) fn rate_usage(&self, account: &str, limits: &PlanLimits) -> Vec<RateUsage> {
+        self.rates.usage(account, limits, Instant::now())
     }
 
     /// Delays the response to a client that is rejected repeatedly.

@@ -1,8 +1,10 @@
 //! Per-account rate limits on requests and appended bytes, as two token buckets.
 
+use super::recent::Recent;
 use crate::core::limiter::{Bucket, Limiter, Quota, Refill};
 use axum::body::Body;
 use bytes::Bytes;
+use highwater_api::usage::RateUsage;
 use highwater_control::PlanLimits;
 use highwater_node::api::usage::Spent;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
@@ -21,15 +23,22 @@ struct Shared {
     epoch: Instant,
     requests: Limiter<String>,
     bytes: Limiter<String>,
+    spending: Mutex<Spending>,
+}
+
+#[derive(Debug, Default)]
+struct Spending {
     /// Usage not yet reported to the other nodes of a cluster.
-    unshared: Mutex<BTreeMap<String, Spent>>,
+    unshared: BTreeMap<String, Spent>,
+    /// Usage on all nodes.
+    recent: BTreeMap<String, Recent>,
 }
 
 impl Default for Rates {
     fn default() -> Self {
         // Only the operator creates accounts, so no key needs to be evicted.
         let (requests, bytes) = (Limiter::new(usize::MAX), Limiter::new(usize::MAX));
-        Self(Arc::new(Shared { epoch: Instant::now(), requests, bytes, unshared: Mutex::default() }))
+        Self(Arc::new(Shared { epoch: Instant::now(), requests, bytes, spending: Mutex::default() }))
     }
 }
 
@@ -50,7 +59,7 @@ impl Rates {
     }
 
     pub(super) fn take_spent(&self) -> Vec<(String, Spent)> {
-        std::mem::take(&mut *self.unshared()).into_iter().collect()
+        std::mem::take(&mut self.spending().unshared).into_iter().collect()
     }
 
     /// Counts what another node allowed. Every node's buckets then drain at the rate of the whole cluster.
@@ -61,6 +70,24 @@ impl Rates {
         if let Some(quota) = quota(limits.append_bytes_per_second, None) {
             self.0.bytes.charge(account.to_owned(), quota, spent.bytes as f64, self.millis(now));
         }
+        self.spending().recent.entry(account.to_owned()).or_default().add(self.second(now), spent);
+    }
+
+    /// The use of each rate that the plan limits. Other rates are not measured.
+    pub(super) fn usage(&self, account: &str, limits: &PlanLimits, now: Instant) -> Vec<RateUsage> {
+        let average = self.spending().recent.get(account).map(|recent| recent.per_second(self.second(now)));
+        let Spent { requests, bytes } = average.unwrap_or_default();
+        let mut usage = Vec::new();
+        let mut report = |name: &str, used, limit| usage.push(RateUsage { name: name.to_owned(), used, limit });
+        if let Some((limit, quota)) = limits.requests_per_second.zip(request_quota(limits)) {
+            report("requests_per_second", requests, limit);
+            let left = self.0.requests.charge(account.to_owned(), quota, 0.0, self.millis(now)).left;
+            report("requests_burst", quota.limit.saturating_sub(left as u64), quota.limit);
+        }
+        if let Some(limit) = limits.append_bytes_per_second {
+            report("append_bytes_per_second", bytes, limit);
+        }
+        usage
     }
 
     fn take_at(&self, account: &str, limits: &PlanLimits, writes: bool, now: Instant) -> Result<Option<Meter>, u64> {
@@ -74,7 +101,7 @@ impl Rates {
         }
         if let Some(quota) = request_quota(limits) {
             self.0.requests.take(account.to_owned(), quota, 1, now_ms).map_err(wait_s)?;
-            self.unshared().entry(account.to_owned()).or_default().requests += 1;
+            self.record(account, Spent { requests: 1, bytes: 0 }, now);
         }
         Ok(bytes.map(|quota| Meter { rates: self.clone(), account: account.to_owned(), quota, now_ms }))
     }
@@ -83,8 +110,19 @@ impl Rates {
         now.saturating_duration_since(self.0.epoch).as_millis() as u64
     }
 
-    fn unshared(&self) -> MutexGuard<'_, BTreeMap<String, Spent>> {
-        self.0.unshared.lock().unwrap_or_else(PoisonError::into_inner)
+    fn second(&self, now: Instant) -> u64 {
+        self.millis(now) / 1_000
+    }
+
+    /// Counts what this node allowed.
+    fn record(&self, account: &str, spent: Spent, now: Instant) {
+        let mut spending = self.spending();
+        *spending.unshared.entry(account.to_owned()).or_default() += spent;
+        spending.recent.entry(account.to_owned()).or_default().add(self.second(now), spent);
+    }
+
+    fn spending(&self) -> MutexGuard<'_, Spending> {
+        self.0.spending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -103,9 +141,9 @@ impl Meter {
         if body.is_end_stream() { body } else { Body::new(Metered { body, meter: self }) }
     }
 
-    fn count(&self, bytes: usize) {
+    fn count(&self, bytes: usize, now: Instant) {
         self.rates.0.bytes.charge(self.account.clone(), self.quota, bytes as f64, self.now_ms);
-        self.rates.unshared().entry(self.account.clone()).or_default().bytes += bytes as u64;
+        self.rates.record(&self.account, Spent { requests: 0, bytes: bytes as u64 }, now);
     }
 }
 
@@ -121,7 +159,7 @@ impl HttpBody for Metered {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
         if let Poll::Ready(Some(Ok(frame))) = &frame {
-            self.meter.count(frame.data_ref().map_or(0, Bytes::len));
+            self.meter.count(frame.data_ref().map_or(0, Bytes::len), Instant::now());
         }
         frame
     }
@@ -157,7 +195,7 @@ mod tests {
                 let now = start + Duration::from_millis(tick * 10);
                 if let Ok(meter) = nodes[own].take_at("a", &plan, true, now) {
                     if let Some(meter) = meter {
-                        meter.count(100);
+                        meter.count(100, now);
                     }
                     allowed += 1;
                 }
@@ -166,6 +204,12 @@ mod tests {
                 }
             }
             assert!((600..=630).contains(&allowed), "{allowed} in a minute");
+            for node in &nodes {
+                let usage = |seconds| node.usage("a", &plan, start + Duration::from_secs(seconds));
+                let RateUsage { used, limit, .. } = usage(60)[0];
+                assert!(used.abs_diff(limit) <= limit / 5, "{used} of {limit}");
+                assert!(usage(70).iter().all(|rate| rate.used == 0), "{:?}", usage(70));
+            }
         }
     }
 
@@ -174,6 +218,8 @@ mod tests {
         let (rates, start, plan) = (Rates::default(), Instant::now(), limits(Some(2), Some(4), None));
         let take = |ms| rates.take_at("a", &plan, false, start + Duration::from_millis(ms)).map(drop);
         assert_eq!((0..5).map(|_| take(0)).collect::<Vec<_>>(), [Ok(()), Ok(()), Ok(()), Ok(()), Err(1)]);
+        let burst = &rates.usage("a", &plan, start)[1];
+        assert_eq!((burst.name.as_str(), burst.used, burst.limit), ("requests_burst", 4, 4));
         assert_eq!((take(499), take(500), take(600)), (Err(1), Ok(()), Err(1)));
         let taken = (0..100).filter(|n| take(600 + n * 100).is_ok()).count();
         assert!((20..=22).contains(&taken), "{taken} in ten seconds");
@@ -184,7 +230,7 @@ mod tests {
     fn large_body_is_charged_afterwards() {
         let (rates, start, plan) = (Rates::default(), Instant::now(), limits(None, None, Some(1_000)));
         let take = |ms| rates.take_at("a", &plan, true, start + Duration::from_millis(ms));
-        take(0).expect("full").expect("a meter").count(5_000);
+        take(0).expect("full").expect("a meter").count(5_000, start);
         assert_eq!(take(0).map(drop), Err(5));
         assert_eq!(take(3_000).map(drop), Err(2));
         assert!(take(4_100).is_ok());

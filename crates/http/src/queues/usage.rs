@@ -42,18 +42,20 @@ pub(super) async fn usage(call: &mut Call<'_>, _: Empty) -> Reply<Usage> {
     let queues = call.node.routes().topology.spools.queues.get(call.account).cloned().unwrap_or_default();
     let described = call.node.describe_queues(queues.values().copied().collect()).await;
     let account = call.authority.view.account(call.account);
+    let plan = account.and_then(|account| call.authority.view.plan_of(account));
     let spools = call.node.spools(call.account).await?.len();
     let mut usage = Usage {
         spools,
         resources: if account.is_some() { resources(call, spools, queues.len()).await } else { Vec::new() },
+        rates: plan.map(|plan| call.guard().rate_usage(call.account, &plan.limits)).unwrap_or_default(),
         account: account.map(|account| account.name.clone()),
         queues: queues.len(),
         queue_bytes: queues.iter().map(|(name, spool)| Some(described.get(spool)?.get(name)?.bytes)).sum(),
         stream_bytes: account.map(|account| call.node.stored_bytes(&account.buckets)),
     };
-    if let Some(account) = account {
+    if account.is_some() {
         let used = usage.queue_bytes.zip(usage.stream_bytes).map(|(queues, streams)| queues + streams);
-        let limit = call.authority.view.plan_of(account).and_then(|plan| plan.limits.storage_bytes_max);
+        let limit = plan.and_then(|plan| plan.limits.storage_bytes_max);
         usage.resources.push(ResourceUsage { name: "storage_bytes".to_owned(), used, limit });
     }
     reply(200, usage)

@@ -16,6 +16,13 @@ pub struct Spent {
     pub bytes: u64,
 }
 
+impl std::ops::AddAssign for Spent {
+    fn add_assign(&mut self, more: Self) {
+        self.requests = self.requests.saturating_add(more.requests);
+        self.bytes = self.bytes.saturating_add(more.bytes);
+    }
+}
+
 /// A front end's rate limiter.
 pub trait RateLimiter: Send + Sync {
     /// What each account has spent on this node since the last call.

@@ -325,12 +325,14 @@ impl Log {
     }
 
     fn state(&self, run_state: RunState) -> State {
+        // A lost segment stays the newest. Otherwise the next start would take the one before for the log's end.
+        let newest_start = LogOffset { segment: self.next_number.saturating_sub(1), offset: 0 };
         State {
             identity: self.identity,
             run_state,
             boot_id: self.options.boot_id.clone(),
             first_segment: self.first_segment,
-            synced: self.flushed(),
+            synced: self.flushed().max(newest_start),
             unlisted: self.unlisted,
             owners: self.owners.iter().map(|(owner, known)| (*owner, known.state)).collect(),
         }

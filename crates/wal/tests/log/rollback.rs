@@ -113,3 +113,33 @@ fn a_corrupt_anchor_is_rewritten_as_the_version_1_fixture() {
         assert_eq!(read(&disk, Path::new(ANCHOR)), fixture);
     }
 }
+
+#[test]
+fn lost_newest_segment_is_remembered_across_restarts() {
+    for length in (0..=SEGMENT).step_by(PAGE as usize) {
+        let disk = SimDisk::new(1);
+        write(&disk, 0..9, true);
+        disk.remove(&segment_path(2)).expect("it exists");
+        disk.open(&segment_path(1), OpenMode::Write).and_then(|file| file.set_length(length)).expect("cut");
+        let restart = || {
+            let (_, recovered) = try_open(&disk).unwrap_or_else(|error| panic!("cut to {length}: {error}"));
+            assert!(!recovered.verdict(OwnerId(8)).is_intact());
+            survivors(&recovered)
+        };
+        assert_eq!(restart(), restart());
+    }
+}
+
+#[test]
+fn owner_that_starts_again_after_a_lost_segment_keeps_its_new_frames() {
+    let disk = SimDisk::new(1);
+    write(&disk, 0..9, true);
+    disk.remove(&segment_path(2)).expect("it exists");
+    let (mut log, _) = open(&disk, Rollback::Reject).expect("opens");
+    log.forget(OwnerId(8)).expect("forgotten");
+    log.close().expect("closed");
+    write(&disk, 8..9, true);
+    let (_, recovered) = open(&disk, Rollback::Reject).expect("opens");
+    assert!(recovered.verdict(OwnerId(8)).is_intact());
+    assert!(survivors(&recovered).contains(&frame(8, 1, 100)));
+}

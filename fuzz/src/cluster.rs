@@ -38,8 +38,9 @@ pub fn peer_packet(data: &[u8]) {
 
 /// A topology, or a change to one.
 pub fn cluster_topology(data: &[u8]) {
-    if topology::decode::<Topology>(data).is_ok() {
-        assert!(round_trip::<Topology>(&data[1..]).is_some());
+    if let Ok(topology) = Topology::decode(data) {
+        let encoded = topology.encode();
+        assert_eq!(Topology::decode(&encoded).expect("an encoded value decodes").encode(), encoded);
     }
     drop(topology::decode::<Change>(data));
 }

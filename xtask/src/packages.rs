@@ -52,7 +52,8 @@ pub fn install_from_git(profile: &str) -> Result<()> {
     site.check_version(&commit)?;
     let library = checked(site.command("highwater").args(["extension", "path"]))?;
     // Cargo installs no Python code, so the tests get it from the checkout.
-    checked(command("cp").args(["-R", "clients/python/highwater_db"]).arg(site.path("tests")))?;
+    let installed = site_packages(&site.path("bin/python"))?;
+    checked(command("cp").args(["-R", "clients/python/highwater_db", &installed]))?;
     site.test_python(Some(library.trim()))
 }
 
@@ -173,7 +174,6 @@ impl Site {
         let mut python = self.command("python");
         python.env("PYTHONPATH", &frameworks).envs(library.map(|path| ("HIGHWATER_EXTENSION", path)));
         if library.is_some() {
-            python.env("PYTHONPATH", format!("{frameworks}:{}", self.path("tests").display()));
             // Without the wheel there is no entry point.
             python.env("PYTEST_PLUGINS", "highwater_db._pytest_plugin");
         }

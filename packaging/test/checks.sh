@@ -117,6 +117,20 @@ JS
   expect_greeting copy.db
 }
 
+# TLS has code for each processor, and `highwater_bind` runs its handshake on the caller's stack.
+check_tls() {
+  install_tarball
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -keyout key.pem -out certificate.pem \
+    -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE 2>/dev/null
+  export HIGHWATER_URL=${url/http/https} HIGHWATER_CA_FILE=$PWD/certificate.pem
+  database=${database/http/https}
+  serve data --tls-certificate certificate.pem --tls-key key.pem
+  database_example_in_sql
+  sql "SELECT highwater_bind('other.db', '$database-other'), highwater_branch('$database', '$database-branch')"
+  highwater db restore "$database-branch" branch.db
+  expect_greeting branch.db
+}
+
 check_deb() {
   local package options=() settings=/etc/highwater/highwater.toml data=/var/lib/highwater before
   package=$(echo /packages/highwater_*_"$(dpkg --print-architecture)".deb)

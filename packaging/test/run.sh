@@ -42,7 +42,7 @@ check() {
 
 for triple; do
   bootstrap "${triple%%-*}" >"$roots/debootstrap.log"
-  for name in wheel tarball npm write; do check "$triple" $name; done
+  for name in wheel tarball npm tls write; do check "$triple" $name; done
   [[ $triple = *-musl ]] || check "$triple" deb
 done
 for triple; do check "$triple" read; done

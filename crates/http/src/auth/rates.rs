@@ -84,8 +84,11 @@ impl Rates {
             let left = self.0.requests.charge(account.to_owned(), quota, 0.0, self.millis(now)).left;
             report("requests_burst", quota.limit.saturating_sub(left as u64), quota.limit);
         }
-        if let Some(limit) = limits.append_bytes_per_second {
-            report("append_bytes_per_second", bytes, limit);
+        if let Some(quota) = quota(limits.append_bytes_per_second, None) {
+            // A large body takes the whole rate until it is paid for, which can outlast the average.
+            let is_throttled = self.0.bytes.charge(account.to_owned(), quota, 0.0, self.millis(now)).left <= 0.0;
+            let used = if is_throttled { bytes.max(quota.limit) } else { bytes };
+            report("append_bytes_per_second", used, quota.limit);
         }
         usage
     }
@@ -235,6 +238,14 @@ mod tests {
         assert_eq!(take(3_000).map(drop), Err(2));
         assert!(take(4_100).is_ok());
         assert!(rates.take_at("a", &plan, false, start).expect("a read").is_none(), "reads append nothing");
+    }
+
+    #[test]
+    fn usage_stays_at_the_limit_until_a_large_body_is_paid_for() {
+        let (rates, start, plan) = (Rates::default(), Instant::now(), limits(None, None, Some(1_000)));
+        rates.take_at("a", &plan, true, start).expect("full").expect("a meter").count(30_000, start);
+        let used = |seconds| rates.usage("a", &plan, start + Duration::from_secs(seconds))[0].used;
+        assert_eq!([0, 1, 6, 28, 30].map(used), [1_000, 6_000, 1_000, 1_000, 0]);
     }
 
     #[test]

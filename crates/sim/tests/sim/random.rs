@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 /// The default time budget.
 const SECONDS: u64 = 5;
-/// Runs within which every coverage event must have occurred.
-const COVERING_SEEDS: u64 = 500;
+/// Runs within which every coverage event must have occurred. The rarest can be absent from 500 in a row.
+const COVERING_SEEDS: u64 = 5_000;
 
 fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|value| value.parse().ok())

@@ -25,10 +25,21 @@ impl Comparison<'_> {
     #[must_use]
     pub fn conflicts_with(&self, history: &History, other: &ReplicaReport) -> bool {
         // A spool's replica may apply entries that a later epoch drops. Its protocol repairs that before the replica
-        // reaches the epoch.
-        let same_epoch = other.v3.history.last().is_some_and(|last| last.term == history.last().term);
+        // reaches the epoch, unless a control group that lost an election has issued the same epoch twice.
+        let same_epoch = other
+            .v3
+            .history
+            .last()
+            .is_some_and(|last| last.term == history.last().term || history.term_at(last.index) == Some(last.term));
         let differs = (same_epoch || !self.spool) && history.contradicts(&other.v3.history);
         (differs || other.v3.conflicts.contains(&self.id)) && !active(Bug::UncheckedHistory)
+    }
+
+    /// Whether another replica has applied entries of the epoch that this one leads, beyond the end of this log. They
+    /// are from another primary of the same epoch.
+    #[must_use]
+    pub fn is_ahead_of_primary(&self, epoch: u64, last_lsn: u64, other: &ReplicaReport) -> bool {
+        self.spool && other.v3.history.last().is_some_and(|last| last.term == epoch && last.index > last_lsn)
     }
 
     /// Whether a majority of the voters agree with each other and conflict with this replica.
@@ -65,6 +76,35 @@ mod tests {
             peers.admit(node, 1, Some(NodeReport { replicas: [(0, replica)].into(), ..NodeReport::default() }), 0);
         }
         Comparison { partition: 0, spool: false, id: ReplicaId(1), peers: &peers }.is_outvoted(&ids(conflicts[0]))
+    }
+
+    /// The history of entries with these epochs and contents, from LSN 2 on.
+    fn history(entries: &[(u64, &str)]) -> History {
+        let mut history = History::new(1, 1);
+        for (lsn, (epoch, record)) in (2..).zip(entries) {
+            history.apply(lsn, *epoch, record.as_bytes());
+        }
+        history
+    }
+
+    #[test]
+    fn an_epoch_that_was_issued_twice_is_a_conflict() {
+        let comparison = Comparison { partition: 0, spool: true, id: ReplicaId(1), peers: &Peers::default() };
+        let report = |entries| {
+            let mut report = ReplicaReport::default();
+            report.v3.history = history(entries).summary();
+            report
+        };
+        let own = history(&[(2, ""), (2, "a"), (2, "b"), (3, ""), (4, "")]);
+        let other = report(&[(2, ""), (2, "x")]);
+        assert!(comparison.conflicts_with(&own, &other));
+        assert!(!comparison.conflicts_with(&own, &report(&[(2, ""), (2, "a")])), "it only lags");
+        let inherited = report(&[(2, ""), (2, "a"), (2, "b"), (2, "c")]);
+        assert!(!comparison.conflicts_with(&own, &inherited), "the protocol repairs a dropped tail");
+
+        assert!(comparison.is_ahead_of_primary(2, 2, &other));
+        assert!(!comparison.is_ahead_of_primary(2, 3, &other));
+        assert!(!comparison.is_ahead_of_primary(3, 2, &other));
     }
 
     #[test]

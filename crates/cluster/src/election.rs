@@ -29,7 +29,8 @@ const CONTROL_ELECTION_MS: u64 = 3_000;
 /// How long an election that could end waits for further replicas that are up.
 const STRAGGLER_MS: u64 = 500;
 
-/// How long it waits for the successor of a handover. The handover is abandoned if another replica is elected.
+/// How long it waits for a replica that should win: the successor of a handover, or one that has applied more than any
+/// sealed log holds. A handover is abandoned if another replica is elected.
 const SUCCESSOR_MS: u64 = 3_000;
 
 /// How soon after one election an impaired primary may be deposed. It can win again, if no other replica has its
@@ -194,18 +195,24 @@ impl SpoolView<'_> {
             return Some(Decision::Reset);
         }
 
-        // The last primary's log holds every acknowledged write, so it is enough alone.
         let returned = sealed.iter().copied().find(|copy| Some(copy.id) == self.previous_primary());
+        let is_rolled_back = returned.is_some_and(|previous| self.is_rolled_back(previous, &sealed));
         let seals = sealed.len() + if active(Bug::EmptyCopyVotes) { lost } else { 0 };
-        let is_safe = is_first || returned.is_some() || seals >= spool.seals_needed() || active(Bug::TooFewSeals);
-        if !is_safe && !self.accepts_loss(&sealed) {
+        let has_quorum = is_first || seals >= spool.seals_needed() || active(Bug::TooFewSeals);
+        // The last primary's log holds every acknowledged write, so it is enough alone. Once rolled back it proves
+        // nothing, but still counts for the quorum: the spool must work with as many nodes down as it promises.
+        let is_safe = if is_rolled_back { seals > spool.seals_needed() } else { has_quorum || returned.is_some() };
+        if !is_safe && !has_quorum && !self.accepts_loss(&sealed) {
             return None;
         }
-        let winner = match returned {
+        let furthest = self.most_up_to_date(&sealed)?;
+        let winner = match returned.filter(|previous| previous.sealed == furthest.sealed) {
             Some(previous) => self.successor_of(previous, &sealed).unwrap_or(previous),
-            None => self.most_up_to_date(&sealed)?,
+            None => furthest,
         };
-        let (_, lsn) = winner.sealed?;
+        let (last_epoch, last_lsn) = winner.sealed?;
+        let skipped = spool.history.iter().filter(|past| past.epoch > last_epoch);
+        let lsn = skipped.map(|past| past.lsn).fold(last_lsn, u64::min);
         let lease_end = if returned.is_some() || spool.replicas == 1 { 0 } else { timers.lease_end };
         let elected = Elected {
             epoch: spool.epoch,
@@ -223,6 +230,13 @@ impl SpoolView<'_> {
         self.spool.history.last().map(|last| last.primary)
     }
 
+    /// Whether the previous primary provably lacks entries that it had synced: ones that it inherited or committed.
+    fn is_rolled_back(&self, previous: &ReplicaReport, sealed: &[&ReplicaReport]) -> bool {
+        let Some((election, (_, lsn))) = self.spool.history.last().zip(previous.sealed) else { return false };
+        let mut followers = sealed.iter().filter(|copy| copy.sealed.is_some_and(|(epoch, _)| epoch == election.epoch));
+        lsn < election.lsn || followers.any(|copy| lsn < copy.commit)
+    }
+
     /// Whether a replica cannot come back: its node runs without it, or is no longer one of the spool's.
     fn is_lost(&self, id: ReplicaId) -> bool {
         self.live(id).is_none() && (self.peers.is_up(id.node()) || !self.spool.nodes.contains(&id.node()))
@@ -237,7 +251,9 @@ impl SpoolView<'_> {
         };
         let mut successors = live.iter().filter_map(|copy| self.live(copy.successor?));
         let awaits_successor = successors.any(|successor| sealed.iter().all(|copy| copy.id != successor.id));
-        let wait_ms = if awaits_successor { SUCCESSOR_MS } else { STRAGGLER_MS };
+        let longest = sealed.iter().filter_map(|copy| copy.sealed).map(|(_, lsn)| lsn).max();
+        let awaits_longer_log = live.iter().any(|copy| Some(copy.commit) > longest && !self.is_unable(copy.id));
+        let wait_ms = if awaits_successor || awaits_longer_log { SUCCESSOR_MS } else { STRAGGLER_MS };
         sealed.len() < expected && self.now < self.timers.epoch_at + wait_ms
     }
 
@@ -267,11 +283,14 @@ impl SpoolView<'_> {
 
     /// The replica with the highest epoch and LSN. The fitter node wins a tie, and then the preferred one.
     fn most_up_to_date<'r>(&self, sealed: &[&'r ReplicaReport]) -> Option<&'r ReplicaReport> {
+        let last_elected = self.spool.history.last().map_or(0, |last| last.epoch);
         sealed.iter().copied().max_by_key(|copy| {
+            // A log from an election that the control group lost may lack everything that was acknowledged since.
+            let is_known = copy.sealed.is_some_and(|(epoch, _)| epoch <= last_elected);
             let log_end = copy.sealed.map(|(epoch, lsn)| (if active(Bug::FurthestByLsn) { 0 } else { epoch }, lsn));
             let node = copy.id.node();
             let preference = self.spool.nodes.iter().position(|other| *other == node).unwrap_or(usize::MAX);
-            (log_end, Reverse(self.peers.fitness(node)), Reverse(preference))
+            (is_known, log_end, Reverse(self.peers.fitness(node)), Reverse(preference))
         })
     }
 
@@ -293,38 +312,4 @@ impl SpoolView<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::report::NodeReport;
-
-    #[test]
-    fn a_handover_waits_a_bounded_time_for_a_slow_successor() {
-        let old = ReplicaId(1);
-        let new = ReplicaId(2);
-        let history = vec![Elected { epoch: 1, primary: old, ..Elected::default() }];
-        let spool =
-            Spool { replicas: 2, nodes: vec![2, 1], copies: vec![old, new], epoch: 2, history, ..Spool::default() };
-        let winner = |now, sealed| {
-            let mut peers = Peers::default();
-            for (id, sealed, successor) in [(old, Some((1, 3)), Some(new)), (new, sealed, None)] {
-                let replicas =
-                    [(0, ReplicaReport { id, term: 2, sealed, successor, ..ReplicaReport::default() })].into();
-                peers.admit(id.node(), 1, Some(NodeReport { replicas, ..NodeReport::default() }), now);
-            }
-            let view = SpoolView {
-                spool: &spool,
-                is_growing: false,
-                partition: 0,
-                peers: &peers,
-                timers: Timers::default(),
-                now,
-            };
-            let Some(Decision::Elect(elected, _)) = view.elect(Millis(0)) else { return None };
-            Some(elected.primary)
-        };
-        assert_eq!(
-            [winner(900, None), winner(900, Some((1, 3))), winner(SUCCESSOR_MS, None)],
-            [None, Some(new), Some(old)]
-        );
-    }
-}
+mod tests;

@@ -84,6 +84,12 @@ impl History {
         self.last
     }
 
+    /// The term of an applied entry, unless that is older than the oldest point.
+    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
+        let next = self.points.iter().chain([&self.last]).find(|point| point.index >= index)?;
+        (self.points.front()?.index <= index).then_some(next.term)
+    }
+
     /// The points that other replicas check, in order.
     #[must_use]
     pub fn summary(&self) -> Vec<Point> {

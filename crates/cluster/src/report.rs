@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Identifies one replica of one partition: the node in the low 16 bits, random bits above.
 ///
 /// The replicas that a single node starts with have no random bits, so their ID is the node's.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReplicaId(pub u64);
 
 impl ReplicaId {

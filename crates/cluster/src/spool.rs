@@ -43,7 +43,8 @@ pub struct Elected {
     pub primary: ReplicaId,
     /// The process that was elected. A restarted one needs a new election.
     pub process: u64,
-    /// The last LSN that the primary inherited.
+    /// The last LSN that the primary inherited. If its log skips an earlier election's epoch, at most that election's
+    /// LSN, because the two logs differ from there on.
     pub lsn: u64,
     /// When.
     pub at: Millis,
@@ -51,6 +52,17 @@ pub struct Elected {
     pub possible_loss: bool,
     /// How long the primary hands out no messages, because its predecessor's lease may still run.
     pub hold_ms: u64,
+}
+
+/// How far a replica's log goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogEnd {
+    /// The epoch of its last entry, or of any entry from `commit` on.
+    pub epoch: u64,
+    /// The LSN of its last entry.
+    pub lsn: u64,
+    /// The last LSN that it knows to be committed.
+    pub commit: u64,
 }
 
 /// One spool.
@@ -98,6 +110,21 @@ impl Spool {
     #[must_use]
     pub fn may_have_dropped(&self, epoch: u64, lsn: u64) -> bool {
         self.history.iter().any(|past| past.possible_loss && past.epoch > epoch && past.lsn < lsn)
+    }
+
+    /// Whether an election dropped committed entries of a log that ends in `epoch` and is committed up to `commit`.
+    /// Unless that election accepted loss, it counted a replica whose disk was rolled back.
+    #[must_use]
+    pub fn dropped_committed(&self, epoch: u64, commit: u64) -> bool {
+        self.history.iter().any(|past| past.epoch > epoch && past.lsn < commit)
+    }
+
+    /// Whether a replica with this log must be kept for the operator before it is replaced or removed.
+    #[must_use]
+    pub fn may_lack_writes_of(&self, LogEnd { epoch, lsn, commit }: LogEnd) -> bool {
+        // The history no longer reaches back that far, or the control group lost that election. LSN 1 holds no write.
+        let is_unknown = commit > 1 && self.history.iter().all(|past| past.epoch != epoch);
+        is_unknown || self.dropped_committed(epoch, commit) || self.may_have_dropped(epoch, lsn)
     }
 
     /// Whether a primary inherited a log that ended here. It applies such entries before they are confirmed.

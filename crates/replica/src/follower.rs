@@ -5,7 +5,7 @@ use crate::log::Log;
 use crate::message::{Append, Body, EntryId};
 use highwater_consensus::Entry;
 
-#[derive(Default)]
+#[derive(Default, Clone, Hash)]
 pub(crate) struct Follower {
     /// The LSN up to which the log is known to equal the primary's.
     matched: Option<u64>,
@@ -13,9 +13,8 @@ pub(crate) struct Follower {
     pub inherited: Option<EntryId>,
     /// The primary's log begins after this LSN.
     compacted: Option<u64>,
-    /// The latest epoch whose election may have lost writes, according to the primary.
-    lossy_epoch: u64,
-    /// Whether an election gave up the end of this log. `None` until this node knows the election of this epoch.
+    /// Whether an election may have dropped acknowledged writes of this log. `None` until this node knows the election
+    /// of this epoch.
     pub is_tail_dropped: Option<bool>,
     /// The log differs from the primary's and cannot be truncated to a common entry.
     diverged: bool,
@@ -35,8 +34,8 @@ impl Follower {
         match self.is_tail_dropped {
             Some(true) if self.matched < Some(last.lsn) => self.diverge(log, true),
             // Wait for the history. The primary repeats its notice with each heartbeat.
-            None if last.epoch < self.lossy_epoch => {}
-            _ => self.compacted = self.compacted.max(Some(lsn)),
+            None => {}
+            Some(_) => self.compacted = self.compacted.max(Some(lsn)),
         }
     }
 
@@ -45,7 +44,6 @@ impl Follower {
         let Append { inherited, lossy_epoch, previous, commit, records } = append;
         let last = log.last();
         self.inherited = Some(inherited);
-        self.lossy_epoch = lossy_epoch;
         if self.diverged {
             return None;
         }
@@ -55,14 +53,16 @@ impl Follower {
             self.matched = self.matched.max(Some(previous.lsn));
         }
 
-        // Entries that the primary does not have may have been acknowledged only if an election accepted loss.
+        // After an election that accepted loss, even entries that are not known to be committed may be acknowledged.
         let lossy = last.epoch < lossy_epoch && self.matched < Some(last.lsn);
         let conflict = previous.lsn <= last.lsn && log.epoch(previous.lsn).is_some_and(|own| own != previous.epoch);
         let visible_conflict = conflict && previous.lsn <= log.visible;
         let applied_too_much = self.matched.is_none() && (log.visible > inherited.lsn || visible_conflict);
         let has_lost_tail = lossy && (conflict || last.lsn > inherited.lsn);
         if applied_too_much || has_lost_tail {
-            self.diverge(log, lossy);
+            // Otherwise only the history shows whether the applied entries were committed, so wait for that.
+            let holds_lost_writes = lossy || self.is_tail_dropped?;
+            self.diverge(log, holds_lost_writes);
             return None;
         }
 
@@ -86,14 +86,14 @@ impl Follower {
             matched = lsn;
         }
         self.matched = Some(matched);
-        log.visible = log.visible.max(commit.min(matched));
+        log.commit_to(commit.min(matched));
         Some(Body::Confirm(matched))
     }
 
-    fn diverge(&mut self, log: &mut Log, lossy: bool) {
+    fn diverge(&mut self, log: &mut Log, holds_lost_writes: bool) {
         self.diverged = true;
-        self.holds_lost_writes = lossy;
-        if lossy {
+        self.holds_lost_writes = holds_lost_writes;
+        if holds_lost_writes {
             // Apply the tail, so that the checkpoint that is kept for the operator holds all of it.
             log.visible = log.last().lsn;
         }

@@ -6,11 +6,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// A batch that was submitted for storage and is not durable yet.
+#[derive(Clone)]
 pub(crate) struct PendingBatch {
     pub number: u64,
     pub last_lsn: u64,
 }
 
+#[derive(Clone)]
 pub(crate) struct Log {
     pub applied: EntryId,
     /// The entries after `applied`.
@@ -18,6 +20,8 @@ pub(crate) struct Log {
     pub archive: Arc<dyn Archive>,
     /// Entries up to this LSN may be applied, and so can no longer be truncated.
     pub visible: u64,
+    /// The last LSN that is known to be committed. Inherited entries, and a tail that is kept, are visible without that.
+    pub commit: u64,
     /// The last LSN that was submitted for storage.
     pub submitted: u64,
     pub durable: u64,
@@ -27,6 +31,11 @@ pub(crate) struct Log {
 impl Log {
     pub fn last(&self) -> EntryId {
         self.entries.back().map_or(self.applied, |entry| EntryId { epoch: entry.term, lsn: entry.index })
+    }
+
+    pub fn commit_to(&mut self, lsn: u64) {
+        self.commit = self.commit.max(lsn);
+        self.visible = self.visible.max(lsn);
     }
 
     fn in_memory(&self, lsn: u64) -> Option<&Entry> {

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// Identifies an entry's content and the whole log before it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct EntryId {
     pub epoch: u64,
     pub lsn: u64,
 }
 
 /// A message between a primary and another replica.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Message {
     pub(crate) epoch: u64,
     /// Rises whenever the primary goes back in the log. Rejections of earlier rounds are ignored.
@@ -19,7 +19,7 @@ pub struct Message {
     pub(crate) body: Body,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Body {
     Append(Append),
     /// The primary no longer has the entries up to this LSN.
@@ -30,7 +30,7 @@ pub(crate) enum Body {
     Reject(u64),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Append {
     /// The primary's last entry from earlier epochs.
     pub inherited: EntryId,
@@ -41,7 +41,7 @@ pub(crate) struct Append {
     pub records: Vec<Record>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Record(#[serde(with = "highwater_base::wire::bytes")] pub Bytes);
 
 impl Message {

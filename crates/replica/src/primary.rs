@@ -44,7 +44,7 @@ pub struct Directive<'a> {
 }
 
 /// What the primary knows about one other replica.
-#[derive(Default)]
+#[derive(Default, Clone, Hash)]
 struct Progress {
     sent: u64,
     confirmed: u64,
@@ -88,14 +88,14 @@ impl Progress {
 }
 
 /// A pending `numSync` that the primary has begun to require.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Hash)]
 struct RaisedSync {
     sync: usize,
     /// The last LSN that can have been acknowledged with fewer confirmations.
     since_lsn: u64,
 }
 
-#[derive(Default)]
+#[derive(Default, Clone, Hash)]
 pub(crate) struct Primary {
     /// The last entry of earlier epochs.
     pub inherited: EntryId,
@@ -321,5 +321,13 @@ impl Primary {
         let successor = self.successor?;
         let has_whole_log = self.copies.get(&successor)?.confirmed == log.applied.lsn;
         (log.entries.is_empty() && has_whole_log).then_some(successor)
+    }
+
+    /// Rounds only tell responses apart, so the model checker restarts them when no message is in flight.
+    #[cfg(test)]
+    pub fn restart_rounds(&mut self) {
+        for copy in self.copies.values_mut() {
+            copy.round = 0;
+        }
     }
 }

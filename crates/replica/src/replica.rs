@@ -12,6 +12,7 @@ use crate::message::{Append, Body, EntryId, Message};
 use crate::primary::{Directive, Primary};
 use highwater_base::NodeId;
 use highwater_base::planted::{Bug, active};
+use highwater_cluster::spool::LogEnd;
 use highwater_cluster::{ReplicaId, ReplicaReport};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_consensus::{
@@ -26,6 +27,7 @@ const HEARTBEAT_TICKS: u64 = 3;
 const HELD_RESPONSES_MAX: usize = 1_024;
 
 /// A response that may be sent once a batch is durable.
+#[derive(Clone)]
 struct HeldResponse {
     batch: u64,
     to: ReplicaId,
@@ -74,6 +76,7 @@ impl SpoolCopy {
                 entries,
                 archive,
                 visible: base.index,
+                commit: base.hard_state.commit.min(base.index),
                 submitted: last,
                 durable: last,
                 pending_batches: VecDeque::new(),
@@ -106,8 +109,9 @@ impl SpoolCopy {
         if let Some(elected) = spool.elected().filter(|elected| elected.epoch == self.promised) {
             self.leader = Some(elected.primary);
             self.successor = None;
-            let last = self.log.last();
-            self.follower.is_tail_dropped = Some(spool.may_have_dropped(last.epoch, last.lsn));
+            let EntryId { epoch, lsn } = self.log.last();
+            let end = LogEnd { epoch, lsn, commit: self.log.commit };
+            self.follower.is_tail_dropped = Some(spool.may_lack_writes_of(end));
             let same_process = elected.process == directive.process || active(Bug::ResumeEpoch);
             if elected.primary == self.id && same_process && self.primary.is_none() {
                 self.become_primary(directive.now + elected.hold_ms);
@@ -275,7 +279,7 @@ impl SpoolCopy {
         let mut ready = std::mem::take(&mut self.ready);
         if let Some(primary) = &mut self.primary {
             primary.advance_commit(&self.log);
-            self.log.visible = self.log.visible.max(primary.commit);
+            self.log.commit_to(primary.commit);
             primary.send(&self.log, self.promised, &mut self.outbox);
         }
         assert!(self.log.visible <= self.log.last().lsn, "the commit position is within the log");
@@ -294,7 +298,7 @@ impl SpoolCopy {
         let log = &mut self.log;
         let last_lsn = log.last().lsn;
         // A crash may keep the hard state and lose the entries of its batch.
-        let hard_state = HardState { term: self.promised, vote: 0, commit: log.visible.min(log.submitted) };
+        let hard_state = HardState { term: self.promised, vote: 0, commit: log.commit.min(log.submitted) };
         let entries = log.slice(log.submitted, last_lsn);
         self.batch_latest += 1;
         self.promised_submitted = self.promised;
@@ -393,7 +397,7 @@ impl SpoolCopy {
     #[must_use]
     pub fn base(&self) -> Base {
         let EntryId { epoch: term, lsn: index } = self.log.applied;
-        let hard_state = HardState { term: self.promised, vote: 0, commit: index };
+        let hard_state = HardState { term: self.promised, vote: 0, commit: self.log.commit.min(index) };
         Base { index, term, hard_state, conf_state: ConfState::lone(NodeId(self.id.0)) }
     }
 

@@ -223,11 +223,13 @@ impl Job {
         let owner = self.opener.stores.owner(self.number);
         let Some(path) = stores.current(self.number)? else { return Ok(()) };
         let index = highwater_store::verify(Arc::clone(&stores.disk), &path, owner, &mut |_| false).ok();
-        let end = index.and_then(|index| Meta::decode(index.meta).ok()).map(|meta| (meta.base.term, meta.base.index));
+        let base = index.and_then(|index| Meta::decode(index.meta).ok()).map(|meta| meta.base);
+        let end = base.as_ref().map(|base| (base.term, base.index));
+        let lost_commits = base.is_some_and(|base| spool.dropped_committed(base.term, base.hard_state.commit));
         // Files that cannot be read may hold anything.
         let (epoch, lsn) = end.unwrap_or((0, u64::MAX));
         let restarts_empty = spool.rewound && spool.copies.is_empty();
-        let has_lost_writes = lsn > 1 && (restarts_empty || spool.may_have_dropped(epoch, lsn));
+        let has_lost_writes = lsn > 1 && (restarts_empty || lost_commits || spool.may_have_dropped(epoch, lsn));
         // A replica stores its whole log before it is retired. Any other was closed by a fault, and its log may go on.
         let is_whole = end.is_some() && stores.is_retired(&path)?;
         let may_have_had_more = !is_whole && spool.may_have_dropped(epoch, u64::MAX);

@@ -177,11 +177,11 @@ impl Journal {
     }
 
     /// Call it at every tick. Returns whether the commit index should be written now: nothing was written since the
-    /// last tick, and no frame records that the last applied entry is committed.
-    pub fn tick_commit_due(&mut self) -> bool {
+    /// last tick, and no frame records that the applied entries up to `commit` are committed.
+    pub fn tick_commit_due(&mut self, commit: impl FnOnce() -> u64) -> bool {
         let is_idle = self.next == self.next_at_tick && self.next == self.durable;
         self.next_at_tick = self.next;
-        is_idle && self.applied > self.commit_stored
+        is_idle && self.applied > self.commit_stored && commit() > self.commit_stored
     }
 
     /// Notes a durable entry, which replaces those from its index on.

@@ -212,7 +212,6 @@ impl Replay {
             base.index = entry.index;
             base.term = entry.term;
         }
-        base.hard_state.commit = base.index;
         self.log = RecoveredLog::new(base);
         self.journal.next_index = None;
         Ok(())
@@ -221,7 +220,9 @@ impl Replay {
     /// Applies the whole log and makes `node` the only member, durably. For a restore or a forced recovery.
     pub fn detach(&mut self, node: NodeId, wal: &LogReader) -> Result<(), PartitionError> {
         self.apply_all()?;
-        self.log = RecoveredLog::new(Base { conf_state: ConfState::lone(node), ..self.log.base().clone() });
+        let mut base = Base { conf_state: ConfState::lone(node), ..self.log.base().clone() };
+        base.hard_state.commit = base.index;
+        self.log = RecoveredLog::new(base);
         self.replica = ReplicaId(node.0);
         self.machine.detach(node);
         self.write_checkpoint(wal)

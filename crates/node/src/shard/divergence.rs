@@ -12,7 +12,8 @@ use crate::runtime::partition::Leaving;
 use crate::runtime::stores::divergent_name;
 use highwater_base::planted::{Bug, active};
 use highwater_cluster::divergence::Comparison;
-use highwater_consensus::Batch;
+use highwater_cluster::spool::LogEnd;
+use highwater_consensus::{Batch, Role};
 use std::sync::Arc;
 
 impl<T: Token> ShardCore<T> {
@@ -32,8 +33,10 @@ impl<T: Token> ShardCore<T> {
             let comparison =
                 Comparison { partition: number, spool: stores.id(number).is_spool(), id: partition.replica, peers };
             partition.conflicts.retain(|id| id.node() != node || *id == other.id);
-            if !partition.conflicts.contains(&other.id) && comparison.conflicts_with(&partition.journal.history, other)
-            {
+            let own = partition.replication.status();
+            let differs = comparison.conflicts_with(&partition.journal.history, other)
+                || own.role == Role::Leader && comparison.is_ahead_of_primary(own.term, own.last, other);
+            if differs && !partition.conflicts.contains(&other.id) {
                 tracing::error!(
                     event = "history_mismatch",
                     group = %partition.owner,
@@ -59,7 +62,7 @@ impl<T: Token> ShardCore<T> {
             return;
         }
         for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
-            let is_due = partition.journal.tick_commit_due();
+            let is_due = partition.journal.tick_commit_due(|| partition.replication.base().hard_state.commit);
             if is_due && partition.leaving.is_none() {
                 let hard_state = Some(partition.replication.base().hard_state);
                 let batch = Batch { number: 0, hard_state, entries: Vec::new() };
@@ -69,22 +72,26 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Whether installing this snapshot would drop applied entries, other than those that an election knowingly
-    /// discarded.
+    /// Whether installing this snapshot would drop committed entries that the replica is not about to keep.
     pub(super) fn snapshot_drops_writes(&self, partition: &Partition<T>, snapshot: &Meta) -> bool {
-        let own = &partition.journal.history;
-        let last = own.last();
-        let spool = self.spool_of(partition.id.0);
-        let expected = partition.replication.holds_lost_writes()
-            || spool.is_some_and(|spool| spool.was_inherited(last.term, last.index));
-        !expected && snapshot.history().contradicts(&own.summary()) && !active(Bug::UncheckedHistory)
+        if partition.replication.holds_lost_writes() || active(Bug::UncheckedHistory) {
+            return false;
+        }
+        // A spool's primary applies the entries that it inherits before they are committed.
+        let commit = partition.replication.base().hard_state.commit;
+        let mut committed = partition.journal.history.summary();
+        committed.retain(|point| point.index <= commit);
+        let is_shorter = snapshot.base.index < commit && partition.replication.accepts_snapshot(&snapshot.base);
+        is_shorter || snapshot.history().contradicts(&committed)
     }
 
-    /// Whether a replica that is to be removed may hold writes that an election gave up.
+    /// Whether a replica that is to be removed may hold writes that an election dropped.
     pub(super) fn holds_dropped_writes(&self, number: u32) -> bool {
         let spool = self.spool_of(number);
         spool.zip(self.running(number)).is_some_and(|(spool, partition)| {
-            spool.may_have_dropped(partition.journal.history.last().term, partition.replication.status().last)
+            let base = partition.replication.base();
+            let lsn = partition.replication.status().last;
+            spool.may_lack_writes_of(LogEnd { epoch: base.term, lsn, commit: base.hard_state.commit })
         })
     }
 

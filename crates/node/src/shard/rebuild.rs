@@ -288,7 +288,8 @@ impl<T: Token> ShardCore<T> {
             diverged.filter(|partition| !partition.has_unsaved_tail()).and_then(|partition| partition.store.pin());
         let saved = diverged.is_none() || pin.is_some();
         let mut keep = self.closed_copy(number);
-        let mut state = HardState { term: meta.base.term, vote: 0, commit: meta.base.index };
+        let commit = meta.base.hard_state.commit.min(meta.base.index);
+        let mut state = HardState { term: meta.base.term, vote: 0, commit };
         match self.running(number) {
             Some(partition) if saved && partition.replication.accepts_snapshot(&meta.base) => {
                 keep = pin.map_or(Keep::Nothing, |pin| Keep::Checkpoint(Arc::new(pin), self.divergent_name(partition)));

@@ -12,7 +12,7 @@ impl SpoolCopy {
         let last = log.last();
         require!(log.applied.lsn <= self.delivered && self.delivered <= self.applicable_lsn(), "{:?}", self.status());
         require!(log.durable <= log.submitted && log.submitted <= last.lsn, "{:?}", self.status());
-        require!(log.visible <= last.lsn, "{:?}", self.status());
+        require!(log.commit <= log.visible && log.visible <= last.lsn, "{:?}", self.status());
         require!(last.lsn == log.applied.lsn + log.entries.len() as u64, "{:?}", self.status());
         require!(log.applied.epoch <= last.epoch && last.epoch <= self.promised, "{last:?} in {:?}", self.status());
         match &self.primary {

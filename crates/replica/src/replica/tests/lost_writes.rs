@@ -1,6 +1,6 @@
 //! A follower returns after the primary has compacted its log, so it cannot compare its tail with the primary's.
 
-use super::*;
+use crate::replica::*;
 use highwater_cluster::spool::Elected;
 use highwater_cluster::{Peers, Spool};
 
@@ -95,9 +95,8 @@ fn after_possible_loss_a_snapshot_waits_for_the_election_history() {
 }
 
 #[test]
-fn without_possible_loss_a_snapshot_does_not_wait_for_the_election_history() {
+fn without_possible_loss_a_snapshot_also_waits_for_the_election_history() {
     let mut copy = follower(8);
     probe(&mut copy, 0);
-    assert!(copy.needs_snapshot());
-    assert!(!copy.holds_lost_writes());
+    assert!(!copy.needs_snapshot(), "an election may have counted a rolled-back disk");
 }

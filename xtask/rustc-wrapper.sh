@@ -13,8 +13,8 @@ set -- "$@" --cap-lints=warn
 for argument; do
     [ "$argument" = --test ] || continue
     # Optimizing a test harness takes longer than it saves, and a cargo profile cannot tell it from its library.
-    # The store's tests are the exception: they generate gigabytes of data.
-    [ "$CARGO_CRATE_NAME" = store ] || set -- "$@" -C opt-level=0
+    # The exceptions are the store's tests, which generate gigabytes of data, and the model checker.
+    [ "$CARGO_CRATE_NAME" = store ] || [ "$CARGO_CRATE_NAME" = highwater_replica ] || set -- "$@" -C opt-level=0
     exec clippy-driver "$@"
 done
 

@@ -44,6 +44,7 @@ usage: cargo xtask <command>
   clients the programs on published clients, all or those whose names contain a word
   sweep   the simulators and the crash, decoder and stress tests, for much longer than in the gate
   simulate  the simulator on new seeds; words select tests by name
+  model   model-check the spool protocol within wider bounds; words select tests by name
   fuzz    [--seconds N] [TARGET...]: run each fuzz target, for 60 seconds by default
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   failover  kill, pause and disconnect the writer of a Django site; --faults N, 100 by default; --balancer haproxy
@@ -98,6 +99,7 @@ fn run() -> Result<()> {
         }
         ["sweep"] => sweep::run(),
         ["simulate", filters @ ..] => sweep::simulate(filters),
+        ["model", filters @ ..] => sweep::model(filters),
         ["fuzz", "--seconds", seconds, names @ ..] => fuzz::run(seconds, names),
         ["fuzz", names @ ..] => fuzz::run("60", names),
         ["portable"] => portable::test(),

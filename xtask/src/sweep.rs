@@ -52,6 +52,14 @@ pub fn simulate(filters: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Model-checks the spool protocol within wider bounds than the gate does.
+pub fn model(filters: &[&str]) -> Result<()> {
+    let mut tests = command("cargo");
+    tests.args(["test", "--locked", "--package", "highwater-replica", "--lib", "--", "--nocapture"]).args(filters);
+    ensure!(tests.env("HIGHWATER_MODEL_DEEP", "1").status()?.success(), "the model check failed");
+    Ok(())
+}
+
 fn lengthen(tests: &mut Command) {
     for (name, value) in LONG_RUN_VARIABLES {
         tests.env(name, std::env::var_os(name).unwrap_or_else(|| value.into()));

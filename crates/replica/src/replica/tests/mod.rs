@@ -2,5 +2,6 @@
 
 mod follower;
 mod lost_writes;
+mod model;
 mod node;
 mod primary;

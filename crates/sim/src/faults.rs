@@ -18,6 +18,9 @@ use highwater_sqlite::bind::BoundStream;
 /// The most processes that one stream's database has during a run.
 const TAKEOVERS_MAX: usize = 8;
 
+/// The mean number of processes that a run with takeovers adds, apart from its timed faults.
+const ADDED_PROCESSES: u64 = 3;
+
 /// The most free bytes that a nearly full disk has.
 const FREE_BYTES_MAX: u64 = 64 << 10;
 
@@ -89,6 +92,16 @@ impl World {
             }
             _ => self.database_fault(kind),
         }
+    }
+
+    /// Restores a database into another process at a random step. Many runs end before their first timed fault.
+    /// # Errors
+    /// An invariant violation that the restore caused.
+    pub(crate) fn sometimes_add_process(&mut self) -> Checked {
+        if self.swarm.kinds.contains(&FaultKind::Takeover) && self.random.below(self.swarm.steps) < ADDED_PROCESSES {
+            return self.database_fault(FaultKind::Takeover);
+        }
+        Ok(())
     }
 
     fn server_crash(&mut self, crash_kind: CrashKind) -> Checked {

@@ -112,6 +112,7 @@ fn run_steps(world: &mut World) -> Checked {
         if !world.step()? {
             break;
         }
+        world.sometimes_add_process()?;
     }
     begin_final_check();
     heal(world);

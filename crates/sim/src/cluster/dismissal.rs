@@ -16,6 +16,7 @@ pub(super) fn old_machines_wake_up(cluster: &mut Cluster, workload: &mut dyn Wor
     cluster.has_handshakes = true;
     grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
+    cluster.run_between(0..1_000, workload)?;
     let node = pick_victim(cluster);
     cluster.crash(node, true, FOREVER_MS);
     if cluster.chance(70) {
@@ -75,7 +76,7 @@ fn wake_up(cluster: &mut Cluster, workload: &mut dyn Workload, node: u64, old: S
     cluster.disks.insert(node, old);
     cluster.tampered.insert(node);
     cluster.schedule.after(1, Event::Start(node));
-    cluster.run_for(5_000, workload)?;
+    cluster.run_between(2_000..7_000, workload)?;
     cluster.blocked_links.clear();
     cluster.run_for(DELAY_MS, workload)?;
     for (other, process) in &cluster.up {

@@ -24,6 +24,7 @@ pub(super) fn long_outage(cluster: &mut Cluster, _: &mut dyn Workload) -> Checke
     recreate(cluster, LIFE_MS)?;
     let records = write(cluster, "before", 2)?;
 
+    cluster.run_between(0..2_000, &mut NoClients)?;
     let outage_ms = LIFE_MS + cluster.random.below(LIFE_MS);
     stop_serving(cluster, outage_ms);
     cluster.run_for(outage_ms, &mut NoClients)?;
@@ -54,11 +55,13 @@ pub(super) fn corrected_clocks(cluster: &mut Cluster, _: &mut dyn Workload) -> C
     };
     let mut records = recreate_for_a_day(cluster)?;
     let right = 1 + cluster.random.below(3);
-    for error_ms in [2 * DAY_MS, -2 * DAY_MS] {
+    let jump_ms = cluster.between(2..30) as i64 * DAY_MS;
+    cluster.run_between(0..2_000, &mut NoClients)?;
+    for error_ms in [jump_ms, -jump_ms] {
         for (_, process) in cluster.up.iter_mut().filter(|(node, _)| **node != right) {
             process.threadless.jump_clock(error_ms);
         }
-        cluster.run_for(30_000, &mut NoClients)?;
+        cluster.run_between(30_000..35_000, &mut NoClients)?;
         let tomorrow = EPOCH.plus(cluster.now() + DAY_MS.unsigned_abs());
         let follows = cluster.up.values().all(|process| (process.threadless.time() > tomorrow) == (error_ms > 0));
         hold(Invariant::TimeIsKept, follows, || format!("the time did not follow a majority's jump of {error_ms} ms"))?;
@@ -93,7 +96,7 @@ fn recreate(cluster: &mut Cluster, life_ms: u64) -> Checked {
 }
 
 fn stop_serving(cluster: &mut Cluster, outage_ms: u64) {
-    let nodes = Vec::from_iter(cluster.up.keys().copied());
+    let nodes = cluster.shuffled_nodes();
     match cluster.random.below(3) {
         0 => nodes.iter().for_each(|node| cluster.crash(*node, true, outage_ms)),
         1 => {

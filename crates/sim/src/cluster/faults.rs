@@ -1,6 +1,7 @@
 //! Fault injection for the simulated cluster, and the steps that grow it and wait for it to recover. At most one disk
 //! is lost between two healthy states.
 
+use super::leader_faults::{deposed_unaware, pause_leader, two_quick_failovers, wipe, wipe_beside_lagging};
 use super::world::{CONTROL_GROUP, Cluster, DATA, Event, PDS, STREAM_GROUPS, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, Violation};
 use highwater_base::{GroupId, Random as _};
@@ -90,7 +91,7 @@ pub(super) fn initialize(cluster: &mut Cluster, workload: &mut dyn Workload) -> 
 
 /// Grows a single node that already has data into a cluster.
 pub(super) fn grow_cluster(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    cluster.run_for(500, workload)?;
+    cluster.run_between(200..800, workload)?;
     initialize(cluster, workload)?;
     (1..cluster.size).try_for_each(|_| join(cluster, workload))?;
     if cluster.chance(50) {
@@ -102,33 +103,18 @@ pub(super) fn grow_cluster(cluster: &mut Cluster, workload: &mut dyn Workload) -
 /// Injects one major fault (of a disk, the membership or a leader) and then transient ones, and waits for recovery.
 pub(super) fn random_fault_round(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let node = pick_victim(cluster);
-    match cluster.random.below(8) {
-        0 | 1 => {
-            // Wipe a disk while one replica lags, so that it held one of only two copies of the latest writes. Often
-            // the holder of the other is then cut off.
-            let placed = cluster.up[&node].threadless.core().placement(cluster.fault_target(spool_partition(1))).voters;
-            let [holder, node, lagging] = placed.first_chunk().copied().filter(|_| cluster.chance(70)).unwrap_or([
-                pick_victim(cluster),
-                node,
-                pick_victim(cluster),
-            ]);
-            cluster.blocked_links.insert((holder, lagging));
-            cluster.run_for(1_000, workload)?;
-            cluster.note("disk wiped", node);
-            cluster.crash(node, true, 1);
-            provision(cluster, node);
-            if cluster.chance(70) {
-                isolate(cluster, holder);
-                cluster.run_for(5_000, workload)?;
-            }
-        }
+    let partition = cluster.busy_partition();
+    match cluster.draw_kind("major fault", 7) {
+        0 if cluster.chance(30) => wipe(cluster, node),
+        0 => wipe_beside_lagging(cluster, workload, partition)?,
+        1 => pause_leader(cluster, workload, partition)?,
         2 => {
-            let (old, marked) = (cluster.disks[&node].fork(node), cluster.chance(50));
-            cluster.run_for(1_500, workload)?;
+            let (old, marked) = (cluster.disks[&node].fork(cluster.random.next_u64()), cluster.chance(50));
+            cluster.run_between(200..3_000, workload)?;
             cluster.note(if marked { "disk restored" } else { "disk rolled back" }, node);
             cluster.tampered.insert(node);
             cluster.disks.insert(node, old.clone());
-            cluster.crash(node, true, 1);
+            cluster.cut_power(node, 1..500);
             if marked {
                 highwater_node::data_dir::restore_marker::mark(&old, Path::new(DATA), &mut cluster.random)
                     .expect("a stopped node");
@@ -143,7 +129,7 @@ pub(super) fn random_fault_round(cluster: &mut Cluster, workload: &mut dyn Workl
                 }
             } else {
                 // Only peers that stay up can notice it.
-                cluster.run_for(3_000, workload)?;
+                cluster.run_between(3_000..4_000, workload)?;
             }
         }
         3 => {
@@ -159,23 +145,8 @@ pub(super) fn random_fault_round(cluster: &mut Cluster, workload: &mut dyn Workl
                 numbers.iter().for_each(|number| _ = cluster.request(node, |_| Input::Corrupt(*number, file.clone())));
             }
         }
-        5 | 6 => {
-            // A leader is left with a long uncommitted tail, and returns just as its successor fails.
-            let partition = if cluster.chance(70) { spool_partition(1) } else { spool_partition(2) };
-            for duration_ms in [2_500 + cluster.random.below(8_000) * cluster.random.below(2), 3_000] {
-                let leader = cluster.leader(cluster.fault_target(partition)).unwrap_or(node);
-                cluster.blocked_links.clear();
-                isolate(cluster, leader);
-                cluster.run_for(duration_ms, workload)?;
-            }
-        }
-        _ => {
-            // A primary is deposed without learning of it, and can still reach its replicas.
-            let [control, primary] = [CONTROL_GROUP, cluster.fault_target(spool_partition(1))]
-                .map(|partition| cluster.leader(partition).unwrap_or(node));
-            cluster.blocked_links.extend([(control, primary), (primary, control)]);
-            cluster.run_for(3_500, workload)?;
-        }
+        5 => two_quick_failovers(cluster, workload, partition)?,
+        _ => deposed_unaware(cluster, workload, partition)?,
     }
     inject_transient_faults(cluster, workload)?;
     heal(cluster, workload)
@@ -259,7 +230,9 @@ pub(super) fn shut_down(cluster: &mut Cluster, workload: &mut dyn Workload, node
 }
 
 pub(super) fn cut_all_power(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    Vec::from_iter(cluster.disks.keys().copied()).into_iter().for_each(|node| cluster.crash(node, true, 10));
+    for node in cluster.shuffled_nodes() {
+        cluster.cut_power(node, 1..1_500);
+    }
     heal(cluster, workload)
 }
 

@@ -10,23 +10,24 @@ use super::world::{Cluster, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::Change;
+use std::ops::Range;
 
 const DEFAULT_SPOOL: u32 = 1;
 const USER_SPOOL: u32 = 2;
 
 /// Longer than an asynchronous spool waits for its primary.
-const OUTAGE_MS: u64 = 12_000;
+const OUTAGE_MS: Range<u64> = 10_000..14_000;
 
 pub(super) fn grow_default_spool(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.run_for(500, workload)?;
     workload.begin(cluster)?;
-    cluster.run_for(2_000, workload)?;
+    cluster.run_between(500..3_500, workload)?;
     initialize(cluster, workload)?;
     let nodes = Vec::from_iter(1..=cluster.size as u64);
     for node in &nodes[1..] {
         change_topology(cluster, workload, &Change::Join(node_info(*node)))?;
     }
-    for node in &nodes[1..] {
+    for node in cluster.shuffled(&nodes[1..]) {
         let pause_ms = cluster.random.below(2) * cluster.random.below(3_000);
         cluster.run_for(pause_ms, workload)?;
         provision(cluster, *node);
@@ -68,12 +69,13 @@ fn interrupt(cluster: &mut Cluster, workload: &mut dyn Workload, sync: usize) ->
     if let Some(primary) = cluster.leader(spool_partition(DEFAULT_SPOOL)) {
         cluster.trace.count(if at_raise { "primary lost as numSync rose" } else { "primary lost before numSync rose" });
         cluster.fault_percent = 0;
+        let outage_ms = cluster.between(OUTAGE_MS);
         if cluster.chance(50) {
             isolate(cluster, primary);
         } else {
-            cluster.crash(primary, true, OUTAGE_MS);
+            cluster.crash(primary, true, outage_ms);
         }
-        cluster.run_for(OUTAGE_MS, workload)?;
+        cluster.run_for(outage_ms, workload)?;
     }
     heal(cluster, workload)
 }

@@ -142,15 +142,15 @@ pub(super) fn compare_status_with_clients(cluster: &mut Cluster, probes: &mut Pr
     for _ in 0..EPISODES {
         let running_before = BTreeMap::from_iter(cluster.up.iter().map(|(node, process)| (*node, process.id)));
         let victim = pick_victim(cluster);
-        match cluster.random.below(4) {
-            0 => cluster.crash(victim, true, DELAY_MS + 5_000),
+        match cluster.draw_kind("outage", 4) {
+            0 => cluster.cut_power(victim, DELAY_MS + 3_500..DELAY_MS + 7_000),
             1 => isolate(cluster, victim),
             _ => {}
         }
         for _ in 0..cluster.random.below(3) {
             inject(cluster, &mut Affected::default());
         }
-        cluster.run_for(DELAY_MS + 2_000, probes)?;
+        cluster.run_between(DELAY_MS + 2_000..DELAY_MS + 3_000, probes)?;
         for (node, process) in &cluster.up {
             if running_before.get(node) == Some(&process.id) {
                 check_failures_are_named(cluster, probes, *node)?;

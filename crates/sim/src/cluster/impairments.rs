@@ -105,7 +105,7 @@ fn slow_disk(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let before = terms(cluster);
     cluster.note("disk slow", node);
     cluster.impairments.slow = Some(node);
-    cluster.run_for(HANDOVER_MS, workload)?;
+    cluster.run_between(HANDOVER_MS - 2_000..HANDOVER_MS + 2_000, workload)?;
     cluster.impairments.slow = None;
     let after = terms(cluster);
     hold(Invariant::LeadershipIsStable, after == before, || format!("terms went from {before:?} to {after:?}"))?;
@@ -139,9 +139,10 @@ fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
 }
 
 pub(super) fn inject(cluster: &mut Cluster, affected: &mut Affected) {
-    let node = pick_victim(cluster);
+    let partition = cluster.busy_partition();
+    let node = cluster.leader(partition).filter(|_| cluster.chance(50)).unwrap_or_else(|| pick_victim(cluster));
     let others = Vec::from_iter(cluster.disks.keys().copied().filter(|other| *other != node));
-    match cluster.random.below(10) {
+    match cluster.draw_kind("impairment", 10) {
         0..=2 => {
             let error = if cluster.chance(70) { JUMP_MS } else { -JUMP_MS };
             return set_wrong_clock(cluster, node, error);

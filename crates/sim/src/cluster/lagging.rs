@@ -11,7 +11,7 @@ pub(super) fn lagging_nodes(cluster: &mut Cluster, workload: &mut dyn Workload) 
     grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
     for _ in 0..ROUNDS {
-        cluster.run_for(2_000, workload)?;
+        cluster.run_between(500..3_000, workload)?;
         let leader = cluster.leader(CONTROL_GROUP).unwrap_or(1);
         let followers = Vec::from_iter(cluster.disks.keys().copied().filter(|node| *node != leader));
         let node = cluster.pick(followers).expect("a cluster has several nodes");

@@ -5,6 +5,7 @@
 
 mod dismissal;
 mod downtime;
+mod draws;
 mod failover;
 mod faults;
 mod fiber;
@@ -14,6 +15,7 @@ mod honesty;
 mod identity;
 mod impairments;
 mod lagging;
+mod leader_faults;
 mod manifests;
 mod object_store;
 mod offloading;
@@ -28,11 +30,12 @@ mod rotation;
 mod routed_calls;
 mod routing;
 mod snapshot;
+mod spool_rollback;
 mod streams;
 mod world;
 
 pub use forks::{Branches, Forks};
-pub use offsite::run_offsite;
+pub use offsite::{offsite_scenario, run_offsite};
 pub use pds_workload::Pds;
 pub use queues::Queues;
 pub use streams::Streams;
@@ -72,11 +75,11 @@ pub fn run_replacement<W: Workload + Default>(seed: u64, print: bool) -> Result<
     run_scenario::<W>(seed, print, operations::outage_after_replacement, "replacement")
 }
 
-/// Runs one seed in which a spool loses two primaries in quick succession.
+/// Runs one seed in which a spool's primary fails while its copies differ.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_failovers(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_scenario::<Queues>(seed, print, failover::two_quick_failovers, "failovers")
+    run_workload(seed, print, failover::unequal_copies, replay(seed, "cluster::failovers"))
 }
 
 /// Runs one seed in which the primary of an asynchronous spool is cut off, and must be replaced within ten seconds.
@@ -149,6 +152,13 @@ pub fn run_rollback(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<recovery::NoClients>(seed, print, recovery::unnoticed_rollback, "rollback")
 }
 
+/// Runs one seed in which a copy of a spool returns from a total outage with an older disk.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_spool_rollback(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_workload(seed, print, spool_rollback::older_disk_after_outage, replay(seed, "cluster::older_disk"))
+}
+
 /// Runs one seed in which rotations of the cluster secret overlap and are interrupted.
 /// # Errors
 /// The first invariant that broke.
@@ -213,6 +223,9 @@ fn run_workload<W: Workload + Default>(
     let (mut cluster, mut workload) = (Cluster::new(seed, print), W::default());
     workload.configure(&mut cluster);
     let result = scenario(&mut cluster, &mut workload);
+    for disk in cluster.disks.values() {
+        cluster.trace.mix(disk.trace_hash());
+    }
     let (trace, elapsed_ms) = (&cluster.trace, cluster.now());
     result.map_err(|violation| Box::new(Failure { seed, violation, lines: trace.lines(), replay }))?;
     Ok(Report {

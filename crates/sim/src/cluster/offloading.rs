@@ -42,7 +42,7 @@ pub(super) fn faulty_object_store(cluster: &mut Cluster, _: &mut dyn Workload) -
     scenario.append(24)?;
     scenario.check_recovery()?;
     for _ in 0..EPISODES {
-        match scenario.cluster.random.below(5) {
+        match scenario.cluster.draw_kind("object store fault", 5) {
             0 => scenario.outage()?,
             1 => scenario.timeouts()?,
             2 => scenario.replace_node()?,
@@ -109,7 +109,8 @@ impl Scenario<'_> {
         self.cluster.note("object store down", 0);
         self.store.lock().condition = Condition::Down;
         self.append(4)?;
-        self.wait(DELAY_MS)?;
+        let outage_ms = self.cluster.between(DELAY_MS..DELAY_MS + 5_000);
+        self.wait(outage_ms)?;
         self.check_all_list("offload_failing")?;
         let read = self.read(0)?.map(|bytes| bytes.len());
         hold(Invariant::StatusIsHonest, matches!(read, Err(ReadError::Unreachable { .. })), || {
@@ -123,7 +124,8 @@ impl Scenario<'_> {
     fn timeouts(&mut self) -> Checked {
         self.cluster.note("object store slow", 0);
         self.store.lock().condition = Condition::Slow;
-        self.append(6)?;
+        let count = self.cluster.between(3..9);
+        self.append(count as usize)?;
         if self.cluster.chance(50) {
             self.wipe_node();
         }

@@ -13,7 +13,7 @@ use std::path::Path;
 /// Changes in one run.
 const CHANGES: u32 = 3;
 
-/// How long the nodes of an outage stay down. The others must serve before they return.
+/// The least time for which the nodes of an outage stay down. The others must serve before they return.
 const OUTAGE_MS: u64 = 12_000;
 
 /// How long a replacement may take, and how often its end is checked for.
@@ -31,7 +31,7 @@ pub(super) fn operator_actions(cluster: &mut Cluster, workload: &mut dyn Workloa
         lose_zone(cluster, workload)?;
     }
     for _ in 0..if zoned { 1 } else { CHANGES } {
-        match cluster.random.below(5) {
+        match cluster.draw_kind("operation", 5) {
             0 => random_fault_round(cluster, workload)?,
             1 => change_address(cluster, workload)?,
             2 | 3 if cluster.size > 3 => lose_node(cluster, workload)?,
@@ -47,6 +47,7 @@ pub(super) fn operator_actions(cluster: &mut Cluster, workload: &mut dyn Workloa
 pub(super) fn outage_after_replacement(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
+    cluster.run_between(0..1_000, workload)?;
     begin_replacement(cluster);
     let end = cluster.now() + REPLACEMENT_MS_MAX;
     while let Some(reason) = unhealthy(cluster) {
@@ -73,7 +74,7 @@ fn replace(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
 fn change_address(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let (node, address) = (pick_victim(cluster), format!("moved-at-{}:4439", cluster.now()));
     cluster.note("address changed", node);
-    cluster.crash(node, true, 100);
+    cluster.cut_power(node, 1..2_000);
     member::set_addresses(&cluster.disks[&node], Path::new(DATA), &address, &address, &[]).expect("a stopped member");
     heal(cluster, workload)?;
     // The partitions can be healthy before the change is committed.
@@ -92,7 +93,7 @@ fn lose_node(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     change_topology(cluster, workload, &Change::SetReplaceAfter(Some(5_000)))?;
     let node = pick_victim(cluster);
     cluster.note("node lost", node);
-    cluster.crash(node, true, OUTAGE_MS + 500);
+    cluster.cut_power(node, OUTAGE_MS + 500..OUTAGE_MS + 2_000);
     cluster.run_for(OUTAGE_MS, workload)?;
     let core = cluster.up.values().next().expect("the other nodes run").threadless.core();
     let spools = core.routes().topology.spools.active().filter(|(_, spool)| spool.replicas < cluster.size);
@@ -117,7 +118,7 @@ fn lose_zone(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let mut expected = partitions_that_survive(cluster, &down);
     expected.extend(0..=CONTROL_GROUP);
     cluster.note("zone lost", lost);
-    down.iter().for_each(|node| cluster.crash(*node, true, OUTAGE_MS));
+    down.iter().for_each(|node| cluster.cut_power(*node, OUTAGE_MS..OUTAGE_MS + 1_000));
     await_leaders(cluster, workload, &expected, &down)?;
     heal(cluster, workload)
 }
@@ -130,7 +131,7 @@ fn restart_majority(cluster: &mut Cluster, workload: &mut dyn Workload) -> Check
     let expected = partitions_that_survive(cluster, &down);
     cluster.note("majority restarted", 0);
     for node in Vec::from_iter(cluster.disks.keys().copied()) {
-        cluster.crash(node, true, if down.contains(&node) { OUTAGE_MS } else { 10 });
+        cluster.cut_power(node, if down.contains(&node) { OUTAGE_MS..OUTAGE_MS + 1_000 } else { 1..200 });
     }
     await_leaders(cluster, workload, &expected, &down)?;
     heal(cluster, workload)

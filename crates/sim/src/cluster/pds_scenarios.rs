@@ -42,10 +42,10 @@ const DISORDER_MS: u64 = 600_000;
 pub(super) fn replicated(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
     grow_cluster(cluster, pds)?;
     for _ in 0..FAULT_ROUNDS {
-        match cluster.random.below(6) {
-            0 | 1 => stall_writer(cluster, pds)?,
-            2 | 3 => restore_in_cluster(cluster, pds)?,
-            4 => rolling_restart(cluster, pds)?,
+        match cluster.draw_kind("PDS fault", 3) {
+            0 => stall_writer(cluster, pds)?,
+            1 => restore_in_cluster(cluster, pds)?,
+            _ if cluster.chance(50) => rolling_restart(cluster, pds)?,
             _ => random_fault_round(cluster, pds)?,
         }
     }
@@ -87,7 +87,8 @@ fn inject(cluster: &mut Cluster, pds: &mut Pds, kind: FaultKind) -> Checked {
         FaultKind::Crash | FaultKind::PowerLoss => {
             let power = kind == FaultKind::PowerLoss;
             if cluster.chance(50) {
-                cluster.crash(1, power, 10);
+                let down_ms = cluster.between(1..20);
+                cluster.crash(1, power, down_ms);
             }
             if cluster.chance(70) {
                 crash_soon(cluster, power);
@@ -234,7 +235,7 @@ fn restore_single_node(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
 /// Restores a backup on one member, whose PDS must then replace that of the others.
 fn restore_in_cluster(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
     back_up_directory(cluster, pds)?;
-    cluster.run_for(3_000, pds)?;
+    cluster.run_between(1_000..4_000, pds)?;
     if pds.clients.backups.count() == 0 {
         return Ok(());
     }
@@ -264,13 +265,13 @@ fn stall_writer(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
     };
     cluster.note("PDS writer stalled", node);
     set_stalled(cluster, true);
-    cluster.run_for(1_000, pds)?;
+    cluster.run_between(500..1_500, pds)?;
     let mut leader = node;
     for _ in 0..4 {
         isolate(cluster, leader);
-        cluster.run_for(3_000, pds)?;
+        cluster.run_between(2_500..3_500, pds)?;
         end_faults(cluster);
-        cluster.run_for(700, pds)?;
+        cluster.run_between(500..900, pds)?;
         leader = cluster.leader(PDS).unwrap_or(leader);
         if leader == node && pds.node != node {
             cluster.note("node of a stalled writer leads again", node);
@@ -283,7 +284,7 @@ fn stall_writer(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
 
 /// Shuts every node down cleanly, one after another, as an upgrade does.
 fn rolling_restart(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
-    for node in Vec::from_iter(cluster.disks.keys().copied()) {
+    for node in cluster.shuffled_nodes() {
         shut_down(cluster, pds, node)?;
         heal(cluster, pds)?;
     }

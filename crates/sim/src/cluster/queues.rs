@@ -60,6 +60,8 @@ enum PendingRequest {
 /// The queue workload.
 #[derive(Default)]
 pub struct Queues {
+    /// The `numReplicas` and `numSync` of the first spool, if the seed is not to draw them.
+    pub(super) synchronous: Option<(usize, usize)>,
     spools: BTreeMap<u32, Spool>,
     pending: BTreeMap<u64, (u32, PendingRequest)>,
     stopped: bool,
@@ -155,11 +157,8 @@ impl Queues {
 
     /// With every replica synchronous and one cut off, a send waits and a receive does not.
     fn check_send_waits_for_replica(&mut self, cluster: &mut Cluster, spool: u32) -> Checked {
-        let primary = cluster.leader(spool_partition(spool)).unwrap_or(0);
-        let copies =
-            cluster.up.values().flat_map(|process| process.threadless.core().placement(spool_partition(spool)).voters);
-        let other = copies.filter(|node| *node != primary).max().unwrap_or(0);
-        isolate(cluster, other);
+        let (primary, followers) = cluster.replicas(spool_partition(spool));
+        isolate(cluster, followers[0]);
         let messages = &mut self.spools.entry(spool).or_default().messages;
         let number = messages.len();
         messages.push(MessageState { possible_sends: 1, ..MessageState::default() });
@@ -184,7 +183,8 @@ impl Workload for Queues {
             spools.extend([DEFAULT_SPOOL, "own"].map(|name| (name.to_owned(), 1, 0)));
         } else {
             let widest = cluster.size.min(REPLICAS_MAX);
-            let synchronous = cluster.pick(vec![(3, 1), (3, 1), (3, 2), (2, 1), (widest, widest / 2)]);
+            let synchronous =
+                self.synchronous.or_else(|| cluster.pick(vec![(3, 1), (3, 1), (3, 2), (2, 1), (widest, widest / 2)]));
             let asynchronous = cluster.pick(vec![(2, 0), (3, 0)]);
             for (replicas, sync) in synchronous.into_iter().chain(asynchronous) {
                 spools.push((format!("s{sync}"), replicas, sync));

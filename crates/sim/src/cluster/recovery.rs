@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 pub(super) const PATH: &str = "b/a";
 pub(super) const CONTENT_TYPE: &str = "application/octet-stream";
-const SPOOL: u32 = 1;
+pub(super) const SPOOL: u32 = 1;
 
 /// Longer than any run.
 const FOREVER_MS: u64 = 3_600_000;
@@ -132,25 +132,32 @@ fn mount(from: &SimDisk, to: &SimDisk, at: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
+fn draw_nodes(cluster: &mut Cluster) -> [u64; 3] {
+    cluster.shuffled_nodes().try_into().expect("three nodes")
+}
+
 /// A rebuild from a leader with a bad block, and then a recovery from two survivors of which one lags.
 pub(super) fn lost_majority(cluster: &mut Cluster, _: &mut dyn Workload) -> Checked {
     set_up(cluster)?;
-    let mut records = write(cluster, "early", 3)?;
+    let count = cluster.between(1..6);
+    let mut records = write(cluster, "early", count)?;
+    let damaged = cluster.pick(records.clone()).expect("there are records");
     if cluster.chance(50) {
-        let leader = cluster.leader(group_of(PATH, STREAM_GROUPS).0).expect("a healthy cluster");
-        corrupt(cluster, leader, &records[0])?;
-        cluster.crash(leader % 3 + 1, true, 1);
-        provision(cluster, leader % 3 + 1);
+        let (leader, followers) = cluster.replicas(group_of(PATH, STREAM_GROUPS).0);
+        corrupt(cluster, leader, &damaged)?;
+        cluster.crash(followers[0], true, 1);
+        provision(cluster, followers[0]);
         heal(cluster, &mut NoClients)?;
         check_served(cluster, &records)?;
     }
-    cluster.run_for(500, &mut NoClients)?;
-    let [own, other] = if cluster.chance(50) { [2, 3] } else { [3, 2] };
+    cluster.run_between(500..1_500, &mut NoClients)?;
+    let [own, other, _] = draw_nodes(cluster);
     if cluster.chance(30) {
-        corrupt(cluster, own, &records[0])?;
+        corrupt(cluster, own, &damaged)?;
     } else {
         cluster.crash(own, true, FOREVER_MS);
-        records.extend(write(cluster, "late", 5)?);
+        let count = cluster.between(1..9);
+        records.extend(write(cluster, "late", count)?);
     }
     (1..=3).for_each(|node| cluster.crash(node, true, FOREVER_MS));
 
@@ -173,14 +180,17 @@ pub(super) fn lost_majority(cluster: &mut Cluster, _: &mut dyn Workload) -> Chec
     check_served(cluster, &records)
 }
 
-/// Nodes 1 and 2 acknowledge writes. Node 2 is rolled back and forms a majority with node 3, and node 1 returns later.
+/// Two nodes acknowledge writes. One is rolled back and forms a majority with the third, and the other returns later.
 pub(super) fn unnoticed_rollback(cluster: &mut Cluster, _: &mut dyn Workload) -> Checked {
     set_up(cluster)?;
-    cluster.crash(3, true, FOREVER_MS);
+    let [holder, victim, lagging] = draw_nodes(cluster);
+    cluster.run_between(0..1_000, &mut NoClients)?;
+    cluster.crash(lagging, true, FOREVER_MS);
     let early = write(cluster, "early", 1)?;
-    let old = cluster.disks[&2].fork(2);
+    cluster.run_between(0..1_000, &mut NoClients)?;
+    let old = cluster.disks[&victim].fork(cluster.random.next_u64());
     // No later write carries the commit index of a single one to the disk.
-    let lost_count = if cluster.chance(50) { 1 } else { 4 };
+    let lost_count = if cluster.chance(50) { 1 } else { cluster.between(2..7) };
     if lost_count == 1 {
         cluster.trace.count("only the last write lost");
     }
@@ -189,22 +199,26 @@ pub(super) fn unnoticed_rollback(cluster: &mut Cluster, _: &mut dyn Workload) ->
     for number in (0..lost_count).rev() {
         change_topology(cluster, &mut NoClients, &Change::Spool(create(format!("lost-spool-{number}"))))?;
     }
-    cluster.run_for(1_000, &mut NoClients)?;
-    (1..=2).for_each(|node| cluster.crash(node, true, FOREVER_MS));
+    // An idle replica stores its commit index within a second.
+    cluster.run_between(1_000..2_000, &mut NoClients)?;
+    cluster.crash(holder, true, FOREVER_MS);
+    cluster.crash(victim, true, FOREVER_MS);
     old.power_loss();
-    cluster.disks.insert(2, old);
-    cluster.note("rolled back unnoticed", 2);
+    cluster.disks.insert(victim, old);
+    cluster.note("rolled back unnoticed", victim);
     cluster.tampered.extend(1..=3);
-    // Wait for the packets in flight: one from node 1 would reveal the rollback, and node 2 would drop its replicas.
-    cluster.run_for(1_000, &mut NoClients)?;
-    (2..=3).for_each(|node| cluster.schedule.after(1, Event::Start(node)));
+    // Wait for the packets in flight: one from the holder would reveal the rollback to the victim.
+    cluster.run_between(1_000..5_000, &mut NoClients)?;
+    for node in [victim, lagging] {
+        cluster.schedule.after(cluster.random.below(1_000), Event::Start(node));
+    }
     // Fewer or more entries than were lost.
     let count = 1 + cluster.random.below(8);
     let later = write(cluster, "later", count)?;
-    cluster.schedule.after(1, Event::Start(1));
+    cluster.schedule.after(cluster.random.below(2_000), Event::Start(holder));
     let healed = heal(cluster, &mut NoClients);
 
-    let files = cluster.disks[&1].files();
+    let files = cluster.disks[&holder].files();
     let kept = |owner: &str, record: &[u8]| {
         let prefix = format!("{DATA}/divergent/{owner}-");
         files.iter().any(|(path, bytes)| path.to_string_lossy().starts_with(&prefix) && contains(bytes, record))

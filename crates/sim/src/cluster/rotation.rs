@@ -38,7 +38,7 @@ pub(super) fn rotate_secrets(cluster: &mut Cluster, workload: &mut dyn Workload)
                 rotations.remove(index);
             }
             check_connected(cluster)?;
-            cluster.run_for(20, workload)?;
+            cluster.run_between(1..40, workload)?;
         }
         if cluster.chance(25) {
             heal(cluster, workload)?;
@@ -85,7 +85,7 @@ fn apply_step(cluster: &mut Cluster, node: u64, step: RotationStep, loses_power:
     let result = step.take(&disk, Path::new(DATA), &mut member);
     if loses_power {
         cluster.trace.count("power cut in a rotation");
-        cluster.crash(node, true, 10);
+        cluster.cut_power(node, 1..200);
     }
     result.is_ok()
 }

@@ -142,6 +142,8 @@ pub struct Cluster {
     /// Whether a packet needs a handshake, which a replaced or removed machine fails.
     pub(super) has_handshakes: bool,
     pub(super) size: usize,
+    /// What [`Self::draw_kind`] has yet to return, for each choice.
+    pub(super) unused_kinds: BTreeMap<&'static str, Vec<u64>>,
     token: u64,
     /// The token that [`Self::call`] waits for, and its response.
     awaited: Option<(u64, Option<Answer>)>,
@@ -174,6 +176,7 @@ impl Cluster {
             has_handshakes: false,
             tampered,
             size,
+            unused_kinds: BTreeMap::new(),
             token: 0,
             awaited: None,
             leaders,
@@ -183,14 +186,6 @@ impl Cluster {
 
     pub(super) fn now(&self) -> u64 {
         self.schedule.now_ms()
-    }
-
-    pub(super) fn chance(&mut self, percent: u64) -> bool {
-        self.random.below(100) < percent
-    }
-
-    pub(super) fn pick<T>(&mut self, mut items: Vec<T>) -> Option<T> {
-        (!items.is_empty()).then(|| items.swap_remove(self.random.below(items.len() as u64) as usize))
     }
 
     pub(super) fn note(&mut self, what: &'static str, node: u64) {
@@ -215,11 +210,6 @@ impl Cluster {
     pub(super) fn next_token(&mut self) -> u64 {
         self.token += 1;
         self.token
-    }
-
-    /// The partition at which to aim a fault that is meant for a spool: the PDS, if the run has one.
-    pub(super) fn fault_target(&self, partition: u32) -> u32 {
-        if self.pds.options.is_some() && partition > CONTROL_GROUP { PDS } else { partition }
     }
 
     /// A restore of a single node begins a new history, in which terms repeat.
@@ -405,7 +395,8 @@ impl Cluster {
         if self.disks[&node].stopped() {
             self.trace.count("crash in a disk operation");
             // A single node's runs are short.
-            self.crash(node, self.disk_stop_is_power_loss, if self.size == 1 { 10 } else { 300 });
+            let down_ms = self.between(1..if self.size == 1 { 20 } else { 600 });
+            self.crash(node, self.disk_stop_is_power_loss, down_ms);
             return Ok(());
         }
         if self.failing.contains(&node) && process.threadless.failed().is_some() {

@@ -69,6 +69,8 @@ struct World {
     spool: Spool,
     /// Every fourth seed has one.
     backup: Option<Backup>,
+    /// Of this many requests, one is delayed and one loses its response.
+    requests_per_fault: usize,
     sites: Vec<Site>,
     /// Requests that timed out or lost their sender, and may still reach the queue.
     late: Vec<Vec<Job>>,
@@ -110,6 +112,7 @@ impl World {
             stream: vec![Rc::default()],
             spool: Spool::new(),
             backup: seed.is_multiple_of(4).then(Backup::default),
+            requests_per_fault: 0,
             sites: Vec::new(),
             late: Vec::new(),
             last_job: 0,
@@ -118,6 +121,7 @@ impl World {
             marked: BTreeSet::new(),
             acked: BTreeSet::new(),
         };
+        world.requests_per_fault = 3 + world.pick(8);
         world.sites = vec![world.restore_site(), world.restore_site()];
         world
     }
@@ -298,7 +302,7 @@ impl World {
     fn finish_send(&mut self, site_id: usize, batch: Batch, jobs: Vec<Job>, with_faults: bool) -> Checked {
         let queue = jobs[0].0.queue.clone();
         let cause = |text: &str, rejected| Cause { code: String::new(), text: text.to_owned(), rejected };
-        let result = match if with_faults { self.pick(8) } else { usize::MAX } {
+        let result = match if with_faults { self.pick(self.requests_per_fault) } else { usize::MAX } {
             0 => {
                 self.late.push(jobs);
                 Err(cause("the request is delayed", false))

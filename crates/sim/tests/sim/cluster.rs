@@ -3,22 +3,16 @@
 //! A *coverage event* is a situation that the runs must reach, such as a power cut. `HIGHWATER_SIM_CLUSTER_SEEDS` sets
 //! how many seeds run, and `HIGHWATER_SIM_CLUSTER_SEED` replays one.
 
-use crate::planted::search;
-use crate::worlds::{Run, parse_corpus};
+use crate::determinism::assert_reproduced;
+use crate::planted::assert_detected;
+use crate::scenarios::*;
+use crate::worlds::parse_corpus;
 use highwater_base::planted::Bug;
-use highwater_sim::Invariant::{self, *};
-use highwater_sim::cluster::{
-    Branches, Forks, Queues, Streams, run, run_dismissal, run_failovers, run_growth, run_impaired, run_isolation,
-    run_offloading, run_operations, run_recovery, run_replacement, run_rollback, run_rotation, run_routing,
-};
+use highwater_sim::Invariant::*;
 use std::collections::BTreeMap;
-use std::io::Write as _;
 
 /// Seeds within which every expected coverage event must occur.
 const COVERING_SEEDS_MAX: u64 = 200;
-
-/// Seeds within which a planted bug must be found. The rarest one shows in about one seed of 200.
-const SEARCH_SEEDS_MAX: u64 = 2_000;
 
 const FAULTS: [&str; 12] = [
     "power cut",
@@ -48,65 +42,51 @@ const IMPAIRMENTS: [&str; 10] = [
     "handover checked",
 ];
 
-fn random(run: Run, seeds: u64, expected: &[&str]) {
-    explore(run, seeds, &[&FAULTS, expected].concat());
+fn random(scenario: &Scenario, expected: &[&str]) {
+    explore(scenario, &[&FAULTS, expected].concat());
 }
 
-/// Runs `seeds` seeds, and then more until every expected coverage event has occurred.
-pub fn explore(run: Run, seeds: u64, expected: &[&str]) {
-    let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let run_checked = |seed, print| run(seed, print).unwrap_or_else(|failure| panic!("{failure}"));
-    if let Some(seed) = number("HIGHWATER_SIM_CLUSTER_SEED") {
-        return println!("{:#?}", run_checked(seed, true));
+/// Runs a scenario's seeds, and then more until every expected coverage event has occurred.
+pub fn explore(scenario: &Scenario, expected: &[&str]) {
+    if let Some(seed) = env_number("HIGHWATER_SIM_CLUSTER_SEED") {
+        return println!("{:#?}", scenario.run_checked(seed, true));
     }
-    let (first, mut coverage) = (number("HIGHWATER_SIM_FIRST").unwrap_or(1), BTreeMap::<_, u64>::new());
-    let seeds = number("HIGHWATER_SIM_CLUSTER_SEEDS").unwrap_or(seeds);
-    let mut reports = Vec::new();
-    for seed in first..first + seeds.max(COVERING_SEEDS_MAX) {
+    let seeds = scenario.seeds();
+    let mut coverage = BTreeMap::<_, u64>::new();
+    for seed in seeds.start..seeds.end.max(seeds.start + COVERING_SEEDS_MAX) {
+        if seed >= seeds.end && expected.iter().all(|what| coverage.contains_key(what)) {
+            break;
+        }
         print!("{seed} ");
-        let report = run_checked(seed, false);
+        let report = scenario.run_checked(seed, false);
         for (what, times) in &report.met {
             *coverage.entry(*what).or_default() += times;
         }
-        reports.push(report);
-        if reports.len() as u64 >= seeds && expected.iter().all(|what| coverage.contains_key(what)) {
-            break;
+        if seed == seeds.start {
+            assert_reproduced(scenario, &report);
         }
     }
     println!("{coverage:?}");
     expected.iter().for_each(|what| assert!(coverage.contains_key(what), "never happened: {what}"));
-    assert_eq!(reports[0], run_checked(first, false), "one seed gives one run");
 }
 
 /// Runs each seed of a corpus file.
-pub fn replay(run: Run, corpus: &str) {
+pub fn replay(scenario: &Scenario, corpus: &str) {
     for seed in parse_corpus(corpus) {
-        run(seed, false).unwrap_or_else(|failure| panic!("{failure}"));
+        scenario.run_checked(seed, false);
     }
-}
-
-/// Enables `bug`, and checks that some seed violates an invariant in `detected_by` and passes without the bug. The
-/// search begins at `first`, a seed that is known to find the bug, to keep the test short.
-pub fn assert_detected(run: Run, bug: Bug, first: u64, detected_by: &[Invariant]) {
-    // A bug can also break other invariants, which does not show that these work.
-    let failure = search(run, bug, first..first + SEARCH_SEEDS_MAX, |broken| detected_by.contains(&broken));
-    if failure.seed > first + 10 {
-        // The harness captures `eprintln!`, and would hide this from a passing run.
-        writeln!(std::io::stderr(), "slow search: start {bug:?} at seed {}", failure.seed).expect("written");
-    }
-    run(failure.seed, false).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 #[test]
 fn downtime_expires_nothing() {
-    explore(highwater_sim::cluster::run_downtime, 3, &["power cut", "majority down", "all paused"]);
-    assert_detected(highwater_sim::cluster::run_downtime, Bug::DowntimeExpires, 1, &[DowntimeDeletesNothing]);
+    explore(DOWNTIME, &["power cut", "majority down", "all paused"]);
+    assert_detected(DOWNTIME, Bug::DowntimeExpires, &[DowntimeDeletesNothing]);
 }
 
 #[test]
 fn corrected_clocks_expire_nothing_early() {
-    explore(highwater_sim::cluster::run_corrected_clocks, 2, &[]);
-    assert_detected(highwater_sim::cluster::run_corrected_clocks, Bug::TimeNeverGoesBack, 1, &[TimeIsKept]);
+    explore(CORRECTED_CLOCKS, &[]);
+    assert_detected(CORRECTED_CLOCKS, Bug::TimeNeverGoesBack, &[TimeIsKept]);
 }
 
 #[test]
@@ -119,44 +99,43 @@ fn offloading_survives_a_faulty_object_store() {
         "replaced",
         "faults during a repair",
     ];
-    explore(run_offloading, 3, &faults);
-    assert_detected(run_offloading, Bug::HideObjectStoreFailure, 1, &[StatusIsHonest]);
-    assert_detected(run_offloading, Bug::LeakObjects, 1, &[OffloadingWastesNoSpace]);
+    explore(OFFLOADING, &faults);
+    assert_detected(OFFLOADING, Bug::HideObjectStoreFailure, &[StatusIsHonest]);
+    assert_detected(OFFLOADING, Bug::LeakObjects, &[OffloadingWastesNoSpace]);
 }
 
 #[test]
 fn dismissed_machine_stays_out() {
     let expected = ["replaced machine woke up", "drained machine woke up", "a member missed the replacement"];
-    explore(run_dismissal::<Streams>, 3, &expected);
-    explore(run_dismissal::<Queues>, 2, &[]);
-    assert_detected(run_dismissal::<Streams>, Bug::AcceptDismissedNode, 1, &[DismissedStaysOut]);
+    explore(STREAM_DISMISSAL, &expected);
+    explore(QUEUE_DISMISSAL, &[]);
+    assert_detected(STREAM_DISMISSAL, Bug::AcceptDismissedNode, &[DismissedStaysOut]);
 }
 
 #[test]
 fn status_agrees_with_clients() {
     let expected = ["requests failed for 15 s", "five replicas", "only copy destroyed", "disk stalled", "one-way link"];
-    explore(highwater_sim::cluster::run_honesty, 6, &expected);
-    assert_detected(highwater_sim::cluster::run_honesty, Bug::HideWaitingSpool, 1, &[StatusIsHonest]);
+    explore(STATUS, &expected);
+    assert_detected(STATUS, Bug::HideWaitingSpool, &[StatusIsHonest]);
 }
 
 #[test]
 fn the_corpus_breaks_no_invariant() {
-    replay(run::<Queues>, include_str!("../../corpus/spools.txt"));
-    replay(run_operations::<Queues>, include_str!("../../corpus/spool-operations.txt"));
-    replay(run_impaired::<Queues>, include_str!("../../corpus/spool-impairments.txt"));
-    replay(run_rollback, include_str!("../../corpus/rollback.txt"));
+    replay(QUEUE_FAULTS, include_str!("../../corpus/spools.txt"));
+    replay(QUEUE_OPERATIONS, include_str!("../../corpus/spool-operations.txt"));
+    replay(QUEUE_IMPAIRMENTS, include_str!("../../corpus/spool-impairments.txt"));
+    replay(ROLLBACK, include_str!("../../corpus/rollback.txt"));
 }
 
 #[test]
 fn random_faults_lose_no_acknowledged_append() {
-    random(run::<Streams>, 10, &["append acknowledged", "outcome unknown"]);
+    random(STREAM_FAULTS, &["append acknowledged", "outcome unknown"]);
 }
 
 #[test]
 fn random_faults_neither_break_nor_leak_a_fork() {
     random(
-        run::<Forks>,
-        6,
+        FORK_FAULTS,
         &["inherited bytes read", "cleanup by the sweep", "late commit rejected", "deleted source kept"],
     );
 }
@@ -164,80 +143,91 @@ fn random_faults_neither_break_nor_leak_a_fork() {
 #[test]
 fn random_faults_neither_lose_nor_leak_a_chunk() {
     let expected = ["manifest published", "whole snapshot", "stale snapshot rejected", "inherited chunk read"];
-    explore(run::<Branches>, 4, &[&expected[..], &["power cut", "process killed", "deleted source kept"]].concat());
+    explore(BRANCH_FAULTS, &[&expected[..], &["power cut", "process killed", "deleted source kept"]].concat());
 }
 
 #[test]
 fn operations_lose_no_append_and_any_majority_restarts() {
-    explore(
-        run_operations::<Streams>,
-        3,
-        &["majority restarted", "replaced", "address changed", "node lost", "zone lost"],
-    );
+    explore(STREAM_OPERATIONS, &["majority restarted", "replaced", "address changed", "node lost", "zone lost"]);
 }
 
 #[test]
 fn operations_lose_no_message_and_any_majority_restarts() {
-    explore(run_operations::<Queues>, 2, &["majority restarted"]);
+    explore(QUEUE_OPERATIONS, &["majority restarted"]);
 }
 
 #[test]
 fn replacement_survives_a_power_cut_at_its_end() {
-    explore(run_replacement::<Streams>, 2, &["majority restarted"]);
-    explore(run_replacement::<Queues>, 2, &["majority restarted"]);
+    explore(STREAM_REPLACEMENT, &["majority restarted"]);
+    explore(QUEUE_REPLACEMENT, &["majority restarted"]);
 }
 
 #[test]
 fn an_unpersisted_promotion_is_found() {
-    assert_detected(run_replacement::<Streams>, Bug::UnpersistedMembership, 1, &[MajorityServes]);
+    assert_detected(STREAM_REPLACEMENT, Bug::UnpersistedMembership, &[MajorityServes]);
 }
 
 #[test]
 fn recovery_keeps_what_any_intact_survivor_holds() {
-    explore(run_recovery, 10, &["recovered", "bad block", "bad block found"]);
+    explore(RECOVERY, &["recovered", "bad block", "bad block found"]);
 }
 
 #[test]
 fn a_recovery_that_omits_spools_is_found() {
-    assert_detected(run_recovery, Bug::RecoverOmitsSpools, 2, &[AcknowledgedIsThere]);
+    assert_detected(RECOVERY, Bug::RecoverOmitsSpools, &[AcknowledgedIsThere]);
 }
 
 #[test]
 fn rollback_in_place_keeps_the_lost_writes_for_export() {
-    explore(run_rollback, 8, &["rolled back unnoticed", "only the last write lost"]);
+    explore(ROLLBACK, &["rolled back unnoticed", "only the last write lost"]);
+}
+
+#[test]
+fn older_disk_under_a_spool_loses_no_send() {
+    let expected = [
+        "image of the primary",
+        "image of a follower",
+        "handover after the image",
+        "election after the image",
+        "outage right after an acknowledgement",
+        "outage while a follower lags",
+        "outage of an idle spool",
+        "nodes returned together",
+        "one node returned late",
+    ];
+    explore(SPOOL_ROLLBACK, &expected);
 }
 
 #[test]
 fn rotation_of_the_secret_locks_out_no_member() {
     let faults = ["two rotations at a time", "power cut in a rotation", "replaced in an unfinished rotation"];
-    explore(run_rotation, 5, &faults);
+    explore(ROTATION, &faults);
 }
 
 #[test]
 fn silent_divergence_is_found() {
-    assert_detected(run_rollback, Bug::UncheckedHistory, 1, &[LostWritesAreKept]);
+    assert_detected(ROLLBACK, Bug::UncheckedHistory, &[LostWritesAreKept]);
 }
 
 #[test]
 fn a_commit_on_a_minority_is_found() {
-    assert_detected(run::<Streams>, Bug::MinorityCommit, 1, &[AcknowledgedIsThere, ReadsAreCurrent]);
+    assert_detected(STREAM_FAULTS, Bug::MinorityCommit, &[AcknowledgedIsThere, ReadsAreCurrent]);
 }
 
 #[test]
 fn an_unsynced_vote_is_found() {
-    assert_detected(run::<Streams>, Bug::UnsyncedVote, 2, &[VotesAreDurable]);
+    assert_detected(STREAM_FAULTS, Bug::UnsyncedVote, &[VotesAreDurable]);
 }
 
 #[test]
 fn a_stale_leader_read_is_found() {
-    assert_detected(run::<Streams>, Bug::StaleLeaderRead, 7, &[ReadsAreCurrent]);
+    assert_detected(STREAM_FAULTS, Bug::StaleLeaderRead, &[ReadsAreCurrent]);
 }
 
 #[test]
 fn random_faults_keep_the_promises_of_spools() {
     random(
-        run::<Queues>,
-        10,
+        QUEUE_FAULTS,
         &["send acknowledged", "duplicate send", "stale token", "divergent tail kept", "received while a send waited"],
     );
 }
@@ -245,7 +235,7 @@ fn random_faults_keep_the_promises_of_spools() {
 #[test]
 fn growth_of_a_default_spool_loses_no_message() {
     let faults = ["random faults during growth", "primary lost before numSync rose", "primary lost as numSync rose"];
-    explore(run_growth, 8, &faults);
+    explore(GROWTH, &faults);
 }
 
 #[test]
@@ -261,81 +251,76 @@ fn routing_through_lagging_nodes_loses_no_message_and_misses_no_queue() {
         "scheduled message",
         "message expired",
     ];
-    explore(run_routing, 4, &expected);
+    explore(ROUTING, &expected);
 }
 
 #[test]
 fn routing_that_creates_a_second_queue_is_found() {
-    assert_detected(run_routing, Bug::CreateByStaleRoute, 14, &[AcknowledgedIsThere]);
+    assert_detected(ROUTING, Bug::CreateByStaleRoute, &[AcknowledgedIsThere]);
 }
 
 #[test]
 fn routing_that_trusts_an_outdated_directory_is_found() {
-    assert_detected(run_routing, Bug::TrustStaleRoute, 1, &[QueueIsFound]);
+    assert_detected(ROUTING, Bug::TrustStaleRoute, &[QueueIsFound]);
 }
 
 #[test]
 fn routing_of_a_move_by_an_outdated_directory_is_found() {
-    assert_detected(run_routing, Bug::MoveByStaleListing, 14, &[QueueIsFound, AcknowledgedIsThere, OneQueuePerName]);
+    assert_detected(ROUTING, Bug::MoveByStaleListing, &[QueueIsFound, AcknowledgedIsThere, OneQueuePerName]);
 }
 
 #[test]
 fn weakened_seal_count_is_found() {
-    assert_detected(run::<Queues>, Bug::TooFewSeals, 1, &[OneLeader, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    assert_detected(QUEUE_FAULTS, Bug::TooFewSeals, &[OneLeader, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]
 fn weakened_fencing_is_found() {
-    assert_detected(run::<Queues>, Bug::SealIgnored, 42, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
+    assert_detected(FAILOVERS, Bug::SealIgnored, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
 }
 
 #[test]
-fn failovers_in_quick_succession_lose_no_message() {
-    explore(run_failovers, 1, &["send acknowledged"]);
+fn failovers_between_unequal_copies_lose_no_message() {
+    explore(FAILOVERS, &["send acknowledged"]);
 }
 
 #[test]
 fn isolation_of_an_asynchronous_primary_ends_within_ten_seconds() {
-    explore(run_isolation, 3, &["divergent tail kept", "the primary led the control group"]);
+    explore(ISOLATION, &["divergent tail kept", "the primary led the control group"]);
 }
 
 #[test]
 fn weakened_log_comparison_is_found() {
-    assert_detected(
-        run_failovers,
-        Bug::FurthestByLsn,
-        6,
-        &[ReplicasAgree, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder],
-    );
+    assert_detected(FAILOVERS, Bug::FurthestByLsn, &[ReplicasAgree, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]
 fn weakened_copy_identity_is_found() {
-    assert_detected(run::<Queues>, Bug::EmptyCopyVotes, 93, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    assert_detected(FAILOVERS, Bug::EmptyCopyVotes, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]
 fn weakened_restart_rule_is_found() {
-    assert_detected(run::<Queues>, Bug::ResumeEpoch, 1, &[OneLeader]);
+    assert_detected(QUEUE_FAULTS, Bug::ResumeEpoch, &[OneLeader]);
 }
 
 #[test]
 fn impaired_nodes_lose_no_stream_and_give_up_their_groups() {
-    explore(run_impaired::<Streams>, 3, &IMPAIRMENTS);
+    explore(STREAM_IMPAIRMENTS, &IMPAIRMENTS);
 }
 
 #[test]
 fn impaired_nodes_lose_no_message_and_give_up_their_spools() {
-    explore(run_impaired::<Queues>, 3, &IMPAIRMENTS);
+    explore(QUEUE_IMPAIRMENTS, &IMPAIRMENTS);
 }
 
 #[test]
 fn deletion_by_a_wrong_clock_is_found() {
-    assert_detected(run_impaired::<Streams>, Bug::TrustOwnClock, 3, &[AcknowledgedIsThere, ReadsAreCurrent]);
-    assert_detected(run_impaired::<Queues>, Bug::TrustOwnClock, 4, &[AcknowledgedIsThere]);
+    assert_detected(STREAM_IMPAIRMENTS, Bug::TrustOwnClock, &[AcknowledgedIsThere, ReadsAreCurrent]);
+    assert_detected(QUEUE_IMPAIRMENTS, Bug::TrustOwnClock, &[AcknowledgedIsThere]);
 }
 
 #[test]
 fn an_impaired_node_that_keeps_its_work_is_found() {
-    assert_detected(run_impaired::<Queues>, Bug::IgnoreImpairment, 3, &[ImpairedNodeFailsOver]);
+    assert_detected(QUEUE_IMPAIRMENTS, Bug::IgnoreImpairment, &[ImpairedNodeFailsOver]);
 }

@@ -7,9 +7,9 @@ use crate::worlds::WORLDS;
 fn corpus_violates_no_invariant() {
     for world in WORLDS {
         let seeds = world.corpus();
-        assert!(!seeds.is_empty(), "{}", world.name);
+        assert!(!seeds.is_empty(), "{}", world.scenario.name);
         for seed in seeds {
-            world.run_checked(seed, false);
+            world.scenario.run_checked(seed, false);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Runs the deterministic simulator: saved seeds (the corpus), random seeds within a time budget, the same seed twice,
-//! and deliberately planted bugs that it must find.
+//! Runs the deterministic simulator: saved seeds (the corpus), random seeds within a time budget, the same seed in
+//! two processes, and deliberately planted bugs that it must find.
 
 mod cluster;
 mod corpus;
@@ -11,5 +11,6 @@ mod pds;
 mod planted;
 mod random;
 mod relay;
+mod scenarios;
 mod tenants;
 mod worlds;

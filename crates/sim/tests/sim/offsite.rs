@@ -1,9 +1,16 @@
-//! Simulates the off-site backup. A seed's remainder by twelve selects its scenario.
+//! Simulates the off-site backup. A seed's remainder selects its scenario.
 
-use crate::cluster::{assert_detected, explore};
+use crate::cluster::explore;
+use crate::planted::search;
+use crate::scenarios::OFFSITE;
 use highwater_base::planted::Bug;
-use highwater_sim::Invariant::*;
-use highwater_sim::cluster::run_offsite;
+use highwater_sim::Invariant::{self, *};
+use highwater_sim::cluster::offsite_scenario;
+
+/// Searches those seeds of the ordinary run that have the fault which the bug needs.
+fn assert_detected(scenario: &str, bug: Bug, detected_by: &[Invariant]) {
+    search(OFFSITE, bug, detected_by, |seed| offsite_scenario(seed) == scenario);
+}
 
 #[test]
 fn every_restore_point_has_the_writes_before_its_round() {
@@ -17,55 +24,55 @@ fn every_restore_point_has_the_writes_before_its_round() {
         "restore resumed",
         "corrupt object found",
     ];
-    explore(run_offsite, 12, &expected);
+    explore(OFFSITE, &expected);
 }
 
 #[test]
 fn planted_manifest_first_is_found() {
-    assert_detected(run_offsite, Bug::OffsiteManifestFirst, 2, &[BackupRestores]);
+    assert_detected("power cuts", Bug::OffsiteManifestFirst, &[BackupRestores]);
 }
 
 #[test]
 fn planted_skips_failed_round_is_found() {
-    assert_detected(run_offsite, Bug::OffsiteSkipsFailedRound, 2, &[StatusIsHonest]);
+    assert_detected("power cuts", Bug::OffsiteSkipsFailedRound, &[StatusIsHonest]);
 }
 
 #[test]
 fn planted_trusts_names_is_found() {
-    assert_detected(run_offsite, Bug::OffsiteTrustsNames, 3, &[BackupRestores]);
+    assert_detected("cluster faults", Bug::OffsiteTrustsNames, &[BackupRestores]);
 }
 
 #[test]
 fn planted_uploads_corruption_is_found() {
-    assert_detected(run_offsite, Bug::OffsiteUploadsCorruption, 9, &[BackupRestores]);
+    assert_detected("corrupt group", Bug::OffsiteUploadsCorruption, &[BackupRestores]);
 }
 
 #[test]
 fn planted_uploads_when_idle_is_found() {
-    assert_detected(run_offsite, Bug::OffsiteUploadsWhenIdle, 4, &[IdleBackupIsSilent]);
+    assert_detected("idle and outage", Bug::OffsiteUploadsWhenIdle, &[IdleBackupIsSilent]);
 }
 
 #[test]
 fn planted_skips_encryption_is_found() {
-    assert_detected(run_offsite, Bug::OffsiteSkipsEncryption, 11, &[BackupIsEncrypted]);
+    assert_detected("damaged bucket", Bug::OffsiteSkipsEncryption, &[BackupIsEncrypted]);
 }
 
 #[test]
 fn planted_trusts_bytes_is_found() {
-    assert_detected(run_offsite, Bug::OffsiteTrustsBytes, 23, &[BackupRestores]);
+    assert_detected("damaged bucket", Bug::OffsiteTrustsBytes, &[BackupRestores]);
 }
 
 #[test]
 fn planted_cleans_others_is_found() {
-    assert_detected(run_offsite, Bug::OffsiteCleansOthers, 7, &[BackupIsKept]);
+    assert_detected("second server", Bug::OffsiteCleansOthers, &[BackupIsKept]);
 }
 
 #[test]
 fn planted_trusts_clock_is_found() {
-    assert_detected(run_offsite, Bug::OffsiteTrustsClock, 5, &[BackupIsKept]);
+    assert_detected("wrong clocks", Bug::OffsiteTrustsClock, &[BackupIsKept]);
 }
 
 #[test]
 fn planted_deletes_packs_early_is_found() {
-    assert_detected(run_offsite, Bug::OffsiteDeletesPacksEarly, 10, &[BackupIsKept]);
+    assert_detected("interrupted restores", Bug::OffsiteDeletesPacksEarly, &[BackupIsKept]);
 }

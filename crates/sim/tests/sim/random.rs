@@ -4,6 +4,7 @@
 //! first seed. `HIGHWATER_SIM_SEED` replays one seed and prints its trace; `HIGHWATER_SIM_PDS_SEED` does so for the
 //! PDS.
 
+use crate::scenarios::env_number;
 use crate::worlds::{WORLDS, World};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,10 +13,6 @@ use std::time::{Duration, Instant};
 const SECONDS: u64 = 5;
 /// Runs within which every coverage event must have occurred. The rarest can be absent from 500 in a row.
 const COVERING_SEEDS: u64 = 5_000;
-
-fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|value| value.parse().ok())
-}
 
 /// A world's statistics and coverage events.
 struct Runs {
@@ -33,7 +30,7 @@ impl Runs {
 
     fn next(&mut self, first: u64) {
         let started = Instant::now();
-        let report = self.world.run_checked(first + self.seeds, false);
+        let report = self.world.scenario.run_checked(first + self.seeds, false);
         self.spent += started.elapsed();
         self.seeds += 1;
         self.events += report.events;
@@ -46,13 +43,17 @@ impl Runs {
         let (seeds, seconds) = (self.seeds, self.spent.as_secs_f64());
         println!(
             "{}: {seeds} seeds in {seconds:.1} s, {:.0} a minute; {} events: {:#?}",
-            self.world.name,
+            self.world.scenario.name,
             60.0 * seeds as f64 / seconds,
             self.events,
             self.coverage
         );
         let missing = self.missing();
-        assert!(missing.is_empty(), "in {seeds} runs of {} these never happened: {missing:?}", self.world.name);
+        assert!(
+            missing.is_empty(),
+            "in {seeds} runs of {} these never happened: {missing:?}",
+            self.world.scenario.name
+        );
     }
 
     fn missing(&self) -> Vec<&'static str> {
@@ -64,7 +65,7 @@ impl Runs {
 fn random_runs_violate_no_invariant() {
     for world in WORLDS {
         if let Some(seed) = env_number(world.seed_variable) {
-            println!("{:#?}", world.run_checked(seed, true));
+            println!("{:#?}", world.scenario.run_checked(seed, true));
             return;
         }
     }
@@ -79,8 +80,10 @@ fn random_runs_violate_no_invariant() {
         if streams_next { streams.next(first) } else { accounts.next(first) }
     }
     for runs in &mut runs {
-        // Continue past the time budget until every coverage event has occurred, so a slow machine checks no less.
-        while runs.seeds < COVERING_SEEDS && !runs.missing().is_empty() {
+        // Continue past the time budget through the ordinary seeds and every coverage event, so that a slow machine
+        // checks no less.
+        let ordinary = runs.world.scenario.seeds();
+        while ordinary.contains(&(first + runs.seeds)) || runs.seeds < COVERING_SEEDS && !runs.missing().is_empty() {
             runs.next(first);
         }
         runs.print_summary();

@@ -7,7 +7,7 @@ mod store;
 
 use super::faults::{heal, isolate, pick_victim, random_fault_round};
 use super::recovery::NoClients;
-use super::world::{Cluster, DATA};
+use super::world::{Cluster, DATA, STREAM_GROUPS};
 use super::{replay, run_workload};
 use crate::invariants::{Checked, Invariant, hold};
 use crate::run::{Failure, Report};
@@ -22,35 +22,43 @@ use store::Fault;
 
 type Scenario = fn(&mut Site<'_>) -> Checked;
 
-/// Each with its number of nodes. A seed selects one by its remainder.
-const SCENARIOS: [(usize, Scenario); 12] = [
-    (1, |site| fail_each_call(site, Fault::Refuse)),
-    (1, |site| fail_each_call(site, Fault::LoseResponse)),
-    (1, |site| fail_each_call(site, Fault::PowerCut)),
-    (3, cluster_faults),
-    (3, idle_and_outage),
-    (1, wrong_clocks),
-    (1, rolled_back_volume),
-    (1, |site| second_server(site, site.restored_disk(site.newest())?)),
-    (1, |site| second_server(site, site.cluster.disks[&1].fork(1))),
-    (1, corrupt_group),
-    (1, interrupted_restores),
-    (1, damaged_bucket),
+/// Each with its name and its number of nodes. A seed selects one by its remainder.
+const SCENARIOS: [(&str, usize, Scenario); 13] = [
+    ("refused calls", 1, |site| fail_each_call(site, Fault::Refuse)),
+    ("lost responses", 1, |site| fail_each_call(site, Fault::LoseResponse)),
+    ("power cuts", 1, |site| fail_each_call(site, Fault::PowerCut)),
+    ("cluster faults", 3, cluster_faults),
+    ("idle and outage", 3, idle_and_outage),
+    ("wrong clocks", 1, wrong_clocks),
+    ("rolled-back volume", 1, rolled_back_volume),
+    ("second server", 1, |site| second_server(site, site.restored_disk(site.newest())?)),
+    ("second server", 1, |site| second_server(site, site.cluster.disks[&1].fork(1))),
+    ("corrupt group", 1, corrupt_group),
+    ("interrupted restores", 1, interrupted_restores),
+    // Twice in a row, so that it runs with and without encryption, which also detects changed bytes.
+    ("damaged bucket", 1, damaged_bucket),
+    ("damaged bucket", 1, damaged_bucket),
 ];
 
-/// Runs one seed of the off-site backup. Every other dozen of seeds is not encrypted.
+/// The name of the scenario that [`run_offsite`] runs for a seed.
+#[must_use]
+pub fn offsite_scenario(seed: u64) -> &'static str {
+    SCENARIOS[seed as usize % SCENARIOS.len()].0
+}
+
+/// Runs one seed of the off-site backup. Odd seeds are encrypted.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_offsite(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    let (size, scenario) = SCENARIOS[seed as usize % SCENARIOS.len()];
-    let key = Key::new(&[0xff; 32]).ok().filter(|_| (seed as usize / SCENARIOS.len()).is_multiple_of(2));
+    let (_, size, scenario) = SCENARIOS[seed as usize % SCENARIOS.len()];
+    let key = Key::new(&[0xff; 32]).ok().filter(|_| !seed.is_multiple_of(2));
     let run = |cluster: &mut Cluster, _: &mut NoClients| {
         cluster.size = size;
         cluster.config.store.file_bytes_max = 128 << 10;
         shop::set_up(cluster)?;
         let mut site = Site::new(cluster, Arc::default(), key);
         site.write()?;
-        site.run_for(2_000)?;
+        site.cluster.run_between(1_000..3_000, &mut site.shop)?;
         site.catch_up()?;
         scenario(&mut site)?;
         site.check_bucket()
@@ -99,16 +107,16 @@ fn cluster_faults(site: &mut Site<'_>) -> Checked {
         site.cluster.fault_percent = 2;
         let node = pick_victim(site.cluster);
         let disk = site.cluster.disks[&node].clone();
-        match site.cluster.random.below(3) {
+        match site.cluster.draw_kind("node fault", 3) {
             0 => isolate(site.cluster, node),
-            1 => site.cluster.crash(node, true, 4_000),
+            1 => site.cluster.cut_power(node, 2_000..6_000),
             _ => disk.stop_at(disk.operations() + site.cluster.random.below(200)),
         }
         for _ in 0..8 {
             let call = site.store.state().calls + site.cluster.random.below(12);
             site.store.state().fault = site.cluster.pick(vec![(call, Fault::Refuse), (call, Fault::LoseResponse)]);
             site.step()?;
-            site.run_for(700)?;
+            site.cluster.run_between(400..1_000, &mut site.shop)?;
         }
         site.store.state().fault = None;
         site.shop.is_open = false;
@@ -120,7 +128,7 @@ fn cluster_faults(site: &mut Site<'_>) -> Checked {
     site.check_default_point()
 }
 
-/// An idle cluster is silent, although its queue logs heartbeats. Then the bucket is down for four retention periods.
+/// An idle cluster is silent, although its queue logs heartbeats. Then the bucket is down for several retention periods.
 fn idle_and_outage(site: &mut Site<'_>) -> Checked {
     // Leaders are still being balanced.
     site.run_for(20_000)?;
@@ -140,7 +148,7 @@ fn idle_and_outage(site: &mut Site<'_>) -> Checked {
     site.store.state().is_down = true;
     site.write()?;
     site.step()?;
-    for week in 1..=4 {
+    for week in 1..=site.cluster.between(3..7) {
         site.write()?;
         site.clocks.skipped_ms += 7 * DAY_MS;
         let status = site.step()?;
@@ -159,7 +167,8 @@ fn idle_and_outage(site: &mut Site<'_>) -> Checked {
 /// The cluster's time is years ahead, and then years behind. Old data still goes once it is right.
 fn wrong_clocks(site: &mut Site<'_>) -> Checked {
     let first_objects = site.store.state().objects.clone();
-    for error_days in [1_000, -1_000, 0] {
+    let [ahead, behind] = [(); 2].map(|()| site.cluster.between(400..2_000) as i64);
+    for error_days in [ahead, -behind, 0] {
         site.clocks.error_ms = error_days * DAY_MS as i64;
         site.clocks.skipped_ms += DAY_MS;
         site.step()?;
@@ -181,10 +190,11 @@ fn wrong_clocks(site: &mut Site<'_>) -> Checked {
 
 /// The node restarts on an older copy of its disk, and writes other bytes to files of the same names.
 fn rolled_back_volume(site: &mut Site<'_>) -> Checked {
-    let old = site.cluster.disks[&1].fork(1);
+    let old = site.cluster.disks[&1].fork(site.cluster.random.next_u64());
     let acknowledged = site.shop.acknowledged.clone();
     site.cluster.crash(1, true, 1);
-    site.pass_days(3)?;
+    let lost_days = site.cluster.between(1..5);
+    site.pass_days(lost_days)?;
     let last = site.newest();
     site.cluster.disks.insert(1, old);
     site.cluster.crash(1, true, 1);
@@ -222,14 +232,17 @@ fn second_server(site: &mut Site<'_>, disk: SimDisk) -> Checked {
 
 /// Blocks of one group rot while the node is down. The others' writes still arrive, and its last good copy stays.
 fn corrupt_group(site: &mut Site<'_>) -> Checked {
-    while !site.shop.acknowledged.iter().any(|item| matches!(item, Item::Order(0, _))) {
+    let group = site.cluster.random.below(STREAM_GROUPS.into()) as u32;
+    let is_in_group = |item: &Item| matches!(item, Item::Order(own, _) if *own == group);
+    while !site.shop.acknowledged.iter().any(is_in_group) {
         site.pass_days(1)?;
     }
     let good = site.shop.acknowledged.clone();
     site.cluster.crash(1, true, 1);
     site.cluster.tampered.insert(1);
     let disk = site.cluster.disks[&1].clone();
-    for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.starts_with(format!("{DATA}/store/g0"))) {
+    for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.starts_with(format!("{DATA}/store/g{group}")))
+    {
         if let Some(at) = bytes.windows(MARK.len()).rposition(|window| window == MARK) {
             disk.flip_bit(&path, at as u64).expect("the file exists");
         }
@@ -243,11 +256,12 @@ fn corrupt_group(site: &mut Site<'_>) -> Checked {
         site.clocks.skipped_ms += DAY_MS;
         status = site.step()?;
     }
-    let is_named =
-        status.as_ref().is_some_and(|status| status.error.as_ref().is_some_and(|error| error.contains("g0")));
+    let is_named = status
+        .as_ref()
+        .is_some_and(|status| status.error.as_ref().is_some_and(|error| error.contains(&format!("g{group}"))));
     hold(Invariant::StatusIsHonest, is_named, || format!("{status:?}"))?;
     let (point, items) = site.written.last().expect("a round has run");
-    let others = site.shop.acknowledged.iter().filter(|item| !matches!(item, Item::Order(0, _)));
+    let others = site.shop.acknowledged.iter().filter(|item| !is_in_group(item));
     let missing = others.chain(&good).find(|item| !items.contains(item));
     hold(Invariant::BackupRestores, point.kind == Kind::Partial && missing.is_none(), || {
         format!("{point} lacks {missing:?}")

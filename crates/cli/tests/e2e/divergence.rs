@@ -59,6 +59,50 @@ fn writes_lost_to_a_rollback_are_reported_and_can_be_exported() {
 }
 
 #[test]
+fn older_disk_under_a_spools_primary_loses_no_send() {
+    let folder = disk_folder();
+    let (lab, snapshot) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("snapshot"));
+    lab.run(1, &["spool", "create", "three", "--replicas", "3", "--sync", "1"]).ok();
+    lab.run(1, &["queue", "create", "jobs", "--spool", "three"]).ok();
+    let caught_up_primary = || {
+        lab.healthy();
+        wait_for("three equal copies", || {
+            let spool = lab.run(1, &["spool", "show", "three", "--json"]).json();
+            let equal = spool["copies"].as_array()?.iter().filter(|copy| copy["state"] == "active" && copy["lag"] == 0);
+            spool["primary"].as_u64().filter(|_| equal.count() == 3)
+        })
+    };
+    // A slow copy can pause the primary for long enough to depose it.
+    let primary = wait_for("a snapshot of the primary", || {
+        let primary = caught_up_primary();
+        drop(fs::remove_dir_all(&snapshot));
+        lab.act("pause", primary);
+        copy_folder(&lab.data(primary), &snapshot);
+        lab.act("resume", primary);
+        (caught_up_primary() == primary).then_some(primary)
+    });
+    let mut bodies = Vec::from_iter((0..20).map(|number| format!("job {number}")));
+    for body in &bodies {
+        lab.run(primary, &["queue", "send", "jobs", body]).ok();
+    }
+    caught_up_primary();
+
+    // The primary stops last and starts first, so that the others elect no successor without it.
+    let nodes = [primary, primary % 3 + 1, (primary + 1) % 3 + 1];
+    nodes.iter().rev().for_each(|node| lab.act("kill", *node));
+    copy_folder(&snapshot, &lab.data(primary));
+    nodes.iter().for_each(|node| lab.act("start", *node));
+    caught_up_primary();
+    lab.run(primary, &["queue", "send", "jobs", "later"]).ok();
+    bodies.push("later".to_owned());
+
+    let page = get(&format!("{}/v1/queues/jobs/messages?limit=100", lab.url(primary)));
+    let page: serde_json::Value = serde_json::from_str(&page).expect("JSON");
+    let messages = page["messages"].as_array().expect("a page of messages");
+    assert_eq!(Vec::from_iter(messages.iter().filter_map(|message| message["body"].as_str())), bodies);
+}
+
+#[test]
 fn a_backup_and_a_recovery_pass_over_a_corrupt_replica() {
     let folder = disk_folder();
     let lab = Lab::with(folder.path(), &[], &["--groups", "1", "--scrub-bytes-per-second", "0"]);

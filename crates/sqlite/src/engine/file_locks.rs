@@ -87,11 +87,15 @@ pub(crate) fn lock_attach(disk: &dyn Disk, layout: &Layout) -> io::Result<Arc<dy
     Ok(file)
 }
 
+const SIMULATED_PID: u32 = 1;
+
 /// Locks the database's folder exclusively.
 pub(crate) fn lock_process(disk: &dyn Disk, layout: &Layout) -> Result<Arc<dyn File>, OpenError> {
     let file = lock_folder(disk, layout, |file| file.try_lock())?;
+    // A simulated file has no identity, and its bytes must not depend on the process that runs the simulation.
+    let pid = if matches!(file.identity(), Ok(None)) { SIMULATED_PID } else { std::process::id() };
     // Only for error messages, so a full disk does not matter.
-    drop(file.set_length(0).and_then(|()| file.write_at(format!("{}\n", std::process::id()).as_bytes(), 0)));
+    drop(file.set_length(0).and_then(|()| file.write_at(format!("{pid}\n").as_bytes(), 0)));
     Ok(file)
 }
 

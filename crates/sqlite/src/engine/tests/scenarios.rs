@@ -2,13 +2,14 @@
 //! corruption and unbounded log growth.
 
 use super::host::*;
+use crate::bind::{BindOptions, bind};
 use crate::engine::{
     AppendFailed, BACKGROUND_SYNC_MS, ClaimWon, CommitShape, Engine, Layout, LogPosition, OpenError, OpenOptions,
     Refused, StopCode, StopReason, Synchronous, read_status,
 };
 use highwater_base::{Millis, Offset};
 use highwater_disk::sim::Operation;
-use highwater_disk::{Disk, OpenMode, SimDisk};
+use highwater_disk::{Disk, OpenMode, OsDisk, SimDisk};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -302,9 +303,13 @@ fn regrown_unwritten_page_is_zero() {
 
 #[test]
 fn second_owner_error_names_the_first() {
-    let disk = bound(10);
-    let first = open(&disk).expect("open");
-    match open(&disk) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (disk, path) = (Arc::new(OsDisk::new()) as Arc<dyn Disk>, folder.path().join("app.db"));
+    let new = BindOptions { page_size: PAGE as u32, auto_vacuum: 0 };
+    bind(&disk, &path, new, &stream(), &mut |_, _| ()).expect("bind");
+    let open = || Engine::open(Arc::clone(&disk), &path, options());
+    let first = open().expect("open");
+    match open() {
         Err(error @ OpenError::Busy { pid, .. }) => {
             assert_eq!(pid, std::process::id());
             assert!(error.to_string().contains(&pid.to_string()) && error.is_busy(), "{error}");
@@ -315,7 +320,7 @@ fn second_owner_error_names_the_first() {
     first.close();
     assert_eq!(first.stop_reason().map(|reason| reason.code), Some(StopCode::Closed));
     assert!(first.admit_write().is_err());
-    open(&disk).expect("free again").close();
+    open().expect("free again").close();
 }
 
 #[test]

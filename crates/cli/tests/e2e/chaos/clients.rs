@@ -33,6 +33,8 @@ pub struct Response {
     pub status: u16,
     pub body: String,
     pub next_offset: usize,
+    /// Whether a read reached the end of its stream.
+    pub is_up_to_date: bool,
     pub epoch: usize,
 }
 
@@ -114,7 +116,9 @@ impl Clients {
             let body = response.body_mut().read_to_string()?;
             let number = |name| response.headers().get(name)?.to_str().ok()?.parse().ok();
             let [next_offset, epoch] = ["Stream-Next-Offset", "Spool-Epoch"].map(|name| number(name).unwrap_or(0));
-            Ok(Response { status: response.status().as_u16(), body, next_offset, epoch, ..Response::default() })
+            let is_up_to_date = response.headers().contains_key("Stream-Up-To-Date");
+            let status = response.status().as_u16();
+            Ok(Response { status, body, next_offset, is_up_to_date, epoch, ..Response::default() })
         });
         self.requests.fetch_add(1, Relaxed);
         let response = response.unwrap_or_else(|error| Response::at(0, 0, &error.to_string()));

@@ -8,6 +8,7 @@ mod databases;
 mod disk;
 mod faults;
 mod honesty;
+mod linearizability;
 mod pds;
 mod queues;
 mod sqs;
@@ -58,6 +59,7 @@ fn check_during(folder: &Path, lab: &Lab, extras: Extras, disturb: impl FnOnce(&
     });
     println!("{}\n{}\n{}", streams.summary(), queues.summary(), databases::summary(&databases));
     let mut violations = [streams.check(), queues.check(), databases::check(&databases)].concat();
+    violations.extend(streams.check_linearizable());
     if let Some(sqs) = sqs {
         println!("{}", sqs.summary());
         violations.extend(sqs.check());

@@ -1,7 +1,9 @@
 //! Chaos workload and checker for streams. Clients append unique lines and read at acknowledged offsets. No
-//! acknowledged line may be lost, and no line may be stored twice.
+//! acknowledged line may be lost, no line may be stored twice, and each stream's history must be linearizable.
 
 use super::clients::{Clients, Outcome, Response, TEXT, below, tally};
+use super::linearizability::StreamHistory;
+use porcupine_rs::CheckResult;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
@@ -20,6 +22,8 @@ pub struct Append {
 struct Read {
     stream: usize,
     offset: usize,
+    /// Whether it promises the stream's current end. A read with the default consistency may be stale.
+    is_linearizable: bool,
     response: Response,
 }
 
@@ -79,8 +83,17 @@ fn read(clients: &Clients, client: usize, history: &Mutex<History>) {
         let edge = |last: &Append| (last.stream, last.response.next_offset - below(2) * last.line.len());
         let last = history.lock().expect("not poisoned").appends.iter().rfind(|last| last.response.ok()).map(edge);
         let Some((stream, offset)) = last else { continue };
-        let response = clients.send(client, "GET", &format!("{}?offset={offset:020}", path(stream)), &[], "");
-        history.lock().expect("not poisoned").reads.push(Read { stream, offset, response });
+        let local = format!("?offset={offset:020}");
+        let send = |method, query: &str| clients.send(client, method, &(path(stream) + query), &[], "");
+        let (is_linearizable, response) = match below(4) {
+            0 => (true, send("HEAD", "")),
+            1 => {
+                let response = send("GET", &format!("{local}&consistency=leader"));
+                (response.is_up_to_date, response)
+            }
+            _ => (false, send("GET", &local)),
+        };
+        history.lock().expect("not poisoned").reads.push(Read { stream, offset, is_linearizable, response });
     }
 }
 
@@ -99,6 +112,34 @@ impl History {
     pub fn summary(&self) -> String {
         let appends = tally(self.appends.iter().map(|append| &append.response));
         format!("streams: appends {appends}, reads {}", tally(self.reads.iter().map(|read| &read.response)))
+    }
+
+    /// Checks each stream as it was recorded, and then with one read made stale, which the checker must reject.
+    pub fn check_linearizable(&self) -> Vec<String> {
+        let mut violations = Vec::new();
+        let (mut operations, mut rejected) = (0, 0);
+        let reads = self.reads.iter().filter(|read| read.is_linearizable && read.response.ok());
+        for (stream, [content, ..]) in self.contents.iter().enumerate() {
+            let appends = self.appends.iter().filter(|append| append.stream == stream);
+            let attempts = appends.map(|append| (append.line.as_str(), &append.response));
+            let responses = reads.clone().filter(|read| read.stream == stream).map(|read| &read.response);
+            let history = StreamHistory::new(content, attempts, responses);
+            operations += history.operations();
+            violations.extend(history.violation().map(|violation| format!("stream {stream}: {violation}")));
+            match history.with_stale_read().map(|stale| stale.verdict()) {
+                Some(CheckResult::Illegal) => rejected += 1,
+                Some(verdict) => violations.push(format!("stream {stream}: a stale read got the verdict {verdict:?}")),
+                None => {}
+            }
+        }
+        if rejected == 0 {
+            violations.push("no progress: no linearizable read followed an append".to_owned());
+        }
+        println!(
+            "porcupine: {operations} operations with {} reads; {rejected} reads made stale and rejected",
+            reads.count()
+        );
+        violations
     }
 
     pub fn check(&self) -> Vec<String> {
@@ -126,7 +167,7 @@ impl History {
                 }
             }
         }
-        for read @ Read { stream, offset, response } in &self.reads {
+        for read @ Read { stream, offset, response, .. } in &self.reads {
             let rest = self.contents[*stream][0].get(*offset..).unwrap_or_default();
             if (400..500).contains(&response.status) {
                 violations.push(format!("acknowledged offset refused: {read:?}"));
@@ -149,7 +190,8 @@ fn the_checker_rejects_bad_histories() {
             let response = Response { next_offset: 2, ..Response::at(0, status, body) };
             Append { stream: 0, line: line.to_owned(), response }
         });
-        let reads = vec![Read { stream: 0, offset: 2, response: Response::at(5, status, body) }];
+        let reads =
+            vec![Read { stream: 0, offset: 2, is_linearizable: false, response: Response::at(5, status, body) }];
         History { appends: appends.into(), reads, contents: vec![contents.map(str::to_owned)] }.check().concat()
     };
     assert_eq!(check(["a\n"; 3], 200, "") + &check(["a\nc\n"; 3], 200, "c\n"), "");

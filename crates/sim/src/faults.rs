@@ -18,8 +18,8 @@ use highwater_sqlite::bind::BoundStream;
 /// The most processes that one stream's database has during a run.
 const TAKEOVERS_MAX: usize = 8;
 
-/// The mean number of processes that a run with takeovers adds, apart from its timed faults.
-const ADDED_PROCESSES: u64 = 3;
+/// The mean number of faults of a run's focus kind.
+const FOCUS_FAULTS: u64 = 4;
 
 /// The most free bytes that a nearly full disk has.
 const FREE_BYTES_MAX: u64 = 64 << 10;
@@ -53,6 +53,20 @@ impl World {
         let next_ms = 1 + self.random.below(2 * self.swarm.fault_every_ms);
         self.schedule.after(next_ms, Event::Fault);
         let kind = self.swarm.kinds[self.random.below(self.swarm.kinds.len() as u64) as usize];
+        self.inject(kind)
+    }
+
+    /// Called after each step.
+    /// # Errors
+    /// An invariant violation that the fault caused.
+    pub(crate) fn maybe_inject_focus(&mut self) -> Checked {
+        match self.swarm.focus {
+            Some(kind) if self.random.below(self.swarm.steps) < FOCUS_FAULTS => self.inject(kind),
+            _ => Ok(()),
+        }
+    }
+
+    fn inject(&mut self, kind: FaultKind) -> Checked {
         self.trace.note(self.schedule.now_ms(), format_args!("fault: {kind:?}"));
         match kind {
             FaultKind::ServerCrash => self.server_crash(CrashKind::Process),
@@ -92,16 +106,6 @@ impl World {
             }
             _ => self.database_fault(kind),
         }
-    }
-
-    /// Restores a database into another process at a random step. Many runs end before their first timed fault.
-    /// # Errors
-    /// An invariant violation that the restore caused.
-    pub(crate) fn sometimes_add_process(&mut self) -> Checked {
-        if self.swarm.kinds.contains(&FaultKind::Takeover) && self.random.below(self.swarm.steps) < ADDED_PROCESSES {
-            return self.database_fault(FaultKind::Takeover);
-        }
-        Ok(())
     }
 
     fn server_crash(&mut self, crash_kind: CrashKind) -> Checked {

@@ -112,7 +112,7 @@ fn run_steps(world: &mut World) -> Checked {
         if !world.step()? {
             break;
         }
-        world.sometimes_add_process()?;
+        world.maybe_inject_focus()?;
     }
     begin_final_check();
     heal(world);

@@ -54,6 +54,8 @@ pub struct Swarm {
     pub fault_every_ms: u64,
     /// Kinds of faults that happen.
     pub kinds: Vec<FaultKind>,
+    /// A kind that also happens at random steps, because many runs end before their first timed fault.
+    pub(crate) focus: Option<FaultKind>,
 }
 
 /// The kinds of fault, other than the network's per-message faults.
@@ -125,6 +127,8 @@ impl Swarm {
             // Give extra weight to owners that race for a stream.
             kinds.extend([FaultKind::Takeover; 6]);
         }
+        let focuses = [FaultKind::Takeover, FaultKind::Takeover, FaultKind::ServerOldFiles, FaultKind::ServerCrash];
+        let focus = focuses.get(random.below(focuses.len() as u64 + 1) as usize).copied();
         let databases = pick(&[0, 1, 1, 2], random) as usize;
         Self {
             steps: pick(&[600, 1_200, 2_400], random),
@@ -148,6 +152,7 @@ impl Swarm {
             latency_ms: pick(&[2, 20, 200], random),
             fault_every_ms: pick(&[0, 300, 1_000, 5_000], random),
             kinds,
+            focus,
         }
     }
 }

@@ -23,6 +23,9 @@ const STALL_DETECTION_MS: u64 = 3_000;
 /// Longer than the retention of messages, the dedup window and the lifetime of streams in the workloads.
 const JUMP_MS: i64 = 5 * 86_400_000;
 
+/// What a racing clock gains with each tick. It is too little to count as a jump, which would postpone expiry.
+const RACING_STEP_MS: i64 = SKEW_MS_MAX as i64 * 5 / 6;
+
 /// A little less than two WAL segments, the free space that a node needs to accept queue messages.
 const NEARLY_FULL_BYTES: u64 = 250 << 10;
 
@@ -31,6 +34,10 @@ const NEARLY_FULL_BYTES: u64 = 250 << 10;
 pub(super) struct Impairments {
     /// The one node whose system clock is wrong, and its error.
     wrong_clock: Option<(u64, i64)>,
+    /// Until when that clock races ahead.
+    races_until: u64,
+    /// The node that loses every packet with a message of the control group.
+    pub misses_control: Option<u64>,
     /// Nodes on which no sync returns.
     pub stalled: BTreeSet<u64>,
     /// The node on which syncs take seconds.
@@ -38,6 +45,13 @@ pub(super) struct Impairments {
 }
 
 impl Impairments {
+    /// Called at each tick of a node. Returns how much its clock gains, if it races.
+    pub fn race_clock(&mut self, node: u64, now: u64) -> Option<i64> {
+        let (_, error) = self.wrong_clock.as_mut().filter(|(wrong, _)| *wrong == node && now < self.races_until)?;
+        *error += RACING_STEP_MS;
+        Some(RACING_STEP_MS)
+    }
+
     pub fn clock_error(&self, node: u64) -> i64 {
         self.wrong_clock.filter(|(wrong, _)| *wrong == node).map_or(0, |(_, error)| error)
     }
@@ -143,6 +157,13 @@ pub(super) fn inject(cluster: &mut Cluster, affected: &mut Affected) {
     let node = cluster.leader(partition).filter(|_| cluster.chance(50)).unwrap_or_else(|| pick_victim(cluster));
     let others = Vec::from_iter(cluster.disks.keys().copied().filter(|other| *other != node));
     match cluster.draw_kind("impairment", 10) {
+        0..=2 if cluster.impairments.wrong_clock.is_none() && cluster.chance(75) => {
+            let leader = cluster.leader(partition).unwrap_or(node);
+            cluster.note("clock races", leader);
+            cluster.impairments.wrong_clock = Some((leader, 0));
+            cluster.impairments.races_until = cluster.now() + cluster.between(5_000..HANDOVER_MS);
+            return;
+        }
         0..=2 => {
             let error = if cluster.chance(70) { JUMP_MS } else { -JUMP_MS };
             return set_wrong_clock(cluster, node, error);

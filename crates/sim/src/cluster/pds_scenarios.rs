@@ -97,8 +97,13 @@ fn inject(cluster: &mut Cluster, pds: &mut Pds, kind: FaultKind) -> Checked {
         FaultKind::Stop => shut_down(cluster, pds, 1)?,
         FaultKind::Eio => fail_disk(cluster, 1),
         FaultKind::Full => disk.set_capacity(Some(disk.used_bytes() + cluster.random.below(FREE_BYTES_MAX))),
-        FaultKind::OldFiles if pds.clients.backups.count() > 0 && cluster.chance(66) => {
-            restore_single_node(cluster, pds)?
+        FaultKind::OldFiles if pds.clients.backups.count() > 0 && cluster.chance(50) => {
+            restore_single_node(cluster, pds)?;
+            // The operator finds that it was the wrong backup.
+            while cluster.chance(40) {
+                cluster.run_between(100..500, pds)?;
+                restore_single_node(cluster, pds)?;
+            }
         }
         FaultKind::OldFiles if cluster.chance(40) => back_up_directory(cluster, pds)?,
         FaultKind::OldFiles => back_up_volume(cluster, pds)?,
@@ -225,10 +230,23 @@ fn restore_single_node(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
         pds.clients.clock_error_ms = DISORDER_MS;
         cluster.trace.cover("clock behind after a restore");
     }
-    if cluster.chance(60) {
-        let power = cluster.chance(50);
-        crash_soon(cluster, power);
+    let power = cluster.chance(50);
+    match cluster.random.below(5) {
+        0 | 1 => crash_soon(cluster, power),
+        2 => crash_without_marker(cluster, pds, power)?,
+        _ => {}
     }
+    Ok(())
+}
+
+/// The single node crashes as soon as its restore marker is gone, after which no start resumes the restore.
+fn crash_without_marker(cluster: &mut Cluster, pds: &mut Pds, power: bool) -> Checked {
+    let marker = Paths::new(&cluster.pds.options.as_ref().expect("the run has a PDS").directory).marker();
+    let end = cluster.now() + 300;
+    while cluster.now() < end && cluster.disks[&1].exists(&marker).unwrap_or(false) {
+        cluster.run_for(1, pds)?;
+    }
+    cluster.crash(1, power, 1);
     Ok(())
 }
 

@@ -207,6 +207,8 @@ pub(super) fn unnoticed_rollback(cluster: &mut Cluster, _: &mut dyn Workload) ->
     cluster.disks.insert(victim, old);
     cluster.note("rolled back unnoticed", victim);
     cluster.tampered.extend(1..=3);
+    cluster.forget_votes(victim);
+    cluster.forget_terms();
     // Wait for the packets in flight: one from the holder would reveal the rollback to the victim.
     cluster.run_between(1_000..5_000, &mut NoClients)?;
     for node in [victim, lagging] {

@@ -30,6 +30,7 @@ const OLD: &str = "old";
 
 /// Each spool's `numReplicas` and `numSync`. The last needs no node lease, so it also serves on a node that lags.
 const SPOOLS: [(usize, usize); 3] = [(3, 1), (3, 1), (1, 0)];
+pub(super) const UNLEASED_SPOOL: u32 = 3;
 
 const UNLISTED_MESSAGES: usize = 3;
 
@@ -149,6 +150,10 @@ impl Routing {
         let queue = if cluster.chance(65) { JOBS } else { TEMP };
         let any_spool = 1 + cluster.random.below(SPOOLS.len() as u64) as u32;
         let holder = if cluster.chance(70) { JOBS } else { DEAD };
+        // Moves are what makes a lagging node's directory wrong.
+        if cluster.impairments.misses_control.is_some() && cluster.chance(10) {
+            return Some(Action::Move { queue, to: any_spool });
+        }
         Some(match cluster.random.below(100) {
             0..30 => {
                 self.sends += 1;
@@ -386,7 +391,12 @@ impl Workload for Routing {
     }
 
     fn act(&mut self, cluster: &mut Cluster) -> Checked {
-        let Some(node) = cluster.pick(cluster.up.keys().copied().collect()) else { return Ok(()) };
+        let mut nodes = cluster.shuffled(Vec::from_iter(cluster.up.keys().copied()));
+        if cluster.chance(40) {
+            // The node with the oldest directory.
+            nodes.sort_by_key(|node| cluster.up[node].threadless.core().routes().control_applied);
+        }
+        let Some(&node) = nodes.first() else { return Ok(()) };
         if self.clients_run
             && let Some(action) = self.choose(cluster, node)
         {

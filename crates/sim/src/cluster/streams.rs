@@ -65,9 +65,9 @@ impl Workload for Streams {
         let (end, kind, incarnation) =
             (self.end(path), cluster.random.below(5), Incarnation::issue(&mut cluster.random));
         let write = |token, operation| Input::request(token, Proposal::new(Millis(0), path.to_owned(), operation));
-        // No run lasts a day, so only a wrong clock can end the stream.
+        // No run lasts a quarter of an hour, so only a wrong clock can end the stream.
         let create = Create {
-            expiry: Some(Expiry::At(EPOCH.plus(86_400_000))),
+            expiry: Some(Expiry::At(EPOCH.plus(15 * 60_000))),
             ..Create::plain(CONTENT_TYPE, incarnation, Bytes::new())
         };
         let token = cluster.request(node, |token| match (end, kind) {

@@ -13,7 +13,7 @@ use crate::schedule::Schedule;
 use crate::trace::Trace;
 use highwater_base::random::SplitMix;
 use highwater_base::{Millis, Random as _};
-use highwater_cluster::version;
+use highwater_cluster::{ReplicaId, version};
 use highwater_consensus::Message;
 use highwater_disk::{Disk, SimDisk};
 use highwater_node::api::Retirement;
@@ -217,6 +217,11 @@ impl Cluster {
         self.leaders.clear();
     }
 
+    /// A disk that is rolled back unnoticed has lost its later votes, and its replicas may vote in those terms again.
+    pub(super) fn forget_votes(&mut self, node: u64) {
+        self.votes.retain(|(_, replica), _| ReplicaId(*replica).node() != node);
+    }
+
     /// Repeats a request to a partition's leader until `accept` takes the response.
     pub(super) fn call<R>(
         &mut self,
@@ -340,6 +345,9 @@ impl Cluster {
                 process.threadless.sync();
             }
             Local::Tick => {
+                if let Some(gain_ms) = self.impairments.race_clock(node, now) {
+                    process.threadless.jump_clock(gain_ms);
+                }
                 process.threadless.turn([Input::Tick]);
                 if !stalled {
                     process.threadless.measure_disk();
@@ -420,7 +428,9 @@ impl Cluster {
                 voted |=
                     self.check_vote(group, &Message::decode(bytes.clone()).expect("a message that a node encoded"))?;
             }
-            let lost = !self.connect(node, to) || self.chance(self.fault_percent);
+            let is_missed = self.impairments.misses_control == Some(to)
+                && packet.messages().any(|(group, _)| group == CONTROL_GROUP);
+            let lost = is_missed || !self.connect(node, to) || self.chance(self.fault_percent);
             for _ in 0..if lost { 0 } else { 1 + u32::from(self.chance(self.fault_percent / 2)) } {
                 let (delay_ms, bytes) = (self.delay(2, 800), packet.encode(|| Some(version::NEWEST)));
                 self.trace.mix(bytes.len() as u64);

@@ -107,7 +107,7 @@ impl Swarm {
         // Some runs omit a fault kind, so that the others are explored more deeply. Restores are the main target.
         let mut kinds: Vec<FaultKind> = all.into_iter().filter(|_| pick(&[0, 1, 1]) == 1).collect();
         if pick(&[0, 1, 1]) == 1 {
-            kinds.extend([FaultKind::OldFiles, FaultKind::PowerLoss]);
+            kinds.extend([FaultKind::OldFiles, FaultKind::OldFiles, FaultKind::PowerLoss]);
         }
         let fault_every = if kinds.is_empty() { 0 } else { pick(&[8, 15, 30]) };
         Self {

@@ -29,7 +29,8 @@ const FAULTS: [&str; 12] = [
     "snapshot fetched",
 ];
 
-const IMPAIRMENTS: [&str; 10] = [
+const IMPAIRMENTS: [&str; 11] = [
+    "clock races",
     "clock ahead",
     "clock behind",
     "disk slow",
@@ -256,7 +257,7 @@ fn routing_through_lagging_nodes_loses_no_message_and_misses_no_queue() {
 
 #[test]
 fn routing_that_creates_a_second_queue_is_found() {
-    assert_detected(ROUTING, Bug::CreateByStaleRoute, &[AcknowledgedIsThere]);
+    assert_detected(ROUTING, Bug::CreateByStaleRoute, &[AcknowledgedIsThere, OneQueuePerName]);
 }
 
 #[test]

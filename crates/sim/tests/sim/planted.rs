@@ -82,6 +82,12 @@ fn an_owner_without_a_confirmed_commit_is_found() {
     assert_detected(STREAMS, Bug::ClaimOverGap, &[Invariant::OwnersHaveSynced]);
 }
 
+/// An owner with the failover role steps down instead of stopping. Those seeds are skipped.
+#[test]
+fn reencoding_a_retried_batch_is_found() {
+    assert_detected(STREAMS, Bug::RecompressOnRetry, &[Invariant::StopHasACause]);
+}
+
 #[test]
 fn a_failed_assertion_ends_an_ordinary_run() {
     plant(Some(Bug::MinorityCommit));
@@ -105,7 +111,6 @@ planted! {
     acknowledging_before_the_sync_is_found: STREAMS, AcknowledgeBeforeSync, [AcknowledgedIsThere, RestartAgrees];
     a_skipped_directory_sync_is_found: STREAMS, SkipDirectorySync, [AcknowledgedIsThere, RestartAgrees, ConfirmedSurvives];
     a_forgotten_epoch_check_is_found: STREAMS, ForgetEpochCheck, [EpochsInOrder, RepeatHasTheReceipt];
-    reencoding_a_retried_batch_is_found: STREAMS, RecompressOnRetry, [StopHasACause];
     a_standby_that_does_not_catch_up_is_found: STREAMS, SkipCatchUp, [StandbyCatchesUp];
     a_replica_that_writes_is_found: STREAMS, ReplicaWrites, [ReplicaShowsPrefix];
     a_token_for_an_unsent_commit_is_found: STREAMS, PositionOfUnsent, [TokenIsVisible];

@@ -61,22 +61,22 @@ scenarios! {
     QUEUE_FAULTS: cluster::run::<Queues>, cluster_seeds(10);
     STREAM_OPERATIONS: cluster::run_operations::<Streams>, cluster_seeds(3);
     QUEUE_OPERATIONS: cluster::run_operations::<Queues>, cluster_seeds(2);
-    STREAM_REPLACEMENT: cluster::run_replacement::<Streams>, cluster_seeds(2);
+    STREAM_REPLACEMENT: cluster::run_replacement::<Streams>, cluster_seeds(5);
     QUEUE_REPLACEMENT: cluster::run_replacement::<Queues>, cluster_seeds(2);
     RECOVERY: cluster::run_recovery, cluster_seeds(10);
     ROLLBACK: cluster::run_rollback, cluster_seeds(8);
     SPOOL_ROLLBACK: cluster::run_spool_rollback, cluster_seeds(16);
     ROTATION: cluster::run_rotation, cluster_seeds(5);
     GROWTH: cluster::run_growth, cluster_seeds(8);
-    ROUTING: cluster::run_routing, cluster_seeds(4);
+    ROUTING: cluster::run_routing, cluster_seeds(6);
     FAILOVERS: cluster::run_failovers, cluster_seeds(5);
     ISOLATION: cluster::run_isolation, cluster_seeds(3);
     STREAM_IMPAIRMENTS: cluster::run_impaired::<Streams>, cluster_seeds(4);
     QUEUE_IMPAIRMENTS: cluster::run_impaired::<Queues>, cluster_seeds(4);
-    OFFSITE: cluster::run_offsite, cluster_seeds(13);
+    OFFSITE: cluster::run_offsite, cluster_seeds(15);
     PDS_FAULTS: cluster::run::<Pds>, cluster_seeds(1);
     PDS_IMPAIRMENTS: cluster::run_impaired::<Pds>, cluster_seeds(1);
     PDS_OPERATIONS: cluster::run_operations::<Pds>, cluster_seeds(1);
-    PDS_RESTORES: cluster::run_pds, cluster_seeds(2);
+    PDS_RESTORES: cluster::run_pds, cluster_seeds(5);
     IDENTITY: cluster::run_identity, cluster_seeds(1);
 }

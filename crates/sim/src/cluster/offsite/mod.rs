@@ -6,8 +6,8 @@ mod source;
 mod store;
 
 use super::faults::{heal, isolate, pick_victim, random_fault_round};
-use super::recovery::NoClients;
-use super::world::{Cluster, DATA, STREAM_GROUPS};
+use super::recovery::{NoClients, SPOOL};
+use super::world::{CONTROL_GROUP, Cluster, DATA, STREAM_GROUPS, spool_partition};
 use super::{replay, run_workload};
 use crate::invariants::{Checked, Invariant, hold};
 use crate::run::{Failure, Report};
@@ -22,11 +22,14 @@ use store::Fault;
 
 type Scenario = fn(&mut Site<'_>) -> Checked;
 
-/// Each with its name and its number of nodes. A seed selects one by its remainder.
-const SCENARIOS: [(&str, usize, Scenario); 13] = [
+/// Each with its name and its number of nodes. A seed selects one by its remainder. Their number is odd, so each
+/// gets odd and even seeds.
+const SCENARIOS: [(&str, usize, Scenario); 15] = [
     ("refused calls", 1, |site| fail_each_call(site, Fault::Refuse)),
     ("lost responses", 1, |site| fail_each_call(site, Fault::LoseResponse)),
     ("power cuts", 1, |site| fail_each_call(site, Fault::PowerCut)),
+    ("cluster faults", 3, cluster_faults),
+    ("cluster faults", 3, cluster_faults),
     ("cluster faults", 3, cluster_faults),
     ("idle and outage", 3, idle_and_outage),
     ("wrong clocks", 1, wrong_clocks),
@@ -105,7 +108,11 @@ fn cluster_faults(site: &mut Site<'_>) -> Checked {
     for _ in 0..3 {
         site.shop.is_open = true;
         site.cluster.fault_percent = 2;
-        let node = pick_victim(site.cluster);
+        // If the uploader's node stays, it goes on with the files of another replica.
+        let uploader = site.cluster.leader(CONTROL_GROUP);
+        let partitions = site.cluster.shuffled(0..=spool_partition(SPOOL));
+        let other = partitions.into_iter().map(|number| site.cluster.leader(number)).find(|node| *node != uploader);
+        let node = other.flatten().filter(|_| site.cluster.chance(70)).unwrap_or_else(|| pick_victim(site.cluster));
         let disk = site.cluster.disks[&node].clone();
         match site.cluster.draw_kind("node fault", 3) {
             0 => isolate(site.cluster, node),

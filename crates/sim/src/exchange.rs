@@ -6,6 +6,7 @@
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::{ClientRequest, Party, Reply};
 use crate::network::{ReplyDelivery, TIMEOUT_MS};
+use crate::swarm::chance;
 use crate::trace::Trace;
 use crate::wire;
 use crate::world::{Call, Event, Execution, World};
@@ -232,6 +233,10 @@ impl World {
         let Some(Execution { call, party, request, returns, .. }) = self.executions.remove(&token) else { return };
         self.trace.note(now_ms, format_args!("{party:?} call {call} is answered: {}", reply.describe()));
         let reply = match returns {
+            // Unlike a lost response, this is retried at once, while the faults still go on.
+            ReplyDelivery::Plain if !self.healed && chance(&mut self.random, self.swarm.reset) => {
+                request.unanswered("the connection broke")
+            }
             ReplyDelivery::Plain => reply,
             ReplyDelivery::Never => return,
             ReplyDelivery::SuccessOnly if reply.succeeded() => reply,

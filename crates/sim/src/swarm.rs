@@ -44,6 +44,8 @@ pub struct Swarm {
     pub lose_request: u64,
     /// Responses out of 1000 that are lost.
     pub lose_answer: u64,
+    /// Responses out of 1000 whose connection is reset.
+    pub(crate) reset: u64,
     /// Keyed requests out of 1000 that a proxy sends twice.
     pub duplicate: u64,
     /// Messages out of 1000 that take seconds.
@@ -147,6 +149,7 @@ impl Swarm {
             page_size: pick(&[512, 1024, 4096], random) as u32,
             lose_request: pick(&[0, 10, 100, 300], random),
             lose_answer: pick(&[0, 20, 100, 300], random),
+            reset: pick(&[0, 100, 300], random),
             duplicate: pick(&[0, 0, 50, 300], random),
             slow: pick(&[0, 20, 100], random),
             latency_ms: pick(&[2, 20, 200], random),

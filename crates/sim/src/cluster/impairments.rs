@@ -157,8 +157,12 @@ pub(super) fn inject(cluster: &mut Cluster, affected: &mut Affected) {
     let node = cluster.leader(partition).filter(|_| cluster.chance(50)).unwrap_or_else(|| pick_victim(cluster));
     let others = Vec::from_iter(cluster.disks.keys().copied().filter(|other| *other != node));
     match cluster.draw_kind("impairment", 10) {
-        0..=2 if cluster.impairments.wrong_clock.is_none() && cluster.chance(75) => {
+        0..=2 if cluster.impairments.wrong_clock.is_none() => {
             let leader = cluster.leader(partition).unwrap_or(node);
+            // A racing clock gains minutes, and queues keep their messages for days.
+            if partition > CONTROL_GROUP && cluster.chance(70) {
+                return set_wrong_clock(cluster, leader, JUMP_MS);
+            }
             cluster.note("clock races", leader);
             cluster.impairments.wrong_clock = Some((leader, 0));
             cluster.impairments.races_until = cluster.now() + cluster.between(5_000..HANDOVER_MS);

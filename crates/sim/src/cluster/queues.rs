@@ -82,7 +82,7 @@ fn receive(max: usize) -> Request {
 }
 
 /// The latest epoch of a spool that began with possible loss. Guarantees from earlier epochs no longer apply.
-fn lossy_epoch(cluster: &Cluster, spool: u32) -> u64 {
+pub(super) fn lossy_epoch(cluster: &Cluster, spool: u32) -> u64 {
     let spools = cluster
         .up
         .values()

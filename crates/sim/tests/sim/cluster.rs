@@ -195,6 +195,9 @@ fn older_disk_under_a_spool_loses_no_send() {
         "outage of an idle spool",
         "nodes returned together",
         "one node returned late",
+        "third node down from the image on",
+        "outage without a rollback",
+        "lost sends kept",
     ];
     explore(SPOOL_ROLLBACK, &expected);
 }

@@ -65,7 +65,7 @@ scenarios! {
     QUEUE_REPLACEMENT: cluster::run_replacement::<Queues>, cluster_seeds(2);
     RECOVERY: cluster::run_recovery, cluster_seeds(10);
     ROLLBACK: cluster::run_rollback, cluster_seeds(8);
-    SPOOL_ROLLBACK: cluster::run_spool_rollback, cluster_seeds(16);
+    SPOOL_ROLLBACK: cluster::run_spool_rollback, cluster_seeds(30);
     ROTATION: cluster::run_rotation, cluster_seeds(5);
     GROWTH: cluster::run_growth, cluster_seeds(8);
     ROUTING: cluster::run_routing, cluster_seeds(6);

@@ -283,15 +283,21 @@ impl SpoolView<'_> {
 
     /// The replica with the highest epoch and LSN. The fitter node wins a tie, and then the preferred one.
     fn most_up_to_date<'r>(&self, sealed: &[&'r ReplicaReport]) -> Option<&'r ReplicaReport> {
-        let last_elected = self.spool.history.last().map_or(0, |last| last.epoch);
         sealed.iter().copied().max_by_key(|copy| {
-            // A log from an election that the control group lost may lack everything that was acknowledged since.
-            let is_known = copy.sealed.is_some_and(|(epoch, _)| epoch <= last_elected);
             let log_end = copy.sealed.map(|(epoch, lsn)| (if active(Bug::FurthestByLsn) { 0 } else { epoch }, lsn));
             let node = copy.id.node();
             let preference = self.spool.nodes.iter().position(|other| *other == node).unwrap_or(usize::MAX);
-            (is_known, log_end, Reverse(self.peers.fitness(node)), Reverse(preference))
+            (!self.may_have_forked(copy, sealed), log_end, Reverse(self.peers.fitness(node)), Reverse(preference))
         })
+    }
+
+    /// Whether a log is from an election that the control group lost, and is not shown to continue the other logs. It
+    /// may then lack everything that was acknowledged since.
+    fn may_have_forked(&self, copy: &ReplicaReport, sealed: &[&ReplicaReport]) -> bool {
+        let last_elected = self.spool.history.last().map_or(0, |last| last.epoch);
+        let known_end = |copy: &ReplicaReport| copy.sealed.filter(|(epoch, _)| *epoch <= last_elected);
+        let holds = |(epoch, lsn)| copy.v3.history.iter().any(|point| point.term == epoch && point.index >= lsn);
+        known_end(copy).is_none() && !sealed.iter().filter_map(|other| known_end(other)).max().is_some_and(holds)
     }
 
     /// The next step in replacing a replica. A new replica is counted before an old one leaves, which is safe because

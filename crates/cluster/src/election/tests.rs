@@ -1,6 +1,7 @@
 //! Who wins an election, and when. The model in `highwater-replica` covers the orders of events, but not the timers.
 
 use super::*;
+use crate::history::Point;
 use crate::report::NodeReport;
 use std::sync::Arc;
 
@@ -142,14 +143,17 @@ fn a_winner_that_skips_an_epoch_records_where_the_logs_part() {
 }
 
 #[test]
-fn a_log_of_an_unknown_epoch_starts_a_later_one_and_does_not_win() {
+fn a_log_of_an_unknown_epoch_wins_only_if_it_continues_the_others() {
     let mut cluster = Cluster::serving(2, 1);
     cluster.copy(2).term = 3;
     assert_eq!(cluster.next(), Some((0, Decision::Begin(4))));
     cluster.spool.epoch = 4;
     cluster.seal(1, (1, 15));
     cluster.seal(2, (3, 30));
-    assert_eq!(cluster.outcome(), (0, 1, false));
+    for (term, index, winner) in [(1, 14, 1), (2, 15, 1), (1, 15, 2)] {
+        cluster.copy(2).v3.history = vec![Point { index, term, checksum: None }];
+        assert_eq!(cluster.outcome(), (0, winner, false));
+    }
 }
 
 #[test]

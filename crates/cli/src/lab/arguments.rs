@@ -1,5 +1,6 @@
 //! The command line of `highwater lab`.
 
+use super::link::LinkLimits;
 use clap::{Args, Subcommand, value_parser};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -39,6 +40,8 @@ pub struct Up {
     /// HTTP port of node 1; further nodes take the next ones, and 0 picks free ports [default: 4437]
     #[arg(long, value_parser = value_parser!(u16).range(0..=65_500))]
     pub port: Option<u16>,
+    #[command(flatten)]
+    pub(super) links: LinkLimits,
     /// Flags for every node's `highwater serve`
     #[arg(last = true, value_name = "SERVE_FLAGS")]
     pub flags: Vec<String>,

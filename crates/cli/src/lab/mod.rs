@@ -6,6 +6,7 @@
 pub mod arguments;
 mod control;
 mod layout;
+mod link;
 mod proxy;
 mod status;
 mod supervisor;
@@ -45,7 +46,7 @@ fn up(dir: &Path, arguments: Up) -> Result<()> {
     let lock = lock.with_context(|| format!("cannot create {}", dir.display()))?;
     lock.try_lock().map_err(|_| exit::with(Status::Later, format!("a lab is already running in {}", dir.display())))?;
     let nodes = layout::load_or_create(dir, &arguments).map_err(exit::usage_error)?;
-    let supervisor = Supervisor::new(dir, nodes, arguments.flags)?;
+    let supervisor = Supervisor::new(dir, nodes, arguments.flags, arguments.links)?;
     let listener = control::listen(dir).context("cannot create the control socket")?;
     stop_on_signal(dir)?;
     let (dir, (failed, failure)) = (dir.to_owned(), std::sync::mpsc::channel());

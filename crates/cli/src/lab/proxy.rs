@@ -1,33 +1,52 @@
-//! TCP proxies between the nodes of `highwater lab`, which simulate network partitions.
+//! TCP proxies between the nodes of `highwater lab`, which simulate network partitions and slow links.
 //!
 //! Each node's peer listener is behind a proxy. A cut link delivers nothing and reports no error, like a real
 //! partition.
 
 use super::layout::{Node, bind, loopback};
+use super::link::{LinkLimits, Uplinks};
 use highwater_peer::Hello;
+use socket2::SockRef;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const HEAL_POLL: Duration = Duration::from_millis(20);
 
-#[derive(Clone, Default)]
-pub struct Network(Arc<Mutex<BTreeSet<Cut>>>);
+/// On a limited link: the size of a proxy's receive buffer and of its reads, and how many of those may be in flight.
+const BUFFER_BYTES: usize = 64 << 10;
+const READ_BYTES: usize = 16 << 10;
+const READS_MAX: usize = 1_024;
+
+#[derive(Clone)]
+pub struct Network {
+    cuts: Arc<Mutex<BTreeSet<Cut>>>,
+    limits: LinkLimits,
+    uplinks: Arc<Uplinks>,
+}
 
 /// `(node, Some(to))` blocks what `node` sends to `to`. `(node, None)` blocks all its peer traffic in both directions.
 type Cut = (u64, Option<u64>);
 
 impl Network {
+    pub(super) fn new(limits: LinkLimits) -> Self {
+        Self { cuts: Arc::default(), limits, uplinks: Arc::default() }
+    }
+
     pub fn cuts(&self) -> MutexGuard<'_, BTreeSet<Cut>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cuts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts a node's proxy, which runs until the process ends.
     pub fn attach(&self, node: Node) -> anyhow::Result<()> {
         let (listener, network) = (bind(node.proxy_port)?, self.clone());
+        if self.limits.link_rate.is_some() {
+            // The default would queue seconds of data.
+            SockRef::from(&listener).set_recv_buffer_size(BUFFER_BYTES)?;
+        }
         thread::spawn(move || {
             for source in listener.incoming().flatten() {
                 let network = network.clone();
@@ -56,23 +75,61 @@ impl Network {
         target.set_nodelay(true)?;
         target.write_all(&hello.encode())?;
         thread::scope(|scope| {
-            scope.spawn(|| pump(&target, source, is_cut));
-            pump(source, &target, is_cut);
+            scope.spawn(|| self.pump(node.id, &target, source, &is_cut));
+            self.pump(hello.from, source, &target, &is_cut);
         });
         Ok(())
     }
+
+    /// Copies what a node sends on one connection, until that ends.
+    fn pump(&self, node: u64, mut from: &TcpStream, to: &TcpStream, is_cut: &(impl Fn() -> bool + Sync)) {
+        let LinkLimits { link_rate, link_delay } = self.limits;
+        let mut buffer = vec![0; if link_rate.is_some() { READ_BYTES } else { BUFFER_BYTES }];
+        let (delayed, arrivals) = mpsc::sync_channel::<(Instant, Vec<u8>)>(READS_MAX);
+        thread::scope(|scope| {
+            if link_delay.is_some() {
+                scope.spawn(move || {
+                    for (arrival, bytes) in arrivals {
+                        sleep_until(arrival);
+                        if !deliver(&bytes, from, to, is_cut) {
+                            return;
+                        }
+                    }
+                });
+            }
+            loop {
+                let length = from.read(&mut buffer).unwrap_or(0);
+                if let Some(rate) = link_rate {
+                    sleep_until(self.uplinks.reserve(
+                        node,
+                        Duration::from_secs_f64(length as f64 / rate),
+                        Instant::now(),
+                    ));
+                }
+                let is_open = match link_delay {
+                    Some(delay) => delayed.send((Instant::now() + delay, buffer[..length].to_vec())).is_ok(),
+                    None => deliver(&buffer[..length], from, to, is_cut),
+                };
+                if !is_open || length == 0 {
+                    return;
+                }
+            }
+        });
+    }
 }
 
-/// Copies bytes, and the end of the connection, whenever the link is not cut.
-fn pump(mut from: &TcpStream, mut to: &TcpStream, is_cut: impl Fn() -> bool) {
-    let mut buffer = vec![0; 64 << 10];
-    loop {
-        let length = from.read(&mut buffer).unwrap_or(0);
-        while is_cut() {
-            thread::sleep(HEAL_POLL);
-        }
-        if length == 0 || to.write_all(&buffer[..length]).is_err() {
-            return drop((from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both)));
-        }
+fn sleep_until(time: Instant) {
+    thread::sleep(time.saturating_duration_since(Instant::now()));
+}
+
+/// Passes on bytes, or with none the end of the connection, once the link is not cut. Returns whether it is still open.
+fn deliver(bytes: &[u8], from: &TcpStream, mut to: &TcpStream, is_cut: impl Fn() -> bool) -> bool {
+    while is_cut() {
+        thread::sleep(HEAL_POLL);
     }
+    let is_open = !bytes.is_empty() && to.write_all(bytes).is_ok();
+    if !is_open {
+        drop((from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both)));
+    }
+    is_open
 }

@@ -3,6 +3,7 @@
 use super::arguments::Action;
 use super::control::{State, States};
 use super::layout::{Node, bind, loopback, reserve};
+use super::link::LinkLimits;
 use super::proxy::Network;
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
@@ -42,8 +43,8 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    pub fn new(dir: &Path, nodes: Vec<Node>, flags: Vec<String>) -> Result<Self> {
-        let (network, program) = (Network::default(), std::env::current_exe()?);
+    pub(super) fn new(dir: &Path, nodes: Vec<Node>, flags: Vec<String>, links: LinkLimits) -> Result<Self> {
+        let (network, program) = (Network::new(links), std::env::current_exe()?);
         nodes.iter().try_for_each(|node| network.attach(*node))?;
         // A port that is in use is reported when its node starts.
         let _reserved_ports =

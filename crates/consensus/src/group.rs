@@ -5,6 +5,7 @@
 
 mod cluster;
 mod invariants;
+mod window;
 
 use crate::entry::{Base, ConfState, ENTRY_HEADER_BYTES, Entry, EntryKind, HardState};
 use crate::log::{Archive, MemoryLog};
@@ -17,7 +18,7 @@ use highwater_base::planted::{Bug, active};
 use highwater_base::random::SplitMix;
 use raft::eraftpb::{self, MessageType};
 use raft::{RawNode, StateRole};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use thiserror::Error;
 
@@ -147,6 +148,8 @@ pub struct Group {
     vote_submitted: (u64, u64),
     /// The commit index when the members last changed. Other voters may have committed the entries up to it.
     commit_at_membership: u64,
+    /// By follower.
+    windows: BTreeMap<u64, window::Window>,
 }
 
 impl Group {
@@ -191,8 +194,8 @@ impl Group {
             applied: base.index,
             election_tick: options.election_ticks_min,
             heartbeat_tick: options.heartbeat_ticks,
-            max_size_per_msg: 256 << 10,
-            max_inflight_msgs: 32,
+            max_size_per_msg: window::MESSAGE_BYTES as u64,
+            max_inflight_msgs: window::MESSAGES_MAX,
             max_committed_size_per_ready: 16 << 20,
             check_quorum: true,
             pre_vote: true,
@@ -222,6 +225,7 @@ impl Group {
             batch_membership: 0,
             vote_submitted: (base.hard_state.term, base.hard_state.vote),
             commit_at_membership: 0,
+            windows: BTreeMap::new(),
         };
         group.update_role_state();
         Ok(group)
@@ -261,8 +265,15 @@ impl Group {
             return Ok(());
         }
         self.raw.store().may_read.set(true);
+        let (kind, term) = (message.get_msg_type(), message.term);
+        let accepted = (kind == MessageType::MsgAppendResponse && !message.reject).then_some(message.index);
+        // A new term or a closed connection gives up the appends in flight.
+        self.update_window(from);
         self.raw.step(message).map_err(|_| StepError::Stranger(from))?;
         self.update_role_state();
+        if self.leader_term == Some(term) {
+            self.continue_appends(from, kind, accepted);
+        }
         Ok(())
     }
 
@@ -402,7 +413,11 @@ impl Group {
         }
         let notices = raw.messages().iter().filter(|message| message.get_msg_type() == MessageType::MsgSnapshot);
         let notified: Vec<u64> = notices.map(|message| message.to).collect();
-        ready.messages = raw.take_messages().into_iter().map(Message::from_raft).collect();
+        let mut messages = raw.take_messages();
+        for message in &mut messages {
+            self.limit_append(message);
+        }
+        ready.messages = messages.into_iter().map(Message::from_raft).collect();
         ready.messages_persisted = raw.take_persisted_messages().into_iter().map(Message::from_raft).collect();
         for state in raw.take_read_states() {
             let context = <[u8; 8]>::try_from(&state.request_ctx[..]).map(u64::from_le_bytes);

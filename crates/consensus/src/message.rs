@@ -146,6 +146,18 @@ impl Message {
         (self.0.get_msg_type() == MessageType::MsgRequestVoteResponse && !self.0.reject).then_some(self.0.term)
     }
 
+    /// Whether it is an append. The receiver rejects one that overtakes another; other messages may.
+    #[must_use]
+    pub fn is_append(&self) -> bool {
+        self.0.get_msg_type() == MessageType::MsgAppend
+    }
+
+    /// Whether it begins an election, because its sender has not heard from a leader.
+    #[must_use]
+    pub fn is_pre_vote(&self) -> bool {
+        self.0.get_msg_type() == MessageType::MsgRequestPreVote
+    }
+
     /// Whether it carries log entries.
     #[must_use]
     pub fn has_entries(&self) -> bool {

@@ -6,7 +6,7 @@ use highwater_cluster::{Change, Topology, topology};
 use highwater_disk::SimDisk;
 use highwater_node::data_dir::member::Member;
 use highwater_node::shard::Packet;
-use highwater_peer::Hello;
+use highwater_peer::{FrameReader, Hello};
 use highwater_queue::{Machine, Record};
 use highwater_replica::Message;
 use serde::Serialize;
@@ -26,6 +26,20 @@ pub fn peer_hello(mut data: &[u8]) {
     if let Ok(hello) = Hello::read(&mut data) {
         assert_eq!(Hello::read(&mut &hello.encode()[..]).ok(), Some(hello));
     }
+}
+
+/// The frames and fragments of a peer connection, which must not depend on how its bytes are split.
+pub fn peer_frames(data: &[u8]) {
+    let read = |chunk_bytes| {
+        let mut reader = FrameReader::default();
+        let mut frames = Vec::new();
+        for chunk in data.chunks(chunk_bytes) {
+            reader.extend(chunk);
+            frames.extend(reader.take_frames().ok()?);
+        }
+        Some(frames)
+    };
+    assert_eq!(read(usize::MAX), read(1 + data.len() / 7));
 }
 
 /// A replication packet with its messages, or one spool message.

@@ -47,7 +47,9 @@ mod outbox;
 mod repositories;
 mod residence;
 
-pub use cluster::{cluster_topology, node_member, peer_hello, peer_packet, queue_checkpoint, queue_record};
+pub use cluster::{
+    cluster_topology, node_member, peer_frames, peer_hello, peer_packet, queue_checkpoint, queue_record,
+};
 pub use folders::{sqlite_folder, store_folder, wal_folder};
 pub use outbox::sqlite_outbox;
 pub use repositories::{repo_archive, repo_commit, repo_data, repo_json, repo_node};

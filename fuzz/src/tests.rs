@@ -54,6 +54,7 @@ const TARGETS: &[Target] = &[
     ("offsite_objects", crate::offsite_objects, &["crates/node/golden"]),
     ("backup_pds_files", crate::backup_pds_files, &[]),
     ("peer_hello", crate::peer_hello, &[]),
+    ("peer_frames", crate::peer_frames, &["crates/peer/golden"]),
     ("peer_packet", crate::peer_packet, &[]),
     ("cluster_topology", crate::cluster_topology, &["crates/cluster/golden"]),
     ("node_member", crate::node_member, &["crates/node/golden"]),

@@ -21,5 +21,8 @@ pub const V6: u16 = 6;
 /// Adds ownership checks on streams and queues, and version 4 of queue records.
 pub const V7: u16 = 7;
 
+/// Adds fragments of frames.
+pub const V8: u16 = 8;
+
 /// The newest version that this release supports.
-pub const NEWEST: u16 = V7;
+pub const NEWEST: u16 = V8;

@@ -101,11 +101,16 @@ impl Network {
     }
 
     fn send(&self, kind: u8, (node, id): CallId, body: &impl Serialize) -> bool {
-        self.transport.send(node, Channel::Calls, wire::encode(&header(kind, id), body).into())
+        self.send_frame((node, id), wire::encode(&header(kind, id), body))
     }
 
     fn send_request(&self, (node, id): CallId, request: &impl Encode) -> bool {
-        self.transport.send(node, Channel::Calls, request.encode_after(&header(REQUEST, id)).into())
+        self.send_frame((node, id), request.encode_after(&header(REQUEST, id)))
+    }
+
+    /// Each call is a flow, so that a large one delays no other, and its cancellation cannot overtake it.
+    fn send_frame(&self, (node, id): CallId, frame: Vec<u8>) -> bool {
+        self.transport.enqueue(node, Channel::Calls, |queue, _| queue.push(id, frame.into()))
     }
 
     /// Splits a frame into kind, call ID and body.

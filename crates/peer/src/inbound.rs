@@ -1,16 +1,15 @@
 //! The receiving end of one connection.
 
+use crate::framing::FrameReader;
 use crate::generation::{self, Dismissal, Statement};
 use crate::hello::{Channel, Hello};
 use crate::identity::Identity;
 use crate::tls::{self, TIMEOUT};
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::Bytes;
 use rustls::{ServerConnection, Stream};
 use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::net::TcpStream;
-
-/// Bytes of one frame: twice the largest request.
-pub const FRAME_BYTES_MAX: usize = 64 << 20;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Callbacks for incoming frames, run on the connection's thread. Blocking in one slows the peer down.
 pub trait Receiver: Send + Sync + 'static {
@@ -52,15 +51,16 @@ pub(crate) fn accept(
     Ok((hello, theirs.generation, connection))
 }
 
-/// Delivers frames until the connection ends.
+/// Delivers frames until the connection ends, and counts their fragments.
 pub(crate) fn receive(
     mut socket: &TcpStream,
     mut tls: ServerConnection,
     hello: &Hello,
     receiver: &dyn Receiver,
+    fragments: &AtomicU64,
 ) -> io::Result<()> {
     let mut encrypted = vec![0; 256 << 10];
-    let mut plain = BytesMut::new();
+    let mut plain = FrameReader::default();
     loop {
         let mut rest = match socket.read(&mut encrypted) {
             Ok(0) => return Ok(()),
@@ -74,29 +74,14 @@ pub(crate) fn receive(
             tls.process_new_packets().map_err(io::Error::other)?;
             let mut reader = tls.reader();
             while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
-                plain.extend_from_slice(chunk);
+                plain.extend(chunk);
                 let length = chunk.len();
                 reader.consume(length);
             }
         }
-        let mut frames = Vec::new();
-        while let Some(header) = plain.first_chunk() {
-            let length = u32::from_le_bytes(*header) as usize;
-            if length > FRAME_BYTES_MAX {
-                return Err(io::Error::other(format!("a frame of {length} bytes exceeds the limit")));
-            }
-            if plain.len() < 4 + length {
-                break;
-            }
-            plain.advance(4);
-            // An empty frame is a keepalive.
-            if length > 0 {
-                frames.push(plain.split_to(length).freeze());
-            }
-            if length > 1 << 20 {
-                // Do not keep the allocation of a large frame.
-                plain = BytesMut::from(&plain[..]);
-            }
+        let frames = plain.take_frames()?;
+        if plain.fragments > 0 {
+            fragments.fetch_add(std::mem::take(&mut plain.fragments), Ordering::Relaxed);
         }
         if !frames.is_empty() {
             receiver.frames(hello.from, hello.channel, frames);

@@ -1,7 +1,7 @@
 //! Node-to-node transport: length-prefixed frames over TCP with mutual TLS.
 //!
 //! # Purpose
-//! Delivers frames to other nodes in order, or loses them and says that the connection closed. Each node opens one
+//! Delivers the frames of each flow in order, or loses them and says that the connection closed. Each node opens one
 //! connection per peer and [`Channel`], and only sends on it.
 //!
 //! # Modules
@@ -9,7 +9,9 @@
 //! - [`generation`]: keeps replaced and removed nodes out
 //! - `identity`: this node's greeting and certificates
 //! - `tls`: certificates derived from the cluster secret
-//! - `outbound`: a reconnecting sender with a bounded buffer
+//! - `framing`: frames and their fragments
+//! - `send_queue`: a bounded buffer in which small frames pass large ones
+//! - `outbound`: a reconnecting sender
 //! - `inbound`: the receiver of one connection
 //! - `transport`: the listener and the set of senders
 //!
@@ -20,16 +22,20 @@
 //! # Must not depend on
 //! What the frames contain.
 
+mod framing;
 pub mod generation;
 pub mod hello;
 mod identity;
 mod inbound;
 mod outbound;
+mod send_queue;
 mod tls;
 mod transport;
 
+pub use framing::{FRAME_BYTES_MAX, FrameReader};
 pub use generation::Dismissal;
 pub use hello::{Channel, Hello};
-pub use inbound::{FRAME_BYTES_MAX, Receiver};
+pub use inbound::Receiver;
 pub use outbound::LinkStatus;
+pub use send_queue::SendQueue;
 pub use transport::Transport;

@@ -5,20 +5,21 @@
 use crate::generation::{self, Statement};
 use crate::hello::{Channel, Hello};
 use crate::identity::{Identity, SharedIdentity};
-use crate::inbound::{FRAME_BYTES_MAX, Receiver};
+use crate::inbound::Receiver;
+use crate::send_queue::{SendQueue, Totals};
 use crate::tls::{self, TIMEOUT};
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use highwater_base::Backoff;
 use rustls::{ClientConnection, Stream};
 use socket2::SockRef;
-use std::collections::VecDeque;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Bytes encrypted and written at a time.
-const CHUNK_BYTES: usize = 128 << 10;
+/// Unsent bytes that the kernel may hold. No urgent frame can pass them.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+const UNSENT_BYTES_MAX: u32 = 32 << 10;
 
 /// How often an idle connection carries an empty frame.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -80,33 +81,14 @@ struct State {
     /// The generation of its peer.
     generation: u64,
     session: Option<Box<Session>>,
-    queue: VecDeque<Bytes>,
-    queued_bytes: usize,
-    /// The length of the first queued frame has been written.
-    length_written: bool,
+    queue: SendQueue,
     stopped: bool,
-    status: LinkStatus,
+    error: Option<String>,
 }
 
 impl State {
     fn has_work(&self) -> bool {
         self.session.as_ref().is_some_and(|session| !self.queue.is_empty() || !session.encrypted.is_empty())
-    }
-
-    fn take_chunk(&mut self, plain: &mut Vec<u8>) {
-        while plain.len() < CHUNK_BYTES
-            && let Some(frame) = self.queue.front_mut()
-        {
-            if !self.length_written {
-                plain.extend_from_slice(&(frame.len() as u32).to_le_bytes());
-            }
-            let length = frame.len().min(CHUNK_BYTES);
-            plain.extend_from_slice(&frame[..length]);
-            frame.advance(length);
-            self.queued_bytes -= length;
-            self.length_written = !frame.is_empty();
-            self.queue.pop_front_if(|frame| frame.is_empty());
-        }
     }
 
     fn disconnect(&mut self) {
@@ -115,9 +97,7 @@ impl State {
         }
         self.is_opening = false;
         self.session = None;
-        self.queue = VecDeque::new();
-        self.queued_bytes = 0;
-        self.length_written = false;
+        self.queue.clear();
     }
 }
 
@@ -148,7 +128,13 @@ impl Link {
     }
 
     pub fn status(&self) -> LinkStatus {
-        self.state().status.clone()
+        let state = self.state();
+        let Totals { accepted_bytes, dropped_frames, .. } = state.queue.totals;
+        LinkStatus { error: state.error.clone(), sent_bytes: accepted_bytes, dropped_frames }
+    }
+
+    pub fn fragments_sent(&self) -> u64 {
+        self.state().queue.totals.fragments
     }
 
     pub fn version(&self) -> Option<u16> {
@@ -178,20 +164,13 @@ impl Link {
         self.wake.notify_one();
     }
 
-    pub fn send(&self, frame: Bytes) -> bool {
-        let limit = if self.channel == Channel::Calls { 128 << 20 } else { 32 << 20 };
-        // Heartbeats and error responses still fit after bulk data has filled the buffer.
-        let limit = if frame.len() <= 4 << 10 { limit + FRAME_BYTES_MAX } else { limit };
-        let mut state = self.state();
-        let is_open = state.socket.is_some() || state.is_opening;
-        if !is_open || state.queued_bytes >= limit || frame.len() > FRAME_BYTES_MAX {
-            state.status.dropped_frames += 1;
+    pub fn enqueue(&self, push: impl FnOnce(&mut SendQueue, u16) -> bool) -> bool {
+        let state = &mut *self.state();
+        if state.socket.is_none() && !state.is_opening {
+            state.queue.totals.dropped_frames += 1;
             return false;
         }
-        state.queued_bytes += frame.len();
-        state.status.sent_bytes += frame.len() as u64;
-        state.queue.push_back(frame);
-        true
+        push(&mut state.queue, state.version)
     }
 
     pub fn flush(&self) {
@@ -207,7 +186,7 @@ impl Link {
     /// Writes one chunk without holding the lock.
     fn write<'a>(&'a self, mut state: MutexGuard<'a, State>, blocking: bool) -> MutexGuard<'a, State> {
         let Some(mut session) = state.session.take() else { return state };
-        state.take_chunk(&mut session.plain);
+        state.queue.take_chunk(session.version, &mut session.plain);
         drop(state);
         let written = session.write(blocking);
         let mut state = self.state();
@@ -239,7 +218,7 @@ impl Link {
                     let node = self.node;
                     let address = &self.address;
                     let error = format!("cannot connect to node {node} at {address}: {error}");
-                    let before = self.state().status.error.replace(error.clone());
+                    let before = self.state().error.replace(error.clone());
                     if before.as_ref() != Some(&error) && self.channel == Channel::Replication {
                         tracing::warn!(event = "peer_unreachable", node, "{error}");
                     }
@@ -265,6 +244,9 @@ impl Link {
         socket.set_write_timeout(Some(TIMEOUT))?;
         #[cfg(all(target_os = "linux", not(feature = "portable")))]
         SockRef::from(&socket).set_tcp_user_timeout(Some(TIMEOUT))?;
+        // Some sandboxes lack this option, and it only shortens delays.
+        #[cfg(all(target_os = "linux", not(feature = "portable")))]
+        drop(SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX));
         socket.write_all(&hello.encode())?;
         let offered = hello.check(&Hello::read(&mut socket)?)?;
         let name = tls::NAME.try_into().map_err(io::Error::other)?;
@@ -297,7 +279,7 @@ impl Link {
             state.is_opening = false;
             state.socket = Some(Arc::clone(&socket));
             state.session = Some(Box::new(session));
-            state.status.error = None;
+            state.error = None;
             // The peer sends nothing more, so the end of a read is the end of the connection.
             let watcher = std::thread::Builder::new().name("peer-watch".to_owned()).spawn_scoped(scope, || {
                 drop((&*socket).read_exact(&mut [0]));
@@ -313,7 +295,7 @@ impl Link {
                     self.wake.wait_timeout(state, KEEPALIVE_INTERVAL).unwrap_or_else(PoisonError::into_inner);
                 state = guard;
                 if wait.timed_out() {
-                    state.queue.push_back(Bytes::new());
+                    state.queue.push_urgent(Bytes::new());
                 }
             }
             state.disconnect();

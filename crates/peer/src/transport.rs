@@ -5,6 +5,7 @@ use crate::hello::{Channel, Hello, VERSION, VERSION_OLDEST};
 use crate::identity::{Identity, SharedIdentity};
 use crate::inbound::{self, Receiver};
 use crate::outbound::{Link, LinkStatus};
+use crate::send_queue::SendQueue;
 use crate::tls;
 use bytes::Bytes;
 use socket2::SockRef;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
@@ -46,6 +48,7 @@ pub struct Transport {
     receiver: Arc<dyn Receiver>,
     connections: RwLock<Connections>,
     rejection_logged: Mutex<Option<Instant>>,
+    fragments_received: AtomicU64,
 }
 
 impl Transport {
@@ -90,6 +93,7 @@ impl Transport {
             receiver,
             connections: RwLock::default(),
             rejection_logged: Mutex::default(),
+            fragments_received: AtomicU64::new(0),
         });
         transport.spawn_listener(listener)?;
         Ok(transport)
@@ -206,11 +210,22 @@ impl Transport {
             .find_map(|(_, link)| link.version())
     }
 
-    /// Queues a frame for the next flush. `false` means that it will never be sent.
+    /// Queues a frame of flow 0 for the next flush. `false` means that it will never be sent.
     pub fn send(&self, to: u64, channel: Channel, frame: Bytes) -> bool {
-        let connections = self.read();
-        let Some(link) = connections.links.get(&(to, channel)) else { return false };
-        link.send(frame)
+        self.enqueue(to, channel, |queue, _| queue.push(0, frame))
+    }
+
+    /// Calls `push` with a connection's queue and protocol version, and returns its result; `false` without a
+    /// connection.
+    pub fn enqueue(&self, to: u64, channel: Channel, push: impl FnOnce(&mut SendQueue, u16) -> bool) -> bool {
+        self.read().links.get(&(to, channel)).is_some_and(|link| link.enqueue(push))
+    }
+
+    /// A number that changes while large frames are being sent or received.
+    #[must_use]
+    pub fn bulk_progress(&self) -> u64 {
+        let sent: u64 = self.read().links.values().map(|link| link.fragments_sent()).sum();
+        sent + self.fragments_received.load(Ordering::Relaxed)
     }
 
     /// Writes the queued frames of a channel, as far as that does not block.
@@ -303,7 +318,7 @@ impl Transport {
         if self.identity.lock().generations.dismissal_of(hello.from, generation).is_some() {
             return self.remove_accepted(socket);
         }
-        if let Err(error) = inbound::receive(socket, tls, &hello, &*self.receiver) {
+        if let Err(error) = inbound::receive(socket, tls, &hello, &*self.receiver, &self.fragments_received) {
             tracing::debug!(node = hello.from, %error, "a peer connection failed");
         }
         self.remove_accepted(socket);

@@ -45,6 +45,12 @@ pub(crate) struct Append {
 pub(crate) struct Record(#[serde(with = "highwater_base::wire::bytes")] pub Bytes);
 
 impl Message {
+    /// Whether it is an append. The receiver rejects one that overtakes another; other messages may.
+    #[must_use]
+    pub fn is_append(&self) -> bool {
+        matches!(self.body, Body::Append(_))
+    }
+
     /// Whether it carries log entries.
     #[must_use]
     pub fn has_entries(&self) -> bool {

@@ -19,8 +19,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::ops::Range;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// How long a request waits for a leader: longer than an election takes.
@@ -34,6 +36,12 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The same for requests that read or write a whole snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// After its timeout, an attempt ends once no large frame has moved for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// It ends after this long in any case, because the frames may belong to other requests.
+const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// A call to another node. Changing it, or a type of its response, needs a new peer protocol version.
 #[derive(Serialize, Deserialize)]
@@ -106,12 +114,14 @@ pub(crate) struct Chunk(#[serde(with = "highwater_base::wire::bytes")] pub Bytes
 pub(crate) struct Retry {
     pub idempotent: bool,
     pub timeout: Duration,
+    /// Whether the attempt goes on after its timeout while large frames move between the nodes.
+    pub awaits_transfers: bool,
 }
 
 impl Retry {
-    pub const READ: Self = Self { idempotent: true, timeout: ATTEMPT_TIMEOUT };
-    pub const WRITE: Self = Self { idempotent: false, timeout: ATTEMPT_TIMEOUT };
-    pub const SNAPSHOT: Self = Self { idempotent: false, timeout: SNAPSHOT_TIMEOUT };
+    pub const READ: Self = Self { idempotent: true, timeout: ATTEMPT_TIMEOUT, awaits_transfers: true };
+    pub const WRITE: Self = Self { idempotent: false, timeout: ATTEMPT_TIMEOUT, awaits_transfers: true };
+    pub const SNAPSHOT: Self = Self { idempotent: false, timeout: SNAPSHOT_TIMEOUT, awaits_transfers: true };
 }
 
 impl Handle {
@@ -157,8 +167,8 @@ impl Handle {
         loop {
             let leader = target(&self.shared.routes.borrow());
             let attempt = match leader {
-                Some(node) if node == self.identity().node_id => timeout(retry.timeout, local()).await.map(Ok),
-                Some(node) => timeout(retry.timeout, remote(node)).await,
+                Some(node) if node == self.identity().node_id => self.attempt(retry, pin!(local())).await.map(Ok),
+                Some(node) => self.attempt(retry, pin!(remote(node))).await,
                 None => Ok(Err(CallError::NotSent)),
             };
             match attempt {
@@ -178,6 +188,28 @@ impl Handle {
             let changed = routes.wait_for(|routes| target(routes) != leader);
             drop(timeout(Duration::from_millis(100), changed).await);
             waited += since.elapsed();
+        }
+    }
+
+    /// Applies the timeout of `retry` to one attempt.
+    async fn attempt<F: Future>(&self, retry: Retry, mut attempt: Pin<&mut F>) -> Result<F::Output, Elapsed> {
+        let network = self.shared.network.get().filter(|_| retry.awaits_transfers);
+        // Progress is first sampled shortly before the timeout, which keeps that off the path of ordinary requests.
+        let mut wait = if network.is_some() { retry.timeout.saturating_sub(STALL_TIMEOUT) } else { retry.timeout };
+        let mut waited = Duration::ZERO;
+        let mut progress = None;
+        loop {
+            let elapsed = match timeout(wait, attempt.as_mut()).await {
+                Ok(result) => return Ok(result),
+                Err(elapsed) => elapsed,
+            };
+            waited += wait;
+            let latest = network.map(|network| network.transport.bulk_progress());
+            if latest == progress || waited >= retry.timeout + TRANSFER_WAIT_MAX {
+                return Err(elapsed);
+            }
+            progress = latest;
+            wait = STALL_TIMEOUT;
         }
     }
 

@@ -1,7 +1,7 @@
 //! A `Replication` stub for a replica that has left its group. It sends nothing and only applies the rest of its log,
 //! committed or not, so that one checkpoint holds all its data.
 
-use super::{ClusterView, MembershipError, Replication, RolledBack};
+use super::{ClusterView, MembershipError, Outgoing, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_cluster::{ReplicaId, ReplicaReport};
@@ -49,7 +49,7 @@ impl Replication for Frozen {
         Ready { committed, ..Ready::default() }
     }
 
-    fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)> {
+    fn take_messages(&mut self) -> Vec<Outgoing> {
         Vec::new()
     }
 

@@ -38,6 +38,13 @@ pub(crate) struct ClusterView<'a> {
     pub now: u64,
 }
 
+/// An encoded message for another replica.
+pub(crate) struct Outgoing {
+    pub to: ReplicaId,
+    pub message: Vec<u8>,
+    pub is_append: bool,
+}
+
 /// This replica has lost entries that it had acknowledged to the leader.
 pub(crate) struct RolledBack;
 
@@ -61,7 +68,7 @@ pub(crate) trait Replication: Send {
     /// What to store and apply. A batch may replace the unapplied end of the log.
     fn ready(&mut self) -> Ready;
     /// The messages that may be sent now, because the state that they depend on is durable.
-    fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)>;
+    fn take_messages(&mut self) -> Vec<Outgoing>;
     fn persisted(&mut self, batch: u64);
     fn apply_membership(&mut self, entry: &Entry) -> Result<(), MembershipError>;
     fn applied(&mut self, index: u64);

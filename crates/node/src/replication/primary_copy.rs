@@ -1,7 +1,7 @@
 //! Implements `Replication` for spools (the replicated logs that store queues), by delegating to the primary-copy
 //! protocol in `SpoolCopy`.
 
-use super::{ClusterView, MembershipError, Replication, RolledBack};
+use super::{ClusterView, MembershipError, Outgoing, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_base::{Broken, wire};
@@ -48,8 +48,13 @@ impl Replication for PrimaryCopy {
         changed
     }
 
-    fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)> {
-        self.copy.take_messages().into_iter().map(|(to, message)| (to, wire::encode_exact(&message))).collect()
+    fn take_messages(&mut self) -> Vec<Outgoing> {
+        let encode = |(to, message): (_, Message)| Outgoing {
+            to,
+            message: wire::encode_exact(&message),
+            is_append: message.is_append(),
+        };
+        self.copy.take_messages().into_iter().map(encode).collect()
     }
 
     fn apply_membership(&mut self, entry: &Entry) -> Result<(), MembershipError> {

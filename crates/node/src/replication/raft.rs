@@ -1,7 +1,7 @@
 //! Implements `Replication` with Raft, for stream groups, the control group and the PDS. A *handover* is a leadership
 //! transfer.
 
-use super::{ClusterView, MembershipError, Replication, RolledBack};
+use super::{ClusterView, MembershipError, Outgoing, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_base::{Broken, NodeId};
@@ -154,8 +154,11 @@ impl Replication for Raft {
         ready
     }
 
-    fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)> {
-        self.outbox.drain(..).filter_map(|message| Some((ReplicaId(message.to().0), message.encode()?))).collect()
+    fn take_messages(&mut self) -> Vec<Outgoing> {
+        let encode = |message: Message| {
+            Some(Outgoing { to: ReplicaId(message.to().0), message: message.encode()?, is_append: message.is_append() })
+        };
+        self.outbox.drain(..).filter_map(encode).collect()
     }
 
     fn persisted(&mut self, batch: u64) {

@@ -18,6 +18,7 @@ use highwater_base::wire;
 use highwater_base::{GroupId, Incarnation, Millis, OwnerId};
 use highwater_cluster::version::{V3, V4, V6, V7};
 use highwater_cluster::{Lineage, NodeReport, ReplicaId, Topology};
+use highwater_peer::SendQueue;
 use highwater_store::{Checkpoint, CheckpointDone, CheckpointError, Found, LookupError, Reclaim, StoreReader};
 use highwater_stream::ProducerKey;
 use highwater_stream::fork::Cleanup;
@@ -70,6 +71,32 @@ impl Packet {
         }
     }
 
+    /// Queues it for a peer of this protocol version, and returns whether all of it fit.
+    ///
+    /// Appends that would delay the rest become packets of their own, in their partition's flow.
+    pub fn enqueue(mut self, queue: &mut SendQueue, version: u16) -> bool {
+        let mut urgent_bytes = 0;
+        let mut deferred: Vec<Envelope> = Vec::new();
+        self.messages.retain(|envelope| {
+            let bytes = urgent_bytes + envelope.message.len();
+            let follows_deferred = deferred.iter().any(|earlier| earlier.partition == envelope.partition);
+            if envelope.is_append && (follows_deferred || !queue.may_hurry(envelope.partition.into(), bytes)) {
+                deferred.push(envelope.clone());
+                return false;
+            }
+            urgent_bytes = bytes;
+            true
+        });
+        let is_empty = self.report.is_none() && self.messages.is_empty();
+        let mut is_queued = is_empty || queue.push_urgent(self.encode(|| Some(version)).into());
+        for envelope in deferred {
+            let flow = envelope.partition.into();
+            let packet = Self { process: self.process, report: None, messages: vec![envelope] };
+            is_queued &= queue.push(flow, packet.encode(|| Some(version)).into());
+        }
+        is_queued
+    }
+
     /// Reads a packet of any supported version.
     /// # Errors
     /// The decoder's.
@@ -97,6 +124,9 @@ pub(crate) struct Envelope {
     pub to: ReplicaId,
     #[serde(with = "wire::bytes")]
     pub message: Bytes,
+    /// On the sender: it must not overtake its partition's earlier appends.
+    #[serde(skip)]
+    pub is_append: bool,
 }
 
 /// Where requests go, as this node sees it.

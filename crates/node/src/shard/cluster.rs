@@ -5,7 +5,7 @@
 //! serves each partition. A *placement* is the set of nodes that should hold a partition.
 
 use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
-use crate::replication::ClusterView;
+use crate::replication::{ClusterView, Outgoing};
 use crate::runtime::input::Envelope;
 use highwater_cluster::report::{Grants, NodeReportV3, ReportedProblem};
 use highwater_cluster::revocation::RevocationWatch;
@@ -17,9 +17,6 @@ use std::sync::Arc;
 
 /// Ticks between two reports when nothing changes.
 const REPORT_TICKS: u64 = 3;
-
-/// A packet takes no further message once it has this many bytes.
-const PACKET_BYTES: usize = 1 << 20;
 
 /// Milliseconds without contact to the control leader before a node reports that it is not ready.
 const UNREADY_MS: u64 = 3_000;
@@ -104,9 +101,10 @@ impl Cluster {
     /// Collects a partition's outgoing messages. They are dropped without a `wire_number`, the number by which peers
     /// know the partition.
     pub fn collect<T>(&mut self, partition: &mut Partition<T>, wire_number: Option<u32>) {
-        for (to, message) in partition.replication.take_messages() {
+        for Outgoing { to, message, is_append } in partition.replication.take_messages() {
             let Some(number) = wire_number else { continue };
-            let envelope = Envelope { partition: number, from: partition.replica, to, message: message.into() };
+            let envelope =
+                Envelope { partition: number, from: partition.replica, to, message: message.into(), is_append };
             self.outbox.entry(to.node()).or_default().push(envelope);
         }
     }
@@ -116,17 +114,8 @@ impl Cluster {
         let report = self.report.take();
         let mut outbox = std::mem::take(&mut self.outbox);
         for node in self.addresses.keys() {
-            let mut packet = Packet { process: self.process, report: report.clone(), messages: Vec::new() };
-            let mut bytes = 0;
-            for envelope in outbox.remove(node).unwrap_or_default() {
-                bytes += envelope.message.len();
-                packet.messages.push(envelope);
-                if bytes >= PACKET_BYTES {
-                    out.push(Output::Send(*node, packet));
-                    packet = Packet { process: self.process, report: None, messages: Vec::new() };
-                    bytes = 0;
-                }
-            }
+            let messages = outbox.remove(node).unwrap_or_default();
+            let packet = Packet { process: self.process, report: report.clone(), messages };
             if packet.report.is_some() || !packet.messages.is_empty() {
                 out.push(Output::Send(*node, packet));
             }
@@ -262,7 +251,7 @@ impl<T: Token> ShardCore<T> {
             self.compare_histories(from);
         }
         let lineage = self.shared_pds().unwrap_or(Lineage::NONE);
-        for Envelope { partition, from: sender, to, message } in messages {
+        for Envelope { partition, from: sender, to, message, .. } in messages {
             let Some(number) = lineage.local_number(partition) else { continue };
             // A replica counts only after a report has shown that it was not rolled back.
             let known = sender.node() == from && self.cluster.peers.live(sender, number).is_some();

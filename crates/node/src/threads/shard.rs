@@ -343,8 +343,9 @@ impl Shard {
                 // Queued under the core's lock, so that packets keep their order.
                 Output::Send(node, packet) => {
                     if let Some(network) = self.shared.network.get() {
-                        let frame = packet.encode(|| network.transport.version(node));
-                        network.transport.send(node, Channel::Replication, frame.into());
+                        network
+                            .transport
+                            .enqueue(node, Channel::Replication, |queue, version| packet.enqueue(queue, version));
                     }
                 }
                 Output::Routes(routes) => drop(self.shared.routes.send_replace(routes)),

@@ -114,7 +114,11 @@ impl Handle {
         request: &Request,
         confirm_wait: Duration,
     ) -> Result<QueueAnswer, Unavailable> {
-        let retry = if request.is_write() { Retry { timeout: confirm_wait, ..Retry::WRITE } } else { Retry::READ };
+        let retry = if request.is_write() {
+            Retry { timeout: confirm_wait, awaits_transfers: false, ..Retry::WRITE }
+        } else {
+            Retry::READ
+        };
         // Boxed, so that the future of a local request does not carry its state.
         let remote = |node| Box::pin(self.forward_to(node, spool, queue, remaining(request, began).into_owned()));
         let local = || async move { self.queue_here(spool, queue, &remaining(request, began)).await };

@@ -152,6 +152,7 @@ fn a_snapshot_must_be_of_the_current_log_and_hold_what_was_confirmed() {
 fn responses_wait_for_their_batch_and_confirmations_are_merged() {
     let mut fixture = Fixture::new(&[1], 1, 1, &[1, 3, 3, 3]);
     assert_eq!([fixture.message(1, 0).has_entries(), fixture.message(1, 1).has_entries()], [false, true]);
+    assert!(fixture.message(1, 0).is_append() && !Message { epoch: 3, round: 0, body: Body::Confirm(1) }.is_append());
     fixture.step(1, 1);
     assert_eq!(fixture.replica.run().messages, []);
     assert_eq!(fixture.replica.copy.ballot().0, None);

@@ -129,6 +129,8 @@ pub enum Invariant {
     MajorityServes,
     /// Acknowledged writes that a group lost are kept in `divergent/`.
     LostWritesAreKept,
+    /// Without a fault, a small write takes less than a second, whatever other partitions write.
+    SmallWritesPass,
     /// A message is never delivered after its ack was acknowledged.
     AckIsFinal,
     /// Messages are first delivered in the order of their sends, and those of an ordered group one at a time.
@@ -173,6 +175,7 @@ impl Invariant {
     pub fn sentence(self) -> &'static str {
         match self {
             Self::MajorityServes => "any majority of intact replicas elects a leader",
+            Self::SmallWritesPass => "a small write does not wait for a large one of another partition",
             Self::LostWritesAreKept => "acknowledged writes that a group lost are kept for the operator",
             Self::JobsAreReplicated => "every outbox message comes from a commit that the stream holds",
             Self::JobsOnceInOrder => "a queue stores each outbox row once, and in order",

@@ -266,6 +266,7 @@ pub(super) fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checke
             Some(reason) => (healthy, why) = (0, reason),
             None if healthy == 1 => {
                 cluster.tampered.clear();
+                cluster.fault_free.get_or_insert_default();
                 return Ok(());
             }
             None => healthy += 1,

@@ -15,7 +15,10 @@ mod honesty;
 mod identity;
 mod impairments;
 mod lagging;
+mod large_writes;
 mod leader_faults;
+mod links;
+mod liveness;
 mod manifests;
 mod object_store;
 mod offloading;
@@ -59,6 +62,16 @@ pub fn run<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<
 /// The first invariant that broke.
 pub fn run_impaired<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<W>(seed, print, impairments::impaired_nodes, "impair")
+}
+
+/// Runs one seed of large writes on slow links, which speak this version of the peer protocol.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_slow_links<W: Workload + Default, const VERSION: u16>(
+    seed: u64,
+    print: bool,
+) -> Result<Report, Box<Failure>> {
+    run_scenario::<W>(seed, print, |cluster, workload| large_writes::slow_links(cluster, workload, VERSION), "large")
 }
 
 /// Runs one seed of operator commands and other changes, each followed by a restart of only a majority.

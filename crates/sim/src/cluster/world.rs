@@ -5,22 +5,25 @@
 //! matches a response to its request.
 
 use super::impairments::Impairments;
+use super::links::{LinkOptions, Uplink};
+use super::liveness::FaultFree;
 use super::pds_server::PdsServers;
 use super::snapshot::{Snapshot, scrub};
 use crate::detection::assert_state;
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::schedule::Schedule;
 use crate::trace::Trace;
+use bytes::Bytes;
 use highwater_base::random::SplitMix;
 use highwater_base::{Millis, Random as _};
-use highwater_cluster::{ReplicaId, version};
+use highwater_cluster::ReplicaId;
 use highwater_consensus::Message;
 use highwater_disk::{Disk, SimDisk};
 use highwater_node::api::Retirement;
 use highwater_node::shard::{Answer, Export, Input, Packet, request};
 use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{Config, GroupState};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -31,6 +34,9 @@ pub(super) const CONTROL_GROUP: u32 = STREAM_GROUPS;
 /// The partition number of the PDS.
 pub(super) const PDS: u32 = 1 << 31;
 pub(super) const DATA: &str = "/data";
+
+/// A step takes time for the messages that it reads and writes, at 500 MB/s.
+const STEP_BYTES_PER_MS: usize = 500_000;
 
 /// The true time at which a run begins. Far from zero, so that a clock can be days behind.
 pub(super) const EPOCH: Millis = Millis(1_700_000_000_000);
@@ -43,6 +49,10 @@ pub(super) const fn spool_partition(spool: u32) -> u32 {
 pub(super) fn config() -> Config {
     let (wal_segment_bytes, wal_bytes_max, checkpoint_bytes) = (128 << 10, 1 << 20, 4 << 10);
     Config { groups: STREAM_GROUPS, wal_segment_bytes, wal_bytes_max, checkpoint_bytes, ..Config::new(DATA) }
+}
+
+fn message_bytes(packet: &Packet) -> usize {
+    packet.messages().map(|(_, message)| message.len()).sum()
 }
 
 /// Simulated clients, with the checks of their responses and of the final state.
@@ -93,7 +103,7 @@ pub(super) enum Event {
     Packet {
         from: u64,
         to: u64,
-        bytes: Vec<u8>,
+        bytes: Bytes,
     },
     /// An event for a node and process ID. It is dropped if that process has ended.
     Local(u64, u64, Local),
@@ -104,6 +114,10 @@ pub(super) enum Event {
 pub(super) enum Local {
     Tick,
     Sync,
+    /// The node's link takes more bytes.
+    Transmit,
+    /// A long step has ended.
+    Continue,
     Input(Box<Input<u64>>),
     /// Ends the wait of the PDS thread that has this token, with a response or without.
     Resume(u64, Option<Box<Answer>>),
@@ -113,6 +127,10 @@ pub(super) struct Process {
     pub threadless: ThreadlessNode<u64>,
     pub id: u64,
     pub paused_until: u64,
+    pub uplink: Uplink,
+    /// During a long step: the events that wait for it.
+    backlog: Option<VecDeque<Local>>,
+    step_bytes: usize,
     syncing: bool,
     /// Its clock rate, in milliseconds per true second, and its last reading.
     clock: (u64, u64),
@@ -128,6 +146,10 @@ pub struct Cluster {
     pub(super) disks: BTreeMap<u64, SimDisk>,
     pub(super) pds: PdsServers,
     pub(super) up: BTreeMap<u64, Process>,
+    pub(super) links: LinkOptions,
+    pub(super) sent_bytes: u64,
+    /// Set when the cluster has recovered, and cleared by any note or fault.
+    pub(super) fault_free: Option<FaultFree>,
     /// Links, as (from, to), that drop every packet.
     pub(super) blocked_links: BTreeSet<(u64, u64)>,
     /// The percentage of packets that are lost, of those that are late, and of syncs that are slow.
@@ -170,6 +192,9 @@ impl Cluster {
             failing: BTreeSet::new(),
             disk_stop_is_power_loss: true,
             up,
+            links: LinkOptions::default(),
+            sent_bytes: 0,
+            fault_free: None,
             blocked_links,
             fault_percent: 0,
             impairments: Impairments::default(),
@@ -189,6 +214,7 @@ impl Cluster {
     }
 
     pub(super) fn note(&mut self, what: &'static str, node: u64) {
+        self.fault_free = None;
         self.trace.count(what);
         self.trace.note(self.now(), format_args!("{what}: {node}"));
     }
@@ -203,7 +229,9 @@ impl Cluster {
     /// Sends a request to a node and returns its token. It may never get a response.
     pub(super) fn request(&mut self, node: u64, input: impl FnOnce(u64) -> Input<u64>) -> u64 {
         let token = self.next_token();
-        self.schedule_local(0, node, Local::Input(Box::new(input(token))));
+        let input = input(token);
+        self.watch_request(&input);
+        self.schedule_local(0, node, Local::Input(Box::new(input)));
         token
     }
 
@@ -232,9 +260,8 @@ impl Cluster {
     ) -> Result<R, Violation> {
         for _ in 0..100 {
             if let Some(node) = self.leader(partition) {
-                self.awaited = Some((self.request(node, &input), None));
-                self.run_for(2_000, workload)?;
-                let response = self.awaited.take().and_then(|(_, answer)| answer).zip(self.up.get(&node));
+                let token = self.request(node, &input);
+                let response = self.await_answer(token, 2_000, workload)?.zip(self.up.get(&node));
                 if let Some(result) = response.and_then(|(answer, process)| accept(&process.threadless, answer)) {
                     return Ok(result);
                 }
@@ -242,6 +269,17 @@ impl Cluster {
             self.run_for(200, workload)?;
         }
         Err(Invariant::Heals.violation(format!("no response to {:?}", input(0))))
+    }
+
+    pub(super) fn await_answer(
+        &mut self,
+        token: u64,
+        timeout_ms: u64,
+        workload: &mut dyn Workload,
+    ) -> Checked<Option<Answer>> {
+        self.awaited = Some((token, None));
+        self.run_for(timeout_ms, workload)?;
+        Ok(self.awaited.take().and_then(|(_, answer)| answer))
     }
 
     pub(super) fn schedule_local(&mut self, delay_ms: u64, node: u64, event: Local) {
@@ -257,6 +295,9 @@ impl Cluster {
         // First, so that dropping the process writes nothing.
         disk.stop_at(disk.operations());
         self.up.remove(&node);
+        for process in self.up.values_mut() {
+            process.uplink.close(node);
+        }
         self.pds.running.remove(&node);
         self.failing.remove(&node);
         if power {
@@ -288,7 +329,20 @@ impl Cluster {
         };
         let (id, rate) = (self.random.next_u64(), 990 + self.random.below(21));
         let clock = (rate, self.now() * rate / 1_000);
-        self.up.insert(node, Process { threadless, id, paused_until: 0, syncing: false, clock, answers: Vec::new() });
+        self.up.insert(
+            node,
+            Process {
+                threadless,
+                id,
+                paused_until: 0,
+                uplink: Uplink::default(),
+                backlog: None,
+                step_bytes: 0,
+                syncing: false,
+                clock,
+                answers: Vec::new(),
+            },
+        );
         self.note("started", node);
         self.schedule_local(0, node, Local::Tick);
         self.start_pds(node);
@@ -330,11 +384,30 @@ impl Cluster {
             self.schedule_local(delay_ms, node, event);
             return Ok(());
         }
+        if let Some(backlog) = process.backlog.as_mut().filter(|_| !matches!(event, Local::Continue | Local::Transmit))
+        {
+            backlog.push_back(event);
+            return Ok(());
+        }
         let reading = now * process.clock.0 / 1_000;
         process.threadless.advance(reading - std::mem::replace(&mut process.clock.1, reading));
         let stalled = self.impairments.stalled.contains(&node);
         match event {
-            Local::Input(input) => process.threadless.turn([*input]),
+            Local::Transmit => {
+                process.uplink.is_waiting = false;
+                self.transmit(node);
+                return Ok(());
+            }
+            Local::Continue => {
+                let backlog = process.backlog.take().unwrap_or_default();
+                return backlog.into_iter().try_for_each(|event| self.step(node, event, workload));
+            }
+            Local::Input(input) => {
+                if let Input::Peer(_, packet) = &*input {
+                    process.step_bytes += message_bytes(packet);
+                }
+                process.threadless.turn([*input]);
+            }
             Local::Resume(token, response) => {
                 self.resume(node, token, response);
                 workload.poll(self)?;
@@ -358,6 +431,7 @@ impl Cluster {
                 }
                 self.schedule_local(100, node, Local::Tick);
                 self.check_replicas(node)?;
+                self.watch_peers(node)?;
             }
         }
         self.deliver_output(node, workload)
@@ -392,7 +466,7 @@ impl Cluster {
         }
     }
 
-    fn delay(&mut self, usual_ms: u64, slow_ms: u64) -> u64 {
+    pub(super) fn delay(&mut self, usual_ms: u64, slow_ms: u64) -> u64 {
         let limit = if self.chance(self.fault_percent) { slow_ms } else { usual_ms };
         1 + self.random.below(limit)
     }
@@ -418,6 +492,12 @@ impl Cluster {
         assert_state(process.threadless.check_invariants())?;
         let (packets, mut voted) = (process.threadless.packets(), false);
         let answers = Vec::from_iter(process.answers.drain(..).chain(process.threadless.answers()));
+        let sent_bytes: usize = packets.iter().map(|(_, packet)| message_bytes(packet)).sum();
+        let step_ms = (std::mem::take(&mut process.step_bytes) + sent_bytes) / STEP_BYTES_PER_MS;
+        if step_ms > 0 {
+            process.backlog.get_or_insert_default();
+            self.schedule.after(step_ms as u64, Event::Local(node, process.id, Local::Continue));
+        }
         if process.threadless.appends_waiting() > 0 && !std::mem::replace(&mut process.syncing, true) {
             let delay_ms =
                 if self.impairments.slow == Some(node) { self.delay(2_500, 2_500) } else { self.delay(8, 400) };
@@ -425,19 +505,19 @@ impl Cluster {
         }
         for (to, packet) in packets {
             for (group, bytes) in packet.messages().filter(|(group, _)| *group <= CONTROL_GROUP || *group >= PDS) {
-                voted |=
-                    self.check_vote(group, &Message::decode(bytes.clone()).expect("a message that a node encoded"))?;
+                let message = Message::decode(bytes.clone()).expect("a message that a node encoded");
+                voted |= self.check_vote(group, &message)?;
+                self.watch_message(group, &message)?;
             }
             let is_missed = self.impairments.misses_control == Some(to)
                 && packet.messages().any(|(group, _)| group == CONTROL_GROUP);
             let lost = is_missed || !self.connect(node, to) || self.chance(self.fault_percent);
             for _ in 0..if lost { 0 } else { 1 + u32::from(self.chance(self.fault_percent / 2)) } {
-                let (delay_ms, bytes) = (self.delay(2, 800), packet.encode(|| Some(version::NEWEST)));
-                self.trace.mix(bytes.len() as u64);
-                self.schedule.after(delay_ms, Event::Packet { from: node, to, bytes });
+                self.send(node, to, packet.clone());
             }
         }
         for (token, answer) in answers {
+            self.watch_response(token)?;
             match &mut self.awaited {
                 Some((awaited, slot)) if *awaited == token => *slot = Some(answer),
                 _ => match self.pds.waiting_for(token) {

@@ -79,6 +79,20 @@ pub fn replay(scenario: &Scenario, corpus: &str) {
 }
 
 #[test]
+fn large_writes_on_slow_links_delay_no_other_partition() {
+    explore(STREAM_SLOW_LINKS, &["small write passed a large one", "follower restarted during a large write"]);
+    explore(QUEUE_SLOW_LINKS, &["small write passed a large one"]);
+}
+
+/// Before peer protocol 8, heartbeats waited behind whole frames.
+#[test]
+fn large_writes_without_fragments_cause_elections() {
+    let run = highwater_sim::cluster::run_slow_links::<highwater_sim::cluster::Streams, 7>;
+    let mut failures = STREAM_SLOW_LINKS.seeds().filter_map(|seed| run(seed, false).err());
+    assert!(failures.any(|failure| failure.violation.invariant == LeadershipIsStable));
+}
+
+#[test]
 fn downtime_expires_nothing() {
     explore(DOWNTIME, &["power cut", "majority down", "all paused"]);
     assert_detected(DOWNTIME, Bug::DowntimeExpires, &[DowntimeDeletesNothing]);

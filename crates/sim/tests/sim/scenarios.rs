@@ -1,6 +1,7 @@
 //! Every scenario of every simulation, with the seeds of its *ordinary run*. Those seeds must pass, and must find the
 //! scenario's planted bugs.
 
+use highwater_cluster::version::NEWEST;
 use highwater_sim::cluster::{self, Branches, Forks, Pds, Queues, Streams};
 use highwater_sim::{Failure, Report};
 use std::ops::Range;
@@ -73,6 +74,8 @@ scenarios! {
     ISOLATION: cluster::run_isolation, cluster_seeds(3);
     STREAM_IMPAIRMENTS: cluster::run_impaired::<Streams>, cluster_seeds(4);
     QUEUE_IMPAIRMENTS: cluster::run_impaired::<Queues>, cluster_seeds(4);
+    STREAM_SLOW_LINKS: cluster::run_slow_links::<Streams, NEWEST>, cluster_seeds(4);
+    QUEUE_SLOW_LINKS: cluster::run_slow_links::<Queues, NEWEST>, cluster_seeds(2);
     OFFSITE: cluster::run_offsite, cluster_seeds(15);
     PDS_FAULTS: cluster::run::<Pds>, cluster_seeds(1);
     PDS_IMPAIRMENTS: cluster::run_impaired::<Pds>, cluster_seeds(1);

@@ -1,0 +1,91 @@
+//! The links between simulated nodes. Frames wait in production's send queues, and all that a node sends shares one rate.
+
+use super::world::{Cluster, Event, Local};
+use highwater_cluster::version;
+use highwater_node::shard::Packet;
+use highwater_peer::{FrameReader, SendQueue};
+use std::collections::BTreeMap;
+
+/// What the kernel takes before it is sent. Nothing can pass these bytes.
+const SOCKET_BYTES: u64 = 128 << 10;
+
+#[derive(Clone, Copy)]
+pub(super) struct LinkOptions {
+    pub bytes_per_ms: u64,
+    /// One way. Without it, each packet gets a short random delay, and may overtake others.
+    pub delay_ms: Option<u64>,
+    /// The protocol version of the connections.
+    pub version: u16,
+}
+
+impl Default for LinkOptions {
+    /// 1 Gbit/s.
+    fn default() -> Self {
+        Self { bytes_per_ms: 125_000, delay_ms: None, version: version::NEWEST }
+    }
+}
+
+#[derive(Default)]
+struct Connection {
+    queue: SendQueue,
+    reader: FrameReader,
+    delay_ms: u64,
+    /// When its last write has left the node.
+    sent_until_us: u64,
+}
+
+/// The connections of one process.
+#[derive(Default)]
+pub(super) struct Uplink {
+    connections: BTreeMap<u64, Connection>,
+    busy_until_us: u64,
+    /// Whether a [`Local::Transmit`] is scheduled.
+    pub is_waiting: bool,
+}
+
+impl Uplink {
+    /// Drops what waits for a node whose process has ended.
+    pub fn close(&mut self, node: u64) {
+        self.connections.remove(&node);
+    }
+}
+
+impl Cluster {
+    pub(super) fn send(&mut self, from: u64, to: u64, packet: Packet) {
+        let delay_ms = self.links.delay_ms.unwrap_or_else(|| self.delay(2, 800));
+        let Some(process) = self.up.get_mut(&from) else { return };
+        let connection = process.uplink.connections.entry(to).or_default();
+        connection.delay_ms = delay_ms;
+        packet.enqueue(&mut connection.queue, self.links.version);
+        self.transmit(from);
+    }
+
+    /// Writes to a node's connections in turn, until its socket buffer is full.
+    pub(super) fn transmit(&mut self, from: u64) {
+        let now_us = self.now() * 1_000;
+        let LinkOptions { bytes_per_ms, version, .. } = self.links;
+        let buffered_us = SOCKET_BYTES * 1_000 / bytes_per_ms;
+        let Some(uplink) = self.up.get_mut(&from).map(|process| &mut process.uplink) else { return };
+        while uplink.busy_until_us <= now_us + buffered_us {
+            let waiting = uplink.connections.iter_mut().filter(|(_, connection)| !connection.queue.is_empty());
+            let Some((&to, connection)) = waiting.min_by_key(|(_, connection)| connection.sent_until_us) else {
+                return;
+            };
+            let mut chunk = Vec::new();
+            connection.queue.take_chunk(version, &mut chunk);
+            connection.reader.extend(&chunk);
+            self.sent_bytes += chunk.len() as u64;
+            uplink.busy_until_us = uplink.busy_until_us.max(now_us) + chunk.len() as u64 * 1_000 / bytes_per_ms;
+            connection.sent_until_us = uplink.busy_until_us;
+            let delay_ms = (uplink.busy_until_us - now_us) / 1_000 + connection.delay_ms;
+            for bytes in connection.reader.take_frames().expect("frames that a node encoded") {
+                self.trace.mix(bytes.len() as u64);
+                self.schedule.after(delay_ms, Event::Packet { from, to, bytes });
+            }
+        }
+        if !std::mem::replace(&mut uplink.is_waiting, true) {
+            let wait_ms = (uplink.busy_until_us - buffered_us - now_us).div_ceil(1_000);
+            self.schedule_local(wait_ms, from, Local::Transmit);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Two checks that run in every scenario, from each recovery until the next fault: no election begins, and no small
+//! write takes a second.
+
+use super::world::{Cluster, STREAM_GROUPS};
+use crate::invariants::{Checked, Invariant, hold};
+use highwater_consensus::Message;
+use highwater_node::shard::Input;
+use highwater_node::shard::request::Request;
+use std::collections::BTreeMap;
+
+const SMALL_WRITE_BYTES: usize = 4 << 10;
+const SMALL_WRITE_MS_MAX: u64 = 1_000;
+
+struct SmallWrite {
+    /// `None` for a queue.
+    group: Option<u32>,
+    sent_at: u64,
+}
+
+/// A time without faults. Writes are listed by token until their response.
+#[derive(Default)]
+pub(super) struct FaultFree {
+    small: BTreeMap<u64, SmallWrite>,
+    /// Their groups. A log commits in order, so small writes of the same group do wait for these.
+    large: BTreeMap<u64, u32>,
+}
+
+impl Cluster {
+    /// Notices the faults that scenarios inject without a note.
+    fn fault_free(&mut self) -> Option<&mut FaultFree> {
+        let has_fault = self.fault_percent > 0
+            || !self.blocked_links.is_empty()
+            || !self.impairments.stalled.is_empty()
+            || self.impairments.slow.is_some()
+            || self.impairments.misses_control.is_some()
+            || self.up.len() < self.disks.len()
+            || self.up.values().any(|process| process.paused_until > self.now());
+        if has_fault {
+            self.fault_free = None;
+        }
+        self.fault_free.as_mut()
+    }
+
+    pub(super) fn watch_request(&mut self, input: &Input<u64>) {
+        let sent_at = self.now();
+        let (Some(period), Input::Request { token, request }) = (self.fault_free(), input) else { return };
+        match request {
+            Request::Write { proposal } => {
+                let group = proposal.partition(STREAM_GROUPS);
+                if proposal.record.len() > SMALL_WRITE_BYTES {
+                    period.large.insert(*token, group);
+                    period.small.retain(|_, write| write.group != Some(group));
+                } else if period.large.values().all(|other| *other != group) {
+                    period.small.insert(*token, SmallWrite { group: Some(group), sent_at });
+                }
+            }
+            Request::Queue { request, .. } if request.is_write() => {
+                period.small.insert(*token, SmallWrite { group: None, sent_at });
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn watch_response(&mut self, token: u64) -> Checked {
+        let Some(period) = self.fault_free() else { return Ok(()) };
+        period.large.remove(&token);
+        let Some(write) = period.small.remove(&token) else { return Ok(()) };
+        if !period.large.is_empty() {
+            self.trace.count("small write passed a large one");
+        }
+        let took_ms = self.now() - write.sent_at;
+        hold(Invariant::SmallWritesPass, took_ms < SMALL_WRITE_MS_MAX, || format!("write {token} took {took_ms} ms"))
+    }
+
+    pub(super) fn watch_message(&mut self, group: u32, message: &Message) -> Checked {
+        hold(Invariant::LeadershipIsStable, !message.is_pre_vote() || self.fault_free().is_none(), || {
+            format!("g{group}: replica {:?} began an election without a fault", message.from())
+        })
+    }
+
+    /// A spool's primary is deposed once its node counts as down.
+    pub(super) fn watch_peers(&mut self, node: u64) -> Checked {
+        let Some(process) = self.fault_free().is_some().then(|| self.up.get(&node)).flatten() else { return Ok(()) };
+        let core = process.threadless.core();
+        let is_silent = |other: &&u64| self.up.contains_key(other) && !core.peers().is_up(**other);
+        let silent = core.routes().addresses.keys().find(is_silent);
+        hold(Invariant::LeadershipIsStable, silent.is_none(), || format!("node {node} counts {silent:?} as down"))
+    }
+}

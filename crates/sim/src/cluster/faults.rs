@@ -5,7 +5,7 @@ use super::leader_faults::{deposed_unaware, pause_leader, two_quick_failovers, w
 use super::world::{CONTROL_GROUP, Cluster, DATA, Event, PDS, STREAM_GROUPS, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, Violation};
 use highwater_base::{GroupId, Random as _};
-use highwater_cluster::{Change, Node, NodeState};
+use highwater_cluster::{Change, Node, NodeState, Rejection};
 use highwater_disk::SimDisk;
 use highwater_disk::sim::{EIO, Operation};
 use highwater_node::data_dir::member::{Invitation, Member};
@@ -42,12 +42,12 @@ pub(super) fn change_topology(
     change: &Change,
 ) -> Result<u64, Violation> {
     let write = |token| Input::request(token, Proposal::topology(change));
-    cluster.call(
-        workload,
-        CONTROL_GROUP,
-        write,
-        |_, answer| if let Answer::Topology(Ok(id)) = answer { id.ok() } else { None },
-    )
+    cluster.call(workload, CONTROL_GROUP, write, |_, answer| match answer {
+        // An earlier attempt of unknown outcome created it.
+        Answer::Topology(Ok(Err(Rejection::SpoolExists(spool)))) => Some(spool.into()),
+        Answer::Topology(Ok(id)) => id.ok(),
+        _ => None,
+    })
 }
 
 /// Gives a node an empty disk.

@@ -8,8 +8,8 @@ use highwater_sim::Invariant::{self, *};
 use highwater_sim::cluster::offsite_scenario;
 
 /// Searches those seeds of the ordinary run that have the fault which the bug needs.
-fn assert_detected(scenarios: &[&str], bug: Bug, detected_by: &[Invariant]) {
-    search(OFFSITE, bug, detected_by, |seed| scenarios.contains(&offsite_scenario(seed)));
+fn assert_detected(scenario: &str, bug: Bug, detected_by: &[Invariant]) {
+    search(OFFSITE, bug, detected_by, |seed| offsite_scenario(seed) == scenario);
 }
 
 #[test]
@@ -29,54 +29,50 @@ fn every_restore_point_has_the_writes_before_its_round() {
 
 #[test]
 fn planted_manifest_first_is_found() {
-    assert_detected(&["power cuts"], Bug::OffsiteManifestFirst, &[BackupRestores]);
+    assert_detected("power cuts", Bug::OffsiteManifestFirst, &[BackupRestores]);
 }
 
 #[test]
 fn planted_skips_failed_round_is_found() {
-    assert_detected(
-        &["refused calls", "power cuts", "cluster faults"],
-        Bug::OffsiteSkipsFailedRound,
-        &[StatusIsHonest],
-    );
+    assert_detected("refused calls", Bug::OffsiteSkipsFailedRound, &[StatusIsHonest]);
 }
 
 #[test]
 fn planted_trusts_names_is_found() {
-    assert_detected(&["cluster faults"], Bug::OffsiteTrustsNames, &[BackupRestores]);
+    assert_detected("cluster faults", Bug::OffsiteTrustsNames, &[BackupRestores]);
 }
 
 #[test]
 fn planted_uploads_corruption_is_found() {
-    assert_detected(&["corrupt group"], Bug::OffsiteUploadsCorruption, &[BackupRestores]);
+    assert_detected("corrupt group", Bug::OffsiteUploadsCorruption, &[BackupRestores]);
 }
 
 #[test]
 fn planted_uploads_when_idle_is_found() {
-    assert_detected(&["idle and outage"], Bug::OffsiteUploadsWhenIdle, &[IdleBackupIsSilent]);
+    assert_detected("idle and outage", Bug::OffsiteUploadsWhenIdle, &[IdleBackupIsSilent]);
 }
 
 #[test]
 fn planted_skips_encryption_is_found() {
-    assert_detected(&["damaged bucket"], Bug::OffsiteSkipsEncryption, &[BackupIsEncrypted]);
+    assert_detected("damaged bucket", Bug::OffsiteSkipsEncryption, &[BackupIsEncrypted]);
 }
 
 #[test]
 fn planted_trusts_bytes_is_found() {
-    assert_detected(&["damaged bucket"], Bug::OffsiteTrustsBytes, &[BackupRestores]);
+    assert_detected("damaged bucket", Bug::OffsiteTrustsBytes, &[BackupRestores]);
 }
 
 #[test]
 fn planted_cleans_others_is_found() {
-    assert_detected(&["second server"], Bug::OffsiteCleansOthers, &[BackupIsKept]);
+    assert_detected("second server", Bug::OffsiteCleansOthers, &[BackupIsKept]);
 }
 
 #[test]
 fn planted_trusts_clock_is_found() {
-    assert_detected(&["wrong clocks"], Bug::OffsiteTrustsClock, &[BackupIsKept]);
+    assert_detected("wrong clocks", Bug::OffsiteTrustsClock, &[BackupIsKept]);
 }
 
 #[test]
 fn planted_deletes_packs_early_is_found() {
-    assert_detected(&["interrupted restores"], Bug::OffsiteDeletesPacksEarly, &[BackupIsKept]);
+    assert_detected("interrupted restores", Bug::OffsiteDeletesPacksEarly, &[BackupIsKept]);
 }

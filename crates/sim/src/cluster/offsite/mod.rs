@@ -64,6 +64,9 @@ pub fn run_offsite(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
         site.cluster.run_between(1_000..3_000, &mut site.shop)?;
         site.catch_up()?;
         scenario(&mut site)?;
+        if site.store.state().deleted_packs > 0 {
+            site.cluster.trace.count("pack deleted");
+        }
         site.check_bucket()
     };
     run_workload(seed, print, run, replay(seed, "offsite::every"))
@@ -72,6 +75,10 @@ pub fn run_offsite(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// Repeats a start, a round and a cleanup. Each time the next of their calls fails.
 fn fail_each_call(site: &mut Site<'_>, fault: Fault) -> Checked {
     site.pass_days(9)?;
+    // The manifest's place among the calls varies, so the loop below can miss it.
+    site.write()?;
+    site.store.state().refuses_manifest = true;
+    site.catch_up()?;
     let mut call = 0;
     // The number of calls varies, so one cycle without the fault does not show that the last was reached.
     let mut unharmed = 0;
@@ -173,7 +180,6 @@ fn idle_and_outage(site: &mut Site<'_>) -> Checked {
 
 /// The cluster's time is years ahead, and then years behind. Old data still goes once it is right.
 fn wrong_clocks(site: &mut Site<'_>) -> Checked {
-    let first_objects = site.store.state().objects.clone();
     let [ahead, behind] = [(); 2].map(|()| site.cluster.between(400..2_000) as i64);
     for error_days in [ahead, -behind, 0] {
         site.clocks.error_ms = error_days * DAY_MS as i64;
@@ -187,11 +193,6 @@ fn wrong_clocks(site: &mut Site<'_>) -> Checked {
     }
     site.pass_days(10)?;
     let points = site.points().len();
-    let is_cleaned =
-        first_objects.keys().any(|name| name.contains("packs") && !site.store.state().objects.contains_key(name));
-    if is_cleaned {
-        site.cluster.trace.count("pack deleted");
-    }
     hold(Invariant::NothingStaysPending, (7..=10).contains(&points), || format!("{points} daily points stay"))
 }
 

@@ -22,6 +22,9 @@ pub(super) struct State {
     /// The number of the call that fails.
     pub fault: Option<(u64, Fault)>,
     pub is_down: bool,
+    /// Whether the next upload of a manifest is refused.
+    pub refuses_manifest: bool,
+    pub deleted_packs: u64,
     /// An object that was written twice.
     pub overwritten: Option<String>,
 }
@@ -60,6 +63,9 @@ impl ColdTier for Store {
             object.extend_from_slice(&next_chunk().expect("bytes in memory"));
         }
         self.call(|state| {
+            if name.contains("points/") && std::mem::take(&mut state.refuses_manifest) {
+                return Err(ColdError::Unreachable("injected".to_owned()));
+            }
             if state.objects.insert(name.to_owned(), object.into()).is_some() {
                 state.overwritten = Some(name.to_owned());
             }
@@ -76,7 +82,9 @@ impl ColdTier for Store {
 
     fn delete(&self, name: &str) -> Result<(), ColdError> {
         self.call(|state| {
-            state.objects.remove(name);
+            if state.objects.remove(name).is_some() && name.contains("packs/") {
+                state.deleted_packs += 1;
+            }
             Ok(())
         })
     }

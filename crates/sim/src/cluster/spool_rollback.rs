@@ -255,12 +255,7 @@ impl Workload for Sender {
         if missing.is_empty() {
             return Ok(());
         }
-        // Even beside the third node, two that lack the same Raft entries can elect one of themselves. The control group
-        // then has no record of the latest primary, and cannot tell that its log is the newest.
-        let mut kept_names = cluster.disks.values().flat_map(divergent_names);
-        if kept_names.any(|name| name.starts_with("control-")) {
-            cluster.note("the control group lost an election", 0);
-        } else if self.must_serve_all {
+        if self.must_serve_all {
             return violated(Invariant::AcknowledgedIsThere, format!("the queue lacks {missing:?}"));
         }
         if lossy_epoch(cluster, SPOOL) == 0 && self.may_look_unacknowledged(&missing) {

@@ -1,6 +1,6 @@
 //! A wrong setting fails a database's functions and commands with an error that names it. An outage does not.
 
-use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, program, text};
+use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, program, text, wait_for};
 use crate::session::{Session, bound, uri};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -66,7 +66,7 @@ fn bind_and_branch_name_the_wrong_setting() {
 }
 
 #[test]
-fn bound_database_needs_its_token_file_but_no_server() {
+fn bound_database_opens_with_a_rejected_key_or_no_server() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/a");
@@ -80,9 +80,6 @@ fn bound_database_needs_its_token_file_but_no_server() {
     let prepare = &bind(file, url, &json!({"open": true, "token_file": token}));
     let mut session = in_memory();
     push().fails(2, &["HIGHWATER_TOKEN_FILE", text(&token)]);
-    assert_fails(&mut session, prepare, ["token_file:", text(&token)]);
-    let refused = session.open("other", &format!("{}&token_file={}", uri(file), text(&token)));
-    assert!(format!("{refused:?}").contains("token_file:"), "{refused:?}");
 
     // A key can be replaced while the application runs, so a rejected one is logged and does not prevent its start.
     std::fs::write(&token, "expired").expect("written");
@@ -98,4 +95,32 @@ fn bound_database_needs_its_token_file_but_no_server() {
     session.all(&["CREATE TABLE t AS SELECT 7 AS n"]);
     assert_eq!(session.value("SELECT n FROM t"), 7);
     session.kill();
+}
+
+#[test]
+fn bound_database_commits_before_its_token_file_is_mounted() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let url = &server.url("apps/a");
+    let file = &bound(folder.path(), url);
+    highwater(["db", "push", text(file)]).ok();
+    let token = folder.path().join("token");
+    let key = create_key(&server, "admin");
+    let mut exec = program(env!("CARGO_BIN_EXE_highwater"));
+    exec.args(["db", "exec", url, text(file), "--", "true"]).env("HIGHWATER_TOKEN_FILE", &token);
+    ProcessOutput::of(&mut exec, b"").fails(0, &["token_file:", text(&token)]);
+
+    // The calls of the packages' `open`.
+    let mut session = in_memory();
+    assert_eq!(session.value(&bind(file, url, &json!({"open": true, "token_file": token}))), "already");
+    session.open("main", &uri(file)).expect("it opens");
+    assert!(session.value("SELECT highwater_notices(0)").to_string().contains(text(&token)));
+    session.all(&["PRAGMA busy_timeout = 20000", "CREATE TABLE t AS SELECT 7 AS n"]);
+    wait_for("the condition", || {
+        let replication = &session.status(file)["replication"];
+        (replication["condition"] == "retrying" && replication["last_error"].to_string().contains(text(&token)))
+            .then_some(())
+    });
+    std::fs::write(&token, key).expect("written");
+    session.synced(file);
 }

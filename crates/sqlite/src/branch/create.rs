@@ -132,7 +132,6 @@ pub fn create_with(
     }
     let client = client.connect().map_err(|error| match error {
         StreamError::Setup(error) => BranchError::new("ca_file", error),
-        StreamError::Refused { code, found, .. } => BranchError::new(code, found),
         error => BranchError::new("invalid_option", error),
     })?;
     let endpoint = format!("{server}/v1/databases");

@@ -46,8 +46,6 @@ impl ConnectOptions {
     pub(crate) fn connect(self) -> Result<Client, StreamError> {
         let nodes = self.nodes.map_or_else(Nodes::from_environment, Ok);
         let nodes = nodes.map_err(|error| failure("HIGHWATER_NODES", &io::Error::other(error)))?;
-        let unusable = |found| StreamError::Refused { code: "token_file", url: String::new(), found };
-        self.client.token.check().map_err(|failure| unusable(failure.said))?;
         Ok(Client::new(self.client)?.with_nodes(nodes))
     }
 }

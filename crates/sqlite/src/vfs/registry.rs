@@ -325,6 +325,10 @@ impl Registry {
             None => {
                 let engine = Engine::attach(self.disk.clone(), path, settings.options(&self.options));
                 let engine = engine.map_err(|error| open_failure(&error))?;
+                // The file may be mounted later, and every request reads it again.
+                if let Err(failure) = settings.client(token.as_deref()).token.check() {
+                    self.add_notice(path, &format!("opening without the server: token_file: {}", failure.said));
+                }
                 state.open.insert(self.install(&slot, &engine, settings, token)?)
             }
         };

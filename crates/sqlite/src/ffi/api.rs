@@ -377,6 +377,18 @@ impl Api {
         }
     }
 
+    /// Whether a connection's main database was opened read-only.
+    ///
+    /// # Safety
+    /// `connection` is open.
+    pub(crate) unsafe fn is_read_only(self, connection: *mut Connection) -> bool {
+        // SAFETY: the caller's promise.
+        unsafe {
+            let db_readonly = routine!(self, index::DB_READONLY, fn(*mut Connection, *const c_char) -> c_int);
+            db_readonly(connection, c"main".as_ptr()) == 1
+        }
+    }
+
     /// Opens a connection of our own.
     /// # Errors
     /// SQLite's result code and message.

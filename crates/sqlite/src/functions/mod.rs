@@ -200,11 +200,14 @@ unsafe extern "C" fn x_outbox<const HOST: usize, const AT: usize>(
 
 unsafe extern "C" fn x_bind<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
-        run_function::<HOST>(context, count, values, |_, arguments| {
+        run_function::<HOST>(context, count, values, |host, arguments| {
             let path = arguments.required(0, "the path")?;
             let url = arguments.required(1, "the URL")?;
             let options = bind::Options::parse(&arguments.text(2).unwrap_or_default())?;
-            bind::bind(Path::new(&path), &url, options).map(FunctionResult::Text)
+            let outcome = bind::bind(Path::new(&path), &url, options)?;
+            // An idle connection holds no lock, so it can bind its own file.
+            crate::host::bypass::warn(host.api, host.api.caller(context).as_ptr());
+            Ok(FunctionResult::Text(outcome))
         });
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::ffi::{Api, ApiRoutines, Connection, code};
 use crate::functions;
-use crate::host::{DEFAULT_VFS_VARIABLE, Host};
+use crate::host::{DEFAULT_VFS_VARIABLE, Host, bypass};
 use crate::vfs::failure::Failure;
 use crate::vfs::{file, refused_file};
 use std::ffi::{c_char, c_int};
@@ -70,7 +70,7 @@ pub unsafe extern "C" fn auto_extension(
     routines: *const ApiRoutines,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    unsafe { guarded(error, routines, |host| connected(host, connection)) }
+    unsafe { guarded(error, routines, |host| opened(host, connection)) }
 }
 
 /// What SQLite runs for every connection that is opened after the extension was loaded.
@@ -80,7 +80,7 @@ unsafe extern "C" fn later_connection(
     routines: *const ApiRoutines,
 ) -> c_int {
     // SAFETY: as SQLite's other entry points.
-    unsafe { guarded(error, routines, |host| connected(host, connection)) }
+    unsafe { guarded(error, routines, |host| opened(host, connection)) }
 }
 
 /// # Safety
@@ -95,13 +95,22 @@ unsafe fn load(connection: *mut Connection, error: *mut *mut c_char, routines: *
             result(host.set_default(true).err().unwrap_or(code::OK), "making the VFS the default")?;
         }
         result(host.api.auto_extension(later_connection), "sqlite3_auto_extension")?;
-        connected(host, connection)
+        connected(host, connection)?;
+        // SAFETY: the caller's promise.
+        unsafe { bypass::refuse_writes(host.api, connection) };
+        Ok(())
     };
     // SAFETY: the caller's promise.
     match unsafe { guarded(error, routines, body) } {
         code::OK => code::OK_LOAD_PERMANENTLY,
         result => result,
     }
+}
+
+fn opened(host: &'static Host, connection: *mut Connection) -> Result<(), Failure> {
+    // SAFETY: SQLite runs entry points on an open connection.
+    unsafe { bypass::warn(host.api, connection) };
+    connected(host, connection)
 }
 
 /// Prepares a new connection: its functions, and the reason if its database was rejected.

@@ -3,6 +3,7 @@
 //! Every library in a process has its own list of VFSs: Python's, Node's and a bundled one each load the extension for
 //! themselves. They share the open databases.
 
+pub(crate) mod bypass;
 pub mod entry;
 pub mod fork;
 
@@ -10,6 +11,7 @@ pub use crate::vfs::status::status;
 #[doc(hidden)]
 #[deprecated = "moved to `spawn` and `vfs::upkeep`"]
 pub use crate::{spawn as threads, vfs::upkeep};
+pub use bypass::ADOPTING_VARIABLE;
 
 use crate::engine::OpenOptions;
 use crate::ffi::{Api, Vfs, code};

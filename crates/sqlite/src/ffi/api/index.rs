@@ -41,6 +41,7 @@ pub const CREATE_FUNCTION_V2: usize = 162;
 pub const LOG: usize = 167;
 pub const CLOSE_V2: usize = 179;
 pub const DB_FILENAME: usize = 180;
+pub const DB_READONLY: usize = 181;
 pub const URI_PARAMETER: usize = 189;
 pub const WAL_CHECKPOINT_V2: usize = 191;
 pub const AUTO_EXTENSION: usize = 192;

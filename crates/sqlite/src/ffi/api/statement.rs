@@ -93,13 +93,23 @@ impl Api {
     /// `context` is that of a running function, and the result is used only until that returns.
     pub(crate) unsafe fn caller(self, context: *mut Context) -> ManuallyDrop<OwnConnection> {
         // SAFETY: the caller's promise.
-        let connection =
-            unsafe { routine!(self, index::CONTEXT_DB_HANDLE, fn(*mut Context) -> *mut Connection)(context) };
+        unsafe { self.borrow(routine!(self, index::CONTEXT_DB_HANDLE, fn(*mut Context) -> *mut Connection)(context)) }
+    }
+
+    /// One of the application's connections.
+    ///
+    /// # Safety
+    /// `connection` stays open while the result is used.
+    pub(crate) unsafe fn borrow(self, connection: *mut Connection) -> ManuallyDrop<OwnConnection> {
         ManuallyDrop::new(OwnConnection { api: self, connection })
     }
 }
 
 impl OwnConnection {
+    pub(crate) fn as_ptr(&self) -> *mut Connection {
+        self.connection
+    }
+
     /// Runs statements and discards their rows.
     pub(crate) fn execute(&self, sql: &str) -> Result<(), SqlError> {
         self.check(self.run(&clean(sql)))

@@ -1,13 +1,21 @@
 //! Runs a command as an init process does: forwards signals to it and reaps orphans.
+//!
+//! A command that is stopped takes its descendants with it, because a wrapper such as `sh -c` forwards no signal.
 
+use super::descendants::Descendants;
 use crate::platform;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitOptions};
 use std::ffi::{OsString, c_int};
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The time between SIGTERM and SIGKILL.
+pub const STOP_GRACE: Duration = Duration::from_secs(10);
+const DESCENDANTS_POLL: Duration = Duration::from_millis(50);
 
 const FORWARDED: [c_int; 9] = [
     libc::SIGTERM,
@@ -29,16 +37,17 @@ const SIGNALLED: i32 = 128;
 /// A signal has asked the command to end.
 static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
-#[derive(Clone, Copy)]
 enum Phase {
     Preparing,
-    Running(libc::pid_t),
+    Running(libc::pid_t, Descendants),
     Finishing,
 }
 
 pub struct Supervisor {
     phase: Arc<Mutex<Phase>>,
     signals: libc::sigset_t,
+    /// Variables that the command gets besides those of this process.
+    pub environment: Vec<(&'static str, OsString)>,
 }
 
 impl Supervisor {
@@ -59,14 +68,18 @@ impl Supervisor {
         let phase = Arc::new(Mutex::new(Phase::Preparing));
         let shared = phase.clone();
         std::thread::Builder::new().name("signals".into()).spawn(move || handle_signals(&signals, &shared))?;
-        Ok(Self { phase, signals })
+        // A sandbox may forbid it. Orphans are then known only from earlier listings.
+        drop(platform::adopt_orphans());
+        Ok(Self { phase, signals, environment: Vec::new() })
     }
 
-    /// Sends a signal to the command, if it is running.
+    /// Sends a signal to the command and its descendants, if it is running.
     pub fn signal(&self, signal: c_int) {
-        if let Phase::Running(pid) = *self.phase.lock().unwrap_or_else(PoisonError::into_inner) {
-            // SAFETY: sending a signal touches no memory.
-            unsafe { libc::kill(pid, signal) };
+        if let Phase::Running(pid, descendants) = &mut *self.phase.lock().unwrap_or_else(PoisonError::into_inner)
+            && let Some(signal) = Signal::from_named_raw(signal)
+        {
+            descendants.refresh();
+            descendants.signal(Pid::from_raw(*pid), signal);
         }
     }
 
@@ -80,8 +93,13 @@ impl Supervisor {
         true
     }
 
-    /// Returns the command's exit status.
+    /// Returns the command's exit status. If it was stopped or killed, its descendants have ended too.
     pub fn run(&self, words: &[OsString]) -> i32 {
+        self.run_and_stop_if(words, || false)
+    }
+
+    /// Like [`Self::run`], and also stops the descendants of a command that ended by itself if `must_stop` says so.
+    pub fn run_and_stop_if(&self, words: &[OsString], must_stop: impl FnOnce() -> bool) -> i32 {
         let (mut command, signals) = (Command::new(&words[0]), self.signals);
         let in_child = move || {
             // SAFETY: the call is async-signal-safe.
@@ -91,6 +109,8 @@ impl Supervisor {
         // SAFETY: see above.
         unsafe { command.args(&words[1..]).pre_exec(in_child) };
         platform::signal_on_parent_death(&mut command, Signal::TERM);
+        command.envs(self.environment.iter().cloned());
+        let descendants = Descendants::new();
         // Held during the spawn, so that no signal falls between the phases.
         let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
         let pid = match command.spawn() {
@@ -100,11 +120,38 @@ impl Supervisor {
                 return if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_EXECUTE };
             }
         };
-        *phase = Phase::Running(pid);
+        *phase = Phase::Running(pid, descendants);
         drop(phase);
         let status = wait_for(pid);
-        *self.phase.lock().unwrap_or_else(PoisonError::into_inner) = Phase::Finishing;
+        let ended =
+            std::mem::replace(&mut *self.phase.lock().unwrap_or_else(PoisonError::into_inner), Phase::Finishing);
+        // A command that ends by itself may have started a daemon on purpose.
+        if let Phase::Running(_, descendants) = ended
+            && (descendants.were_terminated()
+                || IS_STOPPING.load(Ordering::SeqCst)
+                || status.signal().is_some()
+                || must_stop())
+        {
+            stop(descendants);
+        }
         status.code().unwrap_or_else(|| SIGNALLED + status.signal().unwrap_or_default())
+    }
+}
+
+fn stop(mut descendants: Descendants) {
+    let started = Instant::now();
+    descendants.refresh();
+    descendants.signal(None, Signal::TERM);
+    // A process that hangs in the kernel must not keep pending commits from being sent.
+    while started.elapsed() < 2 * STOP_GRACE {
+        while let Ok(Some(_)) = rustix::process::wait(WaitOptions::NOHANG) {}
+        if !descendants.refresh() {
+            return;
+        }
+        if started.elapsed() >= STOP_GRACE {
+            descendants.signal(None, Signal::KILL);
+        }
+        std::thread::sleep(DESCENDANTS_POLL);
     }
 }
 
@@ -124,7 +171,7 @@ fn handle_signals(signals: &libc::sigset_t, phase: &Mutex<Phase>) {
         // A terminal signals the whole process group, which includes the command.
         let (signal, from_terminal) = platform::wait_for_signal(signals);
         let stops = matches!(signal, libc::SIGTERM | libc::SIGINT | libc::SIGHUP | libc::SIGQUIT);
-        let phase = phase.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut phase = phase.lock().unwrap_or_else(PoisonError::into_inner);
         // Servers reload on a hangup.
         if stops && signal != libc::SIGHUP {
             IS_STOPPING.store(true, Ordering::SeqCst);
@@ -132,7 +179,11 @@ fn handle_signals(signals: &libc::sigset_t, phase: &Mutex<Phase>) {
         match *phase {
             Phase::Preparing if stops => std::process::exit(SIGNALLED + signal),
             // A hangup goes to the session leader alone.
-            Phase::Running(pid) if signal > 0 && (!from_terminal || signal == libc::SIGHUP) => {
+            Phase::Running(pid, ref mut descendants) if signal > 0 && (!from_terminal || signal == libc::SIGHUP) => {
+                if stops {
+                    // While they still have their parent.
+                    descendants.refresh();
+                }
                 // SAFETY: sending a signal touches no memory.
                 unsafe { libc::kill(pid, signal) };
             }

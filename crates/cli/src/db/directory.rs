@@ -155,14 +155,19 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
 
 /// Returns `None`, without a request, if nothing is pending.
 fn push_one(file: &Path, timeout: Option<Duration>, nodes: Option<&Nodes>) -> Result<Option<Sent>> {
-    if !push::has_unsent(file, &inspect(&*disk(), file, false)?.status)? {
+    let status = inspect(&*disk(), file, false)?.status;
+    if !push::has_unsent(file, &status)? {
+        push::checkpoint(file, &status);
         return Ok(None);
     }
     if timeout.is_some_and(|timeout| timeout.is_zero()) {
         return Err(exit::with(Status::Later, "has unsent work, but the time ran out before its turn"));
     }
     let client = ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
-    push::send_all(file, timeout, client, None).map(Some)
+    match push::send_all(file, timeout, client, None)? {
+        Sent { outbox_error: Some(error), .. } => Err(error),
+        sent => Ok(Some(sent)),
+    }
 }
 
 fn report_push(mut results: Vec<(PathBuf, Result<Sent>)>, total: usize, json: bool) -> Result<()> {

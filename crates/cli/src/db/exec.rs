@@ -4,9 +4,9 @@
 //! it. To adopt is to replicate changes that were made without the SQLite extension. A standby is a file that follows
 //! its stream, and takes it over at its first write.
 
-use super::child::Supervisor;
+use super::child::{STOP_GRACE, Supervisor};
 use super::local::disk;
-use super::{push, repair};
+use super::{bypass, push, repair};
 use crate::exit::{self, Status};
 use crate::output::Progress;
 use anyhow::{Result, bail};
@@ -14,6 +14,7 @@ use highwater_client::{Nodes, Options};
 use highwater_sqlite::bind::Bound;
 use highwater_sqlite::engine::{Engine, Layout, OpenError, OpenOptions, Role, inspect};
 use highwater_sqlite::handover::{self, PrepareOptions, Prepared};
+use highwater_sqlite::host::ADOPTING_VARIABLE;
 use highwater_sqlite::push::Pushed;
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
 use highwater_sqlite::restore::RestoreProgress;
@@ -27,8 +28,6 @@ const START_TIMEOUT_S: u64 = 10;
 const RACE_PAUSE: Duration = Duration::from_millis(200);
 /// How often `--restart` checks whether the database has stopped.
 const STOP_POLL: Duration = Duration::from_millis(100);
-/// The time between SIGTERM and SIGKILL for a command whose database has stopped.
-const STOP_GRACE: Duration = Duration::from_secs(10);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
@@ -58,16 +57,19 @@ fn role(text: &str) -> serde_json::Result<Role> {
     serde_json::from_value(text.trim().to_lowercase().into())
 }
 
-/// Exits with the command's status. If that is 0 and commits or outbox messages stay unsent, it fails instead.
+/// Exits with the command's status. If that is 0 and commits stay unsent, it fails instead.
 pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
-    let supervisor = Supervisor::start()?;
+    let mut supervisor = Supervisor::start()?;
     let client = || ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
     let file = std::path::absolute(&arguments.file)?;
     prepare(arguments, &file, &client)?;
     let status = if arguments.restart {
         run_with_restarts(&supervisor, arguments, &file, &client)?
-    } else {
+    } else if arguments.adopt {
+        supervisor.environment.push((ADOPTING_VARIABLE, Layout::of(&file).database.into()));
         supervisor.run(&arguments.command)
+    } else {
+        bypass::watch(&file, || supervisor.run(&arguments.command))
     };
     let finished = finish(arguments, &Layout::of(&file).database, client());
     if status == 0 {
@@ -121,7 +123,8 @@ fn run_until_stopped(supervisor: &Supervisor, command: &[OsString], file: &Path)
     };
     std::thread::scope(|scope| {
         let watcher = scope.spawn(watch);
-        let status = supervisor.run(command);
+        let status =
+            bypass::watch(file, || supervisor.run_and_stop_if(command, || handover::needs_restart(&*disk(), file)));
         drop(running);
         (status, watcher.join().unwrap_or(false))
     })
@@ -207,10 +210,20 @@ fn finish(arguments: &Arguments, file: &Path, client: ConnectOptions) -> Result<
     }
     let status = inspect(&*disk(), file, true)?.status;
     if !push::has_unsent(file, &status)? && !is_changed(&status) {
+        push::checkpoint(file, &status);
         return Ok(());
     }
     let timeout = Duration::from_secs(arguments.timeout_s);
-    let sent = push::send_all(file, Some(timeout), client, Some(Progress::new("sending")))?;
+    let sent = match push::send_all(file, Some(timeout), client, Some(Progress::new("sending"))) {
+        Err(error) if status["commits"]["pending"] == 0 && !is_changed(&status) => {
+            push::warn_of_outbox(&error);
+            return Ok(());
+        }
+        sent => sent?,
+    };
+    if let Some(error) = &sent.outbox_error {
+        push::warn_of_outbox(error);
+    }
     let Pushed { commits, lsn, .. } = sent.pushed;
     eprintln!("highwater: sent {commits} pending commit(s){}; the stream holds commit {lsn}", sent.and_outbox());
     Ok(())

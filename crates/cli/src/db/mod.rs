@@ -3,8 +3,10 @@
 pub mod arguments;
 mod bind;
 mod branch;
+mod bypass;
 mod child;
 mod delete;
+mod descendants;
 mod directory;
 mod exec;
 mod follow;

@@ -4,7 +4,7 @@ use super::local::disk;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;
-use highwater_sqlite::engine::inspect;
+use highwater_sqlite::engine::{Engine, OpenError, OpenOptions, inspect};
 use highwater_sqlite::push::{self, OutboxError, OutboxState, PushError, PushProgress, Pushed};
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::replicator::SyncedError;
@@ -20,6 +20,8 @@ const OUTBOX_PROGRESS_EVERY: Duration = Duration::from_secs(5);
 pub struct Sent {
     pub pushed: Pushed,
     pub outbox_messages: u64,
+    /// Why messages stay in the outbox. They are replicated with their commits.
+    pub outbox_error: Option<anyhow::Error>,
 }
 
 impl Sent {
@@ -27,7 +29,7 @@ impl Sent {
         let Pushed { commits, bytes, lsn, followed } = self.pushed;
         json!({
             "path": file.display().to_string(), "commits": commits, "bytes": bytes, "commit": lsn, "followed": followed,
-            "outbox_messages": self.outbox_messages,
+            "outbox_messages": self.outbox_messages, "outbox_error": self.outbox_error.as_ref().map(ToString::to_string),
         })
     }
 
@@ -95,7 +97,7 @@ pub fn send_all(
     let state_before = inspect(&*disk(), file, false).ok().and_then(|read| outbox_state(file, &read.status).ok());
     let pushed = send_commits(file, timeout, client, progress)?;
     if state_before == Some(OutboxState::Sent) || push::outbox_state(&*disk(), file, pushed.lsn)? == OutboxState::Sent {
-        return Ok(Sent { pushed, outbox_messages: 0 });
+        return Ok(Sent { pushed, outbox_messages: 0, outbox_error: None });
     }
     let left = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()).max(OUTBOX_TIMEOUT_MIN));
     let mut printed_at = Instant::now();
@@ -106,16 +108,39 @@ pub fn send_all(
         }
     };
     match push::push_outbox(file, nodes, left, &mut report) {
-        Ok(outbox_messages) => Ok(Sent { pushed, outbox_messages }),
+        Ok(outbox_messages) => Ok(Sent { pushed, outbox_messages, outbox_error: None }),
         Err(error) => {
             let status = if matches!(error, OutboxError::Open(_)) { Status::Failed } else { Status::Later };
-            Err(exit::with(status, error.to_string()))
+            Ok(Sent { pushed, outbox_messages: 0, outbox_error: Some(exit::with(status, error.to_string())) })
+        }
+    }
+}
+
+pub fn warn_of_outbox(error: &anyhow::Error) {
+    eprintln!("highwater: warning: no commit is pending, but the outbox was not emptied: {error:#}");
+}
+
+/// Writes the commits that a killed process left in the log into the file, where stock SQLite sees them. Sending does
+/// the same.
+pub fn checkpoint(file: &Path, status: &Value) {
+    if status["log"]["checkpoint_lag_bytes"] == 0 {
+        return;
+    }
+    match Engine::attach(disk(), file, OpenOptions { sync_close_ms: 0, ..OpenOptions::default() }) {
+        Ok(engine) => engine.close(),
+        // Recovery completes the file before it reports a stop.
+        Err(OpenError::Reset { .. }) => {}
+        Err(error) => {
+            eprintln!("highwater: warning: {} may lack its last commits until it is opened: {error}", file.display())
         }
     }
 }
 
 pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
     let sent = send_all(file, timeout_s.map(Duration::from_secs), client, Some(Progress::new("sending")))?;
+    if let Some(error) = &sent.outbox_error {
+        warn_of_outbox(error);
+    }
     if json {
         return output::json(&sent.json(file));
     }

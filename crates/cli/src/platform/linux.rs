@@ -52,17 +52,26 @@ pub(crate) fn has_descendants(_group: Pid) -> bool {
 
 /// Signals every descendant of this process, even one that has left the command's process group.
 pub(crate) fn signal_descendants(_group: Pid, signal: Signal) {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-    let mut processes = Vec::from_iter(pids.map(|pid| (pid, parent_of(pid))));
+    let mut processes = processes();
     let mut parents = vec![process::getpid()];
     while let Some(parent) = parents.pop() {
-        for (child, _) in processes.extract_if(.., |(_, its_parent)| *its_parent == Some(parent)) {
+        for (child, _) in processes.extract_if(.., |(_, its_parent)| *its_parent == parent) {
             // It may have ended since.
             _ = process::kill_process(child, signal);
             parents.push(child);
         }
     }
+}
+
+/// Every process, with its parent.
+pub(crate) fn processes() -> Vec<(Pid, Pid)> {
+    // The `/proc` of another PID namespace numbers them differently.
+    if !fs::read_link("/proc/self").is_ok_and(|own| own == Path::new(&std::process::id().to_string())) {
+        return Vec::new();
+    }
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+    pids.filter_map(|pid| Some((pid, parent_of(pid)?))).collect()
 }
 
 fn parent_of(pid: Pid) -> Option<Pid> {

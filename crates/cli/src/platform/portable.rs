@@ -4,7 +4,7 @@ use rustix::process::{self, Pid, Signal};
 use std::ffi::c_int;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::{fs, io};
 
 pub(crate) fn own_executable() -> io::Result<PathBuf> {
@@ -40,6 +40,20 @@ pub(crate) fn has_descendants(group: Pid) -> bool {
 pub(crate) fn signal_descendants(group: Pid, signal: Signal) {
     // The group may have ended.
     _ = process::kill_process_group(group, signal);
+}
+
+pub(crate) fn processes() -> Vec<(Pid, Pid)> {
+    let Ok(mut ps) = Command::new("ps").args(["-A", "-o", "pid=", "-o", "ppid="]).stdout(Stdio::piped()).spawn() else {
+        return Vec::new();
+    };
+    let listing = ps.stdout.take().and_then(|output| io::read_to_string(output).ok()).unwrap_or_default();
+    // Another thread may have reaped it.
+    drop(ps.wait());
+    let parse = |line: &str| {
+        let mut pids = line.split_whitespace().map(|word| Pid::from_raw(word.parse().ok()?));
+        Some((pids.next()??, pids.next()??))
+    };
+    listing.lines().filter_map(parse).collect()
 }
 
 pub(crate) fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {

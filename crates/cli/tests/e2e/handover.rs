@@ -72,7 +72,7 @@ fn synced_error(session: &mut Session, file: &Path) -> String {
 }
 
 /// A Python program with the bound database open as `db`.
-fn application(file: &Path, body: &str) -> String {
+pub fn application(file: &Path, body: &str) -> String {
     format!(
         "import os, signal, sqlite3, time\nloader = sqlite3.connect(':memory:')\nloader.enable_load_extension(True)\n\
          loader.load_extension({:?})\ndb = sqlite3.connect({:?}, uri=True, isolation_level=None)\n{body}",

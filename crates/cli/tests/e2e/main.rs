@@ -20,6 +20,7 @@ mod database_setup;
 mod divergence;
 mod documentation;
 mod edge;
+mod exec;
 mod existing;
 mod failover;
 mod fencing;

@@ -246,6 +246,7 @@ if n == 2:
     subprocess.run([highwater, "db", "rollback", url, "--commit", "3", "--yes"], check=True, capture_output=True)
     db.execute("UPDATE t SET n = 99")
     time.sleep(60)
+    print("it was not stopped")
 "#;
 
 #[test]
@@ -256,9 +257,11 @@ fn exec_restarts_a_replaced_writer_and_keeps_its_unsent_commit() {
     let library = extension();
     let file_uri = uri(&writer.file);
     let exec = ["db", "exec", "--role", "single", "--restart", &site.url, text(&writer.file), "--"];
+    // A shell forwards no signal, so the restart has to stop its child.
+    let shell = ["sh", "-c", "\"$@\"; exit", "sh"];
     let application =
         [PYTHON, "-c", REPLACED_APPLICATION, text(&library), &file_uri, env!("CARGO_BIN_EXE_highwater"), &site.url];
-    assert_eq!(highwater(exec.iter().chain(&application)).ok(), "2\n1\n");
+    assert_eq!(highwater(exec.iter().chain(&shell).chain(&application)).ok(), "2\n1\n");
     let status = published(&writer.file).expect("a status");
     let lost = PathBuf::from(status["lost"][0]["path"].as_str().expect("a file in lost/"));
     assert_eq!(stock(&lost, "SELECT n FROM t"), "99\n");

@@ -55,6 +55,17 @@ pub fn inspect(disk: &dyn Disk, path: &Path, check_file: bool) -> io::Result<Sta
     refresh_status(disk, &layout, read_json(disk, &layout.status).unwrap_or_default(), check_file)
 }
 
+/// Whether a program without the extension has written the database. It opens the file, as [`inspect`] does.
+/// # Errors
+/// As [`inspect`].
+pub fn has_foreign_write(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
+    // An attached process locks stock SQLite out, so its log need not be scanned.
+    if disk.open(&Layout::of(path).lock, OpenMode::Read).is_ok_and(|lock| has_member(&*lock).unwrap_or(false)) {
+        return Ok(false);
+    }
+    Ok(inspect(disk, path, true)?.status["ownership"]["reason"] == "foreign_write")
+}
+
 /// Builds the status document from the database's files and `parts`, with defaults for the other fields.
 pub(super) fn page(
     disk: &dyn Disk,

@@ -35,7 +35,7 @@ pub(crate) mod wal;
 pub use crate::layout::Layout;
 pub use crate::types::*;
 pub use error::OpenError;
-pub use inspect::{StatusRead, inspect, read_status};
+pub use inspect::{StatusRead, has_foreign_write, inspect, read_status};
 pub use integrity::decode_checksum_cache;
 pub use role::Role;
 pub use state::{Drain, Engine, OpenOptions};

@@ -121,7 +121,14 @@ os._exit(0)"
     exec("jobs").ok();
     assert_eq!(jobs(&shop.api, "jobs"), ["report"]);
 
-    exec("later").fails(5, &["outbox_unsent: 1 unsent outbox message(s)", "queue_not_found"]);
+    // The job is replicated, so its missing queue fails no command.
+    let warning = ["warning", "outbox_unsent: 1 unsent outbox message(s)", "queue_not_found"];
+    exec("later").fails(0, &warning);
+    highwater(["db", "adopt", text(&shop.file)]).fails(0, &warning);
+    assert!(string(&highwater(["db", "push", text(&shop.file), "--json"]).json()["outbox_error"]).contains(warning[2]));
+    shop.proxy.set_streams(Link::Cut);
+    highwater(["db", "exec", "--timeout-s", "0", &shop.url, text(&shop.file), "--", "true"]).fails(0, &["warning"]);
+    shop.proxy.set_streams(Link::Up);
     assert_eq!(held(&shop.file, "queue_not_found")["pending"], 1);
     shop.api.retried("PUT queues/later", "{}").is(201);
     assert_eq!(highwater(["db", "push", text(&shop.file), "--json"]).json()["outbox_messages"], 1);

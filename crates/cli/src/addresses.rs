@@ -64,10 +64,22 @@ pub fn resolve(command: Command, server: &'static str) -> Command {
             "file" if arg.is_positional() && is_stream_group(name) => {
                 arg.value_parser(PathBufValueParser::new().try_map(file))
             }
+            "also" if name == "db exec" => arg.value_parser(move |text: &str| {
+                let (url, path) = stream_and_file(text)?;
+                anyhow::Ok((stream(&url, server, true)?, file(path)?))
+            }),
             _ if is_stream(name, &arg) => arg.value_parser(move |text: &str| stream(text, server, has_file)),
             _ => arg,
         })
     })
+}
+
+/// Splits `URL=FILE`.
+pub fn stream_and_file(text: &str) -> anyhow::Result<(String, PathBuf)> {
+    match text.split_once('=') {
+        Some((url, file)) if !url.is_empty() && !file.is_empty() => Ok((url.to_owned(), file.into())),
+        _ => anyhow::bail!("expected URL=FILE, such as shop/cache=cache.db"),
+    }
 }
 
 fn is_stream_group(command: &str) -> bool {

@@ -13,7 +13,7 @@ pub fn of<E: std::error::Error + Send + Sync + 'static>(code: fn(&E) -> &str) ->
         let status = match code(&error) {
             "not_bound" | "not_found" | "database_missing" | "empty" | "empty_stream" => Status::NotFound,
             "url" | "token_file" | "ca_file" | "invalid_option" => Status::Wrong,
-            "busy" | "in_use" | "unreachable" | "unavailable" | "synced_timeout" => Status::Later,
+            "busy" | "in_use" | "exclusive_lock" | "unreachable" | "unavailable" | "synced_timeout" => Status::Later,
             _ => Status::Failed,
         };
         with(status, error.to_string())

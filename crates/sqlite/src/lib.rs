@@ -23,6 +23,7 @@
 // - `batch`, `replicator`, `push`: the batch format and replication
 // - `restore`, `verify`: a database from its stream, and against it
 // - `handover`: catching up with another machine, and taking over from it
+// - `capture`: replicating a database that stock SQLite writes, from another process
 // - `snapshot`, `follow`: snapshots with retention, and read-only replicas
 // - `outbox`, `relay`: rows that become queue messages, and the task that sends them
 // - `pending`: which closed databases a process attaches, until their work is sent
@@ -54,6 +55,8 @@ pub mod batch;
 pub mod bind;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod branch;
+#[doc(hidden)]
+pub mod capture;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod catalog;
 #[cfg(feature = "rusqlite")]

@@ -32,7 +32,7 @@ fn mode_for(entry: &Metadata, database: &Metadata) -> u32 {
 
 /// Copies the database's owner and mode to a new entry. Only root can change a file's owner, and some file systems have
 /// no modes. The entry then stays private to its creator.
-fn inherit(created: &fs::File, database: &Metadata) -> io::Result<()> {
+pub(crate) fn inherit(created: &fs::File, database: &Metadata) -> io::Result<()> {
     let user = Some(database.uid());
     let group = Some(database.gid());
     drop(fchown(created, user, group).or_else(|_| fchown(created, None, group)));

@@ -3,13 +3,12 @@
 //!
 //! A reset is a permanent stop of a database, for example after another owner fenced it.
 
-use crate::bind::existing::FileGeometry;
+use crate::bind::existing::{FileGeometry, roll_back_journal};
 use crate::bind::{BindError, BindProgress, Restoring, check_stream};
 use crate::engine::file_locks::{lock_database, lock_process};
-use crate::engine::open::{Recovery, bound, fingerprint, is_hot, open_meta, remove_if_exists};
+use crate::engine::open::{Recovery, bound, fingerprint, open_meta, remove_if_exists};
 use crate::engine::role::Role;
 use crate::engine::{Engine, Layout, OpenError, OpenOptions, StopCode, StopReason, lost, wall};
-use crate::journal_format;
 use crate::log::{Entry, Log};
 use crate::meta::Meta;
 use crate::replicator::connect::Remote;
@@ -76,14 +75,7 @@ pub fn adopt(
     if Role::read(&**disk, &layout)? == Role::Replica {
         return Err(RepairError::Refused("replica", "a replica cannot adopt changes; make them on the writer".into()));
     }
-    let journal = layout.sidecar("-journal");
-    if is_hot(&**disk, &journal)? {
-        if !journal_format::roll_back(&*disk.open(&journal, OpenMode::Read)?, &*file)? {
-            return Err(BindError::HotJournal { journal: journal.display().to_string() }.into());
-        }
-        disk.remove(&journal)?;
-        disk.sync_directory(&layout.parent())?;
-    }
+    roll_back_journal(&**disk, &layout, &*file)?;
     let scanned = recovery.scan(&meta)?;
     // Replaying the log could hide the change, or undo it.
     let maybe_hidden = scanned.index.last_lsn() > meta.checkpoint.lsn && meta.fingerprint != Some(fingerprint(&*file)?);
@@ -150,7 +142,7 @@ fn apply_leftover_wal(
 }
 
 /// Makes open connections on a standby read the schema again. The file may be another database with the same cookie.
-fn raise_schema_cookie(database: &dyn File, earlier: u32) -> io::Result<()> {
+pub(crate) fn raise_schema_cookie(database: &dyn File, earlier: u32) -> io::Result<()> {
     let mut cookie = [0; 4];
     database.read_exact_at(&mut cookie, SCHEMA_COOKIE as u64)?;
     if u32::from_be_bytes(cookie) <= earlier {

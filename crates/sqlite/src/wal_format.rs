@@ -4,6 +4,7 @@
 
 use crate::record::is_page_size;
 use highwater_disk::File;
+use std::collections::BTreeMap;
 use std::io;
 
 pub(crate) const HEADER_BYTES: usize = 32;
@@ -11,7 +12,7 @@ pub(crate) const FRAME_HEADER_BYTES: usize = 24;
 
 /// The lowest bit is set if checksums read their input as big-endian words.
 const MAGIC: u32 = 0x377f_0682;
-const VERSION: u32 = 3_007_000;
+pub(crate) const VERSION: u32 = 3_007_000;
 
 /// The running checksum that links each frame to the one before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -124,6 +125,64 @@ impl Chain {
         let frame = Frame::decode(header);
         self.advance(frame, page) == *header && frame.page != 0
     }
+
+    pub fn frame_bytes(&self) -> usize {
+        FRAME_HEADER_BYTES + self.page_size as usize
+    }
+
+    /// The transaction that starts here. `None` if the valid frames end before its commit.
+    pub fn transaction(mut self, read_at: ReadAt<'_>) -> io::Result<Option<Transaction>> {
+        let mut buffer = vec![0; self.frame_bytes()];
+        let mut frames = BTreeMap::new();
+        while read_at(&mut buffer, self.offset())? == buffer.len() {
+            let Some((header, page)) = buffer.split_first_chunk() else { break };
+            if !self.accept(header, page) {
+                break;
+            }
+            let Frame { page, pages_after } = Frame::decode(header);
+            frames.insert(page, self.frames);
+            if pages_after != 0 {
+                return Ok(Some(Transaction { frames, pages_after, end: self }));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Reads from a `-wal`, or from a copy of some of its frames.
+type ReadAt<'a> = &'a dyn Fn(&mut [u8], u64) -> io::Result<usize>;
+
+/// Valid frames that end with a commit.
+pub(crate) struct Transaction {
+    /// The last frame of each page. A page beyond `pages_after` is not part of the database.
+    pub frames: BTreeMap<u32, u32>,
+    pub pages_after: u32,
+    pub end: Chain,
+}
+
+impl Transaction {
+    /// One transaction with the effect of both.
+    pub fn merged_onto(self, earlier: Option<Self>) -> Self {
+        let Some(Self { mut frames, .. }) = earlier else { return self };
+        frames.extend(self.frames);
+        Self { frames, ..self }
+    }
+}
+
+/// All transactions that a recovery would find in `wal`, as one.
+pub(crate) fn committed(wal: &dyn File) -> io::Result<Option<Transaction>> {
+    let Some(mut chain) = Chain::read(wal, 0)? else { return Ok(None) };
+    let mut all = None;
+    while let Some(next) = chain.transaction(&|buffer, offset| wal.read_at(buffer, offset))? {
+        chain = next.end;
+        all = Some(next.merged_onto(all));
+    }
+    Ok(all)
+}
+
+/// Reads the page of a frame. `page` has the page size.
+pub(crate) fn read_page(wal: &dyn File, frame: u32, page: &mut [u8]) -> io::Result<()> {
+    wal.read_exact_at(page, frame_offset(frame, page.len() as u32) + FRAME_HEADER_BYTES as u64)
 }
 
 /// Where a frame starts. Frames count from 1.
@@ -138,29 +197,12 @@ pub(crate) fn frame_offset(frame: u32, page_size: u32) -> u64 {
 /// Any I/O error.
 #[doc(hidden)]
 pub fn checkpoint(wal: &dyn File, database: &dyn File) -> io::Result<()> {
-    let Some(mut chain) = Chain::read(wal, 0)? else { return Ok(()) };
-    let page_bytes = u64::from(chain.page_size);
-    let mut buffer = vec![0; FRAME_HEADER_BYTES + chain.page_size as usize];
-    let mut pages = Vec::new();
-    let mut last_commit = None;
-    while wal.read_at(&mut buffer, chain.offset())? == buffer.len() {
-        let Some((header, page)) = buffer.split_first_chunk() else { break };
-        if !chain.accept(header, page) {
-            break;
-        }
-        let frame = Frame::decode(header);
-        pages.push(frame.page);
-        if frame.pages_after != 0 {
-            last_commit = Some((chain.frames, frame.pages_after));
-        }
-    }
-    let Some((frames, pages_after)) = last_commit else { return Ok(()) };
-    let page = &mut buffer[FRAME_HEADER_BYTES..];
-    for (frame, number) in (1..=frames).zip(pages) {
-        if number <= pages_after {
-            wal.read_exact_at(page, frame_offset(frame, chain.page_size) + FRAME_HEADER_BYTES as u64)?;
-            database.write_at(page, u64::from(number - 1) * page_bytes)?;
-        }
+    let Some(Transaction { frames, pages_after, end }) = committed(wal)? else { return Ok(()) };
+    let page_bytes = u64::from(end.page_size);
+    let mut page = vec![0; end.page_size as usize];
+    for (number, frame) in frames.range(..=pages_after) {
+        read_page(wal, *frame, &mut page)?;
+        database.write_at(&page, u64::from(number - 1) * page_bytes)?;
     }
     database.set_length(u64::from(pages_after) * page_bytes)?;
     database.sync_all()

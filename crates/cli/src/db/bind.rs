@@ -20,6 +20,7 @@ pub fn run(
     client: ConnectOptions,
     json: bool,
 ) -> Result<()> {
+    super::captured::move_to_extension(file, url)?;
     let default = BindOptions::default();
     let options = BindOptions {
         page_size: page_size.unwrap_or(default.page_size),

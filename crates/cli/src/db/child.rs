@@ -40,6 +40,8 @@ static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 enum Phase {
     Preparing,
     Running(libc::pid_t, Descendants),
+    /// There is no command. A signal that would stop one calls this.
+    Waiting(Box<dyn Fn() + Send>),
     Finishing,
 }
 
@@ -81,6 +83,11 @@ impl Supervisor {
             descendants.refresh();
             descendants.signal(Pid::from_raw(*pid), signal);
         }
+    }
+
+    /// Instead of running a command, calls `stop` when a signal asks this process to end.
+    pub fn on_stop_signal(&self, stop: Box<dyn Fn() + Send>) {
+        *self.phase.lock().unwrap_or_else(PoisonError::into_inner) = Phase::Waiting(stop);
     }
 
     /// Returns to the phase before the command, unless a signal has asked it to end. Returns whether it did.
@@ -178,6 +185,10 @@ fn handle_signals(signals: &libc::sigset_t, phase: &Mutex<Phase>) {
         }
         match *phase {
             Phase::Preparing if stops => std::process::exit(SIGNALLED + signal),
+            Phase::Waiting(ref stop) if stops => {
+                stop();
+                *phase = Phase::Finishing;
+            }
             // A hangup goes to the session leader alone.
             Phase::Running(pid, ref mut descendants) if signal > 0 && (!from_terminal || signal == libc::SIGHUP) => {
                 if stops {

@@ -35,7 +35,8 @@ fn find(directory: &Path) -> Result<Vec<PathBuf>> {
             // One that cannot be examined is listed, so that its error is shown.
             if let Some(database) = database.filter(|_| path.is_dir() && path.join("meta").try_exists().unwrap_or(true))
             {
-                files.push(PathBuf::from(OsStr::from_bytes(database)));
+                let database = PathBuf::from(OsStr::from_bytes(database));
+                files.push(highwater_sqlite::capture::source_of(&database).unwrap_or(database));
             } else if entry.file_type().with_context(cannot_list)?.is_dir() && entry.file_name() != "lost+found" {
                 unread.push(path);
             }
@@ -104,7 +105,7 @@ fn problems(page: &Value) -> Vec<String> {
     if let Some(lost) = page["lost"].as_array().filter(|lost| !lost.is_empty()) {
         problems.push(format!("{} file(s) in lost/", lost.len()));
     }
-    for error in [&page["outbox"]["last_error"], &page["disk_error"], &page["error"]] {
+    for error in [&page["outbox"]["last_error"], &page["disk_error"], &page["capture"]["condition"], &page["error"]] {
         problems.extend(error.as_str().map(str::to_owned));
     }
     problems
@@ -155,10 +156,17 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
 
 /// Returns `None`, without a request, if nothing is pending.
 fn push_one(file: &Path, timeout: Option<Duration>, nodes: Option<&Nodes>) -> Result<Option<Sent>> {
-    let status = inspect(&*disk(), file, false)?.status;
-    if !push::has_unsent(file, &status)? {
-        push::checkpoint(file, &status);
-        return Ok(None);
+    if super::captured::is_captured(file) {
+        let page = status::read(file)?.page();
+        if page["commits"]["pending"] == 0 && page["capture"]["condition"].is_null() {
+            return Ok(None);
+        }
+    } else {
+        let status = inspect(&*disk(), file, false)?.status;
+        if !push::has_unsent(file, &status)? {
+            push::checkpoint(file, &status);
+            return Ok(None);
+        }
     }
     if timeout.is_some_and(|timeout| timeout.is_zero()) {
         return Err(exit::with(Status::Later, "has unsent work, but the time ran out before its turn"));

@@ -6,12 +6,13 @@
 
 use super::child::{STOP_GRACE, Supervisor};
 use super::local::disk;
-use super::{bypass, push, repair};
+use super::{bypass, capture, captured, push, repair};
 use crate::exit::{self, Status};
 use crate::output::Progress;
 use anyhow::{Result, bail};
 use highwater_client::{Nodes, Options};
 use highwater_sqlite::bind::Bound;
+use highwater_sqlite::capture::Options as CaptureOptions;
 use highwater_sqlite::engine::{Engine, Layout, OpenError, OpenOptions, Role, inspect};
 use highwater_sqlite::handover::{self, PrepareOptions, Prepared};
 use highwater_sqlite::host::ADOPTING_VARIABLE;
@@ -36,7 +37,7 @@ pub struct Arguments {
     url: String,
     /// Database file; created, restored or caught up as needed
     file: PathBuf,
-    /// Replicate changes that the command makes with stock SQLite, as a migration tool does
+    /// Replicate changes that the command makes with stock SQLite, as a migration tool does. With --capture: replicate the file even if it does not continue the stream
     #[arg(long)]
     adopt: bool,
     /// The file's role on this machine: replica, failover or single; by default it keeps the one it has
@@ -48,8 +49,10 @@ pub struct Arguments {
     /// Timeout in seconds for reaching the server before the command, and for sending pending commits and outbox messages after it
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
+    #[command(flatten)]
+    capture: capture::Arguments,
     /// The command and its arguments, after --
-    #[arg(last = true, required = true, value_name = "COMMAND")]
+    #[arg(last = true, required_unless_present = "capture", value_name = "COMMAND")]
     command: Vec<OsString>,
 }
 
@@ -59,9 +62,15 @@ fn role(text: &str) -> serde_json::Result<Role> {
 
 /// Exits with the command's status. If that is 0 and commits stay unsent, it fails instead.
 pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
+    if arguments.capture.capture {
+        let timeout = Duration::from_secs(arguments.timeout_s);
+        let options = CaptureOptions { nodes: nodes.cloned(), adopt: arguments.adopt, timeout, ..Default::default() };
+        return capture::run(&arguments.capture, (&arguments.url, &arguments.file), &arguments.command, options);
+    }
     let mut supervisor = Supervisor::start()?;
     let client = || ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
     let file = std::path::absolute(&arguments.file)?;
+    captured::move_to_extension(&file, &arguments.url)?;
     prepare(arguments, &file, &client)?;
     let status = if arguments.restart {
         run_with_restarts(&supervisor, arguments, &file, &client)?

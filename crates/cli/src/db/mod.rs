@@ -4,6 +4,8 @@ pub mod arguments;
 mod bind;
 mod branch;
 mod bypass;
+mod capture;
+mod captured;
 mod child;
 mod delete;
 mod descendants;
@@ -65,8 +67,10 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Delete { url, yes, json } => delete::run(&url, client.nodes, yes, json),
         DbCommand::List { url, json } => list::run(&url, client.nodes, json),
         DbCommand::History { url, limit, until, json } => history::list(&url, limit, until, client, json),
-        DbCommand::Retention { file, window, json } => history::retention(&absolute(&file)?, window, client, json),
-        DbCommand::Snapshot { file, json } => history::snapshot(&absolute(&file)?, client, json),
+        DbCommand::Retention { file, window, json } => {
+            history::retention(&captured::bound(&absolute(&file)?), window, client, json)
+        }
+        DbCommand::Snapshot { file, json } => history::snapshot(&captured::bound(&absolute(&file)?), client, json),
         DbCommand::Follow { url, file, json } => follow::run(&url, &absolute(&file)?, client, json),
         DbCommand::Adopt { file, force, timeout_s, json } => {
             repair::adopt(&absolute(&file)?, force, timeout_s, client, json)

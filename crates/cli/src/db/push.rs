@@ -1,5 +1,6 @@
 //! `highwater db push`: sends a database's pending commits to its stream, and its outbox to the queues.
 
+use super::captured;
 use super::local::disk;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
@@ -91,6 +92,12 @@ pub fn send_all(
     client: ConnectOptions,
     progress: Option<Progress>,
 ) -> Result<Sent> {
+    if captured::is_captured(file) {
+        // What the mirror has is sent even if the file cannot be logged. Sending an outbox would write to the mirror.
+        let logged = captured::log_changes(file, false);
+        let pushed = send_commits(&captured::bound(file), timeout, client, progress)?;
+        return logged.map(|()| Sent { pushed, outbox_messages: 0, outbox_error: None });
+    }
     let started = Instant::now();
     let nodes = client.nodes.clone();
     // A killed process leaves more exact knowledge than recovery keeps. The push reports what cannot be read.

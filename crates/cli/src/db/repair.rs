@@ -5,7 +5,7 @@
 //! after a restore of the server.
 
 use super::local::disk;
-use super::push;
+use super::{captured, push};
 use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;
@@ -26,6 +26,10 @@ pub fn log_changes(file: &Path, force: bool) -> Result<Option<u64>> {
 }
 
 pub fn adopt(file: &Path, force: bool, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
+    if captured::is_captured(file) {
+        captured::log_changes(file, force)?;
+        return push::run(file, timeout_s, client, json);
+    }
     match log_changes(file, force)? {
         Some(commit) => eprintln!("adopted as commit {commit}; the application can start while it is sent"),
         None => eprintln!("no other program has changed {}", file.display()),
@@ -42,8 +46,13 @@ pub fn rejoin(
 ) -> Result<()> {
     let options = ConnectOptions { client: highwater_client::Options::from_environment(), nodes: client.nodes.clone() };
     let server = server.map(crate::values::url);
-    let rejoined =
-        highwater_sqlite::rejoin::rejoin(&disk(), file, server.as_deref(), options, &mut progress("logging", file));
+    let rejoined = highwater_sqlite::rejoin::rejoin(
+        &disk(),
+        &captured::bound(file),
+        server.as_deref(),
+        options,
+        &mut progress("logging", file),
+    );
     match rejoined.map_err(exit::of(RepairError::code))? {
         Some(commit) => eprintln!(
             "rejoined as commit {commit}; the application can start while it is sent. Unless the server was restored from \
@@ -62,7 +71,7 @@ pub fn rejoin(
 }
 
 pub fn export_lost(file: &Path, target: &Path, json: bool) -> Result<()> {
-    let lost = repair::export_lost(&disk(), file, target, &mut progress("exporting", file))
+    let lost = repair::export_lost(&disk(), &captured::bound(file), target, &mut progress("exporting", file))
         .map_err(exit::of(RepairError::code))?;
     let (acknowledged, count, reason) =
         (lost.acknowledged_lsn, lost.lsn - lost.acknowledged_lsn, lost.reason.code.as_str());
@@ -83,7 +92,7 @@ pub fn export_lost(file: &Path, target: &Path, json: bool) -> Result<()> {
 }
 
 pub fn set_url(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result<()> {
-    repair::set_url(&disk(), file, url, client).map_err(exit::of(RepairError::code))?;
+    repair::set_url(&disk(), &captured::bound(file), url, client).map_err(exit::of(RepairError::code))?;
     if json {
         return output::json(&json!({ "path": file, "url": url }));
     }

@@ -1,7 +1,7 @@
 //! `highwater db status`: shows a database's replication progress.
 
 use super::local::disk;
-use super::push;
+use super::{captured, push};
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
@@ -13,7 +13,7 @@ use std::path::Path;
 /// Prints the status of `file` without changing anything.
 pub fn run(file: &Path, json: bool) -> Result<()> {
     let disk = disk();
-    if !Engine::is_bound(disk.as_ref(), file)? {
+    if !Engine::is_bound(disk.as_ref(), &captured::bound(file))? {
         let file = file.display();
         let message = format!("{file} is not bound to a stream; bind it with `highwater db bind {file} URL`");
         return Err(exit::with(Status::NotFound, message));
@@ -30,7 +30,12 @@ pub struct Report {
 }
 
 pub fn read(file: &Path) -> Result<Report> {
-    let read = inspect(&*disk(), file, true).context("cannot read the database's status")?;
+    let mut read = inspect(&*disk(), &captured::bound(file), true).context("cannot read the database's status")?;
+    if captured::is_captured(file) {
+        read.status["path"] = file.display().to_string().into();
+        read.status["capture"] = highwater_sqlite::capture::status(file)?;
+        return Ok(Report { read, outbox_unread: false });
+    }
     let outbox_unread = !read.owner_lives && push::outbox_state(file, &read.status)? == OutboxState::Unread;
     Ok(Report { read, outbox_unread })
 }
@@ -89,6 +94,10 @@ fn print(Report { read, outbox_unread }: &Report) -> Result<()> {
         ("explanation", at("/ownership/text")),
         ("lost commits in", if lost.is_empty() { "-".into() } else { lost }),
     ];
+    if let Some(is_running) = read.status["capture"]["running"].as_bool() {
+        rows.push(("capture", if is_running { "running" } else { "not running" }.into()));
+        rows.push(("capture condition", at("/capture/condition")));
+    }
     rows.extend(outbox_rows(&read.status["outbox"]));
     if *outbox_unread {
         rows.push(("outbox unread", "the last commits may hold messages; `highwater db push` sends them".to_owned()));

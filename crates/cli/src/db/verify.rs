@@ -1,5 +1,6 @@
 //! Comparing a database with its stream.
 
+use super::captured;
 use super::local::disk;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
@@ -10,12 +11,19 @@ use highwater_sqlite::verify::{self, VerifyError};
 use serde_json::json;
 use std::path::Path;
 
+const LISTED_PAGES_MAX: usize = 20;
+
 /// Compares `file` with the stream at `url`, page by page.
 pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result<()> {
     let mut progress = Progress::new("comparing");
     let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
-    let found = verify::verify_with(&disk(), file, url, client, &mut report).map_err(exit::of(VerifyError::code))?;
+    let mut found = verify::verify_with(&disk(), &captured::bound(file), url, client, &mut report)
+        .map_err(exit::of(VerifyError::code))?;
     drop(progress);
+    let uncaptured =
+        if found.different == 0 && captured::is_captured(file) { captured::differing_pages(file)? } else { Vec::new() };
+    found.different += uncaptured.len() as u64;
+    found.different_pages.extend(uncaptured.iter().take(LISTED_PAGES_MAX));
     if json {
         output::json(&json!({
             "path": file, "url": url, "acknowledged": found.acknowledged_lsn, "commit": found.lsn,
@@ -37,6 +45,14 @@ pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result
              stream (`cp {file} KEPT; highwater db bind KEPT NEW-URL`); to use the \
              stream's version, restore it to another path (`highwater db restore {url} FILE`)",
             found.different, found.different_pages
+        );
+        return Err(exit::with(Status::Differs, message));
+    }
+    if !uncaptured.is_empty() {
+        let file = file.display();
+        let message = format!(
+            "{} pages of {file} have changed without being captured; `highwater db push {file}` sends them",
+            found.different
         );
         return Err(exit::with(Status::Differs, message));
     }

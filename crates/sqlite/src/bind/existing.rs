@@ -4,10 +4,11 @@
 use super::{BindError, BindProgress, Bound, BoundStream, Lineage, install};
 use crate::engine::Layout;
 use crate::engine::open::{fingerprint, is_hot};
+use crate::journal_format;
 use crate::meta::{Checkpoint, Meta};
 use crate::record::{Sink, encode_image, header_page_size, is_page_size};
 use highwater_base::Millis;
-use highwater_disk::{Disk, File};
+use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ pub(crate) struct FileGeometry {
     pub page_size: u32,
     pub pages: u32,
     /// The first 100 bytes, converted to WAL mode.
-    header: [u8; 100],
+    pub header: [u8; 100],
     /// Whether the file is already in WAL mode.
     is_wal: bool,
 }
@@ -32,6 +33,19 @@ pub(crate) fn reject_journals(disk: &dyn Disk, layout: &Layout) -> Result<(), Bi
         if is_hot(disk, &journal).map_err(BindError::io(layout))? {
             return Err(BindError::HotJournal { journal: journal.display().to_string() });
         }
+    }
+    Ok(())
+}
+
+/// Undoes the transaction of a hot journal, if there is one. The caller has locked SQLite out.
+pub(crate) fn roll_back_journal(disk: &dyn Disk, layout: &Layout, database: &dyn File) -> Result<(), BindError> {
+    let journal = layout.sidecar("-journal");
+    if is_hot(disk, &journal)? {
+        if !journal_format::roll_back(&*disk.open(&journal, OpenMode::Read)?, database)? {
+            return Err(BindError::HotJournal { journal: journal.display().to_string() });
+        }
+        disk.remove(&journal)?;
+        disk.sync_directory(&layout.parent())?;
     }
     Ok(())
 }

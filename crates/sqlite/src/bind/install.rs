@@ -36,7 +36,7 @@ pub(super) fn remove_folder(disk: &dyn Disk, layout: &Layout) -> io::Result<()> 
 }
 
 /// Rejects a directory, device, pipe or link cycle. Some look like an empty file and would be replaced.
-pub(super) fn require_regular_file(layout: &Layout) -> Result<(), BindError> {
+pub(crate) fn require_regular_file(layout: &Layout) -> Result<(), BindError> {
     if layout.database.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         let path = layout.database.display().to_string();
         return Err(BindError::NotADatabase { path, why: "it is not a regular file".into() });

@@ -73,7 +73,7 @@ impl Engine {
     }
 
     /// Checkpoints from the log, for a database that SQLite does not have open.
-    pub(super) fn replay_log(&self) -> io::Result<()> {
+    pub(crate) fn replay_log(&self) -> io::Result<()> {
         self.sync_log()?;
         let from = self.meta().checkpoint;
         let end = self.confirmed_end();

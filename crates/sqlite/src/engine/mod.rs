@@ -178,6 +178,16 @@ impl Engine {
         self.log.confirmed().lsn
     }
 
+    /// The database after the last commit.
+    pub(crate) fn last_commit(&self) -> crate::meta::Checkpoint {
+        self.log.confirmed()
+    }
+
+    /// Keeps this much of the pages that were logged last in memory, for a database without a `-wal`.
+    pub(crate) fn keep_recent_pages(&self, bytes: u64) {
+        lock(&self.recent).allow_bytes(bytes, self.page_size());
+    }
+
     pub(crate) fn database_bytes(&self) -> u64 {
         u64::from(self.log.confirmed().pages) * u64::from(self.page_size())
     }

@@ -5,7 +5,6 @@
 
 use super::role::Role;
 use super::{AppendFailed, CommitShape, Engine, PageNumber};
-use crate::guard::lock;
 use crate::meta::Meta;
 use crate::outbox::detect::mentions_outbox;
 use crate::record::Header;
@@ -120,7 +119,7 @@ impl Engine {
         };
         if published.is_none() {
             // A page that is not in memory then costs a checkpoint, so keep a segment's worth.
-            lock(&self.recent).allow_bytes(self.options.segment_bytes, header.page_size);
+            self.keep_recent_pages(self.options.segment_bytes);
         }
         let index = published.map(|_| index);
         Ok(IncomingCommit { header, wal, index, chain, pages: Vec::new(), commit_header: [0; FRAME_HEADER_BYTES] })

@@ -1,6 +1,7 @@
 //! The SQL function `highwater_bind(path, url[, options])`, which sets a database file up to replicate to a stream.
 
 use crate::bind::{BindOptions, Bound};
+use crate::capture;
 use crate::engine::Role;
 use crate::ffi::code;
 use crate::handover::roles::has_role;
@@ -91,12 +92,23 @@ impl Options {
 /// # Errors
 /// `SQLITE_ERROR` with the reason. The file is unchanged.
 pub fn bind(path: &Path, url: &str, options: Options) -> Result<String, Failure> {
+    leave_capture(path, url).map_err(|error| Failure::new(code::ERROR, error.to_string()))?;
     let result = if options.open || options.role.is_some() {
         prepare(path, url, options)
     } else {
         bind_file(path, url, options)
     };
     result.map(str::to_owned).map_err(|error| Failure::new(code::ERROR, error.to_string()))
+}
+
+fn leave_capture(path: &Path, url: &str) -> Result<(), capture::CaptureError> {
+    let report = |event| {
+        if let capture::Event::Notice(path, text) = event {
+            host::registry().add_notice(&path, &text);
+        }
+    };
+    let options = capture::Options { report: std::sync::Arc::new(report), ..capture::Options::default() };
+    capture::move_to_extension(path, url, options)
 }
 
 fn bind_file(path: &Path, url: &str, options: Options) -> Result<&'static str, StreamError> {

@@ -245,7 +245,7 @@ impl ClosedDatabase<'_> {
             let record =
                 SetAside { path: layout.lost().join(name), reason, acknowledged: meta.acknowledged_lsn, commit };
             if exists {
-                self.keep(&record)?;
+                keep(disk, layout, &layout.database, &record)?;
             } else if !disk.exists(&record.path)? {
                 // Only the log has those commits now.
                 let path = layout.database.display().to_string();
@@ -263,15 +263,15 @@ impl ClosedDatabase<'_> {
         disk.sync_directory(&layout.folder)?;
         Ok(set_aside)
     }
+}
 
-    fn keep(&self, record: &SetAside) -> io::Result<()> {
-        let disk = &**self.disk;
-        let layout = self.layout;
-        disk.create_directory(&layout.lost())?;
-        disk.sync_directory(&layout.folder)?;
-        let fields = serde_json::json!({ "reason": record.reason, "acknowledged": record.acknowledged, "commit": record.commit });
-        settings::replace(disk, &record.path.with_extension("json"), &fields.to_string())?;
-        disk.rename(&layout.database, &record.path)?;
-        disk.sync_directory(&layout.lost())
-    }
+/// Moves `file` into the `lost/` directory of `layout`.
+pub(crate) fn keep(disk: &dyn Disk, layout: &Layout, file: &Path, record: &SetAside) -> io::Result<()> {
+    disk.create_directory(&layout.lost())?;
+    disk.sync_directory(&layout.folder)?;
+    let fields =
+        serde_json::json!({ "reason": record.reason, "acknowledged": record.acknowledged, "commit": record.commit });
+    settings::replace(disk, &record.path.with_extension("json"), &fields.to_string())?;
+    disk.rename(file, &record.path)?;
+    disk.sync_directory(&layout.lost())
 }

@@ -15,8 +15,8 @@ pub(crate) mod watch;
 
 pub use crate::engine::lost::SetAside;
 pub use apply::CatchUp;
-pub(crate) use closed::has_other_writer;
 pub use closed::{CaughtUp, become_standby};
+pub(crate) use closed::{has_other_writer, keep};
 pub use position::Position;
 pub use roles::{needs_restart, set_role};
 

@@ -219,7 +219,7 @@ impl Replication {
     }
 
     /// Waits until `done`, which gets the remaining time, returns true. Returns `false` on timeout.
-    fn wait_until(&self, timeout: Duration, done: impl Fn(Duration) -> bool) -> Result<bool, SyncedError> {
+    pub(crate) fn wait_until(&self, timeout: Duration, done: impl Fn(Duration) -> bool) -> Result<bool, SyncedError> {
         let progress = self.driver.engine.shared.word(Word::Progress);
         let started = Instant::now();
         loop {

@@ -21,10 +21,10 @@ const REGIONS_MAX: usize = 1 << 20;
 const REGION_FRAMES: usize = 4_096;
 const HASH_SLOTS: usize = 2 * REGION_FRAMES;
 /// The number of page-number slots that the header occupies in the first region.
-const HEADER_WORDS: usize = 34;
+pub(crate) const HEADER_WORDS: usize = 34;
 
 /// Offsets in words of four bytes, in the first region.
-mod word {
+pub(crate) mod word {
     pub const CHANGE_COUNTER: usize = 2;
     pub const PAGES: usize = 5;
     pub const FRAME_CHECKSUM: usize = 6;
@@ -36,6 +36,7 @@ mod word {
     /// Words of one copy of the header.
     pub const HEADER: usize = 12;
     pub const BACKFILLED: usize = 24;
+    pub const READ_MARKS: usize = 25;
     pub const BACKFILL_ATTEMPTED: usize = 32;
 }
 

@@ -11,7 +11,7 @@ pub(crate) mod follower;
 mod frames;
 pub mod locks;
 pub mod main_file;
-mod notices;
+pub(crate) mod notices;
 mod process_locks;
 pub mod refused_file;
 pub mod registry;

@@ -8,7 +8,7 @@ const FAILING_MS: u64 = 2_000;
 const STALLED_MS: u64 = 5_000;
 
 /// The state of one database's replication.
-pub(super) struct Observation {
+pub(crate) struct Observation {
     pub stop: Option<StopReason>,
     /// The last error; empty while replication is healthy.
     pub trouble: String,
@@ -17,7 +17,7 @@ pub(super) struct Observation {
 }
 
 #[derive(Default)]
-pub(super) struct NoticeTracker {
+pub(crate) struct NoticeTracker {
     /// When replication stopped making progress, and at which position.
     stuck_since: Option<(u64, LogPosition)>,
     reported_blocked: bool,

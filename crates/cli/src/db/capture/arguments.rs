@@ -1,0 +1,58 @@
+//! The flags of `db exec --capture`.
+
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub struct Arguments {
+    /// Replicate an unchanged program by reading its WAL, without the extension; without a command, run until stopped
+    #[arg(long, conflicts_with_all = ["role", "restart"])]
+    pub capture: bool,
+    /// Capture a further database of the same program to its own stream; can be repeated
+    #[arg(long, value_name = "URL=FILE", requires = "capture", value_parser = crate::addresses::stream_and_file)]
+    pub also: Vec<(String, PathBuf)>,
+    /// Relay TCP connections to the program, and hold each response until earlier commits are replicated. Each address is HOST:PORT, or a port of 127.0.0.1; can be repeated
+    #[arg(long, value_name = "LISTEN=TARGET", requires = "capture", value_parser = route)]
+    pub gate: Vec<Route>,
+    /// Seconds without progress in replication after which the gate resets a connection that it holds
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "gate", value_parser = clap::value_parser!(u32).range(1..))]
+    pub gate_timeout_s: u32,
+    /// Connections that each gate relays at a time; further ones wait
+    #[arg(long, value_name = "N", default_value_t = 1_000, requires = "gate", value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    pub gate_connections: u16,
+    /// Bytes of unsent commits at which capture pauses; what the program commits meanwhile becomes one commit
+    #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, requires = "capture", value_parser = clap::value_parser!(u64).range(1..))]
+    pub max_pending_bytes: u64,
+}
+
+#[derive(Debug, Clone)]
+pub struct Route {
+    pub listen: SocketAddr,
+    /// Resolved for each connection, because another container may start later.
+    pub target: String,
+}
+
+fn route(text: &str) -> Result<Route, String> {
+    let (listen, target) = text.split_once('=').ok_or("expected LISTEN=TARGET, such as 0.0.0.0:8080=3000")?;
+    let target = address(target)?;
+    let resolved = address(listen)?.to_socket_addrs().ok().and_then(|mut found| found.next());
+    let listen = resolved.ok_or_else(|| format!("cannot resolve {listen}"))?;
+    let is_gate = |to: SocketAddr| {
+        let is_local = to.ip().is_loopback() || to.ip().is_unspecified();
+        to == listen || (to.port() == listen.port() && listen.ip().is_unspecified() && is_local)
+    };
+    if target.to_socket_addrs().is_ok_and(|mut found| found.any(is_gate)) {
+        return Err("the gate needs another port than the program".into());
+    }
+    Ok(Route { listen, target })
+}
+
+fn address(text: &str) -> Result<String, String> {
+    let (host, port) = text.rsplit_once(':').unwrap_or(("", text));
+    match port.parse::<u16>() {
+        Ok(_) if host.is_empty() => Ok(format!("127.0.0.1:{port}")),
+        Ok(_) if !host.contains('/') => Ok(text.to_owned()),
+        _ => Err(format!("`{text}` is neither HOST:PORT nor a port")),
+    }
+}

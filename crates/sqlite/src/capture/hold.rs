@@ -1,0 +1,75 @@
+//! Decides when the gate may release response bytes. It does no I/O.
+//!
+//! A *ticket* stands for every commit that the application had published when it was issued. Tickets only grow.
+
+/// Local work, such as logging a huge transaction, shows no progress until it ends. It gets this many timeouts.
+const LOCAL_WORK_TIMEOUTS: u64 = 10;
+
+/// How far one database is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The last ticket whose commits are all in the mirror.
+    pub logged_ticket: u64,
+    /// The mirror's last commit at that time.
+    pub logged_lsn: u64,
+    /// The last commit that the stream has.
+    pub acknowledged_lsn: u64,
+    /// Log bytes that the stream has. They also grow in the middle of a large commit.
+    pub acknowledged_bytes: u64,
+    /// Capture is reading or writing local files.
+    pub is_working: bool,
+    /// Capture has ended, as when it was fenced.
+    pub is_stopped: bool,
+}
+
+/// What happens to the held bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Decision {
+    /// Forward them.
+    Release,
+    /// Wait until the ticket is logged.
+    AwaitLog,
+    /// Wait until the stream has this commit.
+    AwaitStream(u64),
+    /// Drop them, and reset the connection.
+    Reset,
+}
+
+/// The wait of bytes that were read from the application before their ticket was issued.
+#[derive(Debug, Clone, Copy)]
+pub struct Hold {
+    ticket: u64,
+    timeout_ms: u64,
+    /// Fixed once the ticket is logged, so that later commits do not extend the wait.
+    lsn: Option<u64>,
+    /// The ticket and the bytes that were last seen, and since when.
+    last: Option<((u64, u64), u64)>,
+}
+
+impl Hold {
+    /// `timeout_ms` limits the time without progress, not the whole wait.
+    #[must_use]
+    pub fn new(ticket: u64, timeout_ms: u64) -> Self {
+        Self { ticket, timeout_ms, lsn: None, last: None }
+    }
+
+    /// Decides at `now_ms`, on a monotonic clock.
+    pub fn step(&mut self, now_ms: u64, progress: Progress) -> Decision {
+        if progress.is_stopped {
+            return Decision::Reset;
+        }
+        if self.lsn.is_none() && progress.logged_ticket >= self.ticket {
+            self.lsn = Some(progress.logged_lsn);
+        }
+        let position = (progress.logged_ticket.min(self.ticket), progress.acknowledged_bytes);
+        let since_ms = self.last.filter(|(last, _)| *last == position).map_or(now_ms, |(_, since_ms)| since_ms);
+        self.last = Some((position, since_ms));
+        let timeouts = if self.lsn.is_none() && progress.is_working { LOCAL_WORK_TIMEOUTS } else { 1 };
+        match self.lsn {
+            Some(lsn) if progress.acknowledged_lsn >= lsn => Decision::Release,
+            _ if now_ms - since_ms >= self.timeout_ms.saturating_mul(timeouts) => Decision::Reset,
+            Some(lsn) => Decision::AwaitStream(lsn),
+            None => Decision::AwaitLog,
+        }
+    }
+}

@@ -126,17 +126,30 @@ impl Chain {
         self.advance(frame, page) == *header && frame.page != 0
     }
 
+    /// Like [`Self::accept`], for a frame that the wal-index publishes.
+    ///
+    /// After `ROLLBACK TO` in a transaction that has spilled, SQLite 3.40, unlike 3.55, can commit frames with a blank
+    /// salt and checksum. Readers and checkpoints use them. The next checksum then continues from zero, or from a value
+    /// that only the wal-index had.
+    pub fn accept_published(&mut self, header: &[u8; FRAME_HEADER_BYTES], page: &[u8]) -> bool {
+        let mut after_blank = Self { checksum: Checksum::default(), ..*self };
+        let is_unchecked = header[8..] == [0; 16] || (*self == after_blank && header[8..16] == self.salt);
+        let is_valid = self.accept(header, page) || after_blank.accept(header, page);
+        self.checksum = Checksum::at_end_of(header);
+        is_valid || (is_unchecked && Frame::decode(header).page != 0)
+    }
+
     pub fn frame_bytes(&self) -> usize {
         FRAME_HEADER_BYTES + self.page_size as usize
     }
 
     /// The transaction that starts here. `None` if the valid frames end before its commit.
-    pub fn transaction(mut self, read_at: ReadAt<'_>) -> io::Result<Option<Transaction>> {
+    pub fn transaction(mut self, read_at: ReadAt<'_>, accept: Accept) -> io::Result<Option<Transaction>> {
         let mut buffer = vec![0; self.frame_bytes()];
         let mut frames = BTreeMap::new();
         while read_at(&mut buffer, self.offset())? == buffer.len() {
             let Some((header, page)) = buffer.split_first_chunk() else { break };
-            if !self.accept(header, page) {
+            if !accept(&mut self, header, page) {
                 break;
             }
             let Frame { page, pages_after } = Frame::decode(header);
@@ -148,6 +161,8 @@ impl Chain {
         Ok(None)
     }
 }
+
+type Accept = fn(&mut Chain, &[u8; FRAME_HEADER_BYTES], &[u8]) -> bool;
 
 /// Reads from a `-wal`, or from a copy of some of its frames.
 type ReadAt<'a> = &'a dyn Fn(&mut [u8], u64) -> io::Result<usize>;
@@ -161,6 +176,18 @@ pub(crate) struct Transaction {
 }
 
 impl Transaction {
+    /// Copies the pages into `database`, and syncs it.
+    pub fn backfill(&self, wal: &dyn File, database: &dyn File) -> io::Result<()> {
+        let page_bytes = u64::from(self.end.page_size);
+        let mut page = vec![0; page_bytes as usize];
+        for (number, frame) in self.frames.range(..=self.pages_after) {
+            read_page(wal, *frame, &mut page)?;
+            database.write_at(&page, u64::from(number - 1) * page_bytes)?;
+        }
+        database.set_length(u64::from(self.pages_after) * page_bytes)?;
+        database.sync_all()
+    }
+
     /// One transaction with the effect of both.
     pub fn merged_onto(self, earlier: Option<Self>) -> Self {
         let Some(Self { mut frames, .. }) = earlier else { return self };
@@ -173,7 +200,7 @@ impl Transaction {
 pub(crate) fn committed(wal: &dyn File) -> io::Result<Option<Transaction>> {
     let Some(mut chain) = Chain::read(wal, 0)? else { return Ok(None) };
     let mut all = None;
-    while let Some(next) = chain.transaction(&|buffer, offset| wal.read_at(buffer, offset))? {
+    while let Some(next) = chain.transaction(&|buffer, offset| wal.read_at(buffer, offset), Chain::accept)? {
         chain = next.end;
         all = Some(next.merged_onto(all));
     }
@@ -197,15 +224,7 @@ pub(crate) fn frame_offset(frame: u32, page_size: u32) -> u64 {
 /// Any I/O error.
 #[doc(hidden)]
 pub fn checkpoint(wal: &dyn File, database: &dyn File) -> io::Result<()> {
-    let Some(Transaction { frames, pages_after, end }) = committed(wal)? else { return Ok(()) };
-    let page_bytes = u64::from(end.page_size);
-    let mut page = vec![0; end.page_size as usize];
-    for (number, frame) in frames.range(..=pages_after) {
-        read_page(wal, *frame, &mut page)?;
-        database.write_at(&page, u64::from(number - 1) * page_bytes)?;
-    }
-    database.set_length(u64::from(pages_after) * page_bytes)?;
-    database.sync_all()
+    committed(wal)?.map_or(Ok(()), |all| all.backfill(wal, database))
 }
 
 fn word(bytes: &[u8], at: usize) -> u32 {

@@ -63,6 +63,8 @@ pub(super) struct Context {
     pub folder: PathBuf,
     pub mirror: Layout,
     pub options: Options,
+    /// The stream, if it holds only the start of a first commit whose writer is gone.
+    pub abandoned: Option<crate::bind::BoundStream>,
 }
 
 impl Context {
@@ -70,7 +72,7 @@ impl Context {
         let source = Layout::of(file);
         let folder = source.sidecar(FOLDER_SUFFIX);
         let mirror = Layout::of(&folder.join(MIRROR));
-        Self { disk: Arc::new(DatabaseDisk::default()), source, folder, mirror, options }
+        Self { disk: Arc::new(DatabaseDisk::default()), source, folder, mirror, options, abandoned: None }
     }
 
     pub fn name(&self) -> impl Display {

@@ -2,7 +2,7 @@
 
 use super::index::Index;
 use crate::engine::PageNumber;
-use crate::wal_format::{Chain, FRAME_HEADER_BYTES, Transaction, frame_offset};
+use crate::wal_format::{Chain, Checksum, FRAME_HEADER_BYTES, Transaction, frame_offset};
 use highwater_disk::File;
 use std::io;
 
@@ -56,13 +56,17 @@ impl Span {
 
     /// Validates the next transaction.
     pub fn next_transaction(&mut self, wal: &dyn File) -> io::Result<Option<Transaction>> {
-        if self.next == self.end {
+        if self.next.frames == self.end.frames {
             return Ok(None);
         }
-        let found = self.next.transaction(&|buffer, offset| self.read(wal, buffer, offset))?;
-        let published = found.filter(|found| found.end.frames < self.end.frames || found.end == self.end);
-        let transaction = published.ok_or_else(|| unexpected("has a published frame that is invalid"))?;
+        let found = self.next.transaction(&|buffer, offset| self.read(wal, buffer, offset), Chain::accept_published)?;
+        let is_end = |at: Chain| at == self.end || at == Chain { checksum: Checksum::default(), ..self.end };
+        let published = found.filter(|found| found.end.frames < self.end.frames || is_end(found.end));
+        let mut transaction = published.ok_or_else(|| unexpected("has a published frame that is invalid"))?;
         self.next = transaction.end;
+        if transaction.end.frames == self.end.frames {
+            transaction.end = self.end;
+        }
         Ok(Some(transaction))
     }
 

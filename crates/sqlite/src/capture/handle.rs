@@ -47,12 +47,12 @@ impl Capture {
         if let Some(parent) = file.parent() {
             std::fs::create_dir_all(parent).map_err(BindError::io(&crate::engine::Layout::of(file)))?;
         }
-        let context = Context::new(file, options);
+        let mut context = Context::new(file, options);
         let folder_lock = context.lock()?;
         let shared = Arc::new(Shared::default());
         let mut source = None;
         let mut first_lsn = 0;
-        if let Some((mirror, image)) = start::prepare(&context, url)? {
+        if let Some((mirror, image)) = start::prepare(&mut context, url)? {
             first_lsn = shared.mirror.get_or_init(|| mirror).engine.last_lsn();
             lock(&shared.queue).progress.logged_lsn = first_lsn;
             source = Some(image.source.clone());

@@ -73,3 +73,35 @@ impl Hold {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOGGED: Progress = Progress {
+        logged_ticket: 3,
+        logged_lsn: 7,
+        acknowledged_lsn: 6,
+        acknowledged_bytes: 0,
+        is_working: true,
+        is_stopped: false,
+    };
+
+    #[test]
+    fn only_progress_toward_the_ticket_extends_the_wait() {
+        let mut hold = Hold::new(3, 10);
+        for now_ms in 0..=100 {
+            assert_eq!(hold.step(now_ms, Progress { acknowledged_bytes: now_ms, ..LOGGED }), Decision::AwaitStream(7));
+        }
+        let later = Progress { logged_ticket: 9, logged_lsn: 20, acknowledged_bytes: 100, ..LOGGED };
+        assert_eq!(hold.step(110, later), Decision::Reset);
+        assert_eq!(hold.step(110, Progress { acknowledged_lsn: 7, ..later }), Decision::Release);
+    }
+
+    #[test]
+    fn local_work_gets_longer_but_not_forever() {
+        let mut hold = Hold::new(4, 10);
+        let decisions = [0, 99, 100].map(|now_ms| hold.step(now_ms, Progress { acknowledged_lsn: 7, ..LOGGED }));
+        assert_eq!(decisions, [Decision::AwaitLog, Decision::AwaitLog, Decision::Reset]);
+    }
+}

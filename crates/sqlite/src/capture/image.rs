@@ -1,12 +1,11 @@
 //! The source as of one commit, and its comparison with the mirror.
 
 use super::context::Context;
-use super::frames::Span;
 use super::source::{ReadLocks, Source};
 use crate::engine::PageNumber;
 use crate::meta::Checkpoint;
 use crate::record::{is_zero, lock_page, page_hash};
-use crate::wal_format::{Chain, Transaction, committed, read_page};
+use crate::wal_format::{Chain, read_page};
 use highwater_disk::File;
 use std::collections::BTreeMap;
 use std::io;
@@ -38,7 +37,7 @@ pub(super) struct Difference {
 impl Image {
     pub fn take(source: &Arc<Source>) -> io::Result<Self> {
         let locks = ReadLocks::both(source)?;
-        let (end, pages, frames) = match published(source)? {
+        let (end, pages, frames) = match source.published()? {
             Some(all) if all.end.page_size != source.page_size => {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "the -wal file belongs to another database"));
             }
@@ -52,6 +51,13 @@ impl Image {
     pub fn sync(&self) -> io::Result<()> {
         self.source.wal.sync_data()?;
         self.source.database.sync_data()
+    }
+
+    /// Closes the source. Returns whether it has no connection, and no commit after this image.
+    pub fn close(&self, context: &Context) -> io::Result<bool> {
+        let source = &self.source;
+        let is_current = source.try_exclude()? && source.index()?.end.is_none_or(|end| Some(end) == self.end);
+        Ok(source.close(context)? && is_current)
     }
 
     fn offset(&self, number: PageNumber) -> u64 {
@@ -123,24 +129,6 @@ impl Image {
         }
         Ok(difference)
     }
-}
-
-/// Every transaction that a new reader would see in the `-wal`, as one.
-fn published(source: &Source) -> io::Result<Option<Transaction>> {
-    if !source.index()?.is_built {
-        let recovered = committed(&*source.wal)?;
-        // A connection that has arrived meanwhile may have written a commit that it never publishes.
-        if !source.index()?.is_built {
-            return Ok(recovered);
-        }
-    }
-    let Some(end) = source.index()?.end else { return Ok(None) };
-    let mut span = Span::after(None, end, &*source.wal)?;
-    let mut all = None;
-    while let Some(next) = span.next_transaction(&*source.wal)? {
-        all = Some(next.merged_onto(all));
-    }
-    Ok(all)
 }
 
 /// The file can be longer than the database, as with `SQLITE_FCNTL_CHUNK_SIZE`.

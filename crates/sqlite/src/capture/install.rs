@@ -5,13 +5,12 @@
 use super::context::{CaptureError, Context, Result};
 use super::os::{Access, Identity, LockFile};
 use super::source::{self, EXCLUSIVE};
-use super::state::State;
+use super::state::{State, modified_ns};
 use crate::engine::lost::SetAside;
 use crate::engine::open::{is_hot, remove_if_exists};
 use crate::engine::wall;
 use crate::meta::Meta;
 use crate::{handover, permissions};
-use highwater_disk::OpenMode;
 use std::io::Read as _;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
@@ -69,12 +68,24 @@ pub(super) fn copy(context: &Context, from: &Path, to: &Path) -> io::Result<()> 
     target.sync_all()
 }
 
-pub(super) fn replace_source(context: &Context, meta: &Meta, keep: Option<Reason>) -> Result<()> {
+/// The decision to replace a source that is missing, empty or checkpointed.
+pub(super) struct Replacement {
+    /// With a reason, the source may have commits of its own, and is set aside.
+    pub keep: Option<Reason>,
+    /// The source's modification time when it was examined. `None` if it was missing or empty.
+    pub modified_ns: Option<u64>,
+}
+
+pub(super) fn replace_source(context: &Context, meta: &Meta, replacement: &Replacement) -> Result<()> {
     let Context { disk, source: layout, .. } = context;
     let old = disk.exists(&layout.database)?.then(|| LockFile::open(&layout.database)).transpose()?;
     if let Some(old) = &old
         && !old.try_lock(Access::Exclusive, EXCLUSIVE)?
     {
+        return Err(in_use(context));
+    }
+    let is_unchanged = modified_ns(context) == replacement.modified_ns && !is_hot(&**disk, &layout.sidecar("-wal"))?;
+    if !is_unchanged && !context.is_source_empty() {
         return Err(in_use(context));
     }
     let new = context.folder.join("source.new");
@@ -83,7 +94,7 @@ pub(super) fn replace_source(context: &Context, meta: &Meta, keep: Option<Reason
         disk.remove(&new)?;
         return Err(in_use(context));
     }
-    vacate(context, meta, keep)?;
+    vacate(context, meta, replacement.keep)?;
     State::following(context, Identity::at(&new)).save(context)?;
     // Unlike a rename, a link does not replace a file that an application has just created.
     match fs::hard_link(&new, &layout.database) {
@@ -99,16 +110,10 @@ pub(super) fn replace_source(context: &Context, meta: &Meta, keep: Option<Reason
 /// Removes the source and its journals, which SQLite would apply to the new file.
 fn vacate(context: &Context, meta: &Meta, keep: Option<Reason>) -> io::Result<()> {
     let Context { disk, source: layout, .. } = context;
-    let wal = layout.sidecar("-wal");
     // Sorts after a mirror that was set aside at the same commit, which has less.
     let path = context.mirror.lost().join(format!("{:020}-source-{}.db", meta.acknowledged_lsn, wall().0));
-    if is_hot(&**disk, &wal)? {
-        if context.is_source_empty() {
-            source::set_wal_aside(context)?;
-        } else {
-            let database = disk.open(&layout.database, OpenMode::Write)?;
-            source::checkpoint(context, &*disk.open(&wal, OpenMode::Read)?, &*database)?;
-        }
+    if is_hot(&**disk, &layout.sidecar("-wal"))? {
+        source::set_wal_aside(context)?;
     }
     if let Some((code, text)) = keep.map(Reason::code_and_text) {
         // Whatever the file has beyond the stream counts as one commit.

@@ -4,7 +4,7 @@
 //! always holds at least one [`Lock`], so no frame is overwritten before it is copied.
 
 /// A shared lock on one of the wal-index's reader slots.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lock {
     /// A slot whose read mark is unused. Checkpoints finish, but the `-wal` cannot be reset.
     NoReset,
@@ -13,7 +13,7 @@ pub enum Lock {
 }
 
 /// What the driver does next. It reports success to [`Locks::done`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
     /// Taking `NoBackfill` waits for a running checkpoint. Taking `NoReset` fails if no slot is free.
     Take(Lock),
@@ -22,7 +22,7 @@ pub enum Action {
 }
 
 /// The wal-index, read after the last action.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Observation {
     /// Published frames (`mxFrame`).
     pub frames: u32,
@@ -34,7 +34,7 @@ pub struct Observation {
     pub is_copied: bool,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Held {
     /// Both, from a comparison. That slot's read mark may limit checkpoints, so it is not kept.
     #[default]
@@ -44,7 +44,7 @@ enum Held {
 }
 
 /// The lock protocol. It starts with both locks held.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Locks {
     held: Held,
     /// The last attempt that was waited for. One whose process died never finishes.

@@ -112,11 +112,7 @@ impl Mirror {
         Ok(())
     }
 
-    pub fn log_transaction(
-        &self,
-        transaction: Transaction,
-        read: &impl Fn(u32, &mut [u8]) -> io::Result<()>,
-    ) -> Logged {
+    fn log_transaction(&self, transaction: Transaction, read: &impl Fn(u32, &mut [u8]) -> io::Result<()>) -> Logged {
         let Transaction { frames, pages_after, end } = transaction;
         let (pages, frames): (Vec<_>, Vec<_>) = frames.into_iter().unzip();
         let shape = CommitShape { page_size: end.page_size, pages_after, pages: &pages };

@@ -5,7 +5,7 @@
 
 use super::context::{Context, FOLDER_SUFFIX, MIRROR, Options, Result};
 use super::image::Image;
-use super::install;
+use super::install::{self, Replacement};
 use super::mirror::{self, Mirror};
 use super::os::Identity;
 use super::reconcile::{self, Plan};
@@ -73,8 +73,8 @@ pub fn log_changes(file: &Path, options: Options) -> Result<()> {
     mirror.replication.stop();
     let meta = mirror.engine.meta().clone();
     match reconcile::plan(&context, &meta)? {
-        Plan::Replace(None) => {}
-        Plan::Replace(Some(_)) => {
+        Plan::Replace(Replacement { keep: None, .. }) => {}
+        Plan::Replace(_) => {
             let text = "does not continue its stream. `highwater db exec --capture` sets it aside and restores the \
                         database; `highwater db adopt --force` replicates it anyway";
             return Err(context.error("stale_file", text));
@@ -107,12 +107,8 @@ fn flush(context: &Context) -> Result<bool> {
 
 /// Returns whether the source is closed, and has no commit after `image`.
 fn close(context: &Context, image: &Image) -> Result<bool> {
-    let source = &image.source;
-    let is_current = source.try_exclude()? && source.index()?.end.is_none_or(|end| Some(end) == image.end);
-    let is_closed = source.close(context)? && is_current;
-    if is_closed {
-        State::mark_closed(context)?;
-    }
+    let is_closed = image.close(context)?;
+    State::mark_ended(context, is_closed)?;
     Ok(is_closed)
 }
 
@@ -203,7 +199,7 @@ pub fn move_to_extension(file: &Path, url: &str, options: Options) -> Result<()>
     require_url(context, &context.mirror, url)?;
     let meta = mirror::recover(context, &context.mirror)?;
     let is_closed = match reconcile::plan(context, &meta)? {
-        Plan::Replace(reason) => install::replace_source(context, &meta, reason).map(|()| true)?,
+        Plan::Replace(replacement) => install::replace_source(context, &meta, &replacement).map(|()| true)?,
         Plan::Continue(image, difference) if difference.pages.is_empty() => close(context, &image)?,
         plan => {
             let mirror = Mirror::open(context)?;

@@ -45,7 +45,7 @@ pub(super) struct Queue {
 /// The frames after a comparison.
 pub(super) struct Tail {
     source: Arc<Source>,
-    pub cursor: Option<Chain>,
+    cursor: Option<Chain>,
     /// The frames that the last checkpoint has copied, and the header that it left in the database file.
     checkpointed: Option<(u32, [u8; 100])>,
     pub spans: VecDeque<Span>,

@@ -2,11 +2,11 @@
 
 use super::context::{Context, Result};
 use super::image::{Difference, Image};
-use super::install::{self, Reason};
+use super::install::{self, Reason, Replacement};
 use super::mirror::Mirror;
 use super::os::Identity;
-use super::source::{self, Source};
-use super::state::{History, State};
+use super::source::Source;
+use super::state::{History, State, modified_ns};
 use crate::meta::Meta;
 use crate::repair::{SCHEMA_COOKIE, raise_schema_cookie};
 use highwater_disk::OpenMode;
@@ -18,15 +18,15 @@ const CHANGE_COUNTER: usize = 24;
 pub(super) enum Plan {
     /// Log the difference, if there is one.
     Continue(Image, Difference),
-    /// Copy the mirror to the source. With a reason, the source may have commits of its own and is kept.
-    Replace(Option<Reason>),
+    /// Copy the mirror to the source.
+    Replace(Replacement),
 }
 
 /// Compares the source with the mirror, whose file holds all its commits.
 pub(super) fn plan(context: &Context, meta: &Meta) -> Result<Plan> {
     let state = State::load(context)?;
     let Some(source) = Source::open(context, context.options.timeout)?.map(Arc::new) else {
-        return Ok(Plan::Replace(None));
+        return Ok(Plan::Replace(Replacement { keep: None, modified_ns: None }));
     };
     let image = Image::take(&source)?;
     let reason = if source.page_size == meta.binding.page_size {
@@ -47,9 +47,9 @@ pub(super) fn plan(context: &Context, meta: &Meta) -> Result<Plan> {
     } else {
         Some(Reason::Replaced)
     };
+    let is_closed = image.close(context)?;
     // A database of one page has no table.
     if state.source.is_none() && reason.is_some() && image.pages > 1 {
-        source.close(context)?;
         let text = format!(
             "differs from the database at {}. To restore that one, move the file away. To replace it with the file, \
              add --adopt. Otherwise choose another URL",
@@ -57,10 +57,10 @@ pub(super) fn plan(context: &Context, meta: &Meta) -> Result<Plan> {
         );
         return Err(context.error("not_empty", text));
     }
-    if source.has_connections()? {
+    if !is_closed {
         return Err(install::in_use(context));
     }
-    Ok(Plan::Replace(reason))
+    Ok(Plan::Replace(Replacement { keep: reason, modified_ns: modified_ns(context) }))
 }
 
 /// Why a source that differs from the mirror is not taken as its next commit.
@@ -78,9 +78,15 @@ fn objection(
     if state.overwritten || (!was_copied && state.source != Some(image.source.identities[0])) {
         return Ok(Some(Reason::Replaced));
     }
-    // A running application can return to an earlier state, as by clearing a flag that it had set.
-    let is_earlier = !image.source.has_connections()? && History::open(context)?.contains(difference.checksum)?;
-    if is_earlier || has_older_header(context, image)? {
+    if has_older_header(context, image)? {
+        return Ok(Some(Reason::Stale));
+    }
+    // A healthy file can fail the other checks, as by clearing a flag that it had set. One that is open cannot be
+    // restored, and would stay unprotected.
+    if image.source.has_connections()? {
+        return Ok(None);
+    }
+    if History::open(context)?.contains(difference.checksum)? {
         return Ok(Some(Reason::Stale));
     }
     let may_be_torn = was_copied || state.may_have_lost_power();
@@ -112,7 +118,7 @@ fn raise_cookie(context: &Context, image: &Image) -> Result<bool> {
     if !source.try_exclude()? {
         return Err(context.error("in_use", "cannot be adopted while another program has it open"));
     }
-    source::checkpoint(context, &*source.wal, &*source.database)?;
+    source.checkpoint(context)?;
     raise_schema_cookie(&*source.database, earlier)?;
     source.close(context)?;
     Ok(true)
@@ -122,9 +128,9 @@ fn raise_cookie(context: &Context, image: &Image) -> Result<bool> {
 pub(super) fn apply(context: &Context, mirror: &Mirror, plan: Plan) -> Result<Image> {
     let (image, difference) = match plan {
         Plan::Continue(image, difference) => (image, difference),
-        Plan::Replace(reason) => {
+        Plan::Replace(replacement) => {
             let meta = mirror.engine.meta().clone();
-            install::replace_source(context, &meta, reason)?;
+            install::replace_source(context, &meta, &replacement)?;
             let source = Source::open(context, context.options.timeout)?;
             let source = source.ok_or_else(|| context.error("file_replaced", "was deleted while it was restored"))?;
             // A sidecar's application may have opened it already.
@@ -133,6 +139,8 @@ pub(super) fn apply(context: &Context, mirror: &Mirror, plan: Plan) -> Result<Im
             (image, difference)
         }
     };
+    // First, or a crash would make this commit look like another machine's.
+    State::following(context, Some(image.source.identities[0])).save(context)?;
     let before = mirror.engine.last_lsn();
     mirror.log_difference(&image, &difference).map_err(|failed| Mirror::error(context, failed))?;
     if !difference.pages.is_empty() {
@@ -145,6 +153,5 @@ pub(super) fn apply(context: &Context, mirror: &Mirror, plan: Plan) -> Result<Im
         ));
     }
     mirror.engine.sync_log()?;
-    State::following(context, Some(image.source.identities[0])).save(context)?;
     Ok(image)
 }

@@ -3,6 +3,7 @@
 //! The database and the `-wal` are written only under SQLite's exclusive lock, when no connection uses them.
 
 use super::context::{CaptureError, Context, Result};
+use super::frames::Span;
 use super::index::Index;
 use super::locks::{Action, Lock};
 use super::os::{Access, Identity, LockFile};
@@ -11,8 +12,9 @@ use crate::bind::existing::{FileGeometry, roll_back_journal};
 use crate::bind::install::require_regular_file;
 use crate::engine::file_locks::PENDING_BYTE;
 use crate::engine::open::{is_hot, remove_if_exists};
+use crate::permissions;
 use crate::record::{header_page_size, is_page_size};
-use crate::{permissions, wal_format};
+use crate::wal_format::{Transaction, committed};
 use highwater_disk::{File, OpenMode};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -124,6 +126,35 @@ impl Source {
         Index::read(&*self.shm)
     }
 
+    /// Every transaction that a new reader would see in the `-wal`, as one. The caller prevents a reset.
+    pub fn published(&self) -> io::Result<Option<Transaction>> {
+        if !self.index()?.is_built {
+            let recovered = committed(&*self.wal)?;
+            // A connection that has arrived meanwhile may have written a commit that it never publishes.
+            if !self.index()?.is_built {
+                return Ok(recovered);
+            }
+        }
+        let Some(end) = self.index()?.end else { return Ok(None) };
+        let mut span = Span::after(None, end, &*self.wal)?;
+        let mut all = None;
+        while let Some(next) = span.next_transaction(&*self.wal)? {
+            all = Some(next.merged_onto(all));
+        }
+        Ok(all)
+    }
+
+    /// Moves the published transactions into the database, and deletes the `-wal`. Connections must be excluded.
+    pub fn checkpoint(&self, context: &Context) -> io::Result<()> {
+        if let Some(all) = self.published()? {
+            self.wal.sync_data()?;
+            all.backfill(&*self.wal, &*self.database)?;
+        }
+        remove_if_exists(&*context.disk, &self.paths[1])?;
+        remove_if_exists(&*context.disk, &self.paths[2])?;
+        context.disk.sync_directory(&context.source.parent())
+    }
+
     fn is_in_place(&self, file: usize) -> bool {
         Identity::at(&self.paths[file]) == Some(self.identities[file])
     }
@@ -159,21 +190,12 @@ impl Source {
         if is_last && self.is_overwritten.load(Ordering::SeqCst) {
             set_wal_aside(context)?;
         } else if is_last {
-            checkpoint(context, &*self.wal, &*self.database)?;
+            self.checkpoint(context)?;
         }
         self.shm_lock.lock(Access::Unlocked, ATTACHED)?;
         self.database_lock.lock(Access::Unlocked, EXCLUSIVE)?;
         Ok(is_last)
     }
-}
-
-/// The caller holds the exclusive lock.
-pub(super) fn checkpoint(context: &Context, wal: &dyn File, database: &dyn File) -> io::Result<()> {
-    wal.sync_data()?;
-    wal_format::checkpoint(wal, database)?;
-    remove_if_exists(&*context.disk, &context.source.sidecar("-shm"))?;
-    remove_if_exists(&*context.disk, &context.source.sidecar("-wal"))?;
-    context.disk.sync_directory(&context.source.parent())
 }
 
 /// Keeps a `-wal` whose database is gone from being applied to another one.

@@ -8,7 +8,7 @@ use super::offline::move_from_extension;
 use super::reconcile;
 use super::source::Source;
 use super::state::State;
-use crate::bind::BindOptions;
+use crate::bind::{self, BindOptions, BoundStream};
 use crate::engine::open::remove_if_exists;
 use crate::handover::standby::Standby;
 use crate::handover::{self, PrepareOptions, Prepared};
@@ -24,37 +24,55 @@ use std::time::{Duration, Instant};
 /// How long a database with a mirror waits for the server before it starts anyway.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 const RACE_PAUSE: Duration = Duration::from_millis(20);
+const UPLOAD_PAUSE: Duration = Duration::from_millis(500);
 /// The first claim fences a running owner, and the second follows its last commits.
 const CLAIMS_MIN: u32 = 3;
 
 /// `None` if there is no database yet. The application creates it, because some skip their setup if the file exists.
-pub(super) fn prepare(context: &Context, url: &str) -> Result<Option<(Mirror, Image)>> {
+pub(super) fn prepare(context: &mut Context, url: &str) -> Result<Option<(Mirror, Image)>> {
     move_from_extension(context, url)?;
-    let had_mirror = context.has_mirror()?;
-    if had_mirror {
-        let checksum = mirror::recover(context, &context.mirror)?.checkpoint.checksum;
-        State::update(context, |state| state.base_checksum = state.base_checksum.or(Some(checksum)))?;
-    } else if stream_has_database(context, url)? {
-        remove_if_exists(&*context.disk, &context.mirror.database)?;
-        // No database has this checksum: nothing shows that a source continues the restored mirror.
-        State::update(context, |state| state.base_checksum = state.base_checksum.or(Some(0)))?;
-    } else {
-        let Some(source) = Source::open(context, context.options.timeout)? else { return Ok(None) };
-        create_mirror(context, url, &Arc::new(source))?;
+    if context.has_mirror()? {
+        record_base(context, mirror::recover(context, &context.mirror)?.checkpoint.checksum)?;
+        return take_over(context, url).map(Some);
     }
-    let result = take_over(context, url);
-    if !had_mirror && result.as_ref().is_err_and(|error| matches!(error.code(), "not_empty" | "page_size")) {
-        // The next attempt may name another stream.
-        if !context.mirror.lost().exists() {
-            fs::remove_dir_all(&context.folder)?;
+    if let Some(stream) = written_stream(context, url)? {
+        match restore(context, url) {
+            // The machine that created the database was lost before it had sent all of it.
+            Err(error) if error.code() == "empty" && written_stream(context, url)?.as_ref() == Some(&stream) => {
+                context.abandoned = Some(stream);
+            }
+            restored => return restored.map(Some),
         }
     }
-    result.map(Some)
+    let Some(source) = Source::open(context, context.options.timeout)? else { return Ok(None) };
+    create_mirror(context, url, &Arc::new(source))?;
+    record_base(context, mirror::recover(context, &context.mirror)?.checkpoint.checksum)?;
+    take_over(context, url).map(Some)
 }
 
-fn stream_has_database(context: &Context, url: &str) -> Result<bool> {
+/// Must precede catching up. An interrupted start's value stays, because the source is still where it was then.
+fn record_base(context: &Context, checksum: u64) -> Result<()> {
+    State::update(context, |state| state.base_checksum = state.base_checksum.or(Some(checksum)))
+}
+
+fn restore(context: &Context, url: &str) -> Result<(Mirror, Image)> {
+    remove_if_exists(&*context.disk, &context.mirror.database)?;
+    // No database has this checksum: nothing shows that a source continues the restored mirror.
+    record_base(context, 0)?;
+    let result = take_over(context, url);
+    let is_refused = result.as_ref().is_err_and(|error| matches!(error.code(), "not_empty" | "page_size"));
+    if is_refused && !context.mirror.lost().exists() {
+        // The next attempt may name another stream.
+        fs::remove_dir_all(&context.folder)?;
+    }
+    result
+}
+
+/// `None` if the stream is missing or empty.
+fn written_stream(context: &Context, url: &str) -> Result<Option<BoundStream>> {
     let remote = Remote::new(url, context.client())?.until(Instant::now().checked_add(context.options.timeout));
-    Ok(remote.find()?.map_or(Ok(false), |found| remote.holds_database(&found.head))?)
+    let Some(found) = remote.find()? else { return Ok(None) };
+    Ok(remote.holds_database(&found.head)?.then(|| remote.bound(&found, found.head.next)))
 }
 
 /// Binds a copy of the source to an empty stream.
@@ -70,6 +88,9 @@ pub(super) fn create_mirror(context: &Context, url: &str, source: &Arc<Source>) 
     drop(image);
     let page_bytes = u64::from(source.page_size);
     let mut progress = |done, total| context.progress("logging", done * page_bytes, total * page_bytes);
+    if let Some(stream) = &context.abandoned {
+        bind::bind(disk, &layout.database, BindOptions::default(), stream, &mut progress)?;
+    }
     match bind_with(disk, &layout.database, url, BindOptions::default(), context.client(), &mut progress) {
         Err(StreamError::NotEmpty { .. }) => {
             Err(context.error("fenced", "is not replicated: another machine created the database first"))
@@ -116,7 +137,7 @@ fn catch_up(context: &Context, url: &str) -> Result<bool> {
         });
         match prepared {
             // Another machine has claimed a new stream, and is sending the database.
-            Err(StreamError::Empty { .. }) if started.elapsed() < options.timeout => std::thread::sleep(RACE_PAUSE),
+            Err(StreamError::Empty { .. }) if started.elapsed() < options.timeout => std::thread::sleep(UPLOAD_PAUSE),
             Err(error) => return Err(error.into()),
             Ok(Prepared::Unchecked(why)) => {
                 context.notice(format!("starting, although it may be behind its stream: {why}"));

@@ -26,7 +26,7 @@ pub(super) struct State {
     pub overwritten: bool,
     /// The capture folder. It changes too if the whole directory is copied.
     pub folder: Option<Identity>,
-    /// The boot in which capture last ran, unless it then closed the source.
+    /// The boot in which capture last ran, unless it ended in order.
     pub open_in_boot: Option<String>,
     /// The source's modification time after capture closed it.
     pub closed_ns: Option<u64>,
@@ -65,11 +65,11 @@ impl State {
         Self { source, folder: Identity::at(&context.folder), open_in_boot: Some(boot()), ..Self::default() }
     }
 
-    /// Records that the source is synced, has no `-wal`, and equals the mirror.
-    pub fn mark_closed(context: &Context) -> Result<()> {
+    /// Records an orderly end. `is_closed` says that the source is synced, has no `-wal`, and equals the mirror.
+    pub fn mark_ended(context: &Context, is_closed: bool) -> Result<()> {
         Self::update(context, |state| {
             state.open_in_boot = None;
-            state.closed_ns = modified_ns(context);
+            state.closed_ns = modified_ns(context).filter(|_| is_closed);
             state.condition = None;
         })
     }
@@ -88,7 +88,7 @@ fn boot() -> String {
     highwater_disk::Disk::boot_uuid(&highwater_disk::OsDisk::default()).unwrap_or_default().trim().to_owned()
 }
 
-fn modified_ns(context: &Context) -> Option<u64> {
+pub(super) fn modified_ns(context: &Context) -> Option<u64> {
     let modified = context.source.database.metadata().ok()?.modified().ok()?;
     Some(modified.duration_since(UNIX_EPOCH).ok()?.as_nanos() as u64)
 }

@@ -12,7 +12,6 @@ use crate::engine::AppendFailed;
 use crate::guard::lock;
 use crate::replicator::report::Report;
 use crate::vfs::notices::{NoticeTracker, Observation};
-use crate::wal_format::{Chain, committed, read_page};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
@@ -86,8 +85,9 @@ impl Worker {
         drop(queue);
         self.shared.logged.notify_all();
         let close = || self.source.as_ref().map_or(Ok(false), |source| source.close(&self.context));
-        let Err(error) = &result else {
-            return if close()? { State::mark_closed(&self.context) } else { Ok(()) };
+        let error = match result {
+            Ok(is_last) => return State::mark_ended(&self.context, close()? && is_last),
+            Err(error) => error,
         };
         // At once, so that the old `-wal` is not applied to a file that has replaced the database. If this fails, the
         // `-wal` stays for the next connection.
@@ -99,10 +99,10 @@ impl Worker {
         }));
         drop(self.shared.work.wait_while(lock(&self.shared.queue), |queue| !queue.is_finishing));
         drop(close());
-        result
+        Err(error)
     }
 
-    fn capture(&mut self) -> Result<()> {
+    fn capture(&mut self) -> Result<bool> {
         while self.wait() {
             self.check()?;
             let started = Instant::now();
@@ -296,26 +296,18 @@ impl Worker {
         Ok(())
     }
 
-    fn finish(&mut self) -> Result<()> {
+    /// Returns whether connections are excluded, so that the mirror has the last commit.
+    fn finish(&mut self) -> Result<bool> {
         self.check()?;
         if self.step(true).is_err() {
             lock(&self.shared.queue).tail = None;
             self.check()?;
             self.step(true)?;
         }
-        let Some((mirror, source)) = self.shared.mirror.get().zip(self.source.as_ref()) else { return Ok(()) };
-        if !source.try_exclude()? {
-            return Ok(());
-        }
+        let Some((mirror, source)) = self.shared.mirror.get().zip(self.source.as_ref()) else { return Ok(false) };
+        let is_last = source.try_exclude()?;
         self.log_queued(mirror, source)?;
-        // A writer that was killed may have written a commit without publishing it. The checkpoint includes that one.
-        let cursor = lock(&self.shared.queue).tail.take().and_then(|tail| tail.cursor);
-        let is_new = |end: Chain| cursor.is_none_or(|cursor| cursor.salt != end.salt || cursor.frames < end.frames);
-        if let Some(all) = committed(&*source.wal)?.filter(|all| is_new(all.end)) {
-            source.wal.sync_data()?;
-            let logged = mirror.log_transaction(all, &|frame, page| read_page(&*source.wal, frame, page));
-            logged.map_err(|failed| Mirror::error(&self.context, failed))?;
-        }
-        Ok(mirror.engine.sync_log()?)
+        mirror.engine.sync_log()?;
+        Ok(is_last)
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the VFS tests on other SQLite versions than the system's.
+//! Runs the VFS and capture tests on other SQLite versions than the system's.
 //!
 //! The test binary links SQLite dynamically, so each version is compiled once and put on its library path.
 
@@ -34,30 +34,33 @@ pub fn test() -> Result<()> {
         if !folder.join("libsqlite3.so.0").exists() {
             ensure!(compile(source, &folder)? == version, "the package does not contain SQLite {version}");
         }
-        run_vfs_tests(&folder, version)?;
+        run_tests(&folder, version)?;
     }
     Ok(())
 }
 
-/// Runs the VFS tests on the SQLite of the newest better-sqlite3 and libsqlite3-sys, and the host tests on the newest apsw.
+/// Runs the VFS and capture tests on the SQLite of the newest better-sqlite3 and libsqlite3-sys, and the host tests on the newest apsw.
 pub fn newest() -> Result<()> {
     workspace::build()?;
     for source in [Source::Npm("latest"), Source::Crate("*")] {
         let folder = tempfile::tempdir()?;
         let version = compile(source, folder.path())?;
-        run_vfs_tests(folder.path(), &version)?;
+        run_tests(folder.path(), &version)?;
     }
     let status = workspace::test_command("e2e")?.arg("hosts::apsw").env("HIGHWATER_TEST_APSW", "apsw").status()?;
     ensure!(status.success(), "the tests failed on the newest apsw");
     Ok(())
 }
 
-fn run_vfs_tests(folder: &Path, version: &str) -> Result<()> {
-    println!("VFS tests on SQLite {version}");
+fn run_tests(folder: &Path, version: &str) -> Result<()> {
+    println!("VFS and capture tests on SQLite {version}");
     let mut tests = workspace::test_command("vfs")?;
     // Those tests start the system's shell and Python, which need the system's library.
     tests.args(["--skip", "hosts::"]).env("LD_LIBRARY_PATH", folder).env("HIGHWATER_TEST_SQLITE", version);
     ensure!(tests.status()?.success(), "the VFS tests failed on SQLite {version}");
+    let mut stress = workspace::test_command("e2e")?;
+    stress.arg("capture::stress").env("LD_LIBRARY_PATH", folder).env("HIGHWATER_TEST_SQLITE", version);
+    ensure!(stress.status()?.success(), "the capture stress test failed on SQLite {version}");
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 mod activation;
 mod backup;
 mod branches;
+mod capture;
 mod chaos;
 mod chunks;
 mod cluster;

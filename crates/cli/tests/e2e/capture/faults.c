@@ -1,0 +1,49 @@
+// Injects faults into a process through LD_PRELOAD.
+// KILL_AT=N kills it after its Nth change of a directory entry. While the file FULL_FLAG exists, files below a
+// `-capture` directory cannot grow. While the file SYNC_FLAG exists, a `-wal` cannot be synced.
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+
+static int counted(int result) {
+    static _Atomic int changes;
+    const char *at = getenv("KILL_AT");
+    if (result == 0 && at && ++changes == atoi(at)) kill(getpid(), SIGKILL);
+    return result;
+}
+
+int rename(const char *from, const char *to) { return counted(REAL(rename)(from, to)); }
+int unlink(const char *path) { return counted(REAL(unlink)(path)); }
+int linkat(int a, const char *from, int b, const char *to, int flags) { return counted(REAL(linkat)(a, from, b, to, flags)); }
+
+static int is_affected(const char *variable, int file, const char *name) {
+    const char *flag = getenv(variable);
+    char link[64], path[4096] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    return flag && access(flag, F_OK) == 0 && readlink(link, path, sizeof path - 1) > 0 && strstr(path, name);
+}
+
+ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
+    struct stat status;
+    if (is_affected("FULL_FLAG", file, "-capture/") && !fstat(file, &status) && offset + (off64_t)count > status.st_size) {
+        errno = ENOSPC;
+        return -1;
+    }
+    return REAL(pwrite64)(file, bytes, count, offset);
+}
+
+int fdatasync(int file) {
+    if (is_affected("SYNC_FLAG", file, ".db-wal")) {
+        errno = EIO;
+        return -1;
+    }
+    return REAL(fdatasync)(file);
+}

@@ -1,0 +1,261 @@
+//! The gate in front of applications that run in this process.
+
+use super::site::{CREATE, ROWS, Running, Site, insert};
+use crate::content::stock_write;
+use crate::fixture::{ProcessOutput, WAIT_TIMEOUT, free_port, program, signal, text, wait_for};
+use crate::tcp_proxy::{self, Verdict};
+use rusqlite::Connection;
+use rustix::process::Signal;
+use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// How long a test watches for something that must not happen.
+const SILENCE: Duration = Duration::from_millis(300);
+
+struct Gated {
+    capture: Running,
+    port: u16,
+    listener: TcpListener,
+}
+
+impl Gated {
+    fn start(site: &Site, options: &[&str]) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a working socket");
+        let port = free_port();
+        let route = format!("{port}={}", listener.local_addr().expect("a working socket"));
+        Self { capture: site.capture(&[&["--gate", &route], options].concat()), port, listener }
+    }
+
+    fn client(&self) -> TcpStream {
+        let client = TcpStream::connect(("127.0.0.1", self.port)).expect("a working socket");
+        client.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a working socket");
+        client
+    }
+
+    /// The client's end and the application's end of a new connection.
+    fn connection(&self) -> (TcpStream, TcpStream) {
+        (self.client(), self.listener.accept().expect("a working socket").0)
+    }
+}
+
+fn execute(file: &Path, sql: &str) {
+    Connection::open(file).and_then(|connection| connection.execute_batch(sql)).expect("it commits");
+}
+
+#[track_caller]
+fn assert_silent(stream: &TcpStream) {
+    stream.set_read_timeout(Some(SILENCE)).expect("a working socket");
+    assert_eq!(stream.peek(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a working socket");
+}
+
+fn line(stream: &TcpStream) -> Result<String, ErrorKind> {
+    let mut line = String::new();
+    BufReader::new(stream).read_line(&mut line).map(|_| line).map_err(|error| error.kind())
+}
+
+#[test]
+fn http_responses_wait_for_their_commit() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &[]);
+    let file = site.file.clone();
+    let (committed, commits) = std::sync::mpsc::channel();
+    let handler = async move |sql: String| {
+        execute(&file, &sql);
+        committed.send(()).unwrap();
+    };
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    gated.listener.set_nonblocking(true).unwrap();
+    runtime.spawn(async move {
+        let listener = tokio::net::TcpListener::from_std(gated.listener).unwrap();
+        axum::serve(listener, axum::Router::new().fallback(handler)).await
+    });
+    let url = format!("http://127.0.0.1:{}/", gated.port);
+    for (n, flag, response) in [(2, "--http1.1", "1.1 200"), (3, "--http2-prior-knowledge", "2 200")] {
+        site.server.pause();
+        let mut curl = program("curl");
+        curl.args(["-sS", "--noproxy", "*", flag, "-w", "%{http_version} %{http_code}", "-d", &insert(n), &url]);
+        let request = thread::spawn(move || ProcessOutput::of(&mut curl, b"").ok());
+        commits.recv_timeout(WAIT_TIMEOUT).unwrap();
+        thread::sleep(SILENCE);
+        assert!(!request.is_finished());
+        site.server.resume();
+        assert_eq!(request.join().unwrap(), response);
+    }
+    drop(gated.capture);
+    assert_eq!(site.restored(ROWS), "1,2,3");
+}
+
+#[test]
+fn websocket_push_waits_while_client_messages_pass() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &[]);
+    let (client, application) = gated.connection();
+    let accepting = thread::spawn(move || tungstenite::accept(application).unwrap());
+    let mut client = tungstenite::client("ws://127.0.0.1/", client).unwrap().0;
+    let mut application = accepting.join().unwrap();
+    site.server.pause();
+    execute(&site.file, &insert(2));
+    application.send("saved".into()).unwrap();
+    assert_silent(client.get_ref());
+    client.send("next".into()).unwrap();
+    assert_eq!(application.read().unwrap(), "next".into());
+    site.server.resume();
+    assert_eq!(client.read().unwrap(), "saved".into());
+    drop(gated);
+    assert_eq!(site.restored(ROWS), "1,2");
+}
+
+#[test]
+fn half_close_passes_in_both_directions() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &[]);
+    let (mut client, mut application) = gated.connection();
+    client.write_all(b"request").unwrap();
+    client.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(line(&application).unwrap(), "request");
+    execute(&site.file, &insert(2));
+    application.write_all(b"response").unwrap();
+    drop(application);
+    assert_eq!(line(&client).unwrap(), "response");
+
+    let (mut client, application) = gated.connection();
+    site.server.pause();
+    execute(&site.file, &insert(3));
+    application.shutdown(Shutdown::Write).unwrap();
+    assert_silent(&client);
+    site.server.resume();
+    assert_eq!(line(&client).unwrap(), "");
+    client.write_all(b"more\n").unwrap();
+    assert_eq!(line(&application).unwrap(), "more\n");
+}
+
+#[test]
+fn slow_client_slows_only_its_own_connection() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &[]);
+    let (mut slow, mut application) = gated.connection();
+    application.set_write_timeout(Some(SILENCE)).unwrap();
+    let block = Vec::from_iter((0..=250).cycle().take(251 << 8));
+    let mut sent = Vec::new();
+    while let Ok(written) = application.write(&block) {
+        sent.extend_from_slice(&block[..written]);
+        assert!(sent.len() < 100 << 20, "the gate buffers without limit");
+    }
+    let (other, mut other_application) = gated.connection();
+    other_application.write_all(b"quick\n").unwrap();
+    assert_eq!(line(&other).unwrap(), "quick\n");
+    let mut received = vec![0; sent.len()];
+    slow.read_exact(&mut received).unwrap();
+    assert!(received == sent);
+
+    // The bytes that passed without a wait of their own do not cover later ones.
+    site.server.pause();
+    execute(&site.file, &insert(2));
+    application.write_all(b"x").unwrap();
+    assert_silent(&slow);
+}
+
+#[test]
+fn connection_beyond_the_limit_waits() {
+    let site = Site::start();
+    let mut gated = Gated::start(&site, &["--gate-connections", "2"]);
+    let first = gated.connection();
+    let _second = gated.connection();
+    let third = gated.client();
+    gated.capture.wait_for("--gate-connections");
+    gated.listener.set_nonblocking(true).unwrap();
+    assert_silent(&third);
+    assert!(gated.listener.accept().is_err());
+    drop(first);
+    wait_for("the third connection", || gated.listener.accept().ok()).0.write_all(b"served").unwrap();
+    assert_eq!(line(&third).unwrap(), "served");
+}
+
+#[test]
+fn outage_resets_connections_only_once_a_commit_is_pending() {
+    let mut site = Site::start();
+    let gated = Gated::start(&site, &["--gate-timeout-s", "1"]);
+    let respond = || {
+        let (client, mut application) = gated.connection();
+        application.write_all(b"response\n").unwrap();
+        line(&client)
+    };
+    site.server.kill();
+    assert_eq!(respond().unwrap(), "response\n");
+    execute(&site.file, &insert(2));
+    assert_eq!(respond(), Err(ErrorKind::ConnectionReset));
+    site.server.restart();
+    wait_for("responses to pass", || respond().ok());
+    assert_eq!(site.restored(ROWS), "1,2");
+}
+
+#[test]
+fn slow_upload_outlasts_the_timeout() {
+    let mut site = Site::empty();
+    let throttle = |(): &mut (), bytes: &mut [u8]| {
+        // 20 Mbit/s.
+        thread::sleep(Duration::from_nanos(400 * bytes.len() as u64));
+        Verdict::Pass
+    };
+    let port = tcp_proxy::start(site.server.port, throttle, |_, _| Verdict::Pass);
+    site.url = format!("http://127.0.0.1:{port}/v1/stream/apps/site");
+    stock_write(&site.file, CREATE);
+    let gated = Gated::start(&site, &["--gate-timeout-s", "6"]);
+    let (client, mut application) = gated.connection();
+    execute(&site.file, "INSERT INTO t VALUES (randomblob(18000000))");
+    let started = Instant::now();
+    application.write_all(b"saved\n").unwrap();
+    assert_eq!(line(&client).unwrap(), "saved\n");
+    assert!(started.elapsed() > Duration::from_secs(6));
+}
+
+#[test]
+fn fenced_instance_confirms_nothing() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &[]);
+    let (client, mut application) = gated.connection();
+    site.sql(&site.path("new.db"), &[], ROWS).ok();
+    execute(&site.file, &insert(2));
+    drop(application.write_all(b"saved\n"));
+    assert_eq!(line(&client), Err(ErrorKind::ConnectionReset));
+    gated.capture.ends(1, "fenced");
+    assert_eq!(site.restored(ROWS), "1");
+}
+
+#[test]
+fn response_waits_for_a_second_database_that_is_created_late() {
+    let mut site = Site::start();
+    let second = site.path("second.db");
+    let server = format!("http://127.0.0.1:{}", site.server.port);
+    let gated = Gated::start(&site, &["--url", &server, "--also", &format!("apps/second={}", text(&second))]);
+    let (client, mut application) = gated.connection();
+    application.write_all(b"setup\n").unwrap();
+    assert_eq!(line(&client).unwrap(), "setup\n");
+    execute(&second, "CREATE TABLE t AS SELECT 7 AS n");
+    application.write_all(b"saved\n").unwrap();
+    assert_eq!(line(&client).unwrap(), "saved\n");
+    drop(gated);
+    site.url = site.server.url("apps/second");
+    assert_eq!(site.restored(ROWS), "7");
+}
+
+#[test]
+fn last_response_is_delivered_after_the_command_exits() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &["--", "sleep", "600"]);
+    let (client, mut application) = gated.connection();
+    site.server.pause();
+    execute(&site.file, &insert(2));
+    application.write_all(b"saved").unwrap();
+    drop(application);
+    assert_silent(&client);
+    signal(&gated.capture.process, Signal::TERM);
+    assert_silent(&client);
+    site.server.resume();
+    assert_eq!(line(&client).unwrap(), "saved");
+    gated.capture.ends(143, "the stream holds commit");
+}

@@ -1,0 +1,190 @@
+//! Trouble while a database is being captured.
+
+use super::site::{CREATE, ROWS, Running, Site, insert};
+use crate::content::{assert_integrity, stock, stock_write};
+use crate::fixture::{highwater, signal, text, wait_for};
+use rusqlite::Connection;
+use rustix::process::Signal;
+use std::fs;
+
+fn truncate_wal(connection: &Connection) {
+    wait_for("a complete checkpoint", || {
+        let is_busy: bool =
+            connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0)).expect("a row");
+        (!is_busy).then_some(())
+    });
+}
+
+#[test]
+fn sidecar_joins_a_running_application_and_can_be_killed() {
+    let site = Site::empty();
+    let application = site.connect();
+    application.execute_batch(CREATE).unwrap();
+    let capture = site.capture(&[]);
+    application.execute_batch(&insert(2)).unwrap();
+    drop(capture);
+    application.execute_batch(&insert(3)).unwrap();
+    truncate_wal(&application);
+    let capture = site.capture(&[]);
+    application.execute_batch(&insert(4)).unwrap();
+    capture.stop();
+    assert_eq!(site.restored(ROWS), "1,2,3,4");
+
+    site.sql(&site.path("other.db"), &[], &insert(5)).ok();
+    site.sql(&site.file, &[], ROWS).fails(5, &["in_use"]);
+    drop(application);
+    // A connection that has not read yet holds no lock.
+    let _unused = site.connect();
+    site.sql(&site.file, &[], ROWS).fails(5, &["in_use"]);
+}
+
+#[test]
+fn paused_capture_blocks_no_transaction() {
+    let site = Site::start();
+    let capture = site.capture(&[]);
+    let application = site.connect();
+    application.execute_batch("PRAGMA busy_timeout = 0; PRAGMA wal_autocheckpoint = 1").unwrap();
+    for n in 0..20 {
+        signal(&capture.process, if n % 4 == 0 { Signal::CONT } else { Signal::STOP });
+        application.execute_batch(&insert(n)).unwrap();
+    }
+    signal(&capture.process, Signal::CONT);
+    capture.stop();
+    assert_eq!(site.restored("SELECT count(*) FROM t"), "21");
+}
+
+#[test]
+fn overlapping_deploy_stops_the_old_command_and_keeps_its_commit() {
+    let site = Site::start();
+    let old = site.capture(&["--", "sh", "-c", "sleep 600; true"]);
+    let new = Running::ready(&mut site.command(&site.path("new.db"), &[]));
+    stock_write(&site.file, &insert(2));
+    old.ends(1, "fenced");
+    stock_write(&site.path("new.db"), &insert(3));
+    new.stop();
+    assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,3\n");
+    assert_eq!(site.lost_rows(), ["1,2"]);
+}
+
+#[test]
+fn replaced_file_stops_the_command_and_is_not_damaged() {
+    let site = Site::start();
+    let other = site.path("other.db");
+    for (n, how) in (10..).zip(["rename", "overwrite", "app.db-wal", "app.db-shm"]) {
+        let capture = site.capture(&["--", "sleep", "600"]);
+        stock_write(&site.file, &format!("UPDATE t SET n = {n}"));
+        site.wait_for_rows(&n.to_string());
+        stock_write(&other, "CREATE TABLE IF NOT EXISTS u AS SELECT 'other'");
+        match how {
+            "rename" => fs::rename(&other, &site.file).unwrap(),
+            "overwrite" => drop(fs::copy(&other, &site.file).unwrap()),
+            name => fs::remove_file(site.path(name)).unwrap(),
+        }
+        capture.ends(1, "file_replaced");
+        if !how.starts_with("app") {
+            let found: String = site.connect().query_row("SELECT * FROM u", [], |row| row.get(0)).unwrap();
+            assert_eq!(found, "other", "{how}");
+        }
+        assert_integrity(&site.file);
+        assert_eq!(site.sql(&site.file, &[], ROWS).ok(), format!("{n}\n"), "{how}");
+    }
+}
+
+#[test]
+fn exclusive_locking_is_reported_by_name() {
+    let site = Site::start();
+    let exclusive = "PRAGMA busy_timeout = 0; PRAGMA locking_mode = EXCLUSIVE; INSERT INTO t VALUES (2)";
+    site.sql(&site.file, &[], exclusive).fails(5, &["locking_mode=EXCLUSIVE"]);
+    site.sql(&site.file, &[], "PRAGMA busy_timeout = 0; PRAGMA journal_mode = DELETE").fails(5, &["other than WAL"]);
+    let application = site.connect();
+    application.execute_batch(exclusive).unwrap();
+    site.sql(&site.file, &["--timeout-s", "0"], ROWS).fails(5, &["exclusive_lock"]);
+}
+
+#[test]
+fn checkpoints_finish_during_an_outage_with_a_full_backlog() {
+    let mut site = Site::start();
+    let mut capture = site.capture(&["--max-pending-bytes", "1"]);
+    site.server.kill();
+    let application = site.connect();
+    application.execute_batch(&insert(2)).unwrap();
+    wait_for("a full backlog", || (site.status()["commits"]["pending"] == 1).then_some(()));
+    // Too large to wait in memory.
+    application.execute_batch("CREATE TABLE big AS SELECT zeroblob(9000000) AS b").unwrap();
+    capture.wait_for("backlog_full");
+    truncate_wal(&application);
+    application.execute_batch(&insert(3)).unwrap();
+    site.server.restart();
+    capture.wait_for("capture has resumed");
+    site.wait_for_rows("1,2,3");
+    assert_eq!(site.restored("SELECT length(b) FROM big"), "9000000");
+}
+
+#[test]
+fn capture_resumes_after_a_full_disk() {
+    let site = Site::start();
+    let flag = site.path("full");
+    let mut capture =
+        Running::ready(site.command(&site.file, &[]).env("LD_PRELOAD", site.faults()).env("FULL_FLAG", &flag));
+    fs::write(&flag, "").unwrap();
+    let application = site.connect();
+    application.execute_batch("INSERT INTO t VALUES (2); CREATE TABLE big AS SELECT randomblob(3000000) AS b").unwrap();
+    capture.wait_for("disk_full");
+    truncate_wal(&application);
+    fs::remove_file(flag).unwrap();
+    capture.wait_for("capture has resumed");
+    capture.stop();
+    assert_eq!(site.restored("SELECT length(b), (SELECT sum(n) FROM t) FROM big"), "3000000|3");
+}
+
+#[test]
+fn large_commits_are_streamed_and_get_a_snapshot() {
+    let site = Site::start();
+    highwater(["db", "retention", text(&site.file), "0"]).ok();
+    let capture = site.capture(&[]);
+    let application = site.connect();
+    application.execute_batch("CREATE TABLE big AS SELECT randomblob(9000000) AS b").unwrap();
+    application.execute_batch("UPDATE big SET b = randomblob(9000000); DELETE FROM big; VACUUM").unwrap();
+    truncate_wal(&application);
+    wait_for("a snapshot", || site.status()["snapshot"]["commit"].as_u64().filter(|commit| *commit > 2));
+    drop(application);
+    capture.stop();
+    highwater(["db", "verify", text(&site.file), &site.url]).ok();
+    highwater(["db", "restore", "--commit", "1", &site.url, text(&site.path("first.db"))]).fails(1, &["retained"]);
+    assert_eq!(stock(&site.file, ROWS), "1\n");
+}
+
+#[test]
+fn nothing_is_logged_until_the_wal_is_synced() {
+    let site = Site::start();
+    let flag = site.path("failing");
+    let mut capture =
+        Running::ready(site.command(&site.file, &[]).env("LD_PRELOAD", site.faults()).env("SYNC_FLAG", &flag));
+    let before = site.status()["commits"]["logged"].clone();
+    fs::write(&flag, "").unwrap();
+    stock_write(&site.file, &insert(2));
+    capture.wait_for("Input/output error");
+    assert_eq!(site.status()["commits"]["logged"], before);
+    fs::remove_file(flag).unwrap();
+    site.wait_for_rows("1,2");
+}
+
+/// SQLite 3.40 commits this transaction without checksums. A checkpoint that trusted only checksums would drop it.
+#[test]
+fn rollback_to_a_savepoint_after_a_spill_loses_no_commit() {
+    let site = Site::start();
+    let spilled = |n| {
+        format!(
+            "PRAGMA cache_size = 1; BEGIN; SAVEPOINT s; INSERT INTO t VALUES (zeroblob(100000)), (zeroblob(100000));
+             UPDATE t SET n = randomblob(100000) WHERE rowid = last_insert_rowid(); ROLLBACK TO s; {}; COMMIT",
+            insert(n)
+        )
+    };
+    let capture = site.capture(&[]);
+    stock_write(&site.file, &spilled(2));
+    site.wait_for_rows("1,2");
+    stock_write(&site.file, &[insert(3), spilled(4), insert(5), spilled(6)].join(";"));
+    assert!(!capture.stop().contains("cannot"));
+    assert_eq!(stock(&site.file, ROWS), "1,2,3,4,5,6\n");
+    assert_eq!(site.restored(ROWS), "1,2,3,4,5,6");
+}

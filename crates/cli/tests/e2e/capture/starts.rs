@@ -1,0 +1,197 @@
+//! What a start does with the files that it finds, and the other commands on a captured file.
+
+use super::site::{CREATE, ROWS, Site, insert};
+use crate::content::{SHELL, stock, stock_write};
+use crate::fixture::{ProcessOutput, copy_folder, highwater, program, text};
+use crate::session::Session;
+use crate::tcp_proxy::{self, Verdict};
+use serde_json::Value;
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+#[test]
+fn each_commit_is_replicated_and_another_machine_restores_it() {
+    let site = Site::start();
+    let before = site.status()["commits"]["acknowledged"].as_u64().unwrap();
+    site.sql(&site.file, &[], &[2, 3, 4].map(insert).join(";")).ok();
+    assert_eq!(site.status()["commits"]["acknowledged"], before + 3);
+    assert_eq!(stock(&site.file, ROWS), "1,2,3,4\n", "the file alone has every commit");
+    assert!(!site.path("app.db-wal").exists());
+    assert_eq!(site.restored("SELECT group_concat(name) FROM sqlite_schema"), "t");
+    assert_eq!(site.sql(&site.path("other/app.db"), &[], ROWS).ok(), "1,2,3,4\n");
+    assert_eq!(ProcessOutput::of(&mut site.command(&site.file, &["--", "sh", "-c", "exit 7"]), b"").status, 7);
+}
+
+#[test]
+fn new_database_is_left_to_the_application() {
+    let site = Site::empty();
+    let mut command = site.command(&site.file, &["--", "test", "!", "-e", text(&site.file)]);
+    ProcessOutput::of(&mut command, b"").fails(0, &["was not created"]);
+    fs::write(&site.file, [b'x'; 4096]).unwrap();
+    site.sql(&site.file, &[], CREATE).fails(1, &["not_a_database"]);
+    assert_eq!(fs::read(&site.file).unwrap(), [b'x'; 4096]);
+}
+
+#[test]
+fn hot_journal_is_rolled_back_before_the_switch_to_wal() {
+    let site = Site::empty();
+    stock_write(&site.file, CREATE);
+    let spill = "PRAGMA cache_size = 1; BEGIN; UPDATE t SET n = 9; INSERT INTO t VALUES (zeroblob(200000))";
+    ProcessOutput::of(program(SHELL).args([text(&site.file), spill, ".system kill -9 $PPID"]), b"");
+    assert!(site.path("app.db-journal").exists());
+    site.capture(&[]).stop();
+    assert_eq!(site.restored(ROWS), "1");
+}
+
+#[test]
+fn commands_take_the_captured_file() {
+    let site = Site::start();
+    let file = text(&site.file);
+    assert_eq!(site.status()["capture"]["condition"], Value::Null);
+    stock_write(&site.file, &insert(2));
+    assert!(highwater(["db", "status", text(site.folder.path())]).ok().contains("app.db  not_captured"));
+    highwater(["db", "verify", file, &site.url]).fails(4, &["db push"]);
+    highwater(["db", "push", file]).fails(0, &["changed while it was not captured"]);
+    highwater(["db", "verify", file, &site.url]).ok();
+    assert_eq!(site.restored(ROWS), "1,2");
+
+    let capture = site.capture(&[]);
+    assert_eq!(site.status()["capture"]["running"], true);
+    site.sql(&site.file, &["--timeout-s", "0"], ROWS).fails(5, &["captured by another process"]);
+    highwater(["db", "verify", file, &site.url]).ok();
+    highwater(["db", "retention", file, "7d"]).ok();
+    highwater(["db", "snapshot", file]).ok();
+    stock_write(&site.file, &insert(3));
+    highwater(["db", "push", file]).ok();
+    assert_eq!(site.restored(ROWS), "1,2,3");
+    capture.stop();
+}
+
+#[test]
+fn empty_stale_or_foreign_file_never_overwrites_the_stream() {
+    let site = Site::start();
+    let old = fs::read(&site.file).unwrap();
+    site.sql(&site.file, &[], &insert(2)).ok();
+    let start = |words: &str| {
+        let started = site.sql(&site.file, &[], ROWS);
+        started.fails(0, &[words]);
+        assert_eq!(started.ok(), "1,2\n");
+    };
+    fs::write(&site.file, "").unwrap();
+    start("restored");
+    fs::write(&site.file, &old).unwrap();
+    highwater(["db", "push", text(&site.file)]).fails(1, &["stale_file"]);
+    start("stale_file");
+    let foreign = site.path("foreign.db");
+    stock_write(&foreign, "CREATE TABLE t (n); INSERT INTO t VALUES (8); INSERT INTO t VALUES (9)");
+    site.sql(&foreign, &[], ROWS).fails(1, &["not_empty", "--adopt"]);
+    assert_eq!(stock(&foreign, ROWS), "8,9\n");
+    fs::rename(&foreign, &site.file).unwrap();
+    start("file_replaced");
+    assert_eq!(site.lost_rows(), ["1", "8,9"]);
+    assert_eq!(site.restored(ROWS), "1,2");
+
+    highwater(["db", "export-lost", text(&site.file), text(&foreign)]).ok();
+    site.sql(&foreign, &["--adopt"], ROWS).fails(0, &["db rollback"]);
+    assert_eq!(site.restored(ROWS), "8,9");
+    assert_eq!(site.restored("PRAGMA schema_version"), "2", "replicas must read the schema again");
+}
+
+/// The golden state names another boot and other inodes, as after a power loss or a copy of the volume.
+#[test]
+fn after_a_power_loss_only_changes_in_the_wal_are_trusted() {
+    let site = Site::start();
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../sqlite/golden/capture-1");
+    let lose_power = || copy_folder(golden.as_ref(), &site.path("app.db-capture"));
+    ProcessOutput::of(program(SHELL).args([text(&site.file), &insert(2), ".system kill -9 $PPID"]), b"");
+    lose_power();
+    assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,2\n");
+    stock_write(&site.file, &insert(3));
+    lose_power();
+    site.sql(&site.file, &[], ROWS).fails(0, &["unverified_file"]);
+    assert_eq!(site.lost_rows(), ["1,2,3"]);
+
+    let state = site.path("app.db-capture/state.json");
+    fs::write(&state, fs::read_to_string(&state).unwrap().replace("\"version\":1", "\"version\":2")).unwrap();
+    site.sql(&site.file, &[], ROWS).fails(1, &["capture_state", "newer release"]);
+}
+
+#[test]
+fn crash_at_any_step_of_a_restore_keeps_both_histories() {
+    let site = Site::start();
+    let faults = site.faults();
+    for step in 1.. {
+        site.sql(&site.path("other.db"), &[], &format!("UPDATE t SET n = {}", 100 + step)).ok();
+        let local = format!("UPDATE t SET n = -{step}");
+        ProcessOutput::of(program(SHELL).args([text(&site.file), &local, ".system kill -9 $PPID"]), b"");
+        let mut command = site.command(&site.file, &["--", "echo", "started"]);
+        let crashed = ProcessOutput::of(command.env("LD_PRELOAD", &faults).env("KILL_AT", step.to_string()), b"");
+        assert_eq!(site.sql(&site.file, &[], ROWS).ok(), format!("{}\n", 100 + step), "{}", crashed.stderr);
+        assert_eq!(site.lost_rows(), [format!("-{step}")]);
+        fs::remove_dir_all(site.path("app.db-capture/mirror-highwater/lost")).unwrap();
+        if !crashed.stdout.is_empty() {
+            assert!(step > 10, "only {step} steps were interrupted");
+            break;
+        }
+    }
+}
+
+#[test]
+fn moves_to_and_from_the_extension_keep_unsent_commits() {
+    let mut site = Site::start();
+    site.server.kill();
+    let quick = ["--timeout-s", "0"];
+    site.sql(&site.path("other.db"), &quick, CREATE).fails(5, &["unreachable"]);
+    assert!(!site.path("other.db").exists());
+    site.sql(&site.file, &quick, &insert(2)).fails(5, &["may be behind", "has unsent commits"]);
+    stock_write(&site.file, &insert(3));
+
+    highwater(["db", "bind", text(&site.file), &site.url]).fails(0, &["moved from capture to the extension"]);
+    assert!(!site.path("app.db-capture").exists());
+    let mut session = Session::on(&site.file);
+    session.all(&[&insert(4)]);
+    site.sql(&site.file, &quick, ROWS).fails(5, &["busy"]);
+    drop(session);
+
+    site.sql(&site.file, &quick, &insert(5)).fails(5, &["moved from the extension to capture"]);
+    site.server.restart();
+    highwater(["db", "exec", &site.url, text(&site.file), "--", "true"]).ok();
+    assert_eq!(site.restored(ROWS), "1,2,3,4,5");
+    highwater(["db", "verify", text(&site.file), &site.url]).ok();
+}
+
+#[test]
+fn new_files_have_the_owner_and_mode_of_the_database() {
+    let site = Site::start();
+    // Only root can. For another user, the test covers the mode.
+    drop(std::os::unix::fs::chown(&site.file, Some(12_345), Some(12_345)));
+    fs::set_permissions(&site.file, fs::Permissions::from_mode(0o660)).unwrap();
+    let access = |name: &str| site.path(name).metadata().map(|file| (file.uid(), file.gid(), file.mode())).unwrap();
+    let expected = access("app.db");
+    site.sql(&site.path("other.db"), &[], &insert(2)).ok();
+    let capture = site.capture(&[]);
+    assert_eq!(["app.db", "app.db-wal", "app.db-shm"].map(access), [expected; 3]);
+    assert!(capture.stop().contains("restored"));
+    assert!(site.lost_rows().is_empty(), "a file that is only behind is not kept");
+}
+
+/// Such a stream can be neither restored nor bound, so every later start failed.
+#[test]
+fn machine_lost_during_the_first_upload_can_be_replaced() {
+    let mut site = Site::empty();
+    let stall = |sent: &mut usize, bytes: &mut [u8]| {
+        *sent += bytes.len();
+        if *sent < 200_000 { Verdict::Pass } else { Verdict::Stall }
+    };
+    let port = tcp_proxy::start(site.server.port, stall, |_, _| Verdict::Pass);
+    let direct = std::mem::replace(&mut site.url, format!("http://127.0.0.1:{port}/v1/stream/apps/site"));
+    stock_write(&site.file, "CREATE TABLE big AS SELECT randomblob(2000000)");
+    let capture = site.capture(&[]);
+    site.url = direct;
+    crate::fixture::wait_for("a part", || {
+        (highwater(["stream", "read", &site.url]).stdout.len() > 1_000).then_some(())
+    });
+    drop(capture);
+    site.sql(&site.path("new.db"), &["--timeout-s", "3"], CREATE).ok();
+    assert_eq!(site.restored(ROWS), "1");
+}

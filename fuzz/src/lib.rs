@@ -41,12 +41,14 @@ use std::io;
 use std::path::{Component, Path};
 use std::sync::Arc;
 
+mod capture;
 mod cluster;
 mod folders;
 mod outbox;
 mod repositories;
 mod residence;
 
+pub use capture::sqlite_capture;
 pub use cluster::{cluster_topology, node_member, peer_hello, peer_packet, queue_checkpoint, queue_record};
 pub use folders::{sqlite_folder, store_folder, wal_folder};
 pub use outbox::sqlite_outbox;

@@ -50,6 +50,7 @@ const TARGETS: &[Target] = &[
     ("sqlite_checksums", crate::sqlite_checksums, &[]),
     ("sqlite_outbox", crate::sqlite_outbox, &["crates/sqlite/golden/outbox-1"]),
     ("sqlite_position", crate::sqlite_position, &[]),
+    ("sqlite_capture", crate::sqlite_capture, &[]),
     ("sqlite_wal", crate::sqlite_wal, &[]),
     ("offsite_objects", crate::offsite_objects, &["crates/node/golden"]),
     ("backup_pds_files", crate::backup_pds_files, &[]),

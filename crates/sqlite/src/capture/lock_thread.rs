@@ -73,7 +73,8 @@ impl LockThread {
         loop {
             // Tested before the poll, which then sees what a writer published before it unlocked.
             let is_quiet = active_at.elapsed() >= ACTIVE && !self.source.is_busy()?;
-            let Some(seen) = self.poll() else { return Ok(()) };
+            let Some(mut seen) = self.poll() else { return Ok(()) };
+            seen.is_first_write = seen.frames == 0 && self.source.is_writing()?;
             let action = machine.step(seen);
             if let Some(action) = action
                 && self.locks.perform(action, &self.source)?

@@ -32,6 +32,8 @@ pub struct Observation {
     pub attempted: u32,
     /// Capture no longer needs any of these frames to stay in the `-wal`.
     pub is_copied: bool,
+    /// A transaction is writing to an empty `-wal`. If it is large, a checkpoint follows its commit at once.
+    pub is_first_write: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +45,7 @@ enum Held {
     Only(Lock),
 }
 
-/// The lock protocol. It starts with both locks held.
+/// The lock protocol. It starts with both locks held, and every checkpointed frame copied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Locks {
     held: Held,
@@ -54,10 +56,10 @@ pub struct Locks {
 impl Locks {
     /// The next action, or `None` until the wal-index changes or more is copied.
     pub fn step(&mut self, seen: Observation) -> Option<Action> {
-        let is_checkpointed = seen.backfilled >= seen.frames;
+        let is_checkpointed = seen.backfilled >= seen.frames && !seen.is_first_write;
         let may_reset = is_checkpointed && seen.is_copied;
         match self.held {
-            Held::Initial => (may_reset || !is_checkpointed).then_some(Action::Release(Lock::NoReset)),
+            Held::Initial => Some(Action::Release(Lock::NoReset)),
             Held::Both if may_reset => Some(Action::Release(Lock::NoReset)),
             Held::Both => Some(Action::Release(Lock::NoBackfill)),
             Held::Only(Lock::NoBackfill) => {

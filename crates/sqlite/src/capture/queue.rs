@@ -156,6 +156,7 @@ impl Shared {
             backfilled: index.backfilled,
             attempted: index.attempted,
             is_copied,
+            is_first_write: false,
         })
     }
 

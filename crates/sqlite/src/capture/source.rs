@@ -27,7 +27,8 @@ use std::{fs, io};
 const SHARED: Range<u64> = PENDING_BYTE + 2..PENDING_BYTE + 512;
 pub(super) const EXCLUSIVE: Range<u64> = PENDING_BYTE..SHARED.end;
 // Lock bytes of the `-shm`.
-const WRITE_AND_CHECKPOINT: Range<u64> = 120..122;
+const WRITE: Range<u64> = 120..121;
+const CHECKPOINT: Range<u64> = 121..122;
 const FIRST_READER: u64 = 123;
 /// Held by every process that uses the wal-index.
 const ATTACHED: Range<u64> = 128..129;
@@ -173,7 +174,13 @@ impl Source {
 
     /// Whether a write transaction or a checkpoint is running.
     pub fn is_busy(&self) -> io::Result<bool> {
-        Ok(self.shm_lock.other_lock(WRITE_AND_CHECKPOINT)? != Access::Unlocked)
+        Ok(self.shm_lock.other_lock(WRITE.start..CHECKPOINT.end)? != Access::Unlocked)
+    }
+
+    /// Whether a write transaction is running. Some checkpoints take the write lock too.
+    pub fn is_writing(&self) -> io::Result<bool> {
+        Ok(self.shm_lock.other_lock(WRITE)? != Access::Unlocked
+            && self.shm_lock.other_lock(CHECKPOINT)? == Access::Unlocked)
     }
 
     /// Keeps connections out from now on, unless there is one.

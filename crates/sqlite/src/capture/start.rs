@@ -165,8 +165,13 @@ fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> bool {
     }
     engine.leave_standby();
     mirror.replication.push();
-    if is_reachable {
-        drop(mirror.replication.wait_until(context.options.timeout.min(SERVER_TIMEOUT), |_| mirror.is_claimed()));
+    let deadline = Instant::now() + context.options.timeout.min(SERVER_TIMEOUT);
+    while is_reachable
+        && Instant::now() < deadline
+        && mirror.replication.wait_until(RACE_PAUSE, |_| mirror.is_claimed()) == Ok(false)
+    {
+        // The replicator drops the request if it finds that the stream already has the pending commits.
+        mirror.replication.push();
     }
     engine.stop_reason().is_none()
 }

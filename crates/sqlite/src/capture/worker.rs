@@ -31,7 +31,7 @@ const RETRY_FACTOR: u32 = 4;
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Log bytes after which the mirror is checkpointed. Frames wait meanwhile.
 const CHECKPOINT_BYTES: u64 = 2 << 20;
-/// A `-wal` with this much that is not checkpointed for [`LARGE_WAL_TICKS`] is reported.
+/// A `-wal` with this much that is not checkpointed is reported after [`LARGE_WAL_TICKS`] ticks with commits.
 const LARGE_WAL_BYTES: u64 = 64 << 20;
 const LARGE_WAL_TICKS: u32 = 5;
 
@@ -175,6 +175,11 @@ impl Worker {
         if let Some(line) = self.notices.observe(self.started.elapsed().as_millis() as u64, &seen) {
             self.context.notice(line);
         }
+        if std::mem::replace(&mut self.ticked_lsn, progress.last_lsn) == progress.last_lsn {
+            // A failure that matters stops the engine.
+            drop(mirror.checkpoint());
+            return Ok(());
+        }
         let lag_frames = source.index().map_or(0, |index| index.frames().saturating_sub(index.backfilled));
         let is_large = u64::from(lag_frames) * u64::from(source.page_size) >= LARGE_WAL_BYTES;
         self.large_wal_ticks = if is_large { self.large_wal_ticks.saturating_add(1) } else { 0 };
@@ -183,10 +188,6 @@ impl Worker {
                 "large_wal: its -wal file is not being checkpointed, which capture leaves to the application. Remove \
                  PRAGMA wal_autocheckpoint=0, or end long read transactions",
             );
-        }
-        if std::mem::replace(&mut self.ticked_lsn, progress.last_lsn) == progress.last_lsn {
-            // A failure that matters stops the engine.
-            drop(mirror.checkpoint());
         }
         Ok(())
     }

@@ -114,7 +114,7 @@ impl Gate {
             self.state().connections += 1;
             let gate = self.clone();
             let captures = captures.clone();
-            let spawned = std::thread::Builder::new().spawn(move || {
+            let spawned = std::thread::Builder::new().stack_size(relay::STACK_BYTES).spawn(move || {
                 gate.serve(client.into(), &captures);
                 gate.update(|state| state.connections -= 1);
             });

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const BUFFER_BYTES: usize = 16 << 10;
+/// Below the size of a huge page, which would make each thread cost that much.
+pub const STACK_BYTES: usize = 512 << 10;
 /// How long a client may accept no byte of a response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a client may be silent after the application has closed its side.
@@ -20,7 +22,7 @@ pub fn run(client: &TcpStream, application: &TcpStream, is_replicated: &dyn Fn()
     std::thread::scope(|scope| {
         let requests = || forward_requests(client, application, &has_responded);
         let result = configure(client, application)
-            .and_then(|()| std::thread::Builder::new().spawn_scoped(scope, requests))
+            .and_then(|()| std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, requests))
             .and_then(|_| forward_responses(application, client, is_replicated));
         has_responded.store(true, Ordering::Relaxed);
         if result.is_err() {

@@ -2,12 +2,13 @@
 
 use super::site::{CREATE, ROWS, Site, insert};
 use crate::content::{SHELL, stock, stock_write};
-use crate::fixture::{ProcessOutput, copy_folder, highwater, program, text};
+use crate::fixture::{ProcessOutput, copy_folder, highwater, program, text, wait_for};
 use crate::session::Session;
 use crate::tcp_proxy::{self, Verdict};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 #[test]
 fn each_commit_is_replicated_and_another_machine_restores_it() {
@@ -188,10 +189,31 @@ fn machine_lost_during_the_first_upload_can_be_replaced() {
     stock_write(&site.file, "CREATE TABLE big AS SELECT randomblob(2000000)");
     let capture = site.capture(&[]);
     site.url = direct;
-    crate::fixture::wait_for("a part", || {
-        (highwater(["stream", "read", &site.url]).stdout.len() > 1_000).then_some(())
-    });
+    wait_for("a part", || (highwater(["stream", "read", &site.url]).stdout.len() > 1_000).then_some(()));
     drop(capture);
     site.sql(&site.path("new.db"), &["--timeout-s", "3"], CREATE).ok();
     assert_eq!(site.restored(ROWS), "1");
+}
+
+/// The start waited in vain for a claim that the replicator had found needless, and then ran without one.
+#[test]
+fn start_claims_after_a_lost_acknowledgement() {
+    static IS_SILENT: AtomicBool = AtomicBool::new(false);
+    let mut site = Site::empty();
+    let respond = |(): &mut (), _: &mut [u8]| if IS_SILENT.load(SeqCst) { Verdict::Stall } else { Verdict::Pass };
+    let port = tcp_proxy::start(site.server.port, |_, _| Verdict::Pass, respond);
+    let proxied = format!("http://127.0.0.1:{port}/v1/stream/apps/site");
+    site.url.clone_from(&proxied);
+    site.sql(&site.file, &[], CREATE).ok();
+    let capture = site.capture(&[]);
+    IS_SILENT.store(true, SeqCst);
+    stock_write(&site.file, &insert(2));
+    site.url = site.server.url("apps/site");
+    site.wait_for_rows("1,2");
+    drop(capture);
+    IS_SILENT.store(false, SeqCst);
+    site.url = proxied;
+    let epoch = site.status()["epoch"].as_u64();
+    let _capture = site.capture(&[]);
+    assert!(site.status()["epoch"].as_u64() > epoch);
 }

@@ -3,7 +3,7 @@
 
 A stock Django project writes through the Highwater extension to a cluster of three nodes. Halfway, the leader of its
 stream is killed and its data deleted. Then the writer is killed, its files are deleted, and the database is restored
-from the two remaining nodes. A rolling deploy and a failover behind nginx follow.
+from the two remaining nodes. A rolling deploy, a failover behind nginx and an unchanged program under capture follow.
 Ends with 1 if anything acknowledged is missing.
 
 Some commits place an order with a job. The worker dies with the writer, and each restored order must get one receipt.
@@ -302,6 +302,13 @@ def demonstrate(python: Path, cluster: Cluster, database: Path, restored: Path, 
             return 1
     finally:
         end(failover)
+    say("a program with stock SQLite runs under `db exec --capture --gate`, and is killed and wiped under load")
+    capture = subprocess.Popen([python, ROOT / "interop/applications/check.py", BUILT, "python", "wipe", "--wipes=2"])
+    try:
+        if capture.wait() != 0:
+            return 1
+    finally:
+        end(capture)
     say("passed: nothing that was acknowledged was lost")
     return 0
 

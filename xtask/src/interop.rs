@@ -131,7 +131,7 @@ pub fn install_python(wanted: &Path, environment: &Path) -> Result<()> {
 }
 
 /// Installs into `folder`, unless it already matches the current contents of `list`.
-fn unless_installed(list: &Path, folder: &Path, install: impl FnOnce() -> Result<()>) -> Result<()> {
+pub fn unless_installed(list: &Path, folder: &Path, install: impl FnOnce() -> Result<()>) -> Result<()> {
     let wanted = std::fs::read(list).with_context(|| list.display().to_string())?;
     // Steps that run side by side may need the same packages.
     let lock = std::fs::File::open(list)?;

@@ -1,6 +1,7 @@
 //! The project's automation: the demo, the full test run (the *gate*), packages and benchmarks. `cargo xtask` lists the
 //! commands.
 
+mod applications;
 mod changed;
 mod console;
 mod cost;
@@ -47,10 +48,12 @@ usage: cargo xtask <command>
   fuzz    [--seconds N] [TARGET...]: run each fuzz target, for 60 seconds by default
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   failover  kill, pause and disconnect the writer of a Django site; --faults N, 100 by default; --balancer haproxy
+  applications  [--install] [--from DIRECTORY] [PROGRAM|SCENARIO...]: kill and wipe unchanged programs under capture
   upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
   bench   all|streams|growth|large|cluster|queues|outbox|tenants|pds [--only ROW] [--seconds N], on builds with the dist profile
           install: the libraries that the job benchmarks of `queues` need
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
+          capture [--from DIRECTORY] [ROW...]: db exec --capture and --gate beside stock SQLite and Litestream
           replicas [--from DIRECTORY]: lag, takeover and read rate, beside stock SQLite and Litestream
           offsite [--from DIRECTORY]: the off-site backup beside Litestream, on SeaweedFS
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
@@ -106,6 +109,7 @@ fn run() -> Result<()> {
         ["failover", rest @ ..] => {
             tools::check(&["demo"]).and_then(|()| process::build()).and_then(|()| failover::run(rest))
         }
+        ["applications", rest @ ..] => applications::check(rest),
         ["upgrade", rest @ ..] => upgrade::check(rest),
         ["cost", rest @ ..] => cost::run(rest),
         ["dist", rest @ ..] => dist::release(rest),
@@ -117,6 +121,7 @@ fn run() -> Result<()> {
         ["bench", "databases", rest @ ..] => {
             process::run(&process::python()?, &["bench/peers/databases.py", &dist::artifacts(rest)?.to_string_lossy()])
         }
+        ["bench", "capture", rest @ ..] => bench_capture(rest.to_vec()),
         ["bench", "replicas", rest @ ..] => {
             process::run(&process::python()?, &["bench/peers/replicas.py", &dist::artifacts(rest)?.to_string_lossy()])
         }
@@ -147,6 +152,12 @@ fn run() -> Result<()> {
         ["sizes"] => sizes::report(),
         _ => bail!("{USAGE}"),
     }
+}
+
+fn bench_capture(mut arguments: Vec<&str>) -> Result<()> {
+    let built = process::take_from(&mut arguments)?.map_or_else(|| dist::artifacts(&[]), Ok)?;
+    let script = ["bench/peers/capture.py", &*built.to_string_lossy()];
+    process::run(&process::python()?, &[&script[..], &arguments].concat())
 }
 
 fn demo(arguments: &[&str]) -> Result<()> {

@@ -92,6 +92,14 @@ pub fn build() -> Result<()> {
     run("cargo", &["build", "--locked", "--package", "highwater", "--package", "highwater-sqlite"])
 }
 
+/// Removes `--from DIRECTORY`, which names an existing build, from the arguments.
+pub fn take_from(arguments: &mut Vec<&str>) -> Result<Option<PathBuf>> {
+    let Some(at) = arguments.iter().position(|word| *word == "--from") else { return Ok(None) };
+    let directory = *arguments.get(at + 1).context("--from needs a directory")?;
+    arguments.drain(at..at + 2);
+    Ok(Some(std::fs::canonicalize(directory).context(directory.to_owned())?))
+}
+
 /// Runs the end-to-end history checker for longer than the gate does.
 pub fn chaos(minutes: &str) -> Result<()> {
     let arguments = "test --locked --package highwater --test e2e -- --nocapture chaos::histories_hold_under_faults";

@@ -9,8 +9,10 @@ const NODE_MIN: (u32, u32) = (20, 19);
 /// Installed from npm into the target directory when the system's Node.js is too old.
 pub const NODE_FALLBACK: &str = "22.23.5";
 
-const NEED_NODE: &[&str] = &["sqlite", "downloads", "suite", "clients", "console", "packages", "dist", "dist-test"];
-const NEED_PYTHON: &[&str] = &["downloads", "demo", "haproxy", "clients", "packages", "dist", "dist-test"];
+const NEED_NODE: &[&str] =
+    &["sqlite", "downloads", "suite", "clients", "console", "packages", "dist", "dist-test", "applications"];
+const NEED_PYTHON: &[&str] =
+    &["downloads", "demo", "haproxy", "clients", "packages", "dist", "dist-test", "applications"];
 
 /// What provides a tool.
 enum Source {
@@ -42,6 +44,10 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["/usr/sbin/haproxy", "-v"], Debian("haproxy"), &["haproxy"]),
     (&["promtool", "--version"], Debian("prometheus"), &["monitoring"]),
     (&["chromium", "--version"], Debian("chromium"), &["console"]),
+    (&["ruby", "-rsqlite3", "-rwebrick", "-e", "1"], Debian("ruby ruby-sqlite3 ruby-webrick"), &["applications"]),
+    (&["php", "--ri", "pdo_sqlite"], Debian("php-cli php-sqlite3"), &["applications"]),
+    (&["javac", "-version"], Debian("default-jdk-headless"), &["applications"]),
+    (&["test", "-f", "/usr/share/java/sqlite-jdbc.jar"], Debian("libxerial-sqlite-jdbc-java"), &["applications"]),
     (&["npm", "--version"], Debian("nodejs npm"), NEED_NODE),
 ];
 

@@ -1,0 +1,267 @@
+"""Runs unchanged programs under `highwater db exec --capture --gate`, and destroys their machines under load.
+
+After each fault, the program itself must find every write that a client saw confirmed.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import signal
+import sqlite3
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from itertools import count, product
+from pathlib import Path
+from typing import Any
+
+sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("demo", "interop/s3")]
+
+from machines import Link, Processes, reserve_port
+from programs import PROGRAMS, Program
+from services import run, running, wait_for
+
+STREAM = "/v1/stream/apps/app"
+CLIENTS = 3
+# Keeps the clients from taking all the CPU time.
+CLIENT_PAUSE_S = 0.01
+
+
+class Trial:
+    """One program in one scenario, with servers of its own."""
+
+    def __init__(self, program: Program, options: argparse.Namespace, folder: Path, cleanup: ExitStack) -> None:
+        self.program = program
+        self.options = options
+        self.folder = folder
+        self.cleanup = cleanup
+        self.highwater: Path = options.built.resolve() / "highwater"
+        self.nodes: list[str] = []
+        self.numbers = count()
+        self.confirmed: list[str] = []
+        self.missing: set[str] = set()
+
+    def start_server(self) -> int:
+        port = reserve_port()
+        serve = ["serve", f"--data={self.folder}/server", f"--listen=127.0.0.1:{port}"]
+        self.cleanup.enter_context(running(self.folder / "server.log", self.highwater, *serve))
+        self.nodes = [f"http://127.0.0.1:{port}"]
+        run(self.highwater, "health", "--wait=60", "--url", self.nodes[0])
+        return port
+
+    def start_cluster(self) -> None:
+        log = self.folder / "lab.log"
+        up = ["lab", "up", "--nodes=3", "--port=0", f"--dir={self.folder}/lab"]
+        lab = self.cleanup.enter_context(running(log, self.highwater, *up))
+        self.cleanup.callback(lab.wait, 60)
+        self.cleanup.callback(lab.terminate)
+        wait_for("the cluster", lambda: "lab is ready" in log.read_text())
+        self.nodes = [node["url"] for node in self.lab_status()["nodes"]]
+
+    def lab(self, *arguments: str) -> str:
+        return run(self.highwater, "lab", *arguments, f"--dir={self.folder}/lab")
+
+    def lab_status(self) -> Any:
+        return json.loads(self.lab("status", "--json"))
+
+    def check_restore(self) -> None:
+        copy = self.folder / "restored.db"
+        nodes = ",".join(self.nodes)
+        run(self.highwater, "db", "restore", "--detached", self.nodes[0] + STREAM, copy, f"--nodes={nodes}")
+        with closing(sqlite3.connect(copy)) as db:
+            if (found := db.execute("PRAGMA integrity_check").fetchall()) != [("ok",)]:
+                sys.exit(f"the restored database is corrupt: {found}")
+
+
+class Instance(Processes):
+    """The program on a machine, whose disk is the directory `name`."""
+
+    def __init__(self, trial: Trial, name: str, link: Link | None = None) -> None:
+        self.trial = trial
+        self.disk = trial.folder / name
+        self.disk.mkdir(exist_ok=True)
+        self.confirmed: list[str] = []
+        self.errors: list[Exception] = []
+        nodes = [link.url] if link else trial.nodes
+        environment = {"PATH": os.environ["PATH"], "HOME": str(self.disk), "HIGHWATER_NODES": ",".join(nodes)}
+        super().__init__(trial.folder / f"{name}.log", environment)
+        trial.cleanup.callback(self.kill)
+        self.start(nodes[0] + STREAM)
+
+    def start(self, url: str) -> None:
+        trial, program, file = self.trial, self.trial.program, self.disk / "app.db"
+        gate_port, own_port = reserve_port(), reserve_port()
+        self.port = own_port if trial.options.without_gate else gate_port
+        is_first = not trial.confirmed
+        if is_first:
+            program.before_first_start(file)
+        command = program.command(file, own_port)
+        capture = ["db", "exec", "--capture", f"--gate=127.0.0.1:{gate_port}=127.0.0.1:{own_port}", url, file]
+        self.process = self.spawn(*program.launcher(self.disk), trial.highwater, *capture, "--", *command)
+
+        def is_ready() -> bool:
+            program.ping(gate_port)
+            return True
+
+        self.wait_for("the program", is_ready)
+        if is_first:
+            program.after_first_start(file, gate_port)
+
+    def wait_for(self, what: str, holds: Callable[[], object]) -> None:
+        wait_for(what, lambda: self.process.poll() is not None or holds())
+        if self.process.poll() is not None:
+            sys.exit(f"db exec ended with {self.process.returncode}:\n{self.log.read_text()[-1500:]}")
+
+    @contextmanager
+    def under_load(self) -> Iterator[None]:
+        stopped = threading.Event()
+
+        def client() -> None:
+            while not stopped.wait(CLIENT_PAUSE_S):
+                key = f"key-{next(self.trial.numbers)}"
+                try:
+                    self.trial.program.write(self.port, key)
+                except (OSError, RuntimeError) as error:
+                    self.errors.append(error)
+                else:
+                    self.confirmed.append(key)
+                    self.trial.confirmed.append(key)
+
+        with ThreadPoolExecutor(CLIENTS) as pool:
+            clients = [pool.submit(client) for _ in range(CLIENTS)]
+            try:
+                self.confirm_writes()
+                yield
+            finally:
+                stopped.set()
+        for finished in clients:
+            finished.result()
+
+    def confirm_writes(self) -> None:
+        """No request may fail meanwhile."""
+        wanted = len(self.confirmed) + self.trial.options.writes
+        self.wait_for("confirmed writes", lambda: self.errors or len(self.confirmed) >= wanted)
+        if self.errors:
+            sys.exit(f"a write failed: {self.errors[0]!r}")
+
+    def wipe(self) -> None:
+        def is_deleted() -> bool:
+            shutil.rmtree(self.disk)
+            return True
+
+        self.kill()
+        # A dying child may still create a file.
+        wait_for("the deletion of the files", is_deleted)
+
+    def verify(self) -> None:
+        self.trial.missing |= self.trial.program.missing(self.port, set(self.trial.confirmed))
+
+
+def wipe(trial: Trial) -> None:
+    """Every other machine loses its network first, so that it dies with commits that the server lacks."""
+    server_port = trial.start_server()
+    for number in range(trial.options.wipes):
+        link = Link(server_port)
+        instance = Instance(trial, f"machine-{number}", link)
+        instance.verify()
+        with instance.under_load():
+            if number % 2 == 0:
+                link.up.clear()
+                time.sleep(0.5)
+            instance.wipe()
+
+
+def restart(trial: Trial) -> None:
+    """The program is killed but keeps its files. Its next run is wiped."""
+    trial.start_server()
+    for end in (Instance.kill, Instance.wipe):
+        instance = Instance(trial, "machine")
+        instance.verify()
+        with instance.under_load():
+            end(instance)
+
+
+def cluster(trial: Trial) -> None:
+    """The stream's leader loses its disk, and then the program does."""
+    trial.start_cluster()
+    instance = Instance(trial, "machine")
+    with instance.under_load():
+        # The database's stream is the only one, so its group has the longest log.
+        leader = max(trial.lab_status()["groups"], key=lambda group: group["commit"])["leader"]
+        trial.lab("wipe", str(leader))
+        instance.confirm_writes()
+        instance.wipe()
+
+
+def deploy(trial: Trial) -> None:
+    """A second machine starts while the first takes writes. Then the first returns likewise, with its old files."""
+    trial.start_server()
+    old = Instance(trial, "blue")
+    for name in ("green", "blue"):
+        with old.under_load():
+            new = Instance(trial, name)
+            with new.under_load():
+                if old.process.wait(60) == 0 or "fenced" not in old.log.read_text():
+                    sys.exit("the replaced instance did not report that it was fenced")
+        new.verify()
+        old = new
+    with old.under_load():
+        old.wipe()
+
+
+SCENARIOS = {scenario.__name__: scenario for scenario in (wipe, restart, cluster, deploy)}
+
+
+def passes(program: str, scenario: str, options: argparse.Namespace) -> bool:
+    started = time.monotonic()
+    folder = Path(tempfile.mkdtemp(prefix=f"highwater-{program}-{scenario}-"))
+    # A program may run as another user.
+    folder.chmod(0o711)
+    try:
+        with ExitStack() as cleanup:
+            trial = Trial(PROGRAMS[program](), options, folder, cleanup)
+            SCENARIOS[scenario](trial)
+            Instance(trial, "last").verify()
+            trial.check_restore()
+    except (Exception, SystemExit) as error:
+        print(f"{program:15} {scenario:8} FAILED, see {folder}: {error}", flush=True)
+        return False
+    counts = f"{len(trial.confirmed):5} writes confirmed, {len(trial.missing)} missing"
+    print(f"{program:15} {scenario:8} {counts} ({time.monotonic() - started:.0f} s)", flush=True)
+    if trial.missing:
+        print(f"FAILED, see {folder}: {sorted(trial.missing)[:10]}", flush=True)
+        return False
+    shutil.rmtree(folder)
+    return True
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("built", type=Path, help="the directory of the highwater executable")
+    parser.add_argument("names", nargs="*", help=f"run only these of: {', '.join([*PROGRAMS, *SCENARIOS])}")
+    parser.add_argument("--wipes", type=int, default=3, help="machines that the scenario `wipe` destroys")
+    parser.add_argument("--writes", type=int, default=50, help="confirmed writes before each fault")
+    parser.add_argument("--without-gate", action="store_true", help="use the program's own port, which loses writes")
+    options = parser.parse_intermixed_args()
+    if unknown := set(options.names) - {*PROGRAMS, *SCENARIOS}:
+        parser.error(f"{', '.join(unknown)}: choose from {', '.join([*PROGRAMS, *SCENARIOS])}")
+    if min(options.wipes, options.writes) < 1:
+        parser.error("--wipes and --writes must be at least 1")
+    for name in [name for name in os.environ if name.startswith("HIGHWATER_")]:
+        del os.environ[name]
+    programs = [name for name in PROGRAMS if name in options.names] or list(PROGRAMS)
+    scenarios = [name for name in SCENARIOS if name in options.names] or list(SCENARIOS)
+    results = [passes(program, scenario, options) for program, scenario in product(programs, scenarios)]
+    print(f"{sum(results)} of {len(results)} passed")
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    # Unwinding ends every process that was started.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    sys.exit(main())

@@ -1,0 +1,36 @@
+//! Runs unchanged programs under `db exec --capture`, and destroys their files under load.
+
+use crate::interop::{install_packages, install_python, target, unless_installed};
+use crate::process::{self, command, root, run};
+use crate::tools;
+use anyhow::{Context as _, Result, ensure};
+
+/// Arguments other than `--install` and `--from` go to `interop/applications/check.py`.
+pub fn check(arguments: &[&str]) -> Result<()> {
+    let mut words = Vec::from_iter(arguments.iter().copied().filter(|word| *word != "--install"));
+    if arguments.contains(&"--install") {
+        tools::install(&["applications"])?;
+    }
+    tools::check(&["applications"]).context("run `cargo xtask applications --install`")?;
+    let folder = root().join("interop/applications");
+    let [python, conda, debug] =
+        ["applications-venv", "applications-conda", "debug"].map(|name| root().join(target()).join(name));
+    let list = folder.join("conda.txt");
+    unless_installed(&list, &conda, || {
+        let create = ["create", "--yes", "--quiet", "--override-channels", "--channel=conda-forge"];
+        let paths = ["--prefix", &*conda.to_string_lossy(), "--file", &*list.to_string_lossy()];
+        run("micromamba", &[&create[..], &paths].concat())
+            .context("Gitea and Temporal come from conda-forge, which needs micromamba on the PATH")
+    })?;
+    install_python(&folder.join("requirements.txt"), &python)?;
+    install_packages(&folder)?;
+    let built = match process::take_from(&mut words)? {
+        Some(built) => built,
+        None => process::build().map(|()| debug)?,
+    };
+    let path = format!("{}/bin:{}/bin:{}", python.display(), conda.display(), std::env::var("PATH")?);
+    let mut script = command(&python.join("bin/python").to_string_lossy());
+    let status = script.arg(folder.join("check.py")).arg(built).args(words).env("PATH", path).status()?;
+    ensure!(status.success(), "the check of the applications ended with {status}");
+    Ok(())
+}

@@ -1,6 +1,5 @@
 import sqlite3
 import subprocess
-import sys
 import time
 from contextlib import closing
 from pathlib import Path
@@ -9,12 +8,12 @@ import pytest
 from conftest import blocks, shell
 
 INSERT = "INSERT INTO item (data) VALUES (randomblob(30000))"
-# It exits without closing, so that the way back must push its commit.
+# It uses stock SQLite, and exits without closing.
 APPLICATION = """
-import os, sys, highwater_db
-db = highwater_db.open(sys.argv[1], path="moved.db")
+import os, sqlite3
+db = sqlite3.connect("app.db")
 with db:
-    db.execute("INSERT INTO item (data) VALUES ('on Highwater')")
+    db.execute("INSERT INTO item (data) VALUES ('new')")
 os._exit(0)
 """
 
@@ -40,8 +39,8 @@ def write_under_litestream(db, replica):
 
 
 @pytest.mark.parametrize("file_survives", [True, False])
-def test_move_and_go_back(server, tmp_path, monkeypatch, file_survives):
-    send_last_commits, move, go_back = blocks("databases/from-litestream.md", "bash")
+def test_move_and_go_back(tmp_path, monkeypatch, file_survives):
+    send_last_commits, move, start, go_back = blocks("databases/from-litestream.md", "bash")
     replica = f"file://{tmp_path}/replica"
     monkeypatch.setenv("REPLICA", replica)
     monkeypatch.setenv("NEW_REPLICA", f"{replica}-2")
@@ -62,9 +61,12 @@ def test_move_and_go_back(server, tmp_path, monkeypatch, file_survives):
     shell("highwater db restore --detached apps/app uploaded.db")
     assert items("uploaded.db") == expected
     assert shell("sqlite3 uploaded.db .tables").split() == ["item"]
-    subprocess.check_call([sys.executable, "-c", APPLICATION, f"{server.url}/v1/stream/apps/app"])
+    Path("app.py").write_text(APPLICATION)
+    shell(start)
+    shell("rm -r app.db*")
+    shell(start)
 
     shell(go_back)
-    shell("""sqlite3 back.db "INSERT INTO item (data) VALUES ('back')" """)
-    shell('litestream replicate -once back.db "$NEW_REPLICA"; litestream restore -o final.db "$NEW_REPLICA"')
-    assert items("final.db") == [*expected, (len(expected) + 1, "on Highwater"), (len(expected) + 2, "back")]
+    shell("python3 app.py")
+    shell('litestream replicate -once app.db "$NEW_REPLICA"; litestream restore -o final.db "$NEW_REPLICA"')
+    assert items("final.db") == expected + [(len(expected) + run, "new") for run in (1, 2, 3)]

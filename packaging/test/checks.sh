@@ -30,18 +30,18 @@ sql() {
   fi
 }
 
-# Splits the README's examples into the first, which needs Python, and the others.
+# Splits the README's examples into those of databases, which need Python, and the others.
 extract_readme() {
   tar -xOf "$tarball" --wildcards '*/doc/highwater/README.md' | python3 -c '
 import re, sys
 blocks = re.findall("```sh\n(?!cargo )(.*?)```", sys.stdin.read(), re.S)
-open("database.sh", "w").write(blocks[0])
-open("others.sh", "w").write("".join(blocks[1:]))'
+open("database.sh", "w").write("".join(blocks[:2]))
+open("others.sh", "w").write("".join(blocks[2:]))'
 }
 
 expect_greeting() { expect "$(sqlite3 "$1" 'SELECT word FROM greeting')" hello; }
 
-# The README's first example, for packages and targets without Python.
+# The README's example of the extension, for packages and targets without Python.
 database_example_in_sql() {
   highwater db bind app.db $database
   sql "CREATE TABLE greeting AS SELECT 'hello' AS word; SELECT highwater_synced('app.db', 120000)"

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { after, test } from "node:test";
@@ -61,4 +61,14 @@ test("a database's error has the setting as its code", () => {
   assert.throws(() => open(url, { path, tokenFile: `${folder}/absent` }), { code: "token_file" });
   assert.throws(() => open(url, { path, caFile: `${folder}/absent` }), { code: "ca_file" });
   assert.throws(() => open(url.replace("http:", "https:"), { path, token }), { code: "url" });
+});
+
+test("a bound database commits before its token file exists", async () => {
+  const [url, path, tokenFile] = [`${server}/v1/stream/tests/late`, `${folder}/late.db`, `${folder}/late.key`];
+  execFileSync("highwater", ["db", "bind", path, url], { env: { ...process.env, HIGHWATER_TOKEN: token } });
+  const db = open(url, { path, tokenFile });
+  db.exec("CREATE TABLE t (n)");
+  writeFileSync(tokenFile, token);
+  await db.synced();
+  db.close();
 });

@@ -2,14 +2,15 @@
 
 import os
 import socketserver
+import sqlite3
 import ssl
 import subprocess
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 from unittest import mock
 
-from fixture import SERVER, TOKEN, Case, highwater
-from highwater_db import Queue
+from fixture import SERVER, TOKEN, Case, eventually, highwater
+from highwater_db import Queue, load
 
 TLS_ALERT = b"\x15\x03\x03\x00\x02\x02\x32"
 WEB_PAGE = b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nContent-Length: 6\r\n\r\n<html>"
@@ -61,3 +62,18 @@ class Setup(Case):
     def test_one_wrong_node_is_skipped(self):
         with self.fails("queue_not_found"):
             Queue("missing", self.serve(WEB_PAGE), token=TOKEN, nodes=[SERVER]).send("job")
+
+    def test_bound_database_warns_and_commits_until_its_token_file_exists(self) -> None:
+        highwater("db", "bind", self.folder / "app.db", self.url)
+        with self.assertLogs("highwater_db") as logged:
+            db = self.open(token=None, token_file=self.folder / "key")
+            db.execute("CREATE TABLE t (n)")
+            eventually(lambda: any("token_file" in line for line in logged.output))
+        (self.folder / "key").write_text(TOKEN)
+        db.synced()
+
+    def test_load_on_an_open_bound_file_allows_no_unreplicated_write(self) -> None:
+        highwater("db", "bind", self.folder / "app.db", self.url)
+        with closing(sqlite3.connect(self.folder / "app.db")) as db:
+            load(db)
+            self.assertRaisesRegex(sqlite3.OperationalError, "readonly", db.execute, "CREATE TABLE t (n)")

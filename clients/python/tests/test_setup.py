@@ -2,15 +2,15 @@
 
 import os
 import socketserver
-import sqlite3
 import ssl
 import subprocess
+import sys
 import threading
-from contextlib import closing, suppress
+from contextlib import suppress
 from unittest import mock
 
 from fixture import SERVER, TOKEN, Case, eventually, highwater
-from highwater_db import Queue, load
+from highwater_db import Queue
 
 TLS_ALERT = b"\x15\x03\x03\x00\x02\x02\x32"
 WEB_PAGE = b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nContent-Length: 6\r\n\r\n<html>"
@@ -72,8 +72,9 @@ class Setup(Case):
         (self.folder / "key").write_text(TOKEN)
         db.synced()
 
-    def test_load_on_an_open_bound_file_allows_no_unreplicated_write(self) -> None:
+    def test_load_on_an_open_bound_file_warns(self) -> None:
         highwater("db", "bind", self.folder / "app.db", self.url)
-        with closing(sqlite3.connect(self.folder / "app.db")) as db:
-            load(db)
-            self.assertRaisesRegex(sqlite3.OperationalError, "readonly", db.execute, "CREATE TABLE t (n)")
+        program = "import highwater_db, sqlite3; highwater_db.load(db := sqlite3.connect('app.db'))"
+        command = [sys.executable, "-c", f"{program}; db.execute('CREATE TABLE t (n)')"]
+        ran = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=True)
+        self.assertIn("its writes are not replicated", ran.stderr)

@@ -4,11 +4,12 @@ import os
 import socketserver
 import ssl
 import subprocess
+import sys
 import threading
 from contextlib import suppress
 from unittest import mock
 
-from fixture import SERVER, TOKEN, Case, highwater
+from fixture import SERVER, TOKEN, Case, eventually, highwater
 from highwater_db import Queue
 
 TLS_ALERT = b"\x15\x03\x03\x00\x02\x02\x32"
@@ -61,3 +62,19 @@ class Setup(Case):
     def test_one_wrong_node_is_skipped(self):
         with self.fails("queue_not_found"):
             Queue("missing", self.serve(WEB_PAGE), token=TOKEN, nodes=[SERVER]).send("job")
+
+    def test_bound_database_warns_and_commits_until_its_token_file_exists(self) -> None:
+        highwater("db", "bind", self.folder / "app.db", self.url)
+        with self.assertLogs("highwater_db") as logged:
+            db = self.open(token=None, token_file=self.folder / "key")
+            db.execute("CREATE TABLE t (n)")
+            eventually(lambda: any("token_file" in line for line in logged.output))
+        (self.folder / "key").write_text(TOKEN)
+        db.synced()
+
+    def test_load_on_an_open_bound_file_warns(self) -> None:
+        highwater("db", "bind", self.folder / "app.db", self.url)
+        program = "import highwater_db, sqlite3; highwater_db.load(db := sqlite3.connect('app.db'))"
+        command = [sys.executable, "-c", f"{program}; db.execute('CREATE TABLE t (n)')"]
+        ran = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=True)
+        self.assertIn("its writes are not replicated", ran.stderr)

@@ -78,21 +78,22 @@ fn killed_writer_and_stock_reader_cause_no_warning() {
 }
 
 #[test]
-fn connection_that_loads_the_extension_cannot_write_around_it() {
+fn connection_that_loads_the_extension_too_late_gets_a_warning() {
     let site = Site::start();
     let file = text(&site.file);
     let shell = |arguments: &[&str]| ProcessOutput::of(program(SHELL).args(arguments), b"");
     let load = &format!(".load {}", text(&extension()));
     let insert = "INSERT INTO t VALUES (1)";
-    shell(&[file, load, insert]).fails(8, &["readonly", "without the extension's VFS", ":memory:"]);
-    assert_eq!(shell(&[file, load, "SELECT count(*) FROM t"]).ok(), "0\n");
+    shell(&[file, load, insert]).fails(0, &["its writes are not replicated", ":memory:"]);
+    highwater(["db", "adopt", file]).ok();
+    assert_eq!(shell(&[file, load, "SELECT count(*) FROM t"]).ok(), "1\n");
     assert_eq!(shell(&["-readonly", file, load]).stderr, "");
     shell(&[file, load, &format!(".open {}", uri(&site.file)), insert]).ok();
     ProcessOutput::of(&mut site.exec(&["--adopt", "--", SHELL, file, load, insert]), b"").ok();
     highwater(["db", "verify", file, &site.url]).ok();
 
     shell(&[":memory:", load, &format!(".open {file}"), insert]).fails(0, &["its writes are not replicated"]);
-    assert_eq!(stock(&site.file, "SELECT count(*) FROM t"), "3\n");
+    assert_eq!(stock(&site.file, "SELECT count(*) FROM t"), "4\n");
 
     let other = site.folder.path().join("other.db");
     assert_eq!(shell(&[text(&other), load, "CREATE TABLE t (n)"]).fails(0, &[]), "");

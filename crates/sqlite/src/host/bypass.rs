@@ -12,32 +12,16 @@ use std::sync::Mutex;
 /// `highwater db exec --adopt` sets it to the database whose changes it replicates after its command.
 pub const ADOPTING_VARIABLE: &str = "HIGHWATER_ADOPTING";
 
-/// For the connection that loads the extension, which its application therefore takes for replicated. The load must
-/// succeed, because the connection may serve only for that.
-///
-/// # Safety
-/// `connection` is open.
-pub(crate) unsafe fn refuse_writes(api: Api, connection: *mut Connection) {
-    // SAFETY: the caller's promise.
-    let Some(path) = (unsafe { bypassed_database(api, connection) }) else { return };
-    // A commit hook or an authorizer would replace the application's own.
-    // SAFETY: the caller's promise.
-    let result = unsafe { api.borrow(connection) }.run(c"PRAGMA query_only = 1");
-    report(api, &path, if result == code::OK { "it is now read-only" } else { UNREPLICATED });
-}
-
-/// For any other connection, which may bypass the extension on purpose before `highwater db adopt`.
+/// Only warns, because a connection may bypass the extension on purpose before `highwater db adopt`.
 ///
 /// # Safety
 /// `connection` is open.
 pub(crate) unsafe fn warn(api: Api, connection: *mut Connection) {
     // SAFETY: the caller's promise.
     if let Some(path) = unsafe { bypassed_database(api, connection) } {
-        report(api, &path, UNREPLICATED);
+        report(api, &path);
     }
 }
-
-const UNREPLICATED: &str = "its writes are not replicated";
 
 /// # Safety
 /// `connection` is open.
@@ -58,12 +42,12 @@ unsafe fn bypassed_database(api: Api, connection: *mut Connection) -> Option<Pat
 }
 
 /// Uses standard error too, because few applications read SQLite's log. Each text appears once in a process.
-fn report(api: Api, path: &Path, effect: &str) {
+fn report(api: Api, path: &Path) {
     static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let text = format!(
-        "highwater: a connection opened {} without the extension's VFS, so {effect}. Load the extension on a :memory: \
-         connection first, and then open the file with vfs=highwater or HIGHWATER_DEFAULT_VFS=1. Or run the program \
-         without the extension under `highwater db exec --capture`",
+        "highwater: a connection opened {} without the extension's VFS, so its writes are not replicated. Load the \
+         extension on a :memory: connection first, and then open the file with vfs=highwater or \
+         HIGHWATER_DEFAULT_VFS=1. Or run the program without the extension under `highwater db exec --capture`",
         path.display()
     );
     if lock(&REPORTED).insert(text.clone()) {

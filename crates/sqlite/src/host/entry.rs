@@ -95,10 +95,7 @@ unsafe fn load(connection: *mut Connection, error: *mut *mut c_char, routines: *
             result(host.set_default(true).err().unwrap_or(code::OK), "making the VFS the default")?;
         }
         result(host.api.auto_extension(later_connection), "sqlite3_auto_extension")?;
-        connected(host, connection)?;
-        // SAFETY: the caller's promise.
-        unsafe { bypass::refuse_writes(host.api, connection) };
-        Ok(())
+        opened(host, connection)
     };
     // SAFETY: the caller's promise.
     match unsafe { guarded(error, routines, body) } {

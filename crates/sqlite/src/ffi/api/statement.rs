@@ -93,14 +93,8 @@ impl Api {
     /// `context` is that of a running function, and the result is used only until that returns.
     pub(crate) unsafe fn caller(self, context: *mut Context) -> ManuallyDrop<OwnConnection> {
         // SAFETY: the caller's promise.
-        unsafe { self.borrow(routine!(self, index::CONTEXT_DB_HANDLE, fn(*mut Context) -> *mut Connection)(context)) }
-    }
-
-    /// One of the application's connections.
-    ///
-    /// # Safety
-    /// `connection` stays open while the result is used.
-    pub(crate) unsafe fn borrow(self, connection: *mut Connection) -> ManuallyDrop<OwnConnection> {
+        let connection =
+            unsafe { routine!(self, index::CONTEXT_DB_HANDLE, fn(*mut Context) -> *mut Connection)(context) };
         ManuallyDrop::new(OwnConnection { api: self, connection })
     }
 }

@@ -2,11 +2,13 @@
 
 use super::context::{Context, Options, Result};
 use super::hold::{Decision, Hold, Progress};
+use super::mirror::Mirror;
 use super::queue::{Queue, Shared, Tail};
 use super::worker::Worker;
 use super::{lock_thread, start};
 use crate::bind::BindError;
 use crate::guard::lock;
+use crate::replicator::errors::cause_suffix;
 use highwater_disk::File;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +18,9 @@ use std::time::{Duration, Instant};
 
 /// How often a held response checks its timeout.
 const HOLD_POLL: Duration = Duration::from_millis(100);
+/// A response that waits this long is explained in the log.
+const LONG_HOLD: Duration = Duration::from_secs(2);
+const HOLD_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a snapshot that is due may delay the end.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -27,6 +32,7 @@ pub struct Capture {
     first_lsn: u64,
     /// The last commit that the replicator was told to send without delay.
     requested_lsn: AtomicU64,
+    hold_reported_at: Mutex<Option<Instant>>,
     _lock: Arc<dyn File>,
 }
 
@@ -61,7 +67,15 @@ impl Capture {
         let worker = Worker::new(context.clone(), url, shared.clone(), source);
         let thread = std::thread::Builder::new().name("highwater-capture".into()).spawn(move || worker.run())?;
         let worker = Mutex::new(Some(thread));
-        Ok(Self { context, shared, worker, first_lsn, requested_lsn: AtomicU64::new(0), _lock: folder_lock })
+        Ok(Self {
+            context,
+            shared,
+            worker,
+            first_lsn,
+            requested_lsn: AtomicU64::new(0),
+            hold_reported_at: Mutex::new(None),
+            _lock: folder_lock,
+        })
     }
 
     /// A ticket for every commit that the application has published. Their replication starts at once.
@@ -69,6 +83,7 @@ impl Capture {
     pub fn ticket(&self) -> u64 {
         let mut queue = lock(&self.shared.queue);
         if self.shared.mirror.get().is_none() && self.context.is_source_empty() {
+            queue.responded_without_source = true;
             return 0;
         }
         if self.shared.poll(&mut queue).is_none() || queue.tail.as_ref().is_some_and(Tail::is_replaced) {
@@ -101,7 +116,29 @@ impl Capture {
                     self.await_stream(lsn);
                 }
             }
+            if started.elapsed() >= LONG_HOLD {
+                self.report_hold();
+            }
         }
+    }
+
+    fn report_hold(&self) {
+        let mut reported_at = lock(&self.hold_reported_at);
+        if reported_at.is_some_and(|at| at.elapsed() < HOLD_REPORT_INTERVAL) {
+            return;
+        }
+        *reported_at = Some(Instant::now());
+        drop(reported_at);
+        let Some(mirror) = self.shared.mirror.get().filter(|mirror| mirror.engine.pending_bytes() > 0) else {
+            return self.context.notice("the gate holds responses until the latest commits are captured");
+        };
+        let is_first = mirror.engine.progress().acknowledged_lsn == 0;
+        self.context.notice(format!(
+            "the gate holds responses until the server has {}: {} KiB left to send{}",
+            if is_first { "the first copy of the database" } else { "the pending commits" },
+            mirror.engine.pending_bytes().div_ceil(1 << 10),
+            cause_suffix(&mirror.replication.trouble())
+        ));
     }
 
     fn progress(&self, queue: &Queue) -> Progress {
@@ -146,7 +183,7 @@ impl Capture {
         captured.and(sent).map(|()| Finished { commits: lsn - self.first_lsn, lsn })
     }
 
-    fn send_pending(&self, mirror: &super::mirror::Mirror) -> Result<()> {
+    fn send_pending(&self, mirror: &Mirror) -> Result<()> {
         let total = mirror.engine.pending_bytes();
         let mut pending = total;
         let mut progressed_at = Instant::now();
@@ -158,7 +195,7 @@ impl Capture {
                 progressed_at = Instant::now();
                 self.context.progress("sending", total.saturating_sub(pending), total);
             } else if progressed_at.elapsed() >= self.context.options.timeout {
-                let cause = crate::replicator::errors::cause_suffix(&mirror.replication.trouble());
+                let cause = cause_suffix(&mirror.replication.trouble());
                 let text = format!("has unsent commits{cause}; `highwater db push` or the next start sends them");
                 return Err(self.context.error("synced_timeout", text));
             }

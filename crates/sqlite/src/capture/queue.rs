@@ -39,6 +39,8 @@ pub(super) struct Queue {
     pub progress: Progress,
     /// The worker must not wait for more frames.
     pub is_urgent: bool,
+    /// The gate has relayed a response while the source did not exist.
+    pub responded_without_source: bool,
     pub is_finishing: bool,
 }
 

@@ -22,6 +22,9 @@ const LINGER: Duration = Duration::from_millis(20);
 const TICK: Duration = Duration::from_secs(1);
 /// How often a database that does not exist yet is looked for.
 const CREATION_POLL: Duration = Duration::from_millis(100);
+/// When a database that does not exist is first reported, and how often after that.
+const MISSING_TIMEOUT: Duration = Duration::from_secs(10);
+const MISSING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a new database may stay uncaptured while it is written without a gap.
 const CREATION_MAX: Duration = Duration::from_secs(2);
 /// A lock on a new database is reported after this time. A migration can hold one too.
@@ -42,6 +45,7 @@ pub(super) struct Worker {
     source: Option<Arc<Source>>,
     started: Instant,
     created_at: Option<Instant>,
+    missing_warned_at: Option<Instant>,
     ticked_at: Instant,
     ticked_lsn: u64,
     large_wal_ticks: u32,
@@ -66,6 +70,7 @@ impl Worker {
             source,
             started: now,
             created_at: None,
+            missing_warned_at: None,
             ticked_at: now,
             ticked_lsn: 0,
             large_wal_ticks: 0,
@@ -105,6 +110,7 @@ impl Worker {
     fn capture(&mut self) -> Result<bool> {
         while self.wait() {
             self.check()?;
+            self.warn_if_missing();
             let started = Instant::now();
             if started < self.retry_at || self.is_being_created() {
                 continue;
@@ -119,6 +125,24 @@ impl Worker {
             }
         }
         self.finish()
+    }
+
+    /// A mistyped path looks like a database that the application has yet to create.
+    fn warn_if_missing(&mut self) {
+        if self.source.is_some() || !self.context.is_source_empty() {
+            return;
+        }
+        let is_due = match self.missing_warned_at {
+            Some(at) => at.elapsed() >= MISSING_INTERVAL,
+            None => self.started.elapsed() >= MISSING_TIMEOUT || lock(&self.shared.queue).responded_without_source,
+        };
+        if is_due {
+            self.missing_warned_at = Some(Instant::now());
+            self.context.notice(
+                "database_missing: it is still missing or empty, so nothing is replicated. Check that the application \
+                 uses this path",
+            );
+        }
     }
 
     /// The switch to WAL mode locks a new database for a moment, which fails a statement that has no busy timeout. So

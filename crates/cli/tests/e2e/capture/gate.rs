@@ -211,6 +211,7 @@ fn slow_upload_outlasts_the_timeout() {
     application.write_all(b"saved\n").unwrap();
     assert_eq!(line(&client).unwrap(), "saved\n");
     assert!(started.elapsed() > Duration::from_secs(6));
+    assert!(gated.capture.log().contains("KiB left to send"));
 }
 
 #[test]
@@ -231,10 +232,11 @@ fn response_waits_for_a_second_database_that_is_created_late() {
     let mut site = Site::start();
     let second = site.path("second.db");
     let server = format!("http://127.0.0.1:{}", site.server.port);
-    let gated = Gated::start(&site, &["--url", &server, "--also", &format!("apps/second={}", text(&second))]);
+    let mut gated = Gated::start(&site, &["--url", &server, "--also", &format!("apps/second={}", text(&second))]);
     let (client, mut application) = gated.connection();
     application.write_all(b"setup\n").unwrap();
     assert_eq!(line(&client).unwrap(), "setup\n");
+    gated.capture.wait_for("second.db: database_missing");
     execute(&second, "CREATE TABLE t AS SELECT 7 AS n");
     application.write_all(b"saved\n").unwrap();
     assert_eq!(line(&client).unwrap(), "saved\n");

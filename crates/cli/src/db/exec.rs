@@ -4,16 +4,18 @@
 //! it. To adopt is to replicate changes that were made without the SQLite extension. A standby is a file that follows
 //! its stream, and takes it over at its first write.
 
-use super::child::Supervisor;
+use super::child::{STOP_GRACE, Supervisor};
 use super::local::disk;
-use super::{push, repair};
+use super::{bypass, capture, captured, push, repair};
 use crate::exit::{self, Status};
 use crate::output::Progress;
 use anyhow::{Result, bail};
 use highwater_client::{Nodes, Options};
 use highwater_sqlite::bind::Bound;
+use highwater_sqlite::capture::Options as CaptureOptions;
 use highwater_sqlite::engine::{Engine, Layout, OpenError, OpenOptions, Role, inspect};
 use highwater_sqlite::handover::{self, PrepareOptions, Prepared};
+use highwater_sqlite::host::ADOPTING_VARIABLE;
 use highwater_sqlite::push::Pushed;
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
 use highwater_sqlite::restore::RestoreProgress;
@@ -27,8 +29,6 @@ const START_TIMEOUT_S: u64 = 10;
 const RACE_PAUSE: Duration = Duration::from_millis(200);
 /// How often `--restart` checks whether the database has stopped.
 const STOP_POLL: Duration = Duration::from_millis(100);
-/// The time between SIGTERM and SIGKILL for a command whose database has stopped.
-const STOP_GRACE: Duration = Duration::from_secs(10);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
@@ -37,7 +37,7 @@ pub struct Arguments {
     url: String,
     /// Database file; created, restored or caught up as needed
     file: PathBuf,
-    /// Replicate changes that the command makes with stock SQLite, as a migration tool does
+    /// Replicate changes that the command makes with stock SQLite, as a migration tool does. With --capture: replicate the file even if it does not continue the stream
     #[arg(long)]
     adopt: bool,
     /// The file's role on this machine: replica, failover or single; by default it keeps the one it has
@@ -49,8 +49,10 @@ pub struct Arguments {
     /// Timeout in seconds for reaching the server before the command, and for sending pending commits and outbox messages after it
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
+    #[command(flatten)]
+    capture: capture::Arguments,
     /// The command and its arguments, after --
-    #[arg(last = true, required = true, value_name = "COMMAND")]
+    #[arg(last = true, required_unless_present = "capture", value_name = "COMMAND")]
     command: Vec<OsString>,
 }
 
@@ -58,16 +60,25 @@ fn role(text: &str) -> serde_json::Result<Role> {
     serde_json::from_value(text.trim().to_lowercase().into())
 }
 
-/// Exits with the command's status. If that is 0 and commits or outbox messages stay unsent, it fails instead.
+/// Exits with the command's status. If that is 0 and commits stay unsent, it fails instead.
 pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
-    let supervisor = Supervisor::start()?;
+    if arguments.capture.capture {
+        let timeout = Duration::from_secs(arguments.timeout_s);
+        let options = CaptureOptions { nodes: nodes.cloned(), adopt: arguments.adopt, timeout, ..Default::default() };
+        return capture::run(&arguments.capture, (&arguments.url, &arguments.file), &arguments.command, options);
+    }
+    let mut supervisor = Supervisor::start()?;
     let client = || ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
     let file = std::path::absolute(&arguments.file)?;
+    captured::move_to_extension(&file, &arguments.url)?;
     prepare(arguments, &file, &client)?;
     let status = if arguments.restart {
         run_with_restarts(&supervisor, arguments, &file, &client)?
-    } else {
+    } else if arguments.adopt {
+        supervisor.environment.push((ADOPTING_VARIABLE, Layout::of(&file).database.into()));
         supervisor.run(&arguments.command)
+    } else {
+        bypass::watch(&file, || supervisor.run(&arguments.command))
     };
     let finished = finish(arguments, &Layout::of(&file).database, client());
     if status == 0 {
@@ -121,7 +132,8 @@ fn run_until_stopped(supervisor: &Supervisor, command: &[OsString], file: &Path)
     };
     std::thread::scope(|scope| {
         let watcher = scope.spawn(watch);
-        let status = supervisor.run(command);
+        let status =
+            bypass::watch(file, || supervisor.run_and_stop_if(command, || handover::needs_restart(&*disk(), file)));
         drop(running);
         (status, watcher.join().unwrap_or(false))
     })
@@ -207,10 +219,20 @@ fn finish(arguments: &Arguments, file: &Path, client: ConnectOptions) -> Result<
     }
     let status = inspect(&*disk(), file, true)?.status;
     if !push::has_unsent(file, &status)? && !is_changed(&status) {
+        push::checkpoint(file, &status);
         return Ok(());
     }
     let timeout = Duration::from_secs(arguments.timeout_s);
-    let sent = push::send_all(file, Some(timeout), client, Some(Progress::new("sending")))?;
+    let sent = match push::send_all(file, Some(timeout), client, Some(Progress::new("sending"))) {
+        Err(error) if status["commits"]["pending"] == 0 && !is_changed(&status) => {
+            push::warn_of_outbox(&error);
+            return Ok(());
+        }
+        sent => sent?,
+    };
+    if let Some(error) = &sent.outbox_error {
+        push::warn_of_outbox(error);
+    }
     let Pushed { commits, lsn, .. } = sent.pushed;
     eprintln!("highwater: sent {commits} pending commit(s){}; the stream holds commit {lsn}", sent.and_outbox());
     Ok(())

@@ -4,6 +4,7 @@
 mod activation;
 mod backup;
 mod branches;
+mod capture;
 mod chaos;
 mod chunks;
 mod cluster;
@@ -20,6 +21,7 @@ mod database_setup;
 mod divergence;
 mod documentation;
 mod edge;
+mod exec;
 mod existing;
 mod failover;
 mod fencing;

@@ -35,7 +35,7 @@ pub(crate) mod wal;
 pub use crate::layout::Layout;
 pub use crate::types::*;
 pub use error::OpenError;
-pub use inspect::{StatusRead, inspect, read_status};
+pub use inspect::{StatusRead, has_foreign_write, inspect, read_status};
 pub use integrity::decode_checksum_cache;
 pub use role::Role;
 pub use state::{Drain, Engine, OpenOptions};
@@ -176,6 +176,16 @@ impl Engine {
     /// The number of the last commit.
     pub(crate) fn last_lsn(&self) -> u64 {
         self.log.confirmed().lsn
+    }
+
+    /// The database after the last commit.
+    pub(crate) fn last_commit(&self) -> crate::meta::Checkpoint {
+        self.log.confirmed()
+    }
+
+    /// Keeps this much of the pages that were logged last in memory, for a database without a `-wal`.
+    pub(crate) fn keep_recent_pages(&self, bytes: u64) {
+        lock(&self.recent).allow_bytes(bytes, self.page_size());
     }
 
     pub(crate) fn database_bytes(&self) -> u64 {

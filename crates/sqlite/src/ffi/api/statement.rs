@@ -100,6 +100,10 @@ impl Api {
 }
 
 impl OwnConnection {
+    pub(crate) fn as_ptr(&self) -> *mut Connection {
+        self.connection
+    }
+
     /// Runs statements and discards their rows.
     pub(crate) fn execute(&self, sql: &str) -> Result<(), SqlError> {
         self.check(self.run(&clean(sql)))

@@ -16,6 +16,7 @@
 //! - [`peers`]: liveness, leader routing and rollback detection, from those reports
 //! - [`clock`]: the time that a majority of the nodes' clocks supports
 //! - [`health`], [`monitor`]: whether a node can do its work, and how it finds out
+//! - [`readiness`]: whether a node has caught up, so that the next may be stopped
 //! - [`lag`]: which replicas are stuck
 //! - [`spool`]: the replicated record of each spool, and which spool holds each queue
 //! - [`election`]: how the control leader elects primaries and replaces replicas
@@ -48,6 +49,7 @@ pub mod monitor;
 mod partition;
 pub mod peers;
 mod placement;
+pub mod readiness;
 mod rejection;
 pub mod report;
 pub mod revocation;

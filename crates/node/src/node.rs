@@ -93,6 +93,7 @@ impl Node {
             commits: Commits::new(config.snapshot_commits_max),
             log_full: AtomicBool::new(false),
             wal_free_bytes: AtomicU64::new(u64::MAX),
+            partitions_behind: Default::default(),
             ready: AtomicBool::new(false),
             closing: AtomicBool::new(false),
             failed: watch::Sender::new(None),

@@ -136,6 +136,7 @@ impl<T: Token> ThreadlessNode<T> {
             id: core.own_node(),
             is_member: core.is_member(),
             is_unready: !core.ready(),
+            partitions_behind: core.partitions_behind(),
             failed: self.failed.clone(),
             dismissal: self.dismissal,
             object_store: self.object_store_status().as_ref().map(ObjectStoreFacts::of).unwrap_or_default(),

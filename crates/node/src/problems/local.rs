@@ -18,6 +18,8 @@ pub struct NodeFacts {
     pub is_member: bool,
     /// Whether it is starting, stopping, catching up or cut off.
     pub is_unready: bool,
+    /// In how many of its partitions a member does not count yet, if only that keeps it from being ready.
+    pub partitions_behind: u32,
     /// Why it has stopped.
     pub failed: Option<String>,
     /// Why its cluster does not accept it.
@@ -131,6 +133,7 @@ impl NodeFacts {
             id: status.identity.node_id,
             is_member,
             is_unready: !status.ready,
+            partitions_behind: 0,
             failed: status.failed.clone(),
             dismissal: None,
             is_disk_full,
@@ -256,6 +259,11 @@ pub(super) fn add_unreadiness(node: &NodeFacts, list: &mut List) {
     let has_group_problem = !node.is_member && node.groups.iter().any(|(_, state)| *state != GroupState::Serving);
     if !node.is_unready || has_group_problem || list.has_outage() {
         return;
+    }
+    // It forwards requests meanwhile, so this is no outage.
+    if let count @ 1.. = node.partitions_behind {
+        let message = format!("this node is catching up in {count} of its groups and spools. Stop no other node yet");
+        return list.add(&kind::NODE_BEHIND, node_scope(node.id), message);
     }
     let message = if node.is_member {
         "this node is catching up, or cannot reach a majority of the cluster"

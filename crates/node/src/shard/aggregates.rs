@@ -5,6 +5,7 @@
 
 use super::{ShardCore, Slot, Token};
 use crate::api::GroupState;
+use highwater_cluster::readiness;
 
 /// Aggregates over all groups. Valid unless `stale` is set.
 pub(super) struct Aggregates {
@@ -95,11 +96,12 @@ impl<T: Token> ShardCore<T> {
         if self.aggregates.stale { self.find_deadline() } else { self.aggregates.deadline }
     }
 
-    /// Whether every group that can serve does. In a cluster: whether this node is in contact with a majority.
+    /// Whether every group that can serve does. In a cluster: whether this node reaches a majority and has caught up.
     #[must_use]
     pub fn ready(&self) -> bool {
         let starting = if self.aggregates.stale { self.count_starting() } else { self.aggregates.starting };
-        let serves = if self.is_member() { self.cluster.ready } else { starting == 0 };
+        let serves =
+            if self.is_member() { self.cluster.readiness.state() == readiness::State::Ready } else { starting == 0 };
         serves && self.failed.is_none() && !self.is_out_of_service()
     }
 

@@ -7,6 +7,7 @@
 use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::{ClusterView, Outgoing};
 use crate::runtime::input::Envelope;
+use highwater_cluster::readiness::Readiness;
 use highwater_cluster::report::{Grants, NodeReportV3, ReportedProblem};
 use highwater_cluster::revocation::RevocationWatch;
 use highwater_cluster::{
@@ -18,14 +19,9 @@ use std::sync::Arc;
 /// Ticks between two reports when nothing changes.
 const REPORT_TICKS: u64 = 3;
 
-/// Milliseconds without contact to the control leader before a node reports that it is not ready.
-const UNREADY_MS: u64 = 3_000;
-
-/// Milliseconds without that contact before it rejects all keys: the longest that a revoked key works on a cut-off node.
+/// Milliseconds without contact to the control leader before a node rejects all keys: the longest that a revoked key
+/// works on a cut-off node.
 const STALE_KEYS_MS_MAX: u64 = 60_000;
-
-/// Ticks after a start for which readiness also waits for every group.
-const START_TICKS: u64 = 100;
 
 #[derive(Default)]
 pub(super) struct Cluster {
@@ -45,9 +41,7 @@ pub(super) struct Cluster {
     /// When the control replica was last caught up with its leader.
     current_at: Option<u64>,
     revocations: RevocationWatch,
-    /// When some stream group or spool last had a leader.
-    led_at: u64,
-    pub ready: bool,
+    pub readiness: Readiness,
     /// Replicas that are kept in `divergent/`.
     pub divergent_copies: u32,
     /// The problems that only this node can see.
@@ -402,14 +396,12 @@ impl<T: Token> ShardCore<T> {
 
     /// Updates readiness and the published keys. Returns whether the control replica is caught up with its leader.
     fn check_control(&mut self, now: Now, out: &mut Vec<Output<T>>) -> bool {
-        let groups = self.groups();
         let control_number = self.control_number();
         let current = self.cluster.is_control_current(control_number);
         if !self.is_member() {
             return current;
         }
         let cluster = &mut self.cluster;
-        let started = cluster.ready || self.ticks > START_TICKS || (0..groups).all(|group| cluster.is_caught_up(group));
         if current {
             cluster.current_at = Some(now.monotonic);
         } else if cluster.current_at.is_some_and(|at| now.monotonic > at + STALE_KEYS_MS_MAX) {
@@ -420,17 +412,13 @@ impl<T: Token> ShardCore<T> {
             );
             out.push(Output::Unpublish);
         }
-        if cluster.routes.leaders.keys().any(|number| *number != control_number) {
-            cluster.led_at = now.monotonic;
-        }
-        let recent = |at: u64| now.monotonic <= at + UNREADY_MS;
-        cluster.ready = started && cluster.current_at.is_some_and(recent) && recent(cluster.led_at);
         let applied = cluster.routes.control_applied;
         let lacks_revocation = cluster.revocations.is_behind(&cluster.peers, applied, current, now.monotonic);
         if let Some(Slot::Control(control)) = self.slots.get_mut(&control_number) {
             control.set_lacks_revocation(lacks_revocation, out);
             control.set_current(cluster.current_at.is_some(), out);
         }
+        self.update_readiness(self.cluster.current_at, now);
         current
     }
 

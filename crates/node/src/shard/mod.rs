@@ -18,6 +18,7 @@ mod history;
 mod invariants;
 pub(crate) mod pds;
 mod position;
+mod readiness;
 mod rebuild;
 mod recover;
 mod requests;

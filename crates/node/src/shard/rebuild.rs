@@ -124,11 +124,16 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
+    /// Whether this node must not fetch a partition, although it may be assigned to it.
+    pub(super) fn is_rebuild_held(&self, number: u32) -> bool {
+        self.lacks_descriptors_for(number) || number == self.pds_number() && self.pds.replaces
+    }
+
     fn plan_rebuild(&mut self, number: u32, current: bool, now: Now, out: &mut Vec<Output<T>>) {
         if self.running(number).is_some_and(|partition| partition.leaving.is_some()) {
             return self.continue_leaving(number, out);
         }
-        if self.lacks_descriptors_for(number) || number == self.pds_number() && self.pds.replaces {
+        if self.is_rebuild_held(number) {
             return;
         }
         let node = self.cluster.node;

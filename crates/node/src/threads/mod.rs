@@ -47,7 +47,7 @@ use highwater_wal::WriterHandle;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, mpsc};
 use tokio::sync::{Semaphore, broadcast, watch};
 
@@ -118,6 +118,8 @@ pub(crate) struct Shared {
     pub log_full: AtomicBool,
     /// The size of the largest write that fits in the WAL.
     pub wal_free_bytes: AtomicU64,
+    /// Above 0 if the node serves, and is unready only because that many replicas are catching up.
+    pub partitions_behind: AtomicU32,
     pub ready: AtomicBool,
     pub closing: AtomicBool,
     pub failed: watch::Sender<Option<String>>,
@@ -218,6 +220,10 @@ impl Shared {
     pub fn is_ready(&self) -> bool {
         let has_ended = self.closing.load(Ordering::Relaxed) || self.has_failed() || self.dismissal.get().is_some();
         self.ready.load(Ordering::Relaxed) && !has_ended
+    }
+
+    pub fn partitions_behind(&self) -> u32 {
+        self.partitions_behind.load(Ordering::Relaxed)
     }
 
     pub fn status(&self) -> Status {

@@ -418,6 +418,7 @@ impl Shard {
         let log_full = core.log_full();
         shared.log_full.store(log_full, Ordering::Relaxed);
         let failed = shared.failed.borrow().clone();
+        shared.partitions_behind.store(core.partitions_behind(), Ordering::Relaxed);
         let ready = core.ready();
         // On a full disk the groups cannot elect a leader yet. The node opens anyway, to report that and to free space.
         if ready != shared.ready.load(Ordering::Relaxed) || failed.is_some() || log_full {

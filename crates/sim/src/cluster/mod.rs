@@ -28,6 +28,7 @@ mod pds_scenarios;
 mod pds_server;
 mod pds_workload;
 mod queues;
+mod readiness;
 mod recovery;
 mod rotation;
 mod routed_calls;
@@ -149,6 +150,14 @@ pub fn run_offloading(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// The first invariant that broke.
 pub fn run_dismissal<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<W>(seed, print, dismissal::old_machines_wake_up, "dismissed")
+}
+
+/// Runs one seed in which each node is stopped, and often wiped, as soon as all nodes are ready.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_readiness<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    let scenario = |cluster: &mut Cluster, workload: &mut W| readiness::rolling_replacement(cluster, workload);
+    run_workload(seed, print, scenario, replay(seed, "orchestration::readiness"))
 }
 
 /// Runs one seed in which a majority is lost for good, and `cluster recover` must keep what the survivors hold.

@@ -6,6 +6,7 @@ mod corpus;
 mod crash_points;
 mod determinism;
 mod offsite;
+mod orchestration;
 mod outbox;
 mod pds;
 mod planted;

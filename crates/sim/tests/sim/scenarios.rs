@@ -55,6 +55,8 @@ scenarios! {
     OFFLOADING: cluster::run_offloading, cluster_seeds(3);
     STREAM_DISMISSAL: cluster::run_dismissal::<Streams>, cluster_seeds(3);
     QUEUE_DISMISSAL: cluster::run_dismissal::<Queues>, cluster_seeds(2);
+    STREAM_READINESS: cluster::run_readiness::<Streams>, cluster_seeds(3);
+    QUEUE_READINESS: cluster::run_readiness::<Queues>, cluster_seeds(2);
     STATUS: cluster::run_honesty, cluster_seeds(6);
     STREAM_FAULTS: cluster::run::<Streams>, cluster_seeds(10);
     FORK_FAULTS: cluster::run::<Forks>, cluster_seeds(6);

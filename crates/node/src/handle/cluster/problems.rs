@@ -14,7 +14,11 @@ impl Handle {
     #[must_use]
     pub fn facts(&self, status: &Status) -> NodeFacts {
         let facts = NodeFacts::of(status, self.is_member(), self.disk_pressure());
-        NodeFacts { dismissal: self.shared.dismissal.get().copied(), ..facts }
+        NodeFacts {
+            dismissal: self.shared.dismissal.get().copied(),
+            partitions_behind: self.shared.partitions_behind(),
+            ..facts
+        }
     }
 
     pub(super) async fn node_facts(&self) -> Result<NodeFacts, Unavailable> {
@@ -51,7 +55,7 @@ impl Handle {
         if let Ok(Ok(status)) = tokio::time::timeout(wait, self.cluster_status()).await {
             return status.problems.unwrap_or_default();
         }
-        let node = NodeFacts { is_unready: true, ..self.node_facts().await.unwrap_or_default() };
+        let node = NodeFacts { is_unready: true, partitions_behind: 0, ..self.node_facts().await.unwrap_or_default() };
         problems::assess(&node, &self.service_facts(), None)
     }
 

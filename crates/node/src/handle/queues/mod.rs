@@ -49,7 +49,7 @@ impl Handle {
     pub fn spool_of(&self, account: &str, queue: &str) -> Result<u32, QueueError> {
         match self.shared.routes.borrow().topology.spools.of_queue(account, queue) {
             Some(spool) => Ok(spool),
-            None if self.ready() => Err(Error::QueueNotFound.into()),
+            None if self.ready() || self.shared.partitions_behind() > 0 => Err(Error::QueueNotFound.into()),
             None => {
                 Err(QueueError::Control(Unavailable::NoLeader { group: self.number_of(PartitionId::Control) }.into()))
             }

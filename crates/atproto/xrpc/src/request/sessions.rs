@@ -26,6 +26,7 @@ use highwater_pds::{AccessError, Account, Authority, Caller, Fact, lifecycle};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use thiserror::Error as Errors;
 
 /// The administrator's user name.
@@ -67,7 +68,7 @@ pub struct Auth {
     /// This server's DID, which is the audience of its tokens.
     audience: String,
     /// A keyed digest of the admin password, for constant-time comparison.
-    admin: Option<[u8; 32]>,
+    admin: Mutex<Option<[u8; 32]>>,
     admin_key: [u8; 32],
 }
 
@@ -75,7 +76,7 @@ impl fmt::Debug for Auth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Auth")
             .field("audience", &self.audience)
-            .field("admin", &self.admin.is_some())
+            .field("admin", &self.admin_digest().is_some())
             .finish_non_exhaustive()
     }
 }
@@ -148,9 +149,18 @@ impl Auth {
             key: SessionKey::new(secret.ok_or(AuthError::Secret)?),
             passwords: Passwords::new(options.cost),
             audience: server_did(host.zone()),
-            admin,
+            admin: Mutex::new(admin),
             admin_key,
         })
+    }
+
+    /// Replaces the admin password.
+    pub fn set_admin_password(&self, password: &str) {
+        *self.admin_digest() = Some(digest(&self.admin_key, password.as_bytes()).finalize().into_bytes().into());
+    }
+
+    fn admin_digest(&self) -> MutexGuard<'_, Option<[u8; 32]>> {
+        self.admin.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The number of password hashes computed so far.
@@ -201,7 +211,7 @@ impl Auth {
     /// `AuthMissing`, `AuthenticationRequired`, `RateLimitExceeded`; `Forbidden` if no admin password is set.
     pub(crate) fn admin(&self, call: &Call) -> Result<()> {
         let given = authorization(&call.head, "Basic")?;
-        let Some(kept) = self.admin else {
+        let Some(kept) = *self.admin_digest() else {
             return Err(Error::new(Name::Forbidden, "admin methods are disabled: set `pds.admin_password_file`"));
         };
         let (limits, now) = (&call.context.limits, call.context.clock.wall());

@@ -2,7 +2,7 @@
 //! and confirmation.
 
 use super::{base, create, operate};
-use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, program, text};
+use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, program, text, wait_for};
 use std::fs;
 use std::process::Stdio;
 
@@ -112,4 +112,23 @@ fn health_behind_a_proxy_reports_the_missing_zone() {
     assert!(printed.contains("Set pds.zone") && !printed.contains("loopback"), "{printed}");
     let mut status = program(env!("CARGO_BIN_EXE_highwater"));
     ProcessOutput::of(status.env("HIGHWATER_TOKEN", key).args(["status", "--url", &base(&server)]), b"").ok();
+}
+
+#[test]
+fn admin_password_follows_its_file() {
+    let folder = folder();
+    let (file, mut server) = (folder.path().join("password"), Server::new(folder.path()));
+    fs::write(&file, "old").expect("written");
+    server.options = vec!["--pds-admin-password-file".to_owned(), text(&file).to_owned()];
+    server.restart();
+    let url = format!("{}/xrpc/com.atproto.admin.getAccountInfo?did={}", base(&server), create(&server, &[]).did);
+    let works = |basic: &str| ureq::get(&url).header("authorization", format!("Basic {basic}")).call().is_ok();
+    let (old, new) = ("YWRtaW46b2xk", "YWRtaW46bmV3");
+
+    fs::write(&file, "").expect("written");
+    wait_for("the warning", || server.log().contains("password stays unchanged").then_some(()));
+    assert!(works(old));
+    fs::write(&file, "new").expect("written");
+    wait_for("the old password to fail", || (!works(old)).then_some(()));
+    assert!(works(new));
 }

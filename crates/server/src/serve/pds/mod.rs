@@ -7,6 +7,7 @@
 //! and routers. The zone is the PDS's domain. A witness file records the highest sequence number issued, so that a
 //! restore does not reuse any.
 
+mod password;
 mod relays;
 mod status;
 
@@ -25,11 +26,10 @@ use highwater_xrpc::gateway::Gateway;
 use highwater_xrpc::{Auth, AuthOptions, Context, operator};
 use relays::Relays;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
 /// The PDS directory's name within the data directory.
@@ -73,6 +73,7 @@ struct PdsNode {
 /// A session in which this node leads.
 struct LeaderSession {
     context: Arc<Context>,
+    auth: Arc<Auth>,
     running: Running,
     relays: Arc<Relays>,
     boot: Boot,
@@ -232,7 +233,7 @@ impl PdsNode {
             random: Box::new(SystemRandom),
             sealer,
         };
-        let admin_password = settings.admin_password_file.as_deref().map(read_password).transpose()?;
+        let admin_password = settings.admin_password_file.as_deref().map(password::read).transpose()?.flatten();
         let Some((host, worker, boot)) =
             Host::join(&self.link, host_options(settings, &self.config, zone), dependencies)?
         else {
@@ -240,7 +241,7 @@ impl PdsNode {
         };
         let running = worker.spawn().context("cannot start the PDS threads")?;
         let auth = match Auth::open(&host, AuthOptions { admin_password, ..AuthOptions::default() }) {
-            Ok(auth) => auth,
+            Ok(auth) => Arc::new(auth),
             Err(_) if self.link.is_replicated() && !host.is_current() => return Ok(None),
             Err(error) => {
                 drop(running.stop());
@@ -251,7 +252,7 @@ impl PdsNode {
         let dependencies = highwater_xrpc::Dependencies {
             clock: host.clock(),
             random: Box::new(SystemRandom),
-            gatekeeper: Arc::new(auth),
+            gatekeeper: auth.clone(),
         };
         let context = Arc::new(
             Context::new(host.clone(), xrpc_options(settings, zone), dependencies)
@@ -263,7 +264,7 @@ impl PdsNode {
         };
         self.page.send_replace(Some(Arc::new(status::Page(host, context.clone(), relays.clone()))));
         self.gateway.lead(context.clone(), routers);
-        Ok(Some(LeaderSession { context, running, relays, boot }))
+        Ok(Some(LeaderSession { context, auth, running, relays, boot }))
     }
 
     /// Serves whenever this node leads, until `stopping` is set.
@@ -307,7 +308,11 @@ impl PdsNode {
 
     /// Runs one session's background work until it ends or the server stops.
     async fn serve(&self, open: LeaderSession, stopping: &watch::Receiver<bool>) -> Result<()> {
-        let LeaderSession { context, running, relays, boot } = open;
+        let LeaderSession { context, auth, running, relays, boot } = open;
+        let mut tasks = JoinSet::new();
+        if let Some(path) = &self.settings.admin_password_file {
+            tasks.spawn(password::follow(path.clone(), auth));
+        }
         tokio::spawn(highwater_xrpc::upkeep(context.clone()));
         if !relays.check_on_boot && boot.relay_poke_pending {
             tracing::warn!(
@@ -337,14 +342,6 @@ impl PdsNode {
             .or_else(|why| if is_deposed { Ok(()) } else { Err(anyhow::Error::msg(why)) })
             .context("the PDS did not close cleanly")
     }
-}
-
-/// Reads the first line of the admin password file.
-fn read_password(path: &Path) -> Result<String> {
-    let text = std::fs::read(path)
-        .and_then(highwater_base::text::decode)
-        .with_context(|| format!("pds.admin_password_file = {}", path.display()))?;
-    Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
 impl PdsService {

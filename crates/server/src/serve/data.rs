@@ -18,6 +18,11 @@ pub fn permissions_warning(data: &Path) -> Option<String> {
         .then(|| format!("other users of this machine can access {shown} (mode {mode:04o}); run chmod 700 {shown}"))
 }
 
+/// Whether the directory is missing, or has yet to be initialized.
+pub(super) fn is_empty(data: &Path) -> bool {
+    !data.exists() || highwater_node::open::check_joinable(&OsDisk::new(), data).is_ok()
+}
+
 /// Whether the directory is a cluster member's.
 pub fn is_member(data: &Path) -> bool {
     data.join(member::NAME).exists()

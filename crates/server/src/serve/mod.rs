@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::JoinSet;
 
 /// Runs the server until a signal or a failure ends it.
 pub fn run(settings: &Settings) -> Result<()> {
@@ -90,6 +91,7 @@ pub fn local(planned: &[PlannedListener]) -> Option<std::net::SocketAddr> {
 async fn serve(settings: &Settings) -> Result<()> {
     // A certificate renewal must not kill a server that is starting.
     let hang_up = signal(SignalKind::hangup())?;
+    let early_exit = exit_on_signal_as_init()?;
     let mut config = config(settings).map_err(exit::usage_error)?;
     let options =
         HttpOptions { requests_logged: settings.log_requests().map_err(exit::usage_error)?, ..HttpOptions::default() };
@@ -101,8 +103,8 @@ async fn serve(settings: &Settings) -> Result<()> {
         pds.check_files().map_err(exit::usage_error)?;
     }
     let data = config.data.clone();
-    if !data.exists() {
-        // A missing directory has no keys. Do not create it for a server that will not start.
+    if data::is_empty(&data) {
+        // An empty directory has no keys. Do not initialize it for a server that will not start.
         planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::usage_error)?;
     }
     let offsite = offsite::Offsite::check(settings)?;
@@ -143,6 +145,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     // Until here SIGTERM and SIGINT end the process at once, so that a long recovery can be interrupted.
     let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let signals = Signals { terminate, interrupt, hang_up };
+    drop(early_exit);
     announce_ready(&listeners, &data, &handle, settings.log_is_json()?)?;
 
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
@@ -251,6 +254,22 @@ fn announce_ready(listeners: &[highwater_http::Listener], data: &Path, handle: &
 /// Every certificate that is served.
 fn certificates(planned: &[PlannedListener]) -> Vec<Tls> {
     planned.iter().filter_map(|listener| listener.tls.clone()).collect()
+}
+
+/// Makes SIGTERM and SIGINT end process 1 of a container, until the result is dropped. The kernel discards the signals
+/// for which that process has no handler.
+fn exit_on_signal_as_init() -> Result<JoinSet<()>> {
+    let mut tasks = JoinSet::new();
+    if std::process::id() == 1 {
+        for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
+            let mut signal = signal(kind)?;
+            tasks.spawn(async move {
+                signal.recv().await;
+                std::process::exit(128 + kind.as_raw_value());
+            });
+        }
+    }
+    Ok(tasks)
 }
 
 /// Signal listeners. They are registered before the server reports that it is ready, so that no such signal kills it.

@@ -16,7 +16,7 @@ pub struct Symptoms<'a> {
     pub node: u64,
     /// All nodes.
     pub peers: &'a Peers,
-    /// The voters of the control group, if it has a replica of that.
+    /// The voters of the control group, as far as it knows them.
     pub control_voters: &'a [ReplicaId],
     /// Its WAL has stored nothing for seconds.
     pub stalled: bool,

@@ -5,6 +5,7 @@
 //! connection per peer and [`Channel`], and only sends on it.
 //!
 //! # Modules
+//! - [`address`]: where a node listens, given the name by which its peers reach it
 //! - [`hello`]: the greeting that names the cluster and nodes, and negotiates the version
 //! - [`generation`]: keeps replaced and removed nodes out
 //! - `identity`: this node's greeting and certificates
@@ -22,6 +23,7 @@
 //! # Must not depend on
 //! What the frames contain.
 
+pub mod address;
 mod framing;
 pub mod generation;
 pub mod hello;

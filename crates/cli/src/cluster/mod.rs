@@ -14,8 +14,10 @@ use anyhow::{Context as _, Result};
 use arguments::{Addresses, ClusterCommand, NewNode};
 use highwater_client::{Nodes, Verb};
 use highwater_disk::OsDisk;
-use highwater_node::data_dir::member::Invitation;
+use highwater_node::data_dir::cluster_file::ClusterFile;
+use highwater_node::data_dir::member::{Invitation, Member};
 use highwater_node::open;
+use highwater_node::problems::members;
 use serde::Serialize;
 use serde_json::json;
 use std::net::TcpListener;
@@ -114,12 +116,45 @@ impl Joined {
     }
 }
 
+/// The result of an earlier run of the same command, if that prepared the directory.
+fn already_joined(server: &Server, node: &NewNode, witness: bool, replaces: Option<u64>) -> Result<Option<Joined>> {
+    let NewNode { data, zone, addresses: Addresses { peer_address, peer_listen, .. } } = node;
+    let disk = OsDisk::new();
+    let (Ok(Some(file)), Ok(Some(member))) = (ClusterFile::read(&disk, data), Member::read(&disk, data)) else {
+        return Ok(None);
+    };
+    let node_id = file.node.0;
+    // A directory that has been served may be the one that is to be replaced.
+    let is_other = replaces.is_some_and(|id| id != node_id || file.bootstrapped);
+    if is_other || member.listen != *peer_listen.as_ref().unwrap_or(peer_address) {
+        return Ok(None);
+    }
+    let status = status::fetch(server)?;
+    let is_listed = members(&status).any(|listed| {
+        let has_role = replaces.is_some() || listed.info.witness == witness;
+        let has_zone = zone.is_none() || listed.zone == *zone;
+        listed.id == node_id && listed.info.peer_address == *peer_address && has_role && has_zone
+    });
+    if !is_listed || status.cluster_id != file.cluster_id {
+        return Ok(None);
+    }
+    Ok(Some(Joined {
+        cluster_id: file.cluster_id,
+        node_id,
+        pds_node: member.pds_node,
+        data: data.display().to_string(),
+    }))
+}
+
 /// Adds a node to the cluster and prepares its data directory. Local checks come first, so that a mistake does not
 /// leave the cluster with a member that cannot start.
 pub fn join(server: &Server, node: &NewNode, witness: bool, replaces: Option<u64>) -> Result<Joined> {
     let NewNode { data, zone, addresses: Addresses { peer_address, peer_listen, advertise_url } } = node;
     let disk = OsDisk::private_in(data);
     let listen = peer_listen.as_ref().unwrap_or(peer_address);
+    if let Some(joined) = already_joined(server, node, witness, replaces)? {
+        return Ok(joined);
+    }
     open::check_joinable(&disk, data).map_err(|error| exit::usage_error(error.into()))?;
     TcpListener::bind(listen).map_err(|error| {
         let advice = "Run this on the new machine, or set --peer-listen";

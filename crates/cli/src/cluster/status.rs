@@ -91,7 +91,14 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
         vec![
             node.id.to_string(),
             text(&json!(node.info.state)) + if node.info.witness { " witness" } else { "" },
-            if node.up { "yes" } else { "no" }.to_owned(),
+            if node.up {
+                "yes"
+            } else if status.is_heard_only_by_others(node) {
+                "no link"
+            } else {
+                "no"
+            }
+            .to_owned(),
             node.zone.clone().unwrap_or_else(|| "-".to_owned()),
             status.groups.iter().filter(|group| group.leader == Some(node.id)).count().to_string(),
             status.replicas(node.id).count().to_string(),

@@ -29,6 +29,7 @@ mod health;
 mod history;
 mod hosts;
 mod interrupted;
+mod joining;
 mod keyed;
 mod lab;
 mod load;

@@ -34,7 +34,14 @@ pub(crate) fn check(
     let path = head.uri.path();
     let offered = if is_sqs(&head.method, path, &head.headers) { policy.services.streams } else { policy.offers(path) };
     if !offered {
-        return Err(Error::new(Code::NotFound, "this listener does not serve this path; see its `services` setting"));
+        let message = if path == "/metrics" || path.starts_with("/v1/admin/") {
+            "this listener lacks the service `admin`, which has /metrics and the cluster commands. Use the node's admin \
+             listener (by default http://127.0.0.1:4437 on its machine), or add a TLS listener with services = \
+             [\"admin\"]; see docs/operations/deploy.md"
+        } else {
+            "this listener does not serve this path; see its `services` setting"
+        };
+        return Err(Error::new(Code::NotFound, message));
     }
     if !open {
         return check_proxy_only(head, arrival);

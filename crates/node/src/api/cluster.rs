@@ -105,6 +105,15 @@ pub struct SpoolSummary {
 }
 
 impl ClusterStatus {
+    /// Whether a node runs although the responding node does not hear it: their link is broken, and others hear it.
+    #[must_use]
+    pub fn is_heard_only_by_others(&self, node: &NodeStatus) -> bool {
+        // The impairment shows that the fault has lasted. Nodes notice a crash at slightly different moments.
+        let own = self.nodes.iter().find(|own| own.id == self.node_id).and_then(|own| own.impairment);
+        let has_link_fault = matches!(own, Some(Impairment::BrokenLink | Impairment::Isolated));
+        has_link_fault && !node.up && self.nodes.iter().any(|other| other.up && !other.unheard.contains(&node.id))
+    }
+
     /// A node's replicas of the stream groups, the control group and the PDS.
     pub fn replicas(&self, node: u64) -> impl Iterator<Item = &ReplicaStatus> {
         let replicas = self.groups.iter().chain([&self.control]).chain(&self.pds).flat_map(|group| &group.replicas);

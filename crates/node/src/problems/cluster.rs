@@ -83,7 +83,11 @@ fn add_node_problems(status: &ClusterStatus, node: &NodeStatus, has_majority: bo
     let NodeStatus { id, info, .. } = node;
     let scope = node_scope(*id);
     let look_there = format!("highwater status {}", if info.url.is_empty() { "NODE_URL" } else { &info.url });
-    if !node.up && holds_replicas(status, *id) {
+    if status.is_heard_only_by_others(node) {
+        let own = status.node_id;
+        let message = format!("node {own} does not hear node {id}, which runs and reaches other nodes");
+        list.add(&kind::LINK_BROKEN, format!("link from node {id} to node {own}"), message);
+    } else if !node.up && holds_replicas(status, *id) {
         list.add(&kind::NODE_DOWN, &scope, format!("node {id} is down"));
     }
     if node.absent {

@@ -7,6 +7,7 @@ use super::{Now, Output, ShardCore, Token};
 use crate::api::{ClockStatus, NodeHealth};
 use crate::data_dir::clock_jump::ClockJump;
 use highwater_base::planted::{Bug, active};
+use highwater_cluster::ReplicaId;
 use highwater_cluster::clock::{ClockState, ClusterClock, SKEW_MS_MAX};
 use highwater_cluster::health::{Health, Impairment};
 use highwater_cluster::lag::CommitHistory;
@@ -89,10 +90,11 @@ impl<T: Token> ShardCore<T> {
         self.record_jump(now, out);
         let node = self.cluster.node;
         let peers = &self.cluster.peers;
+        let control_voters = self.control_voters();
         let symptoms = Symptoms {
             node,
             peers,
-            control_voters: peers.replica(node, self.control_number()).map_or(&[], |control| &control.voters),
+            control_voters: &control_voters,
             stalled: self.in_flight.is_some() && self.ticks > self.in_flight_since + STALL_TICKS,
             disk_full: self.health_state.disk_low || self.wal_free_bytes.is_some() || self.full.is_some(),
             now: now.monotonic,
@@ -112,6 +114,16 @@ impl<T: Token> ShardCore<T> {
             }
         }
         self.health_state.health = health;
+    }
+
+    /// The control group's voters. A new node that hears no leader assumes that all members vote, so that it can report
+    /// that it is cut off.
+    fn control_voters(&self) -> Vec<ReplicaId> {
+        let (node, peers) = (self.cluster.node, &self.cluster.peers);
+        match peers.replica(node, self.control_number()).or_else(|| peers.leader(self.control_number())) {
+            Some(control) => control.voters.clone(),
+            None => self.cluster.others().chain([node]).map(ReplicaId).collect(),
+        }
     }
 
     fn log_clock(&mut self) {

@@ -1,7 +1,8 @@
 //! A cluster simulation scenario in which an orchestrator restarts each node or replaces its disk, and goes on as soon
 //! as all nodes are ready.
 
-use super::faults::{grow_cluster, heal, provision};
+use super::faults::{grow_cluster, heal, provision, random_fault_round};
+use super::honesty::problems;
 use super::world::{CONTROL_GROUP, Cluster, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 
@@ -15,7 +16,9 @@ pub(super) fn rolling_replacement(cluster: &mut Cluster, workload: &mut dyn Work
     grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
     heal(cluster, workload)?;
-    for node in 1..=cluster.size as u64 {
+    cut_one_link(cluster, workload)?;
+    random_fault_round(cluster, workload)?;
+    for node in Vec::from_iter(cluster.disks.keys().copied()) {
         await_ready(cluster, workload)?;
         cluster.crash(node, false, DOWN_MS + 200);
         let end = cluster.now() + DOWN_MS;
@@ -37,6 +40,18 @@ pub(super) fn rolling_replacement(cluster: &mut Cluster, workload: &mut dyn Work
     }
     heal(cluster, workload)?;
     workload.finish(cluster)
+}
+
+/// Both ends of a cut link run, so neither may tell the operator to start the other.
+fn cut_one_link(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    cluster.blocked_links.extend([(2, 3), (3, 2)]);
+    cluster.run_for(DOWN_MS + 2_000, workload)?;
+    for node in [2, 3] {
+        let listed = problems(cluster, node);
+        let has = |code| listed.iter().any(|problem| problem.code == code);
+        hold(Invariant::StatusIsHonest, has("link_broken") && !has("node_down"), || format!("{node}: {listed:#?}"))?;
+    }
+    heal(cluster, workload)
 }
 
 pub(super) fn unready(cluster: &Cluster) -> Vec<u64> {

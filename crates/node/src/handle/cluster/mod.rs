@@ -15,11 +15,12 @@ pub use crate::api::cluster::{ClusterStatus, NodeStatus, PartitionStatus, Replic
 pub use highwater_cluster::{Node as NodeInfo, NodeState, Rejection, Spool, SpoolChange};
 
 use crate::api::usage::RateLimiter;
-use crate::api::{ClockState, Durability, GroupState, Unavailable};
+use crate::api::{ClockState, Durability, GroupState, LossEffect, Unavailable};
 use crate::data_dir;
 use crate::data_dir::member::{Invitation, Member};
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
+use crate::problems::losses;
 use crate::shard::{Input, Proposal, Routes, ShardCore, request};
 use crate::threads::{Reply, ShardMessage};
 use highwater_cluster::version::V7;
@@ -164,11 +165,16 @@ impl Handle {
                 "node {id} is running. Stop it before another node takes its ID or its peer address"
             ));
         }
-        let (id, generation) = match replaces {
+        // A repeated join gets the same ID, so the directory of the earlier one must be fenced.
+        let rejoins = known.filter(|id| replaces.is_none() && routes.topology.nodes[id] == node);
+        if let Some(id) = rejoins {
+            self.check_rejoin(id).await?;
+        }
+        let (id, generation) = match replaces.or(rejoins) {
             Some(id) if routes.topology.supports(V7) => (id, self.change_topology(Change::Supersede(id, node)).await??),
             Some(id) => (self.change_topology(Change::Replace(id, node)).await??, 0),
             None => {
-                // A repeated join returns an existing ID.
+                // This returns an existing ID if this node has yet to hear of an earlier join.
                 let id = self.change_topology(Change::Join(node)).await??;
                 (id, self.routes().topology.v7.generations.get(&id).copied().unwrap_or(0))
             }
@@ -183,6 +189,19 @@ impl Handle {
             member,
             accepted_secrets,
         })
+    }
+
+    /// Only `cluster replace` may fence a node that has data which no other node has.
+    async fn check_rejoin(&self, id: u64) -> Result<(), ClusterError> {
+        let losses = losses(&self.cluster_status().await?, &[id]);
+        match losses.iter().find(|loss| matches!(loss.effect, LossEffect::DataLost | LossEffect::RecentWritesLost)) {
+            None => Ok(()),
+            Some(loss) => conflict(format!(
+                "node {id} has this peer address, and data that other nodes lack. {} Start it, or run `highwater \
+                 cluster replace {id}` if its disk is lost",
+                loss.message
+            )),
+        }
     }
 
     /// Accepts the system clock as correct after it jumped, and returns how far the time moved. Data may expire at
@@ -217,6 +236,9 @@ impl Handle {
     pub async fn drain(&self, id: u64, force: bool) -> Result<(), ClusterError> {
         self.shared.network.get().ok_or(Rejection::NotInitialized)?;
         let topology = Arc::clone(&self.routes().topology);
+        if topology.nodes.get(&id).is_some_and(|node| node.state == NodeState::Removed) {
+            return Ok(());
+        }
         if !force && topology.pds_node == id && !topology.replicates_pds() {
             return conflict(format!(
                 "node {id} runs the PDS, which is not replicated yet. Back it up and use `highwater cluster replace`, or pass --force"

@@ -42,8 +42,11 @@ pub fn peer_frames(data: &[u8]) {
     assert_eq!(read(usize::MAX), read(1 + data.len() / 7));
 }
 
-/// A replication packet with its messages, or one spool message.
+/// A replication packet with its messages, one spool message, or a message of a node that is not a member yet.
 pub fn peer_packet(data: &[u8]) {
+    round_trip::<highwater_node::formation::Request>(data);
+    round_trip::<highwater_node::formation::Admission>(data);
+    round_trip::<highwater_cluster::formation::Presence>(data);
     round_trip::<Message>(data);
     for (_, message) in round_trip::<Packet>(data).iter().flat_map(Packet::messages) {
         round_trip::<Message>(message);

@@ -71,6 +71,8 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
     settings.log_is_json().map_err(exit::usage_error)?;
     settings.log_requests().map_err(exit::usage_error)?;
     settings.webhook_allow().map_err(exit::usage_error)?;
+    let has_peers = settings.cluster().map_err(exit::usage_error)?.is_some();
+    let has_admin_key = settings.admin_key().map_err(exit::usage_error)?.is_some();
     let config = serve::config(&settings).map_err(exit::usage_error)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;
@@ -93,7 +95,7 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
     let cluster = config.cold.as_ref().map(|cold| owner_of(cold, &config.data)).transpose()?.flatten();
     let offsite = serve::offsite::probe(&settings)?;
     // Checked last: a missing key is expected before the first start, and must not hide a real error.
-    if !data_exists {
+    if !data_exists && !has_peers && !has_admin_key {
         planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::usage_error)?;
     }
     let report = Report {

@@ -11,6 +11,7 @@
 //! # Modules
 //! - `partition`: the identity of a partition
 //! - [`topology`]: the replicated list of nodes and the placement of groups
+//! - [`formation`]: whether a node with a list of peers creates a cluster, joins one, replaces a member or waits
 //! - `placement`: spreading replicas and leaders evenly
 //! - [`report`]: each node's report on its replicas
 //! - [`peers`]: liveness, leader routing and rollback detection, from those reports
@@ -39,6 +40,7 @@
 pub mod clock;
 pub mod divergence;
 pub mod election;
+pub mod formation;
 pub mod growth;
 pub mod health;
 pub mod history;

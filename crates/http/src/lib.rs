@@ -47,6 +47,7 @@ pub mod service;
 mod sqs;
 mod streams;
 
+pub use crate::core::waiting::serve_waiting;
 pub use crate::core::{
     bounded, closing, cors, limiter, mount, network, options, outbound, permits, policy, threads, tls,
 };

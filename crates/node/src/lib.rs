@@ -22,6 +22,7 @@
 //! - [`shard`]: all partitions of the node, without threads
 //! - `scrub`: finds and records corruption on disk
 //! - [`open`]: creates, locks and recovers a data directory
+//! - [`formation`]: takes an empty or single node to a declared cluster
 //! - [`disaster_recovery`]: turns a member into a single node after the loss of a majority
 //! - [`divergent`]: counts and exports replicas that held writes which their group lost
 //! - `offload_passes`: moves data files to the object store, and deletes unreferenced objects
@@ -50,6 +51,7 @@ mod compat;
 pub mod data_dir;
 pub mod disaster_recovery;
 pub mod divergent;
+pub mod formation;
 pub mod handle;
 mod network;
 pub mod node;

@@ -113,6 +113,8 @@ impl Node {
             backups: Default::default(),
             cleanups: broadcast::Sender::new(64),
             cold: cold.map(|cold| cold.status),
+            declared: Default::default(),
+            admissions: Default::default(),
             pds_peer: Default::default(),
             cold_reads: Semaphore::new(config.cold_reads_max),
             disk,

@@ -7,7 +7,7 @@ use crate::data_dir::clock_jump::{self, ClockJump};
 use crate::data_dir::cluster_file::{self, ClusterFile};
 use crate::data_dir::member::{self, Invitation, Member};
 use crate::data_dir::restore_marker::{self, DirectoryIdentity, Mark};
-use crate::data_dir::{pds_run, rotation};
+use crate::data_dir::{forming, pds_run, rotation};
 use crate::offload::{self, Cold};
 use crate::runtime::replay::Offloading;
 use crate::runtime::stores::Stores;
@@ -42,7 +42,8 @@ pub struct Opened<T> {
 }
 
 /// Names that may already exist in a new data directory.
-const ALLOWED_NAMES: [&str; 11] = [
+const ALLOWED_NAMES: [&str; 12] = [
+    forming::NAME,
     "lock",
     "cluster.tmp",
     "lost+found",
@@ -231,10 +232,20 @@ pub fn check_joinable(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
 /// As [`check_joinable`].
 pub fn join(disk: &dyn Disk, data: &Path, invitation: &Invitation) -> Result<(), OpenError> {
     check_joinable(disk, data)?;
-    let Invitation { cluster_id, node, groups, member, accepted_secrets } = invitation.clone();
+    store_invitation(disk, data, invitation.clone(), invitation.member.pds_node == invitation.node)
+}
+
+/// The cluster file comes last, because a directory without one counts as empty.
+pub(crate) fn store_invitation(
+    disk: &dyn Disk,
+    data: &Path,
+    invitation: Invitation,
+    has_lost_pds: bool,
+) -> Result<(), OpenError> {
+    let Invitation { cluster_id, node, groups, member, accepted_secrets } = invitation;
     rotation::store(disk, data, &accepted_secrets).map_err(|error| OpenError::Io { path: data.to_owned(), error })?;
     let cluster = ClusterFile { cluster_id, node: NodeId(node), groups, bootstrapped: false };
-    let marked = if member.pds_node == node { member::mark_pds_lost(disk, data) } else { Ok(()) };
+    let marked = if has_lost_pds { member::mark_pds_lost(disk, data) } else { Ok(()) };
     let written = marked.and_then(|()| member.write(disk, data)).and_then(|()| cluster.write(disk, data));
     written.map_err(|error| OpenError::Io { path: data.to_owned(), error })
 }
@@ -252,7 +263,7 @@ fn check_settings(config: &Config) -> Result<(), OpenError> {
 }
 
 /// Initializes a data directory. Fails unless the directory is empty.
-fn initialize(config: &Config, disk: &dyn Disk, random: &mut dyn Random) -> Result<ClusterFile, OpenError> {
+pub(crate) fn initialize(config: &Config, disk: &dyn Disk, random: &mut dyn Random) -> Result<ClusterFile, OpenError> {
     let data = &config.data;
     let failed = |error| OpenError::Io { path: data.clone(), error };
     let names = disk.list(data).map_err(failed)?;

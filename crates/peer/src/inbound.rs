@@ -21,6 +21,9 @@ pub trait Receiver: Send + Sync + 'static {
 
     /// An authenticated peer says that the cluster no longer accepts this node.
     fn dismissed(&self, _dismissal: Dismissal) {}
+
+    /// A connection for [`crate::formation::Credentials::serve`], which has not authenticated. It closes afterwards.
+    fn formation(&self, _socket: &TcpStream) {}
 }
 
 /// Greets and authenticates a peer. Also returns its generation.

@@ -8,6 +8,7 @@
 //! - [`address`]: where a node listens, given the name by which its peers reach it
 //! - [`hello`]: the greeting that names the cluster and nodes, and negotiates the version
 //! - [`generation`]: keeps replaced and removed nodes out
+//! - [`formation`]: single requests of nodes that are not members yet
 //! - `identity`: this node's greeting and certificates
 //! - `tls`: certificates derived from the cluster secret
 //! - `framing`: frames and their fragments
@@ -24,6 +25,7 @@
 //! What the frames contain.
 
 pub mod address;
+pub mod formation;
 mod framing;
 pub mod generation;
 pub mod hello;

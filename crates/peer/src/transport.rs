@@ -304,6 +304,10 @@ impl Transport {
     }
 
     fn serve(&self, socket: &Arc<TcpStream>) {
+        if crate::formation::is_request(socket) {
+            self.receiver.formation(socket);
+            return self.remove_accepted(socket);
+        }
         let identity = self.identity.lock().clone();
         let (hello, generation, tls) = match inbound::accept(socket, identity, &*self.receiver) {
             Ok(accepted) => accepted,

@@ -1,10 +1,12 @@
 //! The server's settings. One table of keys defines the flags, environment variables, file keys, help and reference
 //! page.
 
+mod cluster;
 mod listeners;
 mod offsite;
 mod pds;
 
+pub use cluster::ClusterSettings;
 pub use listeners::{ListenerSettings, TlsFiles};
 pub use pds::{PdsSettings, load_cipher};
 
@@ -28,7 +30,7 @@ pub struct Key {
 
 /// Every setting of `highwater serve`.
 pub fn keys() -> impl Iterator<Item = &'static Key> {
-    KEYS.iter().chain(&offsite::KEYS).chain(&pds::KEYS)
+    KEYS.iter().chain(&cluster::KEYS).chain(&offsite::KEYS).chain(&pds::KEYS)
 }
 
 /// The top-level settings.

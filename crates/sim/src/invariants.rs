@@ -37,6 +37,10 @@ pub enum Invariant {
     LossIsPredicted,
     /// A machine that was replaced or removed takes no part in the cluster, and says so.
     DismissedStaysOut,
+    /// Nodes with the same list of peers form one cluster, which takes no request before it has its replicas.
+    OneCluster,
+    /// An empty node fences no disk that holds the only copy of a write.
+    EmptyNodeDisplacesNothing,
     /// Old data is in the object store only, and every object there belongs to a replica.
     OffloadingWastesNoSpace,
     /// After a server restore, every stream has a new incarnation ID and reports how much it shares with the old one.
@@ -209,6 +213,8 @@ impl Invariant {
             Self::SnapshotIsWhole => "published snapshots and acknowledged parts stay intact",
             Self::DowntimeDeletesNothing => "time during which the cluster is down expires nothing",
             Self::StatusIsHonest => "status names what clients experience, and nothing else",
+            Self::OneCluster => "a list of peers gives one cluster, which serves only with its replicas",
+            Self::EmptyNodeDisplacesNothing => "an empty node displaces no data",
             Self::DismissedStaysOut => "a replaced or removed machine stays out, and says so",
             Self::OffloadingWastesNoSpace => "old data is offloaded, and every object belongs to a replica",
             Self::LossIsPredicted => "the loss of a node costs what status predicted",

@@ -2,10 +2,8 @@
 
 use crate::manage::arguments::Target;
 use clap::{Args, Subcommand};
-use std::net::{IpAddr, SocketAddr};
+use highwater_node::formation::address::{parse as peer_address, parse_listen as peer_listen};
 use std::path::PathBuf;
-
-const PEER_PORT: u16 = 4439;
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
@@ -175,37 +173,6 @@ fn peer(text: &str) -> Result<(u64, String), &'static str> {
     Ok((id.trim().parse().map_err(|_| expected)?, peer_address(address)?))
 }
 
-fn peer_listen(text: &str) -> Result<String, &'static str> {
-    peer_address(text)
-        .or_else(|why| if text.starts_with(':') { peer_address(&format!("0.0.0.0{text}")) } else { Err(why) })
-}
-
-fn peer_address(text: &str) -> Result<String, &'static str> {
-    let text = text.trim();
-    if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
-        return Ok(SocketAddr::new(ip, PEER_PORT).to_string());
-    }
-    match text.rsplit_once(':').map_or((text, Ok(PEER_PORT)), |(host, port)| (host, port.parse())) {
-        (host, Ok(port @ 1..)) if !host.is_empty() && !host.contains('/') => Ok(format!("{host}:{port}")),
-        _ => Err("expected a host with an optional port, such as node1.example.com:4439"),
-    }
-}
-
 fn replica_count(text: &str) -> Result<usize, &'static str> {
     text.trim().parse().ok().filter(|count| [3, 5].contains(count)).ok_or("groups have 3 or 5 replicas")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::peer_address;
-
-    #[test]
-    fn a_peer_address_gets_the_default_port() {
-        for (typed, meant) in [("a", "a:4439"), (" a:7", "a:7"), ("::1", "[::1]:4439"), ("[::1]:7", "[::1]:7")] {
-            assert_eq!(peer_address(typed).as_deref(), Ok(meant));
-        }
-        for wrong in ["", ":7", "a:", "a:0", "a:70000", "http://a:7"] {
-            assert!(peer_address(wrong).is_err(), "{wrong}");
-        }
-    }
 }

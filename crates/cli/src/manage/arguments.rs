@@ -21,6 +21,8 @@ pub struct Target {
 /// What can be done with keys.
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {
+    /// Print a new key for the admin_key_file of a new server or cluster; contacts no server
+    Generate,
     /// Create an API key; it is shown only once
     Create {
         /// Comma-separated scopes: read, append, create, snapshot, delete, send, receive, manage, metrics, admin

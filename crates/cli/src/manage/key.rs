@@ -27,6 +27,10 @@ pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
                 None => create(&new, &target, nodes),
             }
         }
+        KeyCommand::Generate => {
+            println!("{}", random_credential().reveal());
+            Ok(())
+        }
         KeyCommand::List { target } => list(&target, nodes),
         KeyCommand::Sqs { id, target } => {
             let path = format!("/v1/keys/{}/sqs", segment(id_of(&id)));
@@ -53,6 +57,11 @@ pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
 /// Extracts a key's ID, also from a full key. This keeps the secret out of URLs, logs and messages.
 fn id_of(text: &str) -> &str {
     text.strip_prefix("hw_").map_or(text, |rest| rest.split('_').next().unwrap_or(rest))
+}
+
+fn random_credential() -> Credential {
+    let secret_words = std::array::from_fn(|_| SystemRandom.next_u64());
+    Credential::new(KeyId::new(SystemRandom.next_u64()), secret_words)
 }
 
 /// Validates the scope names.
@@ -89,9 +98,7 @@ impl NewKey {
     fn generate(&self, now: Millis) -> Result<(Credential, CreateKey)> {
         let names = self.scopes.join(",");
         let scopes = Scopes::parse(&names).with_context(|| format!("--scopes {names} includes an unknown scope"))?;
-        let mut random = SystemRandom;
-        let secret_words = std::array::from_fn(|_| random.next_u64());
-        let credential = Credential::new(KeyId::new(random.next_u64()), secret_words);
+        let credential = random_credential();
         let request = CreateKey {
             id: credential.id,
             secret: credential.hash(),

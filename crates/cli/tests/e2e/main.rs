@@ -17,6 +17,7 @@ mod crash;
 mod database;
 mod database_files;
 mod database_setup;
+mod declared;
 mod divergence;
 mod documentation;
 mod edge;

@@ -29,4 +29,5 @@ mod stall_timeout;
 pub mod threads;
 pub mod tls;
 pub(crate) mod traffic;
+pub(crate) mod waiting;
 pub(crate) mod wakeups;

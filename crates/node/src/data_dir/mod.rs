@@ -3,6 +3,7 @@
 pub mod clock_jump;
 pub mod cluster_file;
 mod error;
+pub mod forming;
 pub mod member;
 pub(crate) mod pds_run;
 pub mod pending_keys;

@@ -2,6 +2,7 @@
 
 use super::{ShardCore, Slot, Token};
 use crate::api::{GroupState, GroupStatus};
+use highwater_cluster::formation::Sponsor;
 use highwater_cluster::health::Health;
 use highwater_cluster::{ReplicaId, Spool};
 use highwater_control::View;
@@ -73,6 +74,18 @@ impl<T: Token> ShardCore<T> {
         let Some(Slot::Control(control)) = self.slots.get(&self.control_number()) else { return false };
         let wanted = control.state.wanted_replicas(account);
         self.id_of(partition).as_spool().is_some_and(|spool| self.routes().topology.is_growing(spool, wanted))
+    }
+
+    /// What this member knows for its decisions in a declared cluster.
+    #[must_use]
+    pub fn sponsor(&self) -> Sponsor<'_> {
+        Sponsor {
+            node: self.cluster.node,
+            groups: self.groups(),
+            topology: &self.routes().topology,
+            peers: self.peers(),
+            hosts_pds: self.pds.hosts == Some(true),
+        }
     }
 
     /// Whether a node is up, and neither cut off nor stalled.

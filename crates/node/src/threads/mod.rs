@@ -30,6 +30,7 @@ pub(crate) use shard::Shard;
 pub(crate) use snapshot_commits::Commits;
 
 use crate::api::{GroupStatus, Identity, NodeHealth, Status, Unavailable};
+use crate::formation::Declared;
 use crate::network::Network;
 use crate::offload::OffloadStatus;
 use crate::problems::{ProblemHistory, ServiceFacts, Takeovers};
@@ -153,6 +154,10 @@ pub(crate) struct Shared {
     pub cold_reads: Semaphore,
     /// Serves the PDS requests that other nodes forward.
     pub pds_peer: Mutex<Option<PeerHandler>>,
+    /// The settings of a declared cluster, once this member responds to its peers' queries.
+    pub declared: OnceLock<Declared>,
+    /// Held while an empty node is being admitted.
+    pub admissions: tokio::sync::Mutex<()>,
     pub disk: Arc<dyn Disk>,
     pub data: PathBuf,
 }

@@ -1,15 +1,18 @@
 //! `highwater serve`: starts the server and shuts it down cleanly.
 
 mod activation;
+mod admin_key;
 pub mod data;
 mod databases;
 mod descriptors;
 mod exposure;
+mod formation;
 pub mod log;
 pub mod offsite;
 pub mod pds;
 mod pds_backup;
 mod supervisor;
+mod waiting;
 
 pub use exposure::PlannedListener;
 pub use pds_backup::include_pds;
@@ -45,7 +48,10 @@ pub fn settings(file: Option<&Path>, flags: &BTreeMap<String, String>) -> Result
 
 /// The node's settings.
 pub fn config(settings: &Settings) -> Result<Config> {
-    settings.cluster_id().map_or(Ok(()), |id| data::check_cluster(&settings.data(), id))?;
+    // An empty node with a list of peers joins only that cluster.
+    if let Some(id) = settings.cluster_id().filter(|_| !settings.has_peers() || !data::is_empty(&settings.data())) {
+        data::check_cluster(&settings.data(), id)?;
+    }
     let mut config = Config::new(settings.data());
     config.groups = settings.groups()?;
     config.wal_bytes_max = settings.log_bytes_max()?;
@@ -98,16 +104,18 @@ async fn serve(settings: &Settings) -> Result<()> {
     let options = descriptors::fit_to_file_limit(options, &mut config);
     let webhooks = highwater_http::outbound::Outbound::new(settings.webhook_allow().map_err(exit::usage_error)?);
     let planned = plan(settings).await?;
-    if let Some(pds) = settings.pds().map_err(exit::usage_error)? {
+    let cluster = settings.cluster().map_err(exit::usage_error)?;
+    let admin_key = settings.admin_key().map_err(exit::usage_error)?;
+    let pds_settings = settings.pds().map_err(exit::usage_error)?;
+    if let Some(pds) = &pds_settings {
         // Check this before keys, or the operator would create a key and only then see this error.
         pds.check_files().map_err(exit::usage_error)?;
     }
     let data = config.data.clone();
-    if data::is_empty(&data) {
+    if cluster.is_none() && admin_key.is_none() && data::is_empty(&data) {
         // An empty directory has no keys. Do not initialize it for a server that will not start.
         planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::usage_error)?;
     }
-    let offsite = offsite::Offsite::check(settings)?;
     let refused = |keys| planned.iter().find_map(|listener| listener.check_keys(keys).err()).map(exit::usage_error);
     let (refused_without_keys, certificates) = (refused(false), certificates(&planned));
     let local = local(&planned);
@@ -120,8 +128,30 @@ async fn serve(settings: &Settings) -> Result<()> {
         let socket = inherited.remove(&listener.address);
         listeners.push(listener.bind(socket).await?);
     }
+    let mut declared = None;
+    if let Some(cluster) = &cluster {
+        let formation = formation::Formation {
+            cluster,
+            cluster_id: settings.cluster_id(),
+            config: &config,
+            has_pds: pds_settings.is_some_and(|pds| pds.zone_at(local).is_some()),
+            check_creation: &|| check_new_cluster(settings, refused_without_keys.is_some() && admin_key.is_none()),
+        };
+        let mut waiting = waiting::Waiting::start(&listeners, options.clone())?;
+        declared = Some((tokio::task::block_in_place(|| formation.prepare(&mut waiting))?, waiting));
+    }
+    let offsite = offsite::Offsite::check(settings)?;
     let node = open(config.clone(), &data).await?;
     let handle = node.handle();
+    if let Some(key) = admin_key {
+        let created = tokio::spawn(admin_key::create_if_first(handle.clone(), key));
+        // A member's majority may come later.
+        if !handle.is_member()
+            && let Ok(created) = tokio::time::timeout(KEYS_TIMEOUT, created).await
+        {
+            created??;
+        }
+    }
     if let Some(warning) = data::permissions_warning(&data) {
         tracing::warn!(event = "data_exposed", "{warning}");
     }
@@ -141,6 +171,13 @@ async fn serve(settings: &Settings) -> Result<()> {
     let mut accounts = pds::open(settings, &config, local, &handle).await?;
     let host = accounts.as_ref().map(pds::PdsService::host);
     include_pds(&handle, &data, move || host.as_ref().and_then(|host| host()));
+    if let Some((declared, waiting)) = declared {
+        // A new cluster also waits for the replicas of the PDS.
+        if let Some(accounts) = &mut accounts {
+            accounts.begin();
+        }
+        formation::complete(&handle, &data, declared, waiting).await?;
+    }
     let offsite = offsite.map(|offsite| offsite.start(&handle)).transpose()?;
     // Until here SIGTERM and SIGINT end the process at once, so that a long recovery can be interrupted.
     let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -191,6 +228,16 @@ async fn serve(settings: &Settings) -> Result<()> {
     }
     tracing::info!(event = "stopped", "stopped cleanly");
     Ok(())
+}
+
+/// Rejects the creation of a cluster that would have no key to use it with, or whose data is in the off-site backup.
+fn check_new_cluster(settings: &Settings, lacks_key: bool) -> Result<()> {
+    if lacks_key {
+        let message = "the new cluster would be public, but there are no API keys. Run `highwater key generate > FILE`, \
+                       and set admin_key_file on every node";
+        return Err(exit::with(Status::Wrong, message));
+    }
+    offsite::probe(settings).map(drop)
 }
 
 /// Opens or creates a data directory.

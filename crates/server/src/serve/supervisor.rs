@@ -9,6 +9,16 @@ pub fn ready(status: &str) {
     send_notification(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
+/// Reports why the node waits for its cluster, and extends the start timeout meanwhile. Never returns.
+pub async fn waiting(reason: tokio::sync::watch::Receiver<String>) {
+    const EXTENSION_US: u32 = 60_000_000;
+    while reason.has_changed().is_ok() {
+        send_notification(&[NotifyState::Status(&reason.borrow()), NotifyState::ExtendTimeoutUsec(EXTENSION_US)]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    std::future::pending().await
+}
+
 /// Reports that the server is stopping.
 pub fn stopping() {
     send_notification(&[NotifyState::Stopping]);

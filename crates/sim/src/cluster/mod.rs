@@ -10,6 +10,7 @@ mod failover;
 mod faults;
 mod fiber;
 mod forks;
+mod formation;
 mod growth;
 mod honesty;
 mod identity;
@@ -158,6 +159,14 @@ pub fn run_dismissal<W: Workload + Default>(seed: u64, print: bool) -> Result<Re
 pub fn run_readiness<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let scenario = |cluster: &mut Cluster, workload: &mut W| readiness::rolling_replacement(cluster, workload);
     run_workload(seed, print, scenario, replay(seed, "orchestration::readiness"))
+}
+
+/// Runs one seed in which nodes form a cluster from a list of peers, and later come back with empty disks.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_formation<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    let scenario = |cluster: &mut Cluster, workload: &mut W| formation::declared_cluster(cluster, workload);
+    run_workload(seed, print, scenario, replay(seed, "orchestration::formation"))
 }
 
 /// Runs one seed in which a majority is lost for good, and `cluster recover` must keep what the survivors hold.

@@ -57,6 +57,8 @@ scenarios! {
     QUEUE_DISMISSAL: cluster::run_dismissal::<Queues>, cluster_seeds(2);
     STREAM_READINESS: cluster::run_readiness::<Streams>, cluster_seeds(3);
     QUEUE_READINESS: cluster::run_readiness::<Queues>, cluster_seeds(2);
+    STREAM_FORMATION: cluster::run_formation::<Streams>, cluster_seeds(6);
+    QUEUE_FORMATION: cluster::run_formation::<Queues>, cluster_seeds(3);
     STATUS: cluster::run_honesty, cluster_seeds(6);
     STREAM_FAULTS: cluster::run::<Streams>, cluster_seeds(10);
     FORK_FAULTS: cluster::run::<Forks>, cluster_seeds(6);

@@ -8,6 +8,7 @@ mod quotas;
 mod rescue;
 mod rotation;
 mod settings;
+mod sponsor;
 mod status;
 mod verify;
 
@@ -154,9 +155,7 @@ impl Handle {
     /// # Errors
     /// [`ClusterError`].
     pub async fn invite(&self, node: NodeInfo, replaces: Option<u64>) -> Result<Invitation, ClusterError> {
-        let secret = self.shared.network.get().ok_or(Rejection::NotInitialized)?.member().secret;
-        let accepted_secrets = data_dir::rotation::load(&*self.shared.disk, &self.shared.data)
-            .map_err(|error| Unavailable::Internal(format!("cannot read the accepted secrets: {error}")))?;
+        self.shared.network.get().ok_or(Rejection::NotInitialized)?;
         let routes = self.routes();
         let listen = node.peer_address.clone();
         let known = routes.topology.members().find(|(_, known)| known.peer_address == listen).map(|(id, _)| id);
@@ -179,6 +178,14 @@ impl Handle {
                 (id, self.routes().topology.v7.generations.get(&id).copied().unwrap_or(0))
             }
         };
+        self.invitation(id, generation, listen)
+    }
+
+    fn invitation(&self, id: u64, generation: u64, listen: String) -> Result<Invitation, ClusterError> {
+        let secret = self.shared.network.get().ok_or(Rejection::NotInitialized)?.member().secret;
+        let accepted_secrets = data_dir::rotation::load(&*self.shared.disk, &self.shared.data)
+            .map_err(|error| Unavailable::Internal(format!("cannot read the accepted secrets: {error}")))?;
+        let routes = self.routes();
         let others = routes.topology.members().map(|(id, node)| (id, node.peer_address.clone()));
         let addresses = others.chain([(id, listen.clone())]).collect();
         let member = Member { secret, listen, addresses, pds_node: routes.topology.pds_node, generation };

@@ -22,7 +22,7 @@ use highwater_peer::{Channel, Dismissal, Receiver, Transport, hello};
 use highwater_queue::format::{Version1, Version4};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -186,6 +186,12 @@ impl Receiver for Inbox {
                 network.end_served((node, 0)..=(node, u64::MAX));
             }
             _ => drop(handle.send(Input::Disconnected(node))),
+        }
+    }
+
+    fn formation(&self, socket: &TcpStream) {
+        if let Some(handle) = self.0.upgrade() {
+            handle.serve_formation(socket);
         }
     }
 

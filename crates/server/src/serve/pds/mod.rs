@@ -346,7 +346,11 @@ impl PdsNode {
 
 impl PdsService {
     /// Starts the background work, and follows the leadership from now on. Call this once the listeners are open.
+    /// Further calls do nothing.
     pub fn begin(&mut self) {
+        if self.supervisor.is_some() {
+            return;
+        }
         let supervisor = Arc::clone(&self.node).supervise(self.first.take(), self.stopping.subscribe());
         self.supervisor = Some(tokio::spawn(supervisor));
     }

@@ -1,0 +1,203 @@
+//! Tests clusters that form from `serve --peers`.
+
+use crate::cluster::{get, send};
+use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, program, text, wait_for};
+use crate::pds::base;
+use std::fs;
+use std::path::Path;
+
+/// Four machines, which start when a test says so.
+struct Site {
+    nodes: Vec<Server>,
+    addresses: Vec<String>,
+    key: String,
+    folder: tempfile::TempDir,
+}
+
+impl Site {
+    fn new() -> Self {
+        let folder = folder();
+        let key = highwater(["key", "generate"]).ok();
+        fs::write(folder.path().join("key"), &key).expect("written");
+        fs::write(folder.path().join("secret"), [7; 32]).expect("written");
+        let mut nodes = Vec::from_iter((0..4).map(|_| Server::new(folder.path())));
+        for (index, node) in nodes.iter_mut().enumerate() {
+            node.data = folder.path().join(index.to_string());
+        }
+        let mut addresses = Vec::from_iter((0..4).map(|_| format!("127.0.0.1:{}", free_port())));
+        addresses.sort();
+        Self { nodes, addresses, key: key.trim().to_owned(), folder }
+    }
+
+    fn start(&mut self, index: usize, peers: &[usize]) {
+        let peers = Vec::from_iter(peers.iter().map(|peer| self.addresses[*peer].as_str())).join(",");
+        let folder = text(self.folder.path());
+        self.nodes[index].options = vec![
+            "--groups=2".to_owned(),
+            format!("--peers={peers}"),
+            format!("--peer-address={}", self.addresses[index]),
+            format!("--cluster-secret-file={folder}/secret"),
+            format!("--admin-key-file={folder}/key"),
+        ];
+        self.nodes[index].launch();
+        wait_for("the liveness probe", || ureq::get(format!("{}/healthz", base(&self.nodes[index]))).call().ok());
+    }
+
+    fn readiness(&self, index: usize) -> String {
+        get(&format!("{}/readyz", base(&self.nodes[index])))
+    }
+
+    fn await_reason(&self, index: usize, words: &str) {
+        wait_for(words, || self.readiness(index).contains(words).then_some(()));
+    }
+
+    fn await_ready(&self, indexes: &[usize]) {
+        wait_for("readiness", || indexes.iter().all(|index| self.readiness(*index).starts_with("ready")).then_some(()));
+    }
+
+    fn run(&self, index: usize, arguments: &[&str]) -> ProcessOutput {
+        let mut command = program(env!("CARGO_BIN_EXE_highwater"));
+        command.args(arguments).env("HIGHWATER_URL", base(&self.nodes[index])).env("HIGHWATER_TOKEN", &self.key);
+        ProcessOutput::of(&mut command, b"")
+    }
+
+    fn read(&self, index: usize) -> String {
+        send("GET", &self.nodes[index].url("a/b"), &self.key, "").body_mut().read_to_string().expect("a body")
+    }
+
+    /// Kills a node and exchanges its data directory with a spare, which is empty at first.
+    fn swap_volume(&mut self, index: usize) {
+        self.nodes[index].kill();
+        let data = &self.nodes[index].data;
+        let [spare, temporary] = ["spare", "moving"].map(|name| data.with_extension(name));
+        fs::create_dir_all(&spare).expect("created");
+        for (from, to) in [(data, &temporary), (&spare, data), (&temporary, &spare)] {
+            fs::rename(from, to).expect("renamed");
+        }
+    }
+}
+
+const THREE: &[usize] = &[0, 1, 2];
+
+#[test]
+fn cluster_forms_replaces_volumes_and_grows() {
+    let mut site = Site::new();
+    site.start(2, &[2, 1, 0]);
+    site.start(0, THREE);
+    site.await_reason(0, "every listed peer responds");
+    site.start(1, THREE);
+    let create = || send("PUT", &site.nodes[0].url("a/b"), &site.key, "kept");
+    let first = wait_for("the first write", || Some(create()).filter(|response| response.status() != 503));
+    assert!(first.headers()["highwater-durability"].to_str().expect("text").ends_with("of=3"), "{first:?}");
+    site.await_ready(THREE);
+    assert_eq!(send("GET", &site.nodes[1].url("a/b"), "", "").status(), 401);
+
+    for index in [0, 1] {
+        site.swap_volume(index);
+        site.start(index, THREE);
+        site.await_ready(THREE);
+    }
+    site.start(3, &[0, 1, 2, 3]);
+    site.await_ready(&[3]);
+    assert_eq!(site.read(3), "kept");
+    site.run(3, &["cluster", "status", "--wait", "30"]).ok();
+    site.run(3, &["pds", "account", "create"]).ok();
+
+    site.swap_volume(1);
+    site.start(1, THREE);
+    site.await_reason(1, "was replaced");
+}
+
+#[test]
+fn single_node_adopts_the_settings_and_its_only_copy_is_not_displaced() {
+    let mut site = Site::new();
+    let url = base(&site.nodes[2]);
+    site.nodes[2].options = vec!["--groups=2".to_owned()];
+    site.nodes[2].restart();
+    assert_eq!(send("PUT", &site.nodes[2].url("a/b"), "", "kept").status(), 201);
+    highwater(["spool", "create", "own", "--replicas", "1", "--sync", "0", "--url", &url]).ok();
+    highwater(["queue", "create", "jobs", "--spool", "own", "--url", &url]).ok();
+    site.nodes[2].terminate();
+    for index in 0..3 {
+        site.start(index, THREE);
+    }
+    site.await_ready(THREE);
+    assert_eq!(site.read(0), "kept");
+
+    site.swap_volume(2);
+    site.start(2, THREE);
+    site.await_reason(2, "spool own cannot be rebuilt");
+    site.await_ready(&[0, 1]);
+    site.swap_volume(2);
+    site.start(2, THREE);
+    site.run(0, &["cluster", "status", "--wait", "30"]).ok();
+
+    // The runbook for a disk that is lost for good.
+    site.swap_volume(2);
+    site.start(2, THREE);
+    site.await_reason(2, "spool own cannot be rebuilt");
+    let (listen, data) = (format!("--peer-listen={}", site.addresses[3]), text(&site.nodes[2].data));
+    site.run(0, &["cluster", "replace", "1", "--peer-address", &site.addresses[2], &listen, "--data", data]).ok();
+    site.run(0, &["spool", "promote", "own", "--accept-loss"]).ok();
+    site.await_ready(THREE);
+}
+
+#[test]
+fn restored_and_initialized_nodes_adopt_the_settings() {
+    let mut site = Site::new();
+    let (url, backup) = (base(&site.nodes[0]), site.folder.path().join("backup"));
+    site.nodes[0].options = vec!["--groups=2".to_owned()];
+    site.nodes[0].restart();
+    assert_eq!(send("PUT", &site.nodes[0].url("a/b"), "", "kept").status(), 201);
+    highwater(["cluster", "init", "--url", &url, "--peer-address", &site.addresses[0]]).ok();
+    highwater(["backup", &url, text(&backup)]).ok();
+    site.nodes[0].terminate();
+    site.start(0, &[0, 1]);
+    site.start(1, &[0, 1]);
+    site.await_ready(&[0, 1]);
+    assert_eq!(site.read(1), "kept");
+
+    site.start(2, &[0, 2]);
+    site.await_reason(2, "the list of peers lacks node 2");
+    site.nodes[2].kill();
+    highwater(["restore", text(&backup), "--data", text(&site.nodes[3].data)]).ok();
+    site.start(3, &[0, 1, 3]);
+    site.await_reason(3, "has data too");
+    site.nodes[3].kill();
+    site.start(3, &[2, 3]);
+    site.start(2, &[2, 3]);
+    site.await_ready(&[2, 3]);
+    assert_eq!(site.read(2), "kept");
+}
+
+#[test]
+fn wrong_secret_or_list_is_named_and_creates_nothing() {
+    let mut site = Site::new();
+    site.start(0, &[0, 1]);
+    site.start(1, THREE);
+    site.await_reason(0, "another list of peers");
+    site.nodes[1].kill();
+    let secret = site.folder.path().join("secret");
+    fs::write(&secret, [8; 32]).expect("written");
+    site.start(1, &[0, 1]);
+    let is_empty = |data: &Path| fs::read_dir(data).expect("a directory").next().is_none();
+    for index in [0, 1] {
+        site.await_reason(index, "another cluster secret");
+        assert!(is_empty(&site.nodes[index].data));
+    }
+
+    let secret = format!("--cluster-secret-file={}", text(&secret));
+    let [one, two] = [2..3, 2..4].map(|range| format!("--peers={}", site.addresses[range].join(",")));
+    for (flags, words) in [
+        (&[&*one][..], "at least 32 bytes"),
+        (&[&secret], "without peers"),
+        (&[&two, &secret], "Set peer_address"),
+        (&[&one, &secret, "--peer-address=127.0.0.1:1"], "is not in peers"),
+        (&[&one, &secret, "--behind-proxy=127.0.0.1"], "admin_key_file"),
+    ] {
+        ProcessOutput::of(Server::command(&site.nodes[2].data, free_port()).args(flags), b"").fails(2, &[words]);
+    }
+    assert!(is_empty(&site.nodes[2].data));
+    site.start(2, &[2]);
+    site.await_ready(&[2]);
+}

@@ -12,6 +12,7 @@ mod gate;
 mod interop;
 mod monitoring;
 mod openapi;
+mod orchestrate;
 mod packages;
 mod portable;
 mod process;
@@ -49,6 +50,9 @@ usage: cargo xtask <command>
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   failover  kill, pause and disconnect the writer of a Django site; --faults N, 100 by default; --balancer haproxy
   upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
+  orchestrate  [--from DIRECTORY] [--megabytes N] [--megabits N]: restart and replace the Helm chart's pods under load,
+          in network namespaces; needs root and helm
+  manifests    validate the Helm chart on a Kubernetes API server, and the Compose file; needs root
   bench   all|streams|growth|large|cluster|queues|outbox|tenants|pds [--only ROW] [--seconds N], on builds with the dist profile
           install: the libraries that the job benchmarks of `queues` need
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
@@ -109,6 +113,8 @@ fn run() -> Result<()> {
             tools::check(&["demo"]).and_then(|()| process::build()).and_then(|()| failover::run(rest))
         }
         ["upgrade", rest @ ..] => upgrade::check(rest),
+        ["orchestrate", rest @ ..] => orchestrate::run(rest),
+        ["manifests"] => orchestrate::check_manifests(),
         ["cost", rest @ ..] => cost::run(rest),
         ["dist", rest @ ..] => dist::release(rest),
         ["dist-test"] => dist_test::run(false),

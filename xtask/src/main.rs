@@ -13,6 +13,7 @@ mod gate;
 mod interop;
 mod monitoring;
 mod openapi;
+mod orchestrate;
 mod packages;
 mod portable;
 mod process;
@@ -51,6 +52,9 @@ usage: cargo xtask <command>
   failover  kill, pause and disconnect the writer of a Django site; --faults N, 100 by default; --balancer haproxy
   applications  [--install] [--from DIRECTORY] [PROGRAM|SCENARIO...]: kill and wipe unchanged programs under capture
   upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
+  orchestrate  [--from DIRECTORY] [--megabytes N] [--megabits N]: restart and replace the Helm chart's pods under load,
+          in network namespaces; needs root and helm
+  manifests    validate the Helm chart on a Kubernetes API server, and the Compose file; needs root
   bench   all|streams|growth|large|cluster|queues|outbox|tenants|pds [--only ROW] [--seconds N], on builds with the dist profile
           install: the libraries that the job benchmarks of `queues` need
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
@@ -113,6 +117,8 @@ fn run() -> Result<()> {
         }
         ["applications", rest @ ..] => applications::check(rest),
         ["upgrade", rest @ ..] => upgrade::check(rest),
+        ["orchestrate", rest @ ..] => orchestrate::run(rest),
+        ["manifests"] => orchestrate::check_manifests(),
         ["cost", rest @ ..] => cost::run(rest),
         ["dist", rest @ ..] => dist::release(rest),
         ["dist-test"] => dist_test::run(false),

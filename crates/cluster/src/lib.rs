@@ -11,11 +11,13 @@
 //! # Modules
 //! - `partition`: the identity of a partition
 //! - [`topology`]: the replicated list of nodes and the placement of groups
+//! - [`formation`]: whether a node with a list of peers creates a cluster, joins one, replaces a member or waits
 //! - `placement`: spreading replicas and leaders evenly
 //! - [`report`]: each node's report on its replicas
 //! - [`peers`]: liveness, leader routing and rollback detection, from those reports
 //! - [`clock`]: the time that a majority of the nodes' clocks supports
 //! - [`health`], [`monitor`]: whether a node can do its work, and how it finds out
+//! - [`readiness`]: whether a node has caught up, so that the next may be stopped
 //! - [`lag`]: which replicas are stuck
 //! - [`spool`]: the replicated record of each spool, and which spool holds each queue
 //! - [`election`]: how the control leader elects primaries and replaces replicas
@@ -38,6 +40,7 @@
 pub mod clock;
 pub mod divergence;
 pub mod election;
+pub mod formation;
 pub mod growth;
 pub mod health;
 pub mod history;
@@ -48,6 +51,7 @@ pub mod monitor;
 mod partition;
 pub mod peers;
 mod placement;
+pub mod readiness;
 mod rejection;
 pub mod report;
 pub mod revocation;

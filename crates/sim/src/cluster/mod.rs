@@ -3,6 +3,7 @@
 //! A run begins with one node, grows to three or five, and then alternates between faults and recovery while a
 //! [`Workload`] runs. At the end the power fails everywhere, and the workload checks its acknowledged writes.
 
+mod capture;
 mod dismissal;
 mod downtime;
 mod draws;
@@ -39,6 +40,7 @@ mod spool_rollback;
 mod streams;
 mod world;
 
+pub use capture::{Captured, check_capture_locks};
 pub use forks::{Branches, Forks};
 pub use offsite::{offsite_scenario, run_offsite};
 pub use pds_workload::Pds;

@@ -342,3 +342,18 @@ fn deletion_by_a_wrong_clock_is_found() {
 fn an_impaired_node_that_keeps_its_work_is_found() {
     assert_detected(QUEUE_IMPAIRMENTS, Bug::IgnoreImpairment, &[ImpairedNodeFailsOver]);
 }
+
+#[test]
+fn random_faults_lose_no_gated_response() {
+    explore(
+        CAPTURE_FAULTS,
+        &["captured WAL reset", "response released", "connection reset", "wiped with held responses"],
+    );
+}
+
+#[test]
+fn capture_locks_lose_no_frame_in_any_interleaving() {
+    let states = highwater_sim::cluster::check_capture_locks(6).unwrap_or_else(|why| panic!("{why}"));
+    println!("{states} states");
+    assert!(states > 1_000, "the model is stuck after {states} states");
+}

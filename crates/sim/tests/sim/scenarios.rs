@@ -61,6 +61,7 @@ scenarios! {
     QUEUE_FORMATION: cluster::run_formation::<Queues>, cluster_seeds(3);
     STATUS: cluster::run_honesty, cluster_seeds(6);
     STREAM_FAULTS: cluster::run::<Streams>, cluster_seeds(10);
+    CAPTURE_FAULTS: cluster::run::<cluster::Captured>, cluster_seeds(3);
     FORK_FAULTS: cluster::run::<Forks>, cluster_seeds(6);
     BRANCH_FAULTS: cluster::run::<Branches>, cluster_seeds(4);
     QUEUE_FAULTS: cluster::run::<Queues>, cluster_seeds(10);

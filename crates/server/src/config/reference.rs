@@ -63,6 +63,6 @@ fn deployment_examples_are_valid_settings() {
         let table: toml::Table = example.expect("an example").parse().expect("TOML");
         super::Settings::resolve(&Default::default(), |_| None, Some(&table)).expect("known keys")
     };
-    assert_eq!(first_example("../operations/deploy.md").listeners().expect("two listeners").len(), 2);
+    assert_eq!(first_example("../operations/deploy.md").listeners().expect("valid listeners").len(), 3);
     assert!(first_example("../pds/deploy.md").pds().expect("sound").expect("enabled").is_public());
 }

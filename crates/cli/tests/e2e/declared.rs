@@ -138,7 +138,11 @@ fn single_node_adopts_the_settings_and_its_only_copy_is_not_displaced() {
     site.await_reason(2, "spool own cannot be rebuilt");
     let (listen, data) = (format!("--peer-listen={}", site.addresses[3]), text(&site.nodes[2].data));
     site.run(0, &["cluster", "replace", "1", "--peer-address", &site.addresses[2], &listen, "--data", data]).ok();
-    site.run(0, &["spool", "promote", "own", "--accept-loss"]).ok();
+    // The election begins only once the replacement runs.
+    wait_for("the promotion", || {
+        (site.run(0, &["spool", "promote", "own", "--accept-loss"]).status == 0).then_some(())
+    });
+    site.run(0, &["cluster", "status", "--wait", "30"]).ok();
     site.await_ready(THREE);
 }
 

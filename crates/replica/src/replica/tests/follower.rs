@@ -127,13 +127,40 @@ fn a_conflict_in_applied_entries_needs_a_snapshot() {
 #[test]
 fn after_possible_loss_a_conflicting_tail_is_kept_instead_of_truncated() {
     for (lossy_epoch, previous, count, is_kept) in
-        [(2, 3, 0, true), (2, 2, 1, true), (2, 1, 1, false), (1, 2, 1, false)]
+        [(2, 3, 0, true), (2, 2, 1, true), (2, 1, 1, false), (2, 4, 0, false), (1, 2, 1, false)]
     {
         let mut fixture = Fixture::new(&[1, 1, 1], 1, 1, &[1, 1, 2, 3]);
         fixture.lossy_epoch = lossy_epoch;
         fixture.append(previous, count);
         assert_eq!(fixture.fate(), (is_kept, is_kept), "{lossy_epoch} {previous} {count}");
     }
+}
+
+#[test]
+fn after_possible_loss_a_tail_beyond_the_inherited_log_is_kept() {
+    let mut fixture = Fixture::new(&[1, 1, 1], 1, 1, &[1, 1, 3, 3]);
+    fixture.lossy_epoch = 3;
+    fixture.append(4, 0);
+    assert_eq!(fixture.fate(), (true, true));
+    assert_eq!(fixture.replica.copy.status().applied, 3);
+    assert!(fixture.replica.copy.accepts_snapshot(1, 2), "the snapshot may be shorter than the kept log");
+}
+
+#[test]
+fn a_sealed_follower_reports_its_log_and_ignores_older_epochs() {
+    let mut fixture = Fixture::new(&[1, 2], 1, 1, &[1, 2, 2]);
+    fixture.replica.copy.step(PRIMARY, Message { epoch: 2, ..fixture.message(2, 1) });
+    assert_eq!(fixture.sync(), []);
+    let report = fixture.replica.copy.report();
+    assert_eq!((report.id, report.term, report.sealed), (ReplicaId(1), 3, Some((2, 2))));
+}
+
+#[test]
+fn only_new_entries_are_stored() {
+    let mut fixture = Fixture::new(&[1, 2, 2], 1, 1, &[1, 2, 2, 2, 3]);
+    fixture.step(3, 2);
+    let batch = fixture.replica.copy.ready().batch.expect("a batch");
+    assert_eq!(Vec::from_iter(batch.entries.iter().map(|entry| entry.index)), [4, 5]);
 }
 
 #[test]

@@ -214,6 +214,24 @@ fn only_the_first_rejection_of_a_round_goes_back_in_the_log() {
 }
 
 #[test]
+fn a_follower_behind_the_compacted_log_is_notified() {
+    let mut fixture = Fixture::serving(2, 1);
+    fixture.replica.checkpoint();
+    fixture.replica.copy.step(ReplicaId(2), Message { epoch: 2, round: 0, body: Body::Reject(1) });
+    let bodies = fixture.replica.run().messages.into_iter().map(|(_, message)| message.body);
+    assert_eq!(Vec::from_iter(bodies), [Body::Compacted(3)]);
+}
+
+#[test]
+fn a_confirmed_write_commits_while_later_ones_wait() {
+    let mut fixture = Fixture::serving(2, 1);
+    fixture.write();
+    fixture.write();
+    fixture.confirm(2, 4);
+    assert_eq!(fixture.replica.copy.status().commit, 4);
+}
+
+#[test]
 fn a_handover_stops_writes_for_a_bounded_time_and_is_retried() {
     for (yielding, nodes, retry_ms) in [(false, [2, 1], 10_000), (true, [1, 2], 3_000)] {
         let mut fixture = Fixture::serving(2, 1);

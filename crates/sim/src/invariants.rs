@@ -84,7 +84,7 @@ pub enum Invariant {
     Heals,
     /// A node with a stalled disk, a full disk or a broken link fails over to other nodes within ten seconds.
     ImpairedNodeFailsOver,
-    /// A slow but working disk causes no election.
+    /// No election begins without a fault, or because of a slow but working disk.
     LeadershipIsStable,
     /// A frame that a consumer saw is unchanged, and at the same position, in every later replay of its window.
     FramesStay,
@@ -239,7 +239,7 @@ impl Invariant {
             Self::NoEarlyHistoryExpiry => "a wrong application clock expires no history",
             Self::Heals => "once the faults are over everything converges",
             Self::ImpairedNodeFailsOver => "an impaired node fails over to other nodes within ten seconds",
-            Self::LeadershipIsStable => "a slow but working disk causes no election",
+            Self::LeadershipIsStable => "no election begins without a fault, or because of a slow but working disk",
             Self::FramesStay => "a published frame is unchanged in every later replay of its window",
             Self::IdentityResolves => "a DID leads to an active account, or the status names the remedy",
             Self::AccountsStay => "acknowledged account changes survive restarts",

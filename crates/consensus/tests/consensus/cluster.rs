@@ -20,6 +20,9 @@ struct Node {
 struct Cluster {
     nodes: BTreeMap<u64, Node>,
     isolated: Vec<u64>,
+    /// Appends to this node stay in `delayed`, while its other messages arrive.
+    slow: Option<u64>,
+    delayed: Vec<Message>,
 }
 
 impl Cluster {
@@ -30,7 +33,7 @@ impl Cluster {
             let group = Group::open(NodeId(id), log, GroupOptions::default(), &mut SplitMix::new(id)).expect("valid");
             (id, Node { group, applied: vec![], lost: vec![], reads: vec![], reads_lost: vec![] })
         };
-        Self { nodes: (1..=3).map(open).collect(), isolated: vec![] }
+        Self { nodes: (1..=3).map(open).collect(), isolated: vec![], slow: None, delayed: vec![] }
     }
 
     fn group(&mut self, id: u64) -> &mut Group {
@@ -71,6 +74,9 @@ impl Cluster {
         let (from, to) = (message.from().0, message.to().0);
         if self.isolated.contains(&from) || self.isolated.contains(&to) {
             return;
+        }
+        if self.slow == Some(to) && message.is_append() {
+            return self.delayed.push(message.clone());
         }
         // Through the codec, as on a wire.
         let bytes = message.encode().expect("the message should encode");
@@ -114,6 +120,28 @@ fn three_replicas_elect_replicate_and_apply_the_same_log() {
     cluster.tick_until(|c| c.nodes.values().all(|n| n.applied.len() == 2));
     let logs: Vec<_> = cluster.nodes.values().map(|n| n.applied.clone()).collect();
     assert!(logs.iter().all(|l| *l == logs[0] && l[1].data() == b"a"[..]));
+}
+
+#[test]
+fn a_slow_follower_gets_few_large_entries_at_a_time_and_recovers_lost_ones() {
+    for (is_probed, expected) in [(false, 2), (true, 0)] {
+        let mut cluster = Cluster::new();
+        cluster.tick_until(|c| c.leader().is_some());
+        let leader = cluster.leader().expect("elected");
+        let slow = leader % 3 + 1;
+        cluster.slow = Some(slow);
+        if is_probed {
+            cluster.group(leader).unreachable(NodeId(slow));
+        }
+        for _ in 0..4 {
+            cluster.group(leader).propose(command(&vec![0; 4 << 20])).expect("leads");
+            cluster.settle();
+        }
+        cluster.tick_until(|c| c.delayed.len() > 10);
+        assert_eq!(cluster.delayed.iter().filter(|append| append.has_entries()).count(), expected);
+        cluster.slow = None;
+        cluster.tick_until(|c| c.nodes[&slow].applied.len() == 5);
+    }
 }
 
 #[test]
@@ -251,7 +279,7 @@ fn a_membership_change_is_applied_only_after_its_commit_index_is_durable() {
     let log = RecoveredLog::new(Base::bootstrap(NodeId(1)));
     let group = Group::open(NodeId(1), log, GroupOptions::default(), &mut SplitMix::new(1)).expect("valid");
     let node = Node { group, applied: vec![], lost: vec![], reads: vec![], reads_lost: vec![] };
-    let mut cluster = Cluster { nodes: [(1, node)].into(), isolated: vec![] };
+    let mut cluster = Cluster { nodes: [(1, node)].into(), isolated: vec![], slow: None, delayed: vec![] };
     cluster.tick_until(|c| c.leader().is_some());
     let group = cluster.group(1);
     group.propose_membership(highwater_consensus::MembershipChange::Learner(NodeId(2))).expect("leads");

@@ -40,6 +40,7 @@ pub(crate) use invariants::CheckedUpTo;
 pub use recover::{Recovery, bootstrap};
 pub(crate) use recover::{begin_group, check_no_wal_gap, open_group, replay};
 pub(crate) use salvage::{checkpoint_spools, salvage_spools};
+pub(crate) use status::awaits_snapshot;
 
 use crate::api::{ClockState, GroupState, Unavailable};
 use crate::data_dir::restore_marker::Mark;

@@ -4,7 +4,7 @@ use super::{ShardCore, Slot, Token};
 use crate::api::{GroupState, GroupStatus};
 use highwater_cluster::formation::Sponsor;
 use highwater_cluster::health::Health;
-use highwater_cluster::{ReplicaId, Spool};
+use highwater_cluster::{ReplicaId, ReplicaReport, Spool};
 use highwater_control::View;
 use std::sync::Arc;
 
@@ -96,8 +96,12 @@ impl<T: Token> ShardCore<T> {
     /// How many replicas of a spool count towards a quorum, and how many a write needs or, without a primary, an
     /// election.
     pub(crate) fn spool_quorum(&self, partition: u32, spool: &Spool) -> (usize, usize) {
-        let counts = |id: &&ReplicaId| self.is_working(id.node()) && self.peers().live(**id, partition).is_some();
         let has_primary = self.routes().leaders.contains_key(&partition);
+        let counts = |id: &&ReplicaId| {
+            let live = self.peers().live(**id, partition).filter(|_| self.is_working(id.node()));
+            // One that awaits a snapshot can seal, but cannot confirm a write.
+            live.is_some_and(|copy| !has_primary || !awaits_snapshot(copy))
+        };
         (spool.copies.iter().filter(counts).count(), if has_primary { spool.sync + 1 } else { spool.seals_needed() })
     }
 
@@ -108,4 +112,9 @@ impl<T: Token> ShardCore<T> {
             _ => None,
         }
     }
+}
+
+/// A spool's replica reports nothing as applied while it needs a snapshot. Every log begins at 1.
+pub(crate) fn awaits_snapshot(copy: &ReplicaReport) -> bool {
+    copy.applied == 0
 }

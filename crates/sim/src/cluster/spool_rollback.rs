@@ -221,6 +221,7 @@ impl Sender {
 
 impl Workload for Sender {
     fn act(&mut self, cluster: &mut Cluster) -> Checked {
+        check_copy_count(cluster)?;
         let Some(node) = cluster.leader(PARTITION).filter(|_| self.is_running && cluster.chance(50)) else {
             return Ok(());
         };
@@ -272,6 +273,21 @@ impl Workload for Sender {
         }
         hold(Invariant::LostWritesAreKept, missing.is_empty(), || format!("{missing:?} are gone"))
     }
+}
+
+/// A copy that waits for a snapshot confirms nothing, so the status must not count on it.
+fn check_copy_count(cluster: &mut Cluster) -> Checked {
+    for process in cluster.up.values() {
+        let core = process.threadless.core();
+        let Some(spool) = core.routes().topology.spools.by_number.get(&SPOOL) else { continue };
+        let mut live = spool.copies.iter().filter_map(|id| core.peers().live(*id, PARTITION));
+        if core.routes().leaders.contains_key(&PARTITION) && live.any(|copy| copy.applied == 0) {
+            cluster.trace.count("copy awaits a snapshot");
+            let status = &process.threadless.cluster_status().spools[0];
+            hold(Invariant::StatusIsHonest, status.have_copies < spool.copies.len(), || format!("{status:?}"))?;
+        }
+    }
+    Ok(())
 }
 
 fn served_bodies(cluster: &mut Cluster) -> Checked<BTreeSet<Bytes>> {

@@ -212,6 +212,7 @@ fn older_disk_under_a_spool_loses_no_send() {
         "third node down from the image on",
         "outage without a rollback",
         "lost sends kept",
+        "copy awaits a snapshot",
     ];
     explore(SPOOL_ROLLBACK, &expected);
 }

@@ -75,6 +75,7 @@ impl<T: Token> ShardCore<T> {
                 _ if !self.is_working(node) && !is_here(node) => CopyState::Unreachable,
                 None => CopyState::Rebuilding,
                 Some(copy) if copy.corrupt => CopyState::Corrupt,
+                Some(copy) if crate::shard::awaits_snapshot(copy) => CopyState::Rebuilding,
                 Some(_) => CopyState::Active,
             };
             CopyStatus {

@@ -231,7 +231,8 @@ pub fn set_url(disk: &Arc<dyn Disk>, path: &Path, url: &str, client: ConnectOpti
         || stream.end < meta.stream_end
     {
         let text = format!(
-            "{url} is another stream, or an older copy of this database's; bind a copy of the file to a new stream instead"
+            "{url} is another stream, or an older copy of this database's. If its server was restored from a backup, run \
+             `highwater db rejoin FILE --server URL`; otherwise bind a copy of the file to a new stream instead"
         );
         return Err(RepairError::Refused("other_stream", text));
     }

@@ -51,7 +51,7 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
         println!("the first write claims the stream and fences its owner; until then the file follows the stream");
     } else {
         println!(
-            "it is a plain SQLite file; copy it over the closed database and run `highwater db adopt`, or bind it to a new stream"
+            "it is a plain SQLite file; copy it over the closed database and run `highwater db adopt` (with --force if that is captured), or bind it to a new stream"
         );
     }
     Ok(())

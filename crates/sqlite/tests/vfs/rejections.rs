@@ -121,7 +121,7 @@ fn first_release_exclusive_lock_excludes_other_processes() {
     let engine = exclusive().expect("it is closed");
     let error = fixture.try_open("app.db").expect_err("refused");
     assert_eq!(error.sqlite_error_code(), Some(ErrorCode::DatabaseBusy));
-    assert!(error.to_string().contains(&format!("process {}", std::process::id())), "{error}");
+    assert!(error.to_string().contains("process 1;"), "on a simulated disk the process ID is 1: {error}");
     engine.close();
     let _connection = fixture.open();
     assert_eq!(exclusive().err().map(|error| error.code()), Some("busy"));

@@ -33,7 +33,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_FACTOR: u32 = 4;
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Log bytes after which the mirror is checkpointed. Frames wait meanwhile.
-const CHECKPOINT_BYTES: u64 = 2 << 20;
+const CHECKPOINT_BYTES: u64 = 8 << 20;
 /// A `-wal` with this much that is not checkpointed is reported after [`LARGE_WAL_TICKS`] ticks with commits.
 const LARGE_WAL_BYTES: u64 = 64 << 20;
 const LARGE_WAL_TICKS: u32 = 5;

@@ -88,11 +88,14 @@ impl Capture {
         }
         if self.shared.poll(&mut queue).is_none() || queue.tail.as_ref().is_some_and(Tail::is_replaced) {
             queue.ticket += 1;
-        }
-        if queue.ticket > queue.progress.logged_ticket {
             self.shared.hurry(&mut queue);
+            return queue.ticket;
         }
-        queue.ticket
+        let ticket = queue.ticket;
+        if ticket > queue.progress.logged_ticket {
+            self.shared.log_or_hurry(queue);
+        }
+        ticket
     }
 
     /// Waits until the stream has the ticket's commits. Returns `false` after `timeout` without progress, or if

@@ -6,16 +6,20 @@ use super::index::Index;
 use super::locks::Observation;
 use super::mirror::Mirror;
 use super::source::Source;
+use crate::engine::AppendFailed;
+use crate::guard::lock;
 use crate::wal_format::Chain;
 use std::collections::VecDeque;
 use std::io::{self, PipeWriter};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 
 /// Memory for copied frames. Further ones stay in the `-wal`, which cannot be reset until they are logged.
 const COPIED_BYTES_MAX: u64 = 32 << 20;
 /// The most that is copied at once, since the gate waits meanwhile.
 const SPAN_BYTES_MAX: u64 = 8 << 20;
+/// The most that a connection of the gate logs itself.
+const DIRECT_BYTES_MAX: u64 = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct Shared {
@@ -25,6 +29,8 @@ pub(super) struct Shared {
     /// Wakes the gate.
     pub logged: Condvar,
     pub mirror: OnceLock<Mirror>,
+    /// Held by the thread that writes the mirror: the worker, or a connection of the gate.
+    pub writing: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -42,6 +48,20 @@ pub(super) struct Queue {
     /// The gate has relayed a response while the source did not exist.
     pub responded_without_source: bool,
     pub is_finishing: bool,
+}
+
+/// Spans that one thread has taken to log, and the ticket that they complete.
+pub(super) struct Taken {
+    source: Arc<Source>,
+    spans: VecDeque<Span>,
+    ticket: u64,
+}
+
+impl Queue {
+    pub fn take_spans(&mut self) -> Option<Taken> {
+        let tail = self.tail.as_mut()?;
+        Some(Taken { source: tail.source.clone(), spans: std::mem::take(&mut tail.spans), ticket: self.ticket })
+    }
 }
 
 /// The frames after a comparison.
@@ -160,6 +180,47 @@ impl Shared {
             is_copied,
             is_first_write: false,
         })
+    }
+
+    /// Logs spans, and lets their responses go on. The caller holds `writing`.
+    pub fn log(&self, mirror: &Mirror, Taken { source, spans, ticket }: Taken) -> Result<(), AppendFailed> {
+        if !spans.is_empty() {
+            // Otherwise a power loss could leave the source behind its stream.
+            source.wal.sync_data()?;
+        }
+        for mut span in spans {
+            mirror.log_span(&mut span, &*source.wal)?;
+            if let Some(tail) = &mut lock(&self.queue).tail {
+                tail.logged(&span);
+            }
+        }
+        let mut queue = lock(&self.queue);
+        queue.progress.logged_ticket = ticket;
+        queue.progress.logged_lsn = mirror.engine.last_lsn();
+        drop(queue);
+        self.logged.notify_all();
+        Ok(())
+    }
+
+    /// Logs a few frames on the caller's thread if the worker is idle, which saves two wake-ups. The caller has just
+    /// polled, and found the source in place.
+    pub fn log_or_hurry<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) {
+        let is_small =
+            queue.tail.as_ref().is_some_and(|tail| tail.is_copied() && tail.copied_bytes <= DIRECT_BYTES_MAX);
+        if is_small
+            && let Ok(_writing) = self.writing.try_lock()
+            && let Some(mirror) = self.mirror.get().filter(|mirror| mirror.engine.admit_write().is_ok())
+            && let Some(taken) = queue.take_spans()
+        {
+            drop(queue);
+            let Err(failed) = self.log(mirror, taken) else { return };
+            queue = lock(&self.queue);
+            // Only a comparison can find the frames that were taken.
+            if let Some(tail) = &mut queue.tail {
+                tail.error = Some(io::Error::other(failed.to_string()));
+            }
+        }
+        self.hurry(&mut queue);
     }
 
     pub fn hurry(&self, queue: &mut Queue) {

@@ -109,22 +109,38 @@ impl Worker {
 
     fn capture(&mut self) -> Result<bool> {
         while self.wait() {
-            self.check()?;
-            self.warn_if_missing();
-            let started = Instant::now();
-            if started < self.retry_at || self.is_being_created() {
-                continue;
-            }
-            match self.step(false) {
-                Err(error) if is_temporary(&error) => {
-                    self.check()?;
-                    self.pause(&error);
-                    self.retry_at = Instant::now() + (started.elapsed() * RETRY_FACTOR).clamp(CREATION_POLL, RETRY_MAX);
-                }
-                result => result?,
-            }
+            self.while_writing(Self::work)?;
         }
-        self.finish()
+        self.while_writing(Self::finish)
+    }
+
+    /// Keeps the gate from logging frames during `work`, and after its failure, which may have skipped some.
+    fn while_writing<T>(&mut self, work: fn(&mut Self) -> Result<T>) -> Result<T> {
+        let shared = self.shared.clone();
+        let _writing = shared.writing.lock().expect("no frames were lost in a panic");
+        let result = work(self);
+        if result.is_err() {
+            lock(&shared.queue).tail = None;
+        }
+        result
+    }
+
+    fn work(&mut self) -> Result<()> {
+        self.check()?;
+        self.warn_if_missing();
+        let started = Instant::now();
+        if started < self.retry_at || self.is_being_created() {
+            return Ok(());
+        }
+        match self.step(false) {
+            Err(error) if is_temporary(&error) => {
+                self.check()?;
+                self.pause(&error);
+                self.retry_at = Instant::now() + (started.elapsed() * RETRY_FACTOR).clamp(CREATION_POLL, RETRY_MAX);
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     /// A mistyped path looks like a database that the application has yet to create.
@@ -274,7 +290,7 @@ impl Worker {
             lock_thread::follow(shared, image)?;
         }
         let is_flush = context.flush_request().exists();
-        self.log_queued(mirror, source)?;
+        self.log_queued(mirror)?;
         if is_flush {
             // The requester times out if this fails.
             drop(std::fs::remove_file(context.flush_request()));
@@ -289,36 +305,19 @@ impl Worker {
         Ok(())
     }
 
-    fn log_queued(&self, mirror: &Mirror, source: &Source) -> Result<()> {
+    fn log_queued(&self, mirror: &Mirror) -> Result<()> {
         let failure = |failed: AppendFailed| Mirror::error(&self.context, failed);
         let mut queue = lock(&self.shared.queue);
         self.shared.poll(&mut queue);
-        let ticket = queue.ticket;
-        let Some(tail) = &mut queue.tail else { return Ok(()) };
-        if let Some(error) = tail.error.take() {
+        if let Some(error) = queue.tail.as_mut().and_then(|tail| tail.error.take()) {
             queue.tail = None;
             return Err(failure(error.into()));
         }
-        let spans = std::mem::take(&mut tail.spans);
+        let taken = queue.take_spans();
         drop(queue);
         // After the poll, so that no frame and no ticket belongs to another file.
         self.require_in_place()?;
-        if !spans.is_empty() {
-            // Otherwise a power loss could leave the source behind its stream.
-            source.wal.sync_data().map_err(|error| failure(error.into()))?;
-        }
-        for mut span in spans {
-            mirror.log_span(&mut span, &*source.wal).map_err(failure)?;
-            if let Some(tail) = &mut lock(&self.shared.queue).tail {
-                tail.logged(&span);
-            }
-        }
-        let mut queue = lock(&self.shared.queue);
-        queue.progress.logged_ticket = ticket;
-        queue.progress.logged_lsn = mirror.engine.last_lsn();
-        drop(queue);
-        self.shared.logged.notify_all();
-        Ok(())
+        taken.map_or(Ok(()), |taken| self.shared.log(mirror, taken).map_err(failure))
     }
 
     /// Returns whether connections are excluded, so that the mirror has the last commit.
@@ -331,7 +330,7 @@ impl Worker {
         }
         let Some((mirror, source)) = self.shared.mirror.get().zip(self.source.as_ref()) else { return Ok(false) };
         let is_last = source.try_exclude()?;
-        self.log_queued(mirror, source)?;
+        self.log_queued(mirror)?;
         mirror.engine.sync_log()?;
         Ok(is_last)
     }

@@ -117,6 +117,16 @@ fn a_rejection_names_the_next_position_to_try() {
 }
 
 #[test]
+fn a_tail_beyond_the_inherited_log_needs_a_snapshot_only_if_it_is_applied() {
+    for (applied, needs_snapshot) in [(2, false), (3, true)] {
+        let mut fixture = Fixture::new(&[1, 1, 1], 2, applied, &[1, 1, 3, 3]);
+        fixture.learn(&[(1, 1), (3, 2)]);
+        fixture.append(4, 0);
+        assert_eq!(fixture.fate(), (needs_snapshot, false));
+    }
+}
+
+#[test]
 fn a_conflict_in_applied_entries_needs_a_snapshot() {
     let mut fixture = Fixture::new(&[1, 1, 1], 2, 3, &[1, 1, 2, 2, 3]);
     fixture.learn(&[(1, 1), (2, 2), (3, 4)]);

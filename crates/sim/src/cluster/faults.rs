@@ -279,6 +279,13 @@ pub(super) fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checke
 pub(super) fn unhealthy(cluster: &Cluster) -> Option<String> {
     let problem = cluster.up.iter().find_map(|(node, process)| {
         let core = process.threadless.core();
+        // After a quick restart, the last report of the old process still looks healthy until it expires.
+        for (other, peer) in core.peers().up() {
+            let own_view = cluster.up.get(&other).and_then(|process| process.threadless.core().peers().get(other));
+            if own_view.is_some_and(|current| current.process != peer.process) {
+                return Some(format!("node {node} has not noticed that node {other} restarted"));
+            }
+        }
         let topology = &core.routes().topology;
         let spools = &topology.spools;
         if let Some((_, spool)) = spools.active().find(|(number, _)| topology.is_growing(*number, topology.replicas()))

@@ -1,5 +1,6 @@
 //! Frames and their fragments on a connection (`docs/formats/peer.md`).
 
+use crate::compression::Decompressor;
 use bytes::{Buf as _, Bytes, BytesMut};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -8,7 +9,7 @@ use std::io;
 /// Bytes of one frame: twice the largest request.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// The protocol version that added fragments.
+/// The protocol version that added fragments and compressed frames.
 pub(crate) const FRAGMENTS_VERSION: u16 = 8;
 
 /// Bytes of a frame in one fragment. They take 7 ms at 20 Mbit/s.
@@ -20,11 +21,19 @@ pub(crate) const INCOMPLETE_BYTES_MAX: usize = 4 * FRAME_BYTES_MAX;
 /// Set in the length of a fragment.
 const FRAGMENT_FLAG: u32 = 1 << 31;
 
+/// Set in the length of a compressed frame.
+const COMPRESSED_FLAG: u32 = 1 << 30;
+
 /// A fragment's flow, and the length of its frame.
 const FRAGMENT_HEADER_BYTES: usize = 12;
 
 pub(crate) fn write_length(out: &mut Vec<u8>, length: usize) {
     out.extend_from_slice(&(length as u32).to_le_bytes());
+}
+
+pub(crate) fn write_compressed(out: &mut Vec<u8>, compressed: &[u8]) {
+    out.extend_from_slice(&(COMPRESSED_FLAG | compressed.len() as u32).to_le_bytes());
+    out.extend_from_slice(compressed);
 }
 
 pub(crate) fn write_fragment(out: &mut Vec<u8>, flow: u64, frame_length: usize, fragment: &[u8]) {
@@ -45,6 +54,7 @@ pub struct FrameReader {
     buffer: BytesMut,
     incomplete: BTreeMap<u64, Incomplete>,
     incomplete_bytes: usize,
+    decompressor: Option<Decompressor>,
     /// How many fragments have arrived.
     pub(crate) fragments: u64,
 }
@@ -62,7 +72,7 @@ impl FrameReader {
         let mut frames = Vec::new();
         while let Some(header) = self.buffer.first_chunk() {
             let header = u32::from_le_bytes(*header);
-            let length = (header & !FRAGMENT_FLAG) as usize;
+            let length = (header & !(FRAGMENT_FLAG | COMPRESSED_FLAG)) as usize;
             if length > FRAME_BYTES_MAX {
                 return Err(io::Error::other(format!("a frame of {length} bytes exceeds the limit")));
             }
@@ -73,6 +83,8 @@ impl FrameReader {
             let body = self.buffer.split_to(length).freeze();
             if header & FRAGMENT_FLAG != 0 {
                 frames.extend(self.add_fragment(body)?);
+            } else if header & COMPRESSED_FLAG != 0 {
+                frames.push(self.decompressor.get_or_insert_with(Decompressor::new).decompress(&body)?);
             } else if length > 0 {
                 // An empty frame is a keepalive.
                 frames.push(body);

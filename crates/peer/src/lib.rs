@@ -12,6 +12,7 @@
 //! - `identity`: this node's greeting and certificates
 //! - `tls`: certificates derived from the cluster secret
 //! - `framing`: frames and their fragments
+//! - `compression`: shortens frames that repeat earlier ones
 //! - `send_queue`: a bounded buffer in which small frames pass large ones
 //! - `outbound`: a reconnecting sender
 //! - `inbound`: the receiver of one connection
@@ -25,6 +26,7 @@
 //! What the frames contain.
 
 pub mod address;
+mod compression;
 pub mod formation;
 mod framing;
 pub mod generation;

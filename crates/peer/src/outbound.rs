@@ -291,10 +291,11 @@ impl Link {
                     state = self.write(state, true);
                     continue;
                 }
+                let sent_before = state.queue.totals.accepted_bytes;
                 let (guard, wait) =
                     self.wake.wait_timeout(state, KEEPALIVE_INTERVAL).unwrap_or_else(PoisonError::into_inner);
                 state = guard;
-                if wait.timed_out() {
+                if wait.timed_out() && state.queue.totals.accepted_bytes == sent_before {
                     state.queue.push_urgent(Bytes::new());
                 }
             }

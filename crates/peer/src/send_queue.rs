@@ -3,8 +3,10 @@
 //! *Urgent* frames go first. Every other frame belongs to a *flow*, such as one partition's log or one call. A flow's
 //! frames keep their order, and the flows take turns, one fragment each.
 
+use crate::compression::{Compressor, PLAIN_BYTES_MAX};
 use crate::framing::{
-    FRAGMENT_BYTES, FRAGMENTS_VERSION, FRAME_BYTES_MAX, INCOMPLETE_BYTES_MAX, write_fragment, write_length,
+    FRAGMENT_BYTES, FRAGMENTS_VERSION, FRAME_BYTES_MAX, INCOMPLETE_BYTES_MAX, write_compressed, write_fragment,
+    write_length,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -36,10 +38,16 @@ struct Flow {
     offset: usize,
 }
 
+struct Urgent {
+    frame: Bytes,
+    is_repetitive: bool,
+}
+
 /// The frames that wait for one connection.
 #[derive(Default)]
 pub struct SendQueue {
-    urgent: VecDeque<Bytes>,
+    urgent: VecDeque<Urgent>,
+    compressor: Option<Compressor>,
     urgent_bytes: usize,
     flows: BTreeMap<u64, Flow>,
     /// Each flow once, the next one first.
@@ -78,11 +86,22 @@ impl SendQueue {
 
     /// Queues a frame that passes all flows. `false` means that it will never be sent.
     pub fn push_urgent(&mut self, frame: Bytes) -> bool {
+        self.add_urgent(frame, false)
+    }
+
+    /// As [`Self::push_urgent`], for a frame that mostly repeats earlier ones. It is compressed, so it must hold no
+    /// secret.
+    pub fn push_repetitive(&mut self, frame: Bytes) -> bool {
+        let is_repetitive = (1..=PLAIN_BYTES_MAX).contains(&frame.len());
+        self.add_urgent(frame, is_repetitive)
+    }
+
+    fn add_urgent(&mut self, frame: Bytes, is_repetitive: bool) -> bool {
         if !self.admit(&frame, self.urgent_bytes < FLOW_BYTES_MAX) {
             return false;
         }
         self.urgent_bytes += frame.len();
-        self.urgent.push_back(frame);
+        self.urgent.push_back(Urgent { frame, is_repetitive });
         true
     }
 
@@ -121,9 +140,13 @@ impl SendQueue {
         let mut flow_bytes = 0;
         loop {
             if !self.is_inside_frame {
-                for frame in self.urgent.drain(..) {
-                    write_length(out, frame.len());
-                    out.extend_from_slice(&frame);
+                for Urgent { frame, is_repetitive } in self.urgent.drain(..) {
+                    if is_repetitive && version >= FRAGMENTS_VERSION {
+                        write_compressed(out, &self.compressor.get_or_insert_with(Compressor::new).compress(&frame));
+                    } else {
+                        write_length(out, frame.len());
+                        out.extend_from_slice(&frame);
+                    }
                 }
                 self.urgent_bytes = 0;
             }
@@ -225,6 +248,33 @@ mod tests {
             queue.push_urgent("heartbeat".into()) && queue.push(9, "write".into()) && queue.push(0, "later".into())
         );
         assert_eq!(transfer(&mut queue, &mut reader, 8), ["heartbeat", "write"]);
+    }
+
+    #[test]
+    fn repetitive_frames_shrink_only_for_a_peer_that_can_read_them() {
+        let mut random = SplitMix::new(1);
+        let mut report = Vec::from_iter((0..2_000).map(|_| random.next_u64() as u8));
+        for (version, expected) in [(7, 2_004..2_005), (8, 1..100)] {
+            let (mut queue, mut reader, mut sent) = (SendQueue::default(), FrameReader::default(), 0);
+            for clock in 0..1_000 {
+                report[9] = clock as u8;
+                let mut chunk = Vec::new();
+                assert!(queue.push_repetitive(report.clone().into()));
+                queue.take_chunk(version, &mut chunk);
+                sent += chunk.len();
+                reader.extend(&chunk);
+                assert!(reader.take_frames().expect("valid frames") == [&report]);
+            }
+            assert!(expected.contains(&(sent / 1_000)), "version {version}: {sent}");
+        }
+    }
+
+    #[test]
+    fn compressed_frames_keep_their_meaning() {
+        // A zstd header and a raw block, a plain frame, and a run-length block of the same stream.
+        let mut reader = FrameReader::default();
+        reader.extend(b"\x0b\0\0\x40\x28\xb5\x2f\xfd\0\x40\x10\0\0hi\x01\0\0\0-\x04\0\0\x40\x1a\0\0x");
+        assert_eq!(reader.take_frames().expect("valid frames"), ["hi", "-", "xxx"]);
     }
 
     #[test]

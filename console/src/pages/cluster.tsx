@@ -11,7 +11,7 @@ interface Loss {
 }
 
 interface Cluster {
-  nodes: { id: number; url: string; peer_address: string; witness: boolean; state: string; up: boolean; error: string | null; if_lost: Loss[] }[];
+  nodes: { id: number; url: string; peer_address: string; witness: boolean; state: string; up: boolean; unheard: number[]; error: string | null; if_lost: Loss[] }[];
   groups: Group[];
   control: Group;
   clustered: boolean;
@@ -27,10 +27,11 @@ export function Nodes(): VNode {
       const replicas = groups.flatMap((group) => group.replicas).filter((replica) => replica.node === node.id);
       const lag = [...groups, control, ...(pds ? [pds] : [])].flatMap((group) => group.replicas).reduce((sum, replica) => sum + (replica.node === node.id ? replica.lag : 0), 0);
       const pdsRole = pds?.leader === node.id ? "leader" : pds?.replicas.some((replica) => replica.node === node.id) ? "replica" : "none";
+      const isHeard = nodes.some((other) => other.up && !other.unheard.includes(node.id));
       const risks = node.if_lost.map(({ effect, scope, message }): Verdict => [effect === "data_lost" || !scope.startsWith("spool ") ? "bad" : "warn", message]);
       return [
         `${node.id}${node.witness ? " (witness)" : ""}`,
-        <Badge tone={node.up ? "good" : "bad"}>{node.up ? node.state : "down"}</Badge>,
+        <Badge tone={node.up ? "good" : "bad"}>{node.up ? node.state : isHeard ? "link down" : "down"}</Badge>,
         node.url || node.peer_address || location.host,
         `${replicas.length}, leads ${groups.filter((group) => group.leader === node.id).length}`,
         ...(pds ? [pdsRole] : []),

@@ -48,6 +48,7 @@ pub fn peer_packet(data: &[u8]) {
     round_trip::<highwater_node::formation::Admission>(data);
     round_trip::<highwater_cluster::formation::Presence>(data);
     round_trip::<Message>(data);
+    round_trip::<highwater_node::shard::StagingMessage>(data);
     for (_, message) in round_trip::<Packet>(data).iter().flat_map(Packet::messages) {
         round_trip::<Message>(message);
     }

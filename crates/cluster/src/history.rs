@@ -85,9 +85,10 @@ impl History {
     }
 
     /// The term of an applied entry, unless that is older than the oldest point.
-    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
-        let next = self.points.iter().chain([&self.last]).find(|point| point.index >= index)?;
-        (self.points.front()?.index <= index).then_some(next.term)
+    #[must_use]
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        let next = self.points.get(self.points.partition_point(|point| point.index < index)).unwrap_or(&self.last);
+        (self.points.front()?.index..=next.index).contains(&index).then_some(next.term)
     }
 
     /// The points that other replicas check, in order.

@@ -13,8 +13,9 @@ pub const LEASE_MS: u64 = 3_000;
 /// What the control leader adds for clocks that run at different rates.
 pub const DRIFT_MS: u64 = 200;
 
-/// Milliseconds between two rounds of renewals.
-const ROUND_MS: u64 = 300;
+/// Milliseconds between two rounds of renewals. Just below the interval of reports, so that an idle leader sends each
+/// round with its report.
+const ROUND_MS: u64 = 290;
 
 /// When the lease of `process` ends, or 0 if it has none. A grant counts only once its control entry is applied.
 #[must_use]

@@ -6,7 +6,7 @@
 use crate::health::Health;
 use crate::history::Point;
 use highwater_base::codec::DecodeError;
-use highwater_base::wire;
+use highwater_base::{Millis, wire};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -143,6 +143,20 @@ pub struct NodeReportV3 {
 }
 
 impl NodeReport {
+    /// Whether it differs from an earlier report only in its clocks and lease renewals.
+    #[must_use]
+    pub fn repeats(&self, earlier: &Self) -> bool {
+        let timeless = |report: &Self| {
+            let health = report.v3.health.clone()?;
+            let health = Health { system_time: Millis(0), time: health.time.and(Some(Millis(0))), ..health };
+            Some((health, report.v3.version, report.yielding, report.last_revocation, report.grants.index))
+        };
+        self.replicas == earlier.replicas
+            && self.peer_address == earlier.peer_address
+            && self.rolled_back == earlier.rolled_back
+            && timeless(self) == timeless(earlier)
+    }
+
     /// Encodes the fields of version 3, which the report's own encoding omits, after `prefix`.
     #[must_use]
     pub fn encode_v3(&self, prefix: &[u8]) -> Vec<u8> {

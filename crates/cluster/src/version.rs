@@ -21,7 +21,7 @@ pub const V6: u16 = 6;
 /// Adds ownership checks on streams and queues, and version 4 of queue records.
 pub const V7: u16 = 7;
 
-/// Adds fragments of frames.
+/// Adds fragments, compressed frames and staged payloads.
 pub const V8: u16 = 8;
 
 /// The newest version that this release supports.

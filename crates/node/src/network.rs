@@ -16,12 +16,16 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 pub(crate) const REQUEST: u8 = 1;
 pub(crate) const RESPONSE: u8 = 2;
 pub(crate) const CANCEL: u8 = 3;
+
+/// How long a checkpoint stays pinned for a node that lost its connection while copying it.
+pub(crate) const EXPORT_RESUME_WAIT: Duration = Duration::from_secs(60);
 
 /// A node and a call ID.
 pub(crate) type CallId = (u64, u64);
@@ -47,7 +51,13 @@ pub(crate) struct Calls {
     /// Calls that it serves.
     pub serving: BTreeMap<CallId, AbortHandle>,
     /// Checkpoints that other nodes are copying.
-    pub exports: BTreeMap<CallId, Arc<Pin>>,
+    pub exports: BTreeMap<CallId, Exported>,
+}
+
+pub(crate) struct Exported {
+    pub pin: Arc<Pin>,
+    /// How often it was read.
+    pub reads: u64,
 }
 
 pub(crate) struct Network {
@@ -164,6 +174,39 @@ impl Network {
         for (call, _) in failed {
             self.cancel(call);
         }
+    }
+
+    /// Ends the calls of a node whose connection closed. Its exports end only if it does not go on reading them.
+    pub fn suspend_served(self: &Arc<Self>, node: u64) {
+        let ids = (node, 0)..=(node, u64::MAX);
+        let mut calls = self.calls();
+        let tasks: Vec<_> = calls.serving.extract_if(ids.clone(), |_, _| true).collect();
+        let exports = Vec::from_iter(calls.exports.range(ids).map(|(call, export)| (*call, export.reads)));
+        drop(calls);
+        for (_, task) in tasks {
+            task.abort();
+        }
+        for (call, mut reads) in exports {
+            let network = Arc::clone(self);
+            self.runtime.spawn(async move {
+                // The cancellation may have been lost, so the export is watched until it ends.
+                loop {
+                    tokio::time::sleep(EXPORT_RESUME_WAIT).await;
+                    let latest = network.calls().exports.get(&call).map_or(reads, |export| export.reads);
+                    if std::mem::replace(&mut reads, latest) == latest {
+                        return network.end_served(call..=call);
+                    }
+                }
+            });
+        }
+    }
+
+    /// The checkpoint of an export, for one read.
+    pub fn read_export(&self, call: CallId) -> Option<Arc<Pin>> {
+        let mut calls = self.calls();
+        let export = calls.exports.get_mut(&call)?;
+        export.reads += 1;
+        Some(Arc::clone(&export.pin))
     }
 
     /// Ends the calls and exports that this node serves and whose IDs are in `ended`.

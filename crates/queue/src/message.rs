@@ -200,6 +200,12 @@ impl Message {
 }
 
 impl Batch {
+    /// The encoded contents. The batch's record ends with them.
+    #[must_use]
+    pub fn payload(&self) -> &[u8] {
+        &self.payload
+    }
+
     /// Checks and encodes messages.
     /// # Errors
     /// `Invalid` for their number, `Item`, or `TooLarge`.

@@ -214,7 +214,12 @@ impl SpoolCopy {
 
     /// Lets a tenth of a second pass.
     pub fn tick(&mut self) {
-        self.ticks += 1;
+        self.tick_in_phase(self.ticks + 1);
+    }
+
+    /// As [`Self::tick`]. Replicas that are given the same count send their heartbeats together.
+    pub fn tick_in_phase(&mut self, ticks: u64) {
+        self.ticks = ticks;
         if self.ticks.is_multiple_of(HEARTBEAT_TICKS)
             && let Some(primary) = &mut self.primary
         {

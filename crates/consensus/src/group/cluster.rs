@@ -60,6 +60,17 @@ impl Group {
         }
     }
 
+    /// As [`Self::tick`]. Groups that are given the same count send their heartbeats together: a new leader skips
+    /// ticks until it is in phase.
+    pub fn tick_in_phase(&mut self, ticks: u64) {
+        let raft = &self.raw.raft;
+        let interval = raft.heartbeat_timeout() as u64;
+        let is_in_phase = (raft.heartbeat_elapsed() as u64 + 1) % interval == ticks % interval;
+        if is_in_phase || self.leader_term.is_none() {
+            self.tick();
+        }
+    }
+
     /// Lets followers learn the commit index from the next append or heartbeat, which halves the messages per write.
     pub fn piggyback_commits(&mut self) {
         self.raw.skip_bcast_commit(true);

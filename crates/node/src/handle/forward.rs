@@ -1,17 +1,16 @@
 //! Forwards a request to the node that leads its partition, and retries only when the request is idempotent or was
-//! certainly not executed. Also reads checkpoints from other nodes.
+//! certainly not executed.
 
 use super::Handle;
 use crate::api::usage::Spent;
 use crate::api::{ReadRequest, Unavailable};
 use crate::data_dir::rotation::RotationStep;
-use crate::network::{CallError, CallId, Encode, Network};
-use crate::shard::{Export, Proposal, Routes, ShardCore, SnapshotQuery};
+use crate::network::{CallError, Encode, Network};
+use crate::shard::{Proposal, Routes, ShardCore, SnapshotQuery};
 use crate::threads::Reply;
 use bytes::Bytes;
 use highwater_base::{Incarnation, wire};
 use highwater_cluster::Change;
-use highwater_cluster::version::V3;
 use highwater_queue::format::{Version1, Version4};
 use highwater_stream::tail::Position;
 use highwater_stream::{ProducerKey, SnapshotHead};
@@ -239,75 +238,10 @@ impl Handle {
     pub(crate) async fn await_control(&self, index: u64) {
         drop(self.shared.routes.subscribe().wait_for(|routes| routes.control_applied >= index).await);
     }
-
-    /// A checkpoint that holds every acknowledged write of a partition, from its leader.
-    pub(crate) async fn export(&self, partition: u32) -> Result<Box<dyn Export>, Unavailable> {
-        let local = || async move { Ok(Box::new(self.pin(partition).await?) as Box<dyn Export>) };
-        if self.forwarding().is_none() && !self.id_of(partition).is_spool() {
-            return local().await;
-        }
-        let remote = |node| async move {
-            RemoteExport::open(self.forwarding().cloned().ok_or(CallError::NotSent)?, node, partition, true).await
-        };
-        self.at_leader(partition, Retry { idempotent: true, ..Retry::SNAPSHOT }, remote, local).await
-    }
 }
 
 fn control_applied(core: &ShardCore<Reply>) -> u64 {
     core.control_status().applied
-}
-
-/// A checkpoint that another node has pinned.
-pub(crate) struct RemoteExport {
-    network: Arc<Network>,
-    call: CallId,
-    partition: u32,
-    files: Vec<(String, u64)>,
-}
-
-impl RemoteExport {
-    async fn open(
-        network: Arc<Network>,
-        node: u64,
-        partition: u32,
-        backup: bool,
-    ) -> Result<Result<Box<dyn Export>, Unavailable>, CallError> {
-        let opened = network.call(node, &Request::Export { partition, backup }).await?;
-        Ok(opened.map(|(id, files)| Box::new(Self { network, call: (node, id), partition, files }) as _))
-    }
-
-    /// Opens a snapshot for a replica. Blocks.
-    pub fn fetch(network: &Arc<Network>, node: u64, partition: u32) -> io::Result<Box<dyn Export>> {
-        block_on(network, node, Self::open(Arc::clone(network), node, partition, false))
-    }
-}
-
-impl Export for RemoteExport {
-    fn list(&self) -> Vec<(String, u64)> {
-        self.files.clone()
-    }
-
-    fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes> {
-        let (network, (node, call)) = (Arc::clone(&self.network), self.call);
-        let request = Request::ReadExport { call, name: name.to_owned(), offset, length };
-        block_on(&self.network, node, async move { network.call(node, &request).await }).map(|Chunk(bytes)| bytes)
-    }
-
-    fn report_corrupt(&self) {
-        let network = Arc::clone(&self.network);
-        let node = self.call.0;
-        let request = Request::Verify(self.partition);
-        if network.transport.version(node) >= Some(V3) {
-            // The result is not needed: the next attempt goes to whichever replica leads then.
-            drop(block_on::<bool>(&self.network, node, async move { network.call(node, &request).await }));
-        }
-    }
-}
-
-impl Drop for RemoteExport {
-    fn drop(&mut self) {
-        self.network.cancel(self.call);
-    }
 }
 
 pub(crate) fn block_on<R: Send + 'static>(

@@ -2,6 +2,7 @@
 
 mod chunks;
 pub mod cluster;
+mod export;
 pub(crate) mod fork;
 pub(crate) mod forward;
 mod inherited;
@@ -17,6 +18,7 @@ pub use crate::threads::Admission;
 
 use crate::api::route::group_of;
 use crate::api::{ControlAnswer, Identity, Status, Unavailable, WriteAnswer};
+use crate::read_budget::ReadBudget;
 use crate::shard::request::{self, Call};
 use crate::shard::{Answer, Input, Proposal, ShardCore};
 use crate::threads::{Reply, Shard, ShardMessage, Shared, post_batched};
@@ -29,6 +31,9 @@ use highwater_stream::{Head, Operation, ProducerKey, StreamRejection};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, mpsc};
 use tokio::sync::{oneshot, watch};
+
+/// Bodies up to this size may slightly exceed the budget for all bodies.
+const SMALL_BODY_BYTES: u64 = 64 << 10;
 
 /// A cheap, cloneable handle to a node. After the node has stopped, requests fail with `GroupRestarting`.
 #[derive(Clone)]
@@ -219,10 +224,20 @@ impl Handle {
         }
         let held = shared.ingress_bytes.fetch_add(bytes, Ordering::Relaxed);
         let admission = Admission { shared: Arc::clone(shared), bytes };
-        if held.saturating_add(bytes) > shared.ingress_bytes_max {
+        // Large bodies can hold the whole budget for as long as a slow link takes.
+        let reserve = if bytes <= SMALL_BODY_BYTES { shared.ingress_bytes_max / 16 } else { 0 };
+        if held.saturating_add(bytes) > shared.ingress_bytes_max.saturating_add(reserve) {
             return Err(Unavailable::IngressBodyBytesLimit);
         }
         Ok(admission)
+    }
+
+    /// The budget from which a large body should reserve its remaining bytes before it is read further, if memory is
+    /// getting short. Bodies then finish in turn, where they would otherwise all grow until they are rejected.
+    #[must_use]
+    pub fn upload_turns(&self) -> Option<&ReadBudget> {
+        let shared = &self.shared;
+        (shared.ingress_bytes.load(Ordering::Relaxed) > shared.ingress_bytes_max / 4).then_some(&shared.upload_turns)
     }
 
     /// Commits and applies a write, timestamped with the node's clock.

@@ -317,6 +317,12 @@ impl Link {
         }
     }
 
+    /// Watches the routes, which change with any leadership. `None` unless this is a production node.
+    #[must_use]
+    pub fn watch_routes(&self) -> Option<tokio::sync::watch::Receiver<Arc<crate::shard::Routes>>> {
+        Some(self.handle()?.shared.routes.subscribe())
+    }
+
     /// The node that leads the PDS, as far as this one knows.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {

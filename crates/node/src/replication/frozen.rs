@@ -35,7 +35,7 @@ impl Replication for Frozen {
         Ok(())
     }
 
-    fn tick(&mut self) {}
+    fn tick(&mut self, _: u64) {}
 
     fn reconcile(&mut self, _: &ClusterView<'_>) {}
 

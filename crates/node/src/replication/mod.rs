@@ -4,6 +4,7 @@
 pub(crate) mod frozen;
 pub(crate) mod primary_copy;
 pub(crate) mod raft;
+pub(crate) mod staging;
 
 use crate::api::Durability;
 use bytes::Bytes;
@@ -43,6 +44,7 @@ pub(crate) struct Outgoing {
     pub to: ReplicaId,
     pub message: Vec<u8>,
     pub is_append: bool,
+    pub has_entries: bool,
 }
 
 /// This replica has lost entries that it had acknowledged to the leader.
@@ -56,7 +58,8 @@ pub(crate) trait Replication: Send {
     fn read_index(&mut self, context: u64) -> bool;
     /// Takes a message. Without `has_space`, entries are dropped, and the leader sends them again.
     fn step(&mut self, from: ReplicaId, message: Bytes, has_space: bool) -> Result<(), RolledBack>;
-    fn tick(&mut self);
+    /// `node_ticks` is the same for all partitions of a node, so that their heartbeats share a packet.
+    fn tick(&mut self, node_ticks: u64);
     /// The connection to a node closed.
     fn unreachable(&mut self, _node: u64) {}
     /// Sets the monotonic time, at the start of every event-loop iteration.

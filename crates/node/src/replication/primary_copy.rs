@@ -53,6 +53,7 @@ impl Replication for PrimaryCopy {
             to,
             message: wire::encode_exact(&message),
             is_append: message.is_append(),
+            has_entries: message.has_entries(),
         };
         self.copy.take_messages().into_iter().map(encode).collect()
     }
@@ -90,8 +91,8 @@ impl Replication for PrimaryCopy {
         self.copy.set_time(now);
     }
 
-    fn tick(&mut self) {
-        self.copy.tick();
+    fn tick(&mut self, node_ticks: u64) {
+        self.copy.tick_in_phase(node_ticks);
     }
 
     fn has_ready(&self) -> bool {

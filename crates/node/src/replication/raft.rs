@@ -95,11 +95,11 @@ impl Replication for Raft {
         Ok(())
     }
 
-    fn tick(&mut self) {
+    fn tick(&mut self, node_ticks: u64) {
         self.ticks += 1;
         self.caught_up_index = self.commit_at_tick;
         self.commit_at_tick = self.group.status().commit;
-        self.group.tick();
+        self.group.tick_in_phase(node_ticks);
         self.hand_over();
     }
 
@@ -156,7 +156,12 @@ impl Replication for Raft {
 
     fn take_messages(&mut self) -> Vec<Outgoing> {
         let encode = |message: Message| {
-            Some(Outgoing { to: ReplicaId(message.to().0), message: message.encode()?, is_append: message.is_append() })
+            Some(Outgoing {
+                to: ReplicaId(message.to().0),
+                message: message.encode()?,
+                is_append: message.is_append(),
+                has_entries: message.has_entries(),
+            })
         };
         self.outbox.drain(..).filter_map(encode).collect()
     }

@@ -54,6 +54,9 @@ pub struct Packet {
     pub(crate) process: u64,
     pub(crate) report: Option<Box<NodeReport>>,
     pub(crate) messages: Vec<Envelope>,
+    /// On the sender: the node is not writing, so the packet probably resembles earlier ones.
+    #[serde(skip)]
+    pub(crate) is_routine: bool,
 }
 
 impl Packet {
@@ -73,25 +76,28 @@ impl Packet {
 
     /// Queues it for a peer of this protocol version, and returns whether all of it fit.
     ///
-    /// Appends that would delay the rest become packets of their own, in their partition's flow.
+    /// Messages that would delay the rest become packets of their own, in their flows.
     pub fn enqueue(mut self, queue: &mut SendQueue, version: u16) -> bool {
         let mut urgent_bytes = 0;
-        let mut deferred: Vec<Envelope> = Vec::new();
+        let mut deferred: Vec<(u64, Envelope)> = Vec::new();
         self.messages.retain(|envelope| {
             let bytes = urgent_bytes + envelope.message.len();
-            let follows_deferred = deferred.iter().any(|earlier| earlier.partition == envelope.partition);
-            if envelope.is_append && (follows_deferred || !queue.may_hurry(envelope.partition.into(), bytes)) {
-                deferred.push(envelope.clone());
+            if let Some(flow) = envelope.flow
+                && (deferred.iter().any(|(earlier, _)| *earlier == flow) || !queue.may_hurry(flow, bytes))
+            {
+                deferred.push((flow, envelope.clone()));
                 return false;
             }
             urgent_bytes = bytes;
             true
         });
         let is_empty = self.report.is_none() && self.messages.is_empty();
-        let mut is_queued = is_empty || queue.push_urgent(self.encode(|| Some(version)).into());
-        for envelope in deferred {
-            let flow = envelope.partition.into();
-            let packet = Self { process: self.process, report: None, messages: vec![envelope] };
+        // The compressed size of users' data would tell an observer about its contents.
+        let compresses = self.is_routine && self.messages.iter().all(|envelope| !envelope.has_data);
+        let push = if compresses { SendQueue::push_repetitive } else { SendQueue::push_urgent };
+        let mut is_queued = is_empty || push(queue, self.encode(|| Some(version)).into());
+        for (flow, envelope) in deferred {
+            let packet = Self { process: self.process, report: None, messages: vec![envelope], is_routine: false };
             is_queued &= queue.push(flow, packet.encode(|| Some(version)).into());
         }
         is_queued
@@ -124,9 +130,12 @@ pub(crate) struct Envelope {
     pub to: ReplicaId,
     #[serde(with = "wire::bytes")]
     pub message: Bytes,
-    /// On the sender: it must not overtake its partition's earlier appends.
+    /// On the sender: it must not overtake the earlier messages of this flow, such as its partition's appends.
     #[serde(skip)]
-    pub is_append: bool,
+    pub flow: Option<u64>,
+    /// On the sender: it may hold users' data.
+    #[serde(skip)]
+    pub has_data: bool,
 }
 
 /// Where requests go, as this node sees it.

@@ -224,6 +224,19 @@ impl Journal {
         self.unapplied.front().map_or(self.durable, |stored| stored.position)
     }
 
+    /// Also retains these entries, which end just before those retained, as far as the history confirms their terms.
+    pub fn retain_earlier(&self, entries: &[(u64, Stored)]) {
+        let mut window = self.retained.window();
+        for (term, stored) in entries.iter().rev() {
+            let (index, expected_term) = window.base;
+            let Some(previous_term) = self.history.term_at(index - 1).filter(|_| *term == expected_term) else {
+                return;
+            };
+            window.entries.push_front((*term, *stored));
+            window.base = (index - 1, previous_term);
+        }
+    }
+
     /// Stops retaining the entries up to an index, and those in older segments.
     pub fn trim(&self, through: u64, segment_min: u64) {
         self.retained.window().trim(through, segment_min);

@@ -5,6 +5,7 @@
 
 pub(crate) mod answer;
 pub(crate) mod checkpoint;
+mod earlier;
 pub(crate) mod error;
 mod fetch;
 pub(crate) mod input;

@@ -1,6 +1,7 @@
 //! Opens a partition's checkpoint and replays its WAL frames.
 
 use super::checkpoint::CheckpointState;
+use super::earlier::EarlierFrames;
 use super::error::PartitionError;
 use super::journal::{FRAME_BASE, FRAME_ENTRY, FRAME_HARD_STATE, FRAME_INDEX, Journal, Stored};
 use super::meta::Meta;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use highwater_base::NodeId;
 use highwater_base::codec::Reader;
 use highwater_cluster::{Lineage, PartitionId, ReplicaId};
-use highwater_consensus::{Base, ConfState, Entry, EntryKind, HardState, RecoveredLog};
+use highwater_consensus::{Archive as _, Base, ConfState, Entry, EntryKind, HardState, RecoveredLog};
 use highwater_store::{GenerationId, Opening, Store};
 use highwater_wal::{Location, LogReader, ReplayedFrame};
 use std::any::Any;
@@ -80,6 +81,7 @@ pub(crate) struct Replay {
     stores_history: bool,
     /// An entry's position minus its index, wrapping.
     offset: u64,
+    earlier: EarlierFrames,
 }
 
 impl Opener {
@@ -139,6 +141,7 @@ impl Opener {
             begun,
             start: position,
             offset: position.wrapping_sub(base.index + 1),
+            earlier: EarlierFrames::default(),
             log: RecoveredLog::new(base),
         };
         if adopted {
@@ -151,6 +154,9 @@ impl Opener {
 impl Replay {
     /// Takes the next frame, in the order of the WAL.
     pub fn take(&mut self, frame: ReplayedFrame) -> Result<(), PartitionError> {
+        if self.journal.retains && frame.position <= self.start {
+            self.earlier.add(&frame);
+        }
         let ReplayedFrame { kind, position, location, payload, .. } = frame;
         let corrupt = |source| PartitionError::CorruptFrame { position, source };
         self.checkpoint.logged(location);
@@ -187,6 +193,12 @@ impl Replay {
             other => return Err(PartitionError::UnknownFrame(other)),
         }
         Ok(())
+    }
+
+    /// Keeps the entries that precede the checkpoint for lagging replicas. Call it after the last frame.
+    pub fn retain_earlier_entries(&mut self) {
+        let (last_index, _) = self.journal.retained.base();
+        self.journal.retain_earlier(&std::mem::take(&mut self.earlier).into_entries(self.start, last_index));
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<(), PartitionError> {

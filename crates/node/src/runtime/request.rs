@@ -2,7 +2,7 @@
 
 use super::answer::{Answer, ReadLocated};
 use super::proposal::{Proposal, WriteTarget};
-use crate::api::pds::{PdsRequest, Session};
+use crate::api::pds::{PdsRequest, Session, Space};
 use crate::api::queue::QueueLocated;
 use crate::api::route::group_of;
 use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuery};
@@ -167,6 +167,23 @@ impl Request {
             Self::Query(_) | Self::Locate { .. } | Self::ControlIndex {} => false,
             Self::ConfirmLeader { .. } | Self::Pin { .. } | Self::Export { .. } => false,
         }
+    }
+
+    /// The bytes with which its log entry is expected to end.
+    pub(crate) fn payload(&self) -> &[u8] {
+        /// Covers the entry's header and the command's time, which the leader fills in.
+        const STAMPED_BYTES: usize = 32;
+        let record = match self {
+            Self::Write { proposal } => &proposal.record,
+            Self::Pds { request: PdsRequest::Commit { entries, space: Space::Leaving(_), .. } }
+                if entries.len() == 1 =>
+            {
+                &entries[0]
+            }
+            Self::Queue { request: highwater_queue::Request::Send(batch), .. } => return batch.payload(),
+            _ => return &[],
+        };
+        record.get(STAMPED_BYTES..).unwrap_or_default()
     }
 
     /// What its caller is told if the node stops without a reply.

@@ -18,6 +18,12 @@ const OVERLAP_SEGMENT_DIVISOR: u64 = 256;
 impl<T: Token> ShardCore<T> {
     pub(super) fn submit(&mut self, out: &mut Vec<Output<T>>) {
         // Packets first, so that followers write while this node syncs.
+        if !self.staged.is_empty() {
+            self.staged.send(&mut self.cluster.outbox);
+        }
+        if !self.next.frames.is_empty() {
+            self.cluster.note_activity();
+        }
         self.cluster.flush(out);
         if self.in_flight.is_none() && self.failed.is_none() && !self.next.frames.is_empty() {
             let batch = std::mem::take(&mut self.next);

@@ -19,6 +19,9 @@ use std::sync::Arc;
 /// Ticks between two reports when nothing changes.
 const REPORT_TICKS: u64 = 3;
 
+/// After this many quiet ticks, a node reconciles only when its report is due, which saves most of its idle CPU time.
+const IDLE_TICKS: u64 = 40;
+
 /// Milliseconds without contact to the control leader before a node rejects all keys: the longest that a revoked key
 /// works on a cut-off node.
 const STALE_KEYS_MS_MAX: u64 = 60_000;
@@ -32,11 +35,13 @@ pub(super) struct Cluster {
     addresses: BTreeMap<u64, String>,
     pub peers: Peers,
     pub routes: Arc<Routes>,
-    outbox: BTreeMap<u64, Vec<Envelope>>,
+    pub outbox: Vec<Envelope>,
     /// The report that the next packets carry.
     report: Option<Box<NodeReport>>,
     report_due: bool,
     reconcile_due: bool,
+    /// Ticks for which all nodes were up, this one wrote nothing, and only the clocks in their reports changed.
+    quiet_ticks: u64,
     pub leaving: bool,
     /// When the control replica was last caught up with its leader.
     current_at: Option<u64>,
@@ -89,31 +94,39 @@ impl Cluster {
     pub fn tick(&mut self, ticks: u64, now: Now) {
         self.peers.expire(now.monotonic);
         self.report_due |= ticks.is_multiple_of(REPORT_TICKS);
-        self.reconcile_due |= self.address.is_some() || ticks.is_multiple_of(10);
+        let are_all_up = self.others().all(|node| self.peers.is_up(node));
+        self.quiet_ticks = if are_all_up { self.quiet_ticks + 1 } else { 0 };
+        self.reconcile_due |= match self.address {
+            Some(_) => self.report_due || self.quiet_ticks < IDLE_TICKS,
+            None => ticks.is_multiple_of(10),
+        };
     }
 
-    /// Collects a partition's outgoing messages. They are dropped without a `wire_number`, the number by which peers
-    /// know the partition.
-    pub fn collect<T>(&mut self, partition: &mut Partition<T>, wire_number: Option<u32>) {
-        for Outgoing { to, message, is_append } in partition.replication.take_messages() {
-            let Some(number) = wire_number else { continue };
-            let envelope =
-                Envelope { partition: number, from: partition.replica, to, message: message.into(), is_append };
-            self.outbox.entry(to.node()).or_default().push(envelope);
+    pub fn note_activity(&mut self) {
+        self.quiet_ticks = 0;
+    }
+
+    /// Notes a packet of any node, this one included, and says whether to process its messages.
+    fn admit(&mut self, node: u64, process: u64, report: Option<NodeReport>, now: Now) -> bool {
+        let is_repeat = |report: &NodeReport| self.peers.get(node).is_some_and(|peer| report.repeats(&peer.report));
+        if !report.as_ref().is_none_or(is_repeat) {
+            self.note_activity();
         }
+        self.peers.admit(node, process, report, now.monotonic)
     }
 
     /// Sends each node what was collected for it.
     pub fn flush<T>(&mut self, out: &mut Vec<Output<T>>) {
         let report = self.report.take();
-        let mut outbox = std::mem::take(&mut self.outbox);
+        let is_routine = self.quiet_ticks > 1;
         for node in self.addresses.keys() {
-            let messages = outbox.remove(node).unwrap_or_default();
-            let packet = Packet { process: self.process, report: report.clone(), messages };
+            let messages = self.outbox.extract_if(.., |envelope| envelope.to.node() == *node).collect();
+            let packet = Packet { process: self.process, report: report.clone(), messages, is_routine };
             if packet.report.is_some() || !packet.messages.is_empty() {
                 out.push(Output::Send(*node, packet));
             }
         }
+        self.outbox.clear();
     }
 
     /// Counts a node as down once it is replaced. Its last report would otherwise bring its old address back.
@@ -155,6 +168,20 @@ impl Cluster {
         let has_applied = self.peers.leader(control).is_some_and(|leader| self.routes.control_applied >= leader.commit);
         has_applied && self.peers.replica(self.node, control).is_some() && self.is_caught_up(control)
     }
+}
+
+/// A partition's outgoing messages. They are dropped without a `wire_number`, the number by which peers know it.
+pub(super) fn take_envelopes<T>(
+    partition: &mut Partition<T>,
+    wire_number: Option<u32>,
+) -> impl Iterator<Item = Envelope> {
+    let from = partition.replica;
+    partition.replication.take_messages().into_iter().filter_map(
+        move |Outgoing { to, message, is_append, has_entries }| {
+            let flow = is_append.then_some(wire_number?.into());
+            Some(Envelope { partition: wire_number?, from, to, message: message.into(), flow, has_data: has_entries })
+        },
+    )
 }
 
 impl<T: Token> ShardCore<T> {
@@ -218,7 +245,7 @@ impl<T: Token> ShardCore<T> {
     }
 
     pub(super) fn receive(&mut self, from: u64, packet: Packet, now: Now, out: &mut Vec<Output<T>>) {
-        let Packet { process, mut report, messages } = packet;
+        let Packet { process, mut report, messages, .. } = packet;
         if let Some(report) = &mut report {
             self.localize_report(report);
         }
@@ -229,11 +256,12 @@ impl<T: Token> ShardCore<T> {
         let was_up = cluster.peers.is_up(from);
         let reported = report.is_some();
         let rolled_back = report.as_ref().map(|report| report.rolled_back.clone()).unwrap_or_default();
-        let admitted = cluster.peers.admit(from, process, report.map(|report| *report), now.monotonic);
+        let admitted = cluster.admit(from, process, report.map(|report| *report), now);
         if !admitted {
             return;
         }
-        cluster.reconcile_due |= reported || !was_up;
+        let has_news = reported && cluster.quiet_ticks < IDLE_TICKS;
+        cluster.reconcile_due |= has_news || !was_up;
         cluster.report_due |= !was_up;
         for (process, number, id) in rolled_back {
             if process == self.cluster.process && self.running(number).is_some_and(|partition| partition.replica == id)
@@ -245,7 +273,9 @@ impl<T: Token> ShardCore<T> {
             self.compare_histories(from);
         }
         let lineage = self.shared_pds().unwrap_or(Lineage::NONE);
-        for Envelope { partition, from: sender, to, message, .. } in messages {
+        for envelope in messages {
+            let Some(envelope) = self.unstage((from, process), envelope, now) else { continue };
+            let Envelope { partition, from: sender, to, message, .. } = envelope;
             let Some(number) = lineage.local_number(partition) else { continue };
             // A replica counts only after a report has shown that it was not rolled back.
             let known = sender.node() == from && self.cluster.peers.live(sender, number).is_some();
@@ -265,6 +295,8 @@ impl<T: Token> ShardCore<T> {
 
     pub(super) fn disconnected(&mut self, node: u64) {
         self.cluster.peers.disconnect(node);
+        self.cluster.note_activity();
+        self.staged.forget_nodes(|other| other == node);
         self.cluster.reconcile_due = true;
         for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
             partition.replication.unreachable(node);
@@ -330,7 +362,7 @@ impl<T: Token> ShardCore<T> {
         }
         let cluster = &mut self.cluster;
         cluster.report_due = false;
-        cluster.peers.admit(cluster.node, cluster.process, Some(report), now.monotonic);
+        cluster.admit(cluster.node, cluster.process, Some(report), now);
     }
 
     /// Gives each replica the cluster's state. `current` says whether the topology can be relied on.

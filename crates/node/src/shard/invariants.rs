@@ -17,7 +17,7 @@ impl<T: Token> ShardCore<T> {
         }
         require!(self.full.is_none() || self.in_flight.is_some(), "a full WAL has no batch to retry");
         require!(self.in_flight.is_some() || self.next.frames.is_empty(), "frames wait for an idle WAL");
-        let mut proposed_bytes = 0;
+        let mut proposed_bytes: u64 = self.staged.writes().map(|write| write.as_ref().len() as u64).sum();
         let mut has_applied = false;
         for (number, slot) in &self.slots {
             let Some(partition) = slot.running() else { continue };

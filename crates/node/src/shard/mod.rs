@@ -24,11 +24,13 @@ mod recover;
 mod requests;
 mod salvage;
 mod scrub;
+mod staging;
 mod status;
 
 pub use crate::api::config::frame_bytes_max;
 pub use crate::api::queue::QueueLocated;
 pub use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
+pub use crate::replication::staging::StagingMessage;
 pub use crate::runtime::answer::{Answer, ReadLocated};
 pub use crate::runtime::input::{Input, Now, Output, Packet, Routes, Token};
 pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
@@ -44,6 +46,7 @@ pub(crate) use status::awaits_snapshot;
 
 use crate::api::{ClockState, GroupState, Unavailable};
 use crate::data_dir::restore_marker::Mark;
+use crate::replication::staging::{StagedWrites, StoredPayloads};
 use crate::runtime::error::PartitionError;
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::Opener;
@@ -93,6 +96,8 @@ pub struct ShardCore<T> {
     rebuilds: rebuild::Rebuilds,
     health_state: health::HealthState,
     pds: pds::LocalPds,
+    staged: StagedWrites<staging::Write<T>>,
+    stored_payloads: StoredPayloads,
     /// Partitions with an index lookup in flight.
     loading: BTreeSet<u32>,
     /// Groups that have something to do in this turn.
@@ -216,6 +221,7 @@ impl<T: Token> ShardCore<T> {
         }
         let now = self.cluster_time(system);
         self.turn_due = false;
+        self.propose_staged(now, out);
         self.refresh_aggregates();
         if self.deadline().is_some_and(|deadline| deadline <= now.monotonic) {
             let due = |slot: &Slot<T>| {
@@ -289,7 +295,9 @@ impl<T: Token> ShardCore<T> {
         if changed || applied(partition) != applied_before {
             self.cluster.changed();
         }
-        self.cluster.collect(partition, wire_number);
+        for envelope in cluster::take_envelopes(partition, wire_number) {
+            self.staged.pass(envelope, &mut self.cluster.outbox);
+        }
         if partition.replication.has_ready() {
             self.dirty.insert(number);
         }
@@ -331,12 +339,13 @@ impl<T: Token> ShardCore<T> {
         {
             let due = service.tick(self.ticks, &mut cx);
             let partition = service.partition_mut();
-            partition.replication.tick();
+            partition.replication.tick(self.ticks);
             if due || partition.replication.has_ready() {
                 self.dirty.insert(partition.id.0);
             }
         }
         self.cluster.tick(self.ticks, now);
+        self.tick_staging(now);
         self.check_health(now, out);
         self.store_commit_indexes();
         self.plan_freeing();
@@ -350,6 +359,7 @@ impl<T: Token> ShardCore<T> {
             service.partition_mut().abandon(why, &mut self.uncommitted_bytes, out);
             service.step_down(why, out);
         }
+        self.reject_staged(number, why, out);
         self.rejections_changed = true;
         self.cluster.changed();
         self.aggregates.invalidate_all();

@@ -5,6 +5,7 @@ use super::rebuild::Rebuilds;
 use super::{Pending, ShardCore, ShardOptions, Slot};
 use crate::api::Retirement;
 use crate::data_dir::restore_marker::Mark;
+use crate::replication::staging::StagedWrites;
 use crate::runtime::error::PartitionError;
 use crate::runtime::journal::FRAME_BASE;
 use crate::runtime::replay::{Offloading, Opener, Replay};
@@ -140,6 +141,7 @@ impl<T> ShardCore<T> {
             let started = replay.and_then(|replay| {
                 let Some(mut replay) = replay else { return Ok((Slot::closed(None), None)) };
                 check_replayed(recovery, &opener, &mut replay, member)?;
+                replay.retain_earlier_entries();
                 let reader = replay.store.reader(log.clone());
                 Ok((Slot::start(number, id, replay, recovery.mark, random)?, Some(reader)))
             });
@@ -159,11 +161,14 @@ impl<T> ShardCore<T> {
             tracing::error!(event = "group_damaged", group = %groups.join(","), reason, "these groups failed recovery checks and {next}");
         }
         let generation = stored.iter().map(|(_, generation)| *generation).max().unwrap_or(0);
+        let process = random.next_u64();
         let core = Self {
             options,
             opener: Arc::new(opener),
             slots,
-            cluster: Cluster::new(recovery.node.0, random.next_u64(), addresses),
+            cluster: Cluster::new(recovery.node.0, process, addresses),
+            staged: StagedWrites::new(process),
+            stored_payloads: Default::default(),
             rebuilds: Rebuilds::new(generation, random.next_u64()),
             loading: BTreeSet::new(),
             dirty: BTreeSet::new(),

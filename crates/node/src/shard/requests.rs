@@ -55,6 +55,21 @@ impl<T: Token> ShardCore<T> {
         self.refresh_aggregates();
         let number = request.partition(self.groups());
         let rejection = self.admit(number, &request);
+        match self.staging_quorum(number, &request).filter(|_| rejection.is_none()) {
+            Some(quorum) => self.stage(number, token, request, quorum),
+            None => self.give_to_service(number, token, request, rejection, now, out),
+        }
+    }
+
+    pub(super) fn give_to_service(
+        &mut self,
+        number: u32,
+        token: T,
+        request: Request,
+        rejection: Option<Unavailable>,
+        now: Now,
+        out: &mut Vec<Output<T>>,
+    ) {
         let waiters_left = &mut self.options.live_reads_max.saturating_sub(self.live_reads());
         let is_member = self.is_member();
         let protocol = self.routes().topology.version();

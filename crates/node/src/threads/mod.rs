@@ -110,6 +110,8 @@ pub(crate) struct Shared {
     pub writer: WriterHandle,
     pub ingress_bytes: AtomicU64,
     pub ingress_bytes_max: u64,
+    /// The part of that limit for which large bodies take turns.
+    pub upload_turns: ReadBudget,
     /// The memory budget for read responses.
     pub read_budget: ReadBudget,
     pub uncommitted_bytes: AtomicU64,

@@ -2,11 +2,13 @@
 
 use super::faults::{grow_cluster, heal};
 use super::links::LinkOptions;
-use super::world::{Cluster, STREAM_GROUPS, Workload};
+use super::world::{Cluster, STREAM_GROUPS, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::{Incarnation, Millis};
 use highwater_node::api::route::group_of;
-use highwater_node::shard::{Answer, Input, Proposal};
+use highwater_node::shard::{Answer, Input, Proposal, request};
+use highwater_queue::api::Manage;
+use highwater_queue::{Batch, Content, Message, Request, Settings};
 use highwater_stream::{Create, Operation};
 
 /// Three of these exceed what a leader has in flight to one follower.
@@ -57,5 +59,42 @@ pub(super) fn slow_links(cluster: &mut Cluster, workload: &mut dyn Workload, ver
     let sent = cluster.sent_bytes - sent_before;
     hold(Invariant::Heals, sent < (3 * WRITES + 1) * WRITE_BYTES, || format!("the nodes sent {sent} bytes"))?;
     heal(cluster, workload)?;
+    if cluster.leader(spool_partition(1)).is_some() {
+        send_large_messages(cluster, workload)?;
+    }
+    restart_with_lagging_node(cluster, workload)?;
     workload.finish(cluster)
+}
+
+/// Sends to a second queue in the spool that the workload uses most.
+fn send_large_messages(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    let input = |token, request| Input::request(token, request::Queue { spool: 1, queue: "large".to_owned(), request });
+    let is_done = |answer: &Answer| matches!(answer, Answer::Queue(Ok(located)) if located.answer.result.is_ok());
+    let create = Request::Manage(Manage::Put { settings: Settings::default(), unlisted: false });
+    cluster.call(
+        workload,
+        spool_partition(1),
+        |token| input(token, create.clone()),
+        |_, answer| is_done(&answer).then_some(()),
+    )?;
+    let content = Content { body: vec![7; 200_000].into(), ..Content::default() };
+    let batch = Batch::new(vec![Message { content, ..Message::default() }; 5]).expect("valid messages");
+    let (primary, _) = cluster.replicas(spool_partition(1));
+    let tokens = [(); 6].map(|()| cluster.request(primary, |token| input(token, Request::Send(batch.clone()))));
+    let answer = cluster.await_answer(tokens[5], TIMEOUT_MS, workload)?;
+    hold(Invariant::Heals, answer.as_ref().is_some_and(is_done), || format!("a large send got {answer:?}"))?;
+    heal(cluster, workload)
+}
+
+/// After a restart of all nodes, one that missed a few checkpoints gets only the entries that it lacks.
+fn restart_with_lagging_node(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    let snapshots = |cluster: &Cluster| cluster.trace.coverage().get("snapshot fetched").copied();
+    let (snapshots_before, nodes) = (snapshots(cluster), cluster.shuffled_nodes());
+    cluster.cut_power(nodes[0], 12_000..13_000);
+    cluster.run_for(10_000, workload)?;
+    for node in &nodes[1..] {
+        cluster.cut_power(*node, 1..1_000);
+    }
+    heal(cluster, workload)?;
+    hold(Invariant::Heals, snapshots(cluster) == snapshots_before, || format!("node {} was rebuilt", nodes[0]))
 }

@@ -30,6 +30,8 @@ struct Connection {
     queue: SendQueue,
     reader: FrameReader,
     delay_ms: u64,
+    /// Unsent bytes of the call channel, which takes turns with the queue.
+    snapshot_bytes: u64,
     /// When its last write has left the node.
     sent_until_us: u64,
 }
@@ -60,6 +62,14 @@ impl Cluster {
         self.transmit(from);
     }
 
+    /// Occupies a link with a snapshot, and returns the milliseconds that it takes alone.
+    pub(super) fn send_snapshot(&mut self, from: u64, to: u64, bytes: u64) -> u64 {
+        let Some(process) = self.up.get_mut(&from) else { return 0 };
+        process.uplink.connections.entry(to).or_default().snapshot_bytes += bytes;
+        self.transmit(from);
+        bytes / self.links.bytes_per_ms
+    }
+
     /// Writes to a node's connections in turn, until its socket buffer is full.
     pub(super) fn transmit(&mut self, from: u64) {
         let now_us = self.now() * 1_000;
@@ -67,15 +77,21 @@ impl Cluster {
         let buffered_us = SOCKET_BYTES * 1_000 / bytes_per_ms;
         let Some(uplink) = self.up.get_mut(&from).map(|process| &mut process.uplink) else { return };
         while uplink.busy_until_us <= now_us + buffered_us {
-            let waiting = uplink.connections.iter_mut().filter(|(_, connection)| !connection.queue.is_empty());
+            let waiting = uplink
+                .connections
+                .iter_mut()
+                .filter(|(_, connection)| !connection.queue.is_empty() || connection.snapshot_bytes > 0);
             let Some((&to, connection)) = waiting.min_by_key(|(_, connection)| connection.sent_until_us) else {
                 return;
             };
             let mut chunk = Vec::new();
             connection.queue.take_chunk(version, &mut chunk);
             connection.reader.extend(&chunk);
-            self.sent_bytes += chunk.len() as u64;
-            uplink.busy_until_us = uplink.busy_until_us.max(now_us) + chunk.len() as u64 * 1_000 / bytes_per_ms;
+            let snapshot_bytes = connection.snapshot_bytes.min(SOCKET_BYTES / 4);
+            connection.snapshot_bytes -= snapshot_bytes;
+            let written = chunk.len() as u64 + snapshot_bytes;
+            self.sent_bytes += written;
+            uplink.busy_until_us = uplink.busy_until_us.max(now_us) + written * 1_000 / bytes_per_ms;
             connection.sent_until_us = uplink.busy_until_us;
             let delay_ms = (uplink.busy_until_us - now_us) / 1_000 + connection.delay_ms;
             for bytes in connection.reader.take_frames().expect("frames that a node encoded") {

@@ -1,28 +1,22 @@
 //! Two checks that run in every scenario, from each recovery until the next fault: no election begins, and no small
 //! write takes a second.
 
-use super::world::{Cluster, STREAM_GROUPS};
+use super::world::Cluster;
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_consensus::Message;
 use highwater_node::shard::Input;
 use highwater_node::shard::request::Request;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const SMALL_WRITE_BYTES: usize = 4 << 10;
 const SMALL_WRITE_MS_MAX: u64 = 1_000;
 
-struct SmallWrite {
-    /// `None` for a queue.
-    group: Option<u32>,
-    sent_at: u64,
-}
-
 /// A time without faults. Writes are listed by token until their response.
 #[derive(Default)]
 pub(super) struct FaultFree {
-    small: BTreeMap<u64, SmallWrite>,
-    /// Their groups. A log commits in order, so small writes of the same group do wait for these.
-    large: BTreeMap<u64, u32>,
+    /// When each was sent.
+    small: BTreeMap<u64, u64>,
+    large: BTreeSet<u64>,
 }
 
 impl Cluster {
@@ -44,31 +38,26 @@ impl Cluster {
     pub(super) fn watch_request(&mut self, input: &Input<u64>) {
         let sent_at = self.now();
         let (Some(period), Input::Request { token, request }) = (self.fault_free(), input) else { return };
-        match request {
-            Request::Write { proposal } => {
-                let group = proposal.partition(STREAM_GROUPS);
-                if proposal.record.len() > SMALL_WRITE_BYTES {
-                    period.large.insert(*token, group);
-                    period.small.retain(|_, write| write.group != Some(group));
-                } else if period.large.values().all(|other| *other != group) {
-                    period.small.insert(*token, SmallWrite { group: Some(group), sent_at });
-                }
-            }
-            Request::Queue { request, .. } if request.is_write() => {
-                period.small.insert(*token, SmallWrite { group: None, sent_at });
-            }
-            _ => {}
+        let bytes = match request {
+            Request::Write { proposal } => proposal.record.len(),
+            Request::Queue { request, .. } if request.is_write() => request.stored_bytes().unwrap_or(0) as usize,
+            _ => return,
+        };
+        if bytes > SMALL_WRITE_BYTES {
+            period.large.insert(*token);
+        } else {
+            period.small.insert(*token, sent_at);
         }
     }
 
     pub(super) fn watch_response(&mut self, token: u64) -> Checked {
         let Some(period) = self.fault_free() else { return Ok(()) };
         period.large.remove(&token);
-        let Some(write) = period.small.remove(&token) else { return Ok(()) };
+        let Some(sent_at) = period.small.remove(&token) else { return Ok(()) };
         if !period.large.is_empty() {
             self.trace.count("small write passed a large one");
         }
-        let took_ms = self.now() - write.sent_at;
+        let took_ms = self.now() - sent_at;
         hold(Invariant::SmallWritesPass, took_ms < SMALL_WRITE_MS_MAX, || format!("write {token} took {took_ms} ms"))
     }
 

@@ -441,6 +441,7 @@ impl Cluster {
     fn run_job(&mut self, node: u64) {
         let Some(mut process) = self.up.remove(&node) else { return };
         let (corrupt, reported) = std::sync::mpsc::channel();
+        let mut transfer_ms = 0;
         let done = process.threadless.run_job(&mut |from, group| {
             let source = self
                 .up
@@ -454,6 +455,7 @@ impl Cluster {
             source.answers.extend(others);
             let Some((_, Answer::Pin(Ok(pin)))) = pins.pop() else { return Err(io::ErrorKind::TimedOut.into()) };
             self.note("snapshot fetched", node);
+            transfer_ms += self.send_snapshot(from, node, pin.list().iter().map(|(_, bytes)| bytes).sum());
             Ok(Box::new(Snapshot { pin: Box::new(pin), from, corrupt: corrupt.clone() }) as Box<dyn Export>)
         });
         self.up.insert(node, process);
@@ -461,7 +463,7 @@ impl Cluster {
             scrub(self, source);
         }
         if let Some(done) = done {
-            let delay_ms = self.delay(30, 1_000);
+            let delay_ms = transfer_ms + self.delay(30, 1_000);
             self.schedule_local(delay_ms, node, Local::Input(Box::new(done)));
         }
     }

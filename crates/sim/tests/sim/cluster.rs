@@ -79,7 +79,7 @@ pub fn replay(scenario: &Scenario, corpus: &str) {
 }
 
 #[test]
-fn large_writes_on_slow_links_delay_no_other_partition() {
+fn large_writes_on_slow_links_delay_no_small_write() {
     explore(STREAM_SLOW_LINKS, &["small write passed a large one", "follower restarted during a large write"]);
     explore(QUEUE_SLOW_LINKS, &["small write passed a large one"]);
 }

@@ -7,9 +7,10 @@ use crate::data_dir::member::Member;
 use crate::data_dir::rotation;
 use crate::divergent;
 use crate::handle::Handle;
-use crate::handle::forward::{Chunk, RemoteExport, Request};
+use crate::handle::export::RemoteExport;
+use crate::handle::forward::{Chunk, Request};
 use crate::handle::snapshots::PartsCommit;
-use crate::network::{CANCEL, CallId, Network, REQUEST, RESPONSE, required_generations};
+use crate::network::{CANCEL, CallId, Exported, Network, REQUEST, RESPONSE, required_generations};
 use crate::read_budget::ClientId;
 use crate::shard::request::{self, Call as _};
 use crate::shard::{Answer, Export as _, Input, Job, Packet, ShardCore, WriteTarget};
@@ -183,7 +184,7 @@ impl Receiver for Inbox {
         match (channel, handle.shared.network.get()) {
             (Channel::Calls, Some(network)) => {
                 network.fail_calls(|other| other == node);
-                network.end_served((node, 0)..=(node, u64::MAX));
+                network.suspend_served(node);
             }
             _ => drop(handle.send(Input::Disconnected(node))),
         }
@@ -334,18 +335,13 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
                 let mut calls = network.calls();
                 // A call that was cancelled meanwhile must not keep its checkpoint pinned.
                 if calls.serving.contains_key(&call) {
-                    calls.exports.insert(call, Arc::new(pin));
+                    calls.exports.insert(call, Exported { pin: Arc::new(pin), reads: 0 });
                 }
             }
             network.respond(call, &opened);
         }
         Request::ReadExport { call: id, name, offset, length } => {
-            let pin = network
-                .calls()
-                .exports
-                .get(&(call.0, id))
-                .cloned()
-                .ok_or_else(|| io::Error::other("the transfer was interrupted"));
+            let pin = network.read_export((call.0, id)).ok_or_else(|| io::Error::other("the transfer was interrupted"));
             let read = tokio::task::block_in_place(|| pin?.read(&name, offset, length.min(32 << 20)));
             let read = read.map(Chunk).map_err(|error| match error.kind() {
                 io::ErrorKind::InvalidData => Unavailable::StoredBytesDamaged(error.to_string()),

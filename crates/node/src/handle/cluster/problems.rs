@@ -84,7 +84,7 @@ impl Handle {
     /// Keeps the log, the start times and this node's report current. Ends when the node stops.
     pub async fn watch_problems(self) {
         let mut reported = Vec::new();
-        while let (Ok(_), Ok(node)) = (self.cluster_status().await, self.node_facts().await) {
+        while let Ok((_, node)) = self.status_and_facts().await {
             let current = problems::for_peers(&node, &self.service_facts());
             if current != reported && self.send(Input::Problems(current.clone())).is_ok() {
                 reported = current;

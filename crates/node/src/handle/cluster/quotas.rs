@@ -17,13 +17,28 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const PAGE_BUCKETS: usize = 2_000;
 const PAGE_PAUSE: Duration = Duration::from_millis(20);
 
+/// The pause while there is no account, which ends when one is created.
+const NO_ACCOUNTS_PAUSE: Duration = Duration::from_secs(5);
+
+impl Handle {
+    /// Waits between two rounds of work that only accounts need.
+    pub(crate) async fn pause_for_quotas(&self, interval: Duration) {
+        let mut views = self.control_view();
+        let has_account = views.wait_for(|view| view.as_ref().is_some_and(|view| view.accounts().next().is_some()));
+        let is_needed = timeout(NO_ACCOUNTS_PAUSE, has_account).await.is_ok();
+        if is_needed {
+            sleep(interval).await;
+        }
+    }
+}
+
 /// Reports to the other nodes what was spent here. A lost message only lets an account spend that amount twice.
 pub(super) async fn share_rates(handle: Arc<Handle>, network: Arc<Network>) {
     let take = || handle.shared.usage.limiter.get().map(|limiter| limiter.take_spent()).unwrap_or_default();
     // Discard what was spent before `cluster init`: it no longer counts against any rate limit.
     take();
     loop {
-        sleep(RATES_INTERVAL).await;
+        handle.pause_for_quotas(RATES_INTERVAL).await;
         let spent = take();
         let routes = handle.routes();
         for node in routes.up.iter().copied().filter(|node| !spent.is_empty() && *node != handle.identity().node_id) {
@@ -40,7 +55,7 @@ pub(super) async fn count_stored(handle: Arc<Handle>, network: Arc<Network>) {
     let counts = || handle.shared.usage.stored_elsewhere.write().unwrap_or_else(PoisonError::into_inner);
     let groups = handle.groups();
     loop {
-        sleep(STORED_INTERVAL).await;
+        handle.pause_for_quotas(STORED_INTERVAL).await;
         let absent =
             handle.query_core(move |core| Vec::from_iter((0..groups).filter(|id| core.stored_in(*id, &[]).is_none())));
         let Ok(absent) = absent.await else { return };

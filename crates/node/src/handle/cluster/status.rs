@@ -146,11 +146,16 @@ impl Handle {
     /// # Errors
     /// `GroupRestarting` after a shutdown.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, Unavailable> {
+        Ok(self.status_and_facts().await?.0)
+    }
+
+    pub(super) async fn status_and_facts(&self) -> Result<(ClusterStatus, problems::NodeFacts), Unavailable> {
         let cluster_id = self.identity().cluster_id.clone();
         let links = self.shared.network.get().map(|network| network.transport.status()).unwrap_or_default();
         let mut status = self.query_core(move |core| core.cluster_view(cluster_id, links)).await?;
-        problems::complete(&mut status, &self.node_facts().await?, &self.service_facts());
+        let node = self.node_facts().await?;
+        problems::complete(&mut status, &node, &self.service_facts());
         self.record_problems(status.problems.as_deref_mut().unwrap_or_default());
-        Ok(status)
+        Ok((status, node))
     }
 }

@@ -39,7 +39,7 @@ impl Handle {
     /// Keeps [`Self::queue_bytes`] current until the node stops. A server spawns it once.
     pub async fn count_queue_bytes(self) {
         while self.query_core(|_| ()).await.is_ok() {
-            tokio::time::sleep(COUNT_INTERVAL).await;
+            self.pause_for_quotas(COUNT_INTERVAL).await;
             let (Some(view), routes) = (self.shared.control.borrow().clone(), self.routes()) else { continue };
             let limit = |account: &str| view.plan_of(view.account(account)?)?.limits.storage_bytes_max;
             let limited = BTreeMap::from_iter(

@@ -38,6 +38,16 @@ pub fn disable_huge_pages() {
     }
 }
 
+/// Makes all threads share glibc's freed blocks. By default each has an arena, which keeps the most that its thread
+/// ever held. Only large blocks go there, so its lock is rarely taken.
+pub fn share_large_blocks() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: the call takes only integers. If it fails, nothing changes.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
 // SAFETY: callers pass a block's own layout, so every block goes back to the allocator that it came from.
 unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

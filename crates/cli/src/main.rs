@@ -87,6 +87,7 @@ fn main() -> ExitCode {
 
 fn run_server(arguments: &ServeArguments) -> anyhow::Result<()> {
     highwater_allocator::disable_huge_pages();
+    highwater_allocator::share_large_blocks();
     let settings = arguments.settings()?;
     if arguments.print_config {
         print!("{}", settings.print());

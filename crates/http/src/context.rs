@@ -9,6 +9,7 @@ use crate::core::traffic::Traffic;
 use crate::error::{Code, Error};
 use crate::service::Service;
 use axum::body::Body;
+use axum::http::Version;
 use axum::http::request::Parts;
 use highwater_control::View;
 use highwater_node::Handle;
@@ -68,7 +69,9 @@ impl<S: Service> Context<S> {
 
     /// Reads a whole request body, then checks the key again: it may have been revoked in the meantime.
     pub(crate) async fn read_body(&self, body: Body, head: &Parts) -> Result<CompleteBody<S::Admission>, Error> {
-        let whole = body::read(body, |bytes| Ok(self.service.admit(bytes)?), &self.options).await?;
+        // In HTTP/2, a body that waits would use up the window of the other requests on its connection.
+        let node = self.of_node().filter(|_| head.version < Version::HTTP_2).map(|context| &context.service);
+        let whole = body::read(body, |bytes| Ok(self.service.admit(bytes)?), node, &self.options).await?;
         auth::reauthorize(&self.guard, &self.service, head)?;
         Ok(whole)
     }

@@ -10,6 +10,7 @@ pub use cluster::ClusterSettings;
 pub use listeners::{ListenerSettings, TlsFiles};
 pub use pds::{PdsSettings, load_cipher};
 
+use crate::memory::{self, Memory};
 use crate::object_store;
 use anyhow::{Context as _, Result, bail};
 use highwater_node::ColdOptions;
@@ -34,7 +35,7 @@ pub fn keys() -> impl Iterator<Item = &'static Key> {
 }
 
 /// The top-level settings.
-const KEYS: [Key; 20] = [
+const KEYS: [Key; 21] = [
     Key { name: "data", default: "./highwater-data", help: "Data directory" },
     Key {
         name: "listen",
@@ -83,6 +84,12 @@ const KEYS: [Key; 20] = [
         name: "scrub_bytes_per_second",
         default: "8388608",
         help: "Read rate of the background corruption check, reduced to a quarter under load; 0 disables it",
+    },
+    Key {
+        name: "memory",
+        default: "",
+        help: "Memory that the server has, such as 512MiB; below 2 GiB its buffers and caches shrink. Without it, \
+             the container's limit applies",
     },
     Key {
         name: "hot_metadata_bytes",
@@ -314,12 +321,25 @@ impl Settings {
         self.number("scrub_bytes_per_second")
     }
 
+    /// The `memory` setting, or else the container's limit.
+    pub(crate) fn memory(&self) -> Result<Memory> {
+        let text = self.text("memory").trim();
+        if text.is_empty() {
+            return Ok(Memory::new(memory::container_limit()));
+        }
+        match crate::units::size(text).with_context(|| format!("memory = {text:?}"))? {
+            bytes if bytes >= memory::BYTES_MIN => Ok(Memory::new(Some(bytes))),
+            _ => bail!("memory = {text:?} is below 256 MiB; give a size with its unit, such as 512MiB"),
+        }
+    }
+
     /// The memory budget for stream metadata.
     ///
     /// # Errors
     /// If it is not a number, or below 4 MiB. Each group needs memory for its active streams.
     pub fn hot_metadata_bytes(&self) -> Result<u64> {
         match self.number("hot_metadata_bytes")? {
+            bytes if self.values["hot_metadata_bytes"].1 == Origin::Default => Ok(self.memory()?.scale(bytes)),
             bytes if bytes >= HOT_METADATA_BYTES_MIN => Ok(bytes),
             bytes => bail!("hot_metadata_bytes = {bytes} is below {HOT_METADATA_BYTES_MIN} (4 MiB)"),
         }

@@ -5,6 +5,7 @@
 //!
 //! # Modules
 //! - [`config`], [`units`]: the settings
+//! - `memory`: the budgets that follow the `memory` setting
 //! - [`serve`]: startup, signals and shutdown
 //! - [`object_store`], [`bucket`]: the configured object stores
 //! - [`exit`], [`stderr`]: the exit status and the log's output
@@ -18,6 +19,7 @@
 pub mod bucket;
 pub mod config;
 pub mod exit;
+mod memory;
 pub mod object_store;
 pub mod serve;
 pub mod stderr;

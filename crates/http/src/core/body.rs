@@ -8,6 +8,8 @@ use axum::body::Body;
 use axum::http::header;
 use bytes::Bytes;
 use highwater_base::Digest;
+use highwater_node::Handle;
+use highwater_node::read_budget::{ClientId, Reservation};
 use hyper::body::Body as _;
 use std::time::Duration;
 
@@ -57,15 +59,19 @@ pub(crate) struct CompleteBody<A> {
     pub admission: A,
     /// Further reservations of a large body, held until the response.
     pub _more: Vec<A>,
+    /// Its turn among the large bodies, held as long.
+    pub _turn: Option<Reservation>,
 }
 
-/// Reads a whole request body. `admit` reserves bytes of the memory budget as they arrive.
+/// Reads a whole request body. `admit` reserves bytes of the memory budget as they arrive. With a `node`, a large
+/// body waits for its turn while memory is short.
 ///
 /// # Errors
 /// Those of `admit`; `REQUEST_TOO_LARGE`; `BODY_TOO_SLOW`; `BODY_UNREADABLE` if the body breaks off.
 pub(crate) async fn read<A>(
     body: Body,
     admit: impl Fn(u64) -> Result<A, Error>,
+    node: Option<&Handle>,
     options: &HttpOptions,
 ) -> Result<CompleteBody<A>, Error> {
     let declared = body.size_hint().exact();
@@ -86,8 +92,32 @@ pub(crate) async fn read<A>(
         }
         Ok(())
     };
-    let bytes = body.read(reserve).await?;
-    Ok(CompleteBody { bytes, admission, _more: more })
+    let (bytes, turn) = match node.zip(declared).filter(|(_, declared)| *declared > STEP_BYTES) {
+        Some((node, declared)) => Box::pin(read_in_turn(body, declared, node, reserve)).await?,
+        None => (body.read(reserve).await?, None),
+    };
+    Ok(CompleteBody { bytes, admission, _more: more, _turn: turn })
+}
+
+async fn read_in_turn(
+    mut body: Bounded,
+    declared: u64,
+    node: &Handle,
+    mut reserve: impl FnMut(u64) -> Result<(), Error>,
+) -> Result<(Bytes, Option<Reservation>), Error> {
+    let mut bytes = Vec::with_capacity(declared as usize);
+    let (mut turn, mut has_waited) = (None, false);
+    while let Some(data) = body.chunk().await? {
+        let held = (bytes.len() + data.len()) as u64;
+        if let Some(turns) = node.upload_turns().filter(|_| held > STEP_BYTES && !has_waited) {
+            // After a timeout it goes on without a turn, so that stalled uploads cannot block the others.
+            turn = turns.wait(declared - bytes.len() as u64, ClientId::UNMETERED).await;
+            has_waited = true;
+        }
+        reserve(held)?;
+        bytes.extend_from_slice(&data);
+    }
+    Ok((bytes.into(), turn))
 }
 
 /// Reserves whole steps until `held` bytes are covered.

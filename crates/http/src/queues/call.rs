@@ -76,7 +76,7 @@ impl Queues {
             if send { (&self.unverified_sends, &self.send_options) } else { (&self.bodies, &self.other_options) };
         body::check_length(&body, options)?;
         let (client, full) = (auth::client_id(head), || Error::from(Unavailable::IngressBodyBytesLimit));
-        Ok(body::read(body, |bytes| budget.take_now(bytes, client).ok_or_else(full), options).await?.bytes)
+        Ok(body::read(body, |bytes| budget.take_now(bytes, client).ok_or_else(full), None, options).await?.bytes)
     }
 }
 
@@ -207,7 +207,7 @@ impl<'a> Call<'a> {
         let bytes = if is_send(head.uri.path()) {
             let options = &self.app.send_options;
             body::check_length(&body, options)?;
-            let whole = body::read(body, |bytes| Ok(node.admit(bytes)?), options).await?;
+            let whole = body::read(body, |bytes| Ok(node.admit(bytes)?), None, options).await?;
             self.admitted = Some((whole.admission, whole._more));
             whole.bytes
         } else {

@@ -109,6 +109,28 @@ fn declared_length_reserves_no_memory() {
     node.shutdown().expect("a clean end");
 }
 
+#[test]
+fn large_bodies_take_turns_within_a_small_budget() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let config =
+        Config { groups: 1, ingress_bytes_max: 16 << 20, read_room_wait_ms_max: 60_000, ..Config::new(folder.path()) };
+    let node = Node::open(config, Arc::new(OsDisk::new()), Arc::new(SystemClock::new()), Box::new(SystemRandom))
+        .expect("the node opens");
+    let mut server = Server::start(node.handle());
+    server.request("PUT", PATH, &[TEXT], b"");
+    let body = vec![b'x'; 4 << 20];
+    std::thread::scope(|scope| {
+        for _ in 0..10 {
+            scope.spawn(|| assert_eq!(server.request("POST", PATH, &[TEXT], &body).status, 204));
+        }
+    });
+    let whole_budget = node.handle().admit(16 << 20).expect("nothing else is held");
+    assert_eq!(server.request("POST", PATH, &[TEXT], b"small").status, 204);
+    drop(whole_budget);
+    server.stop();
+    node.shutdown().expect("a clean end");
+}
+
 /// One frame of HTTP/2.
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("it is short").to_be_bytes();

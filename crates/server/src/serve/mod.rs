@@ -53,6 +53,7 @@ pub fn config(settings: &Settings) -> Result<Config> {
         data::check_cluster(&settings.data(), id)?;
     }
     let mut config = Config::new(settings.data());
+    settings.memory()?.limit(&mut config);
     config.groups = settings.groups()?;
     config.wal_bytes_max = settings.log_bytes_max()?;
     config.scrub_bytes_per_second = settings.scrub_bytes_per_second()?;
@@ -99,8 +100,9 @@ async fn serve(settings: &Settings) -> Result<()> {
     let hang_up = signal(SignalKind::hangup())?;
     let early_exit = exit_on_signal_as_init()?;
     let mut config = config(settings).map_err(exit::usage_error)?;
-    let options =
+    let mut options =
         HttpOptions { requests_logged: settings.log_requests().map_err(exit::usage_error)?, ..HttpOptions::default() };
+    options.answer_bytes_held_max = settings.memory()?.scale(options.answer_bytes_held_max);
     let options = descriptors::fit_to_file_limit(options, &mut config);
     let webhooks = highwater_http::outbound::Outbound::new(settings.webhook_allow().map_err(exit::usage_error)?);
     let planned = plan(settings).await?;

@@ -93,7 +93,7 @@ impl Call<'_> {
             request_bytes_max: BODY_BYTES_MAX.min(context.options.request_bytes_max),
             ..(*context.options).clone()
         };
-        let body = body::read(body, |bytes| Ok(context.service.admit(bytes)?), &options).await?;
+        let body = body::read(body, |bytes| Ok(context.service.admit(bytes)?), None, &options).await?;
         if !is_public(self.head.uri.path()) {
             auth::reauthorize(&context.guard, &context.service, self.head)?;
         }

@@ -8,6 +8,7 @@
 //! restore does not reuse any.
 
 mod password;
+mod poll;
 mod relays;
 mod status;
 
@@ -40,8 +41,6 @@ const HIGH_WATER_MARK_FILE: &str = "pds.known";
 /// The overall timeout for closing firehose sockets. Each socket also has its own.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How often the node's role is checked.
-const POLL: Duration = Duration::from_millis(20);
 /// The interval of a leader's periodic work.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval of attempts after a member has failed to serve.
@@ -276,6 +275,7 @@ impl PdsNode {
         let mut attempted = Instant::now();
         let mut witnessed = Instant::now();
         let mut was_replicated = false;
+        let mut poll = poll::Poll::new(&self.link, &stopping);
         loop {
             if let Some(open) = open.take() {
                 let stopped = self.serve(open, &stopping).await;
@@ -283,7 +283,7 @@ impl PdsNode {
                     return stopped;
                 }
             }
-            tokio::time::sleep(POLL).await;
+            poll.wait().await;
             if *stopping.borrow() {
                 return self.record_witnesses().await;
             }
@@ -322,6 +322,7 @@ impl PdsNode {
         }
         relays.watch(&context);
         let mut upkeep_at = Instant::now();
+        let mut poll = poll::Poll::new(&self.link, stopping);
         while !*stopping.borrow() && context.host.is_current() {
             if Instant::now() >= upkeep_at {
                 self.gateway.expire_transfers();
@@ -331,7 +332,7 @@ impl PdsNode {
                 }
                 upkeep_at = Instant::now() + MAINTENANCE_INTERVAL;
             }
-            tokio::time::sleep(POLL).await;
+            poll.wait().await;
         }
         self.gateway.follow(None);
         self.page.send_replace(None);

@@ -8,20 +8,23 @@ use crate::peers::ursula;
 use crate::process::{Usage, peak_mib};
 use crate::repositories::replicated;
 use crate::subject::{Subject, request};
-use crate::{bounds, database};
+use crate::{bounds, database, footprint};
 use anyhow::{Context as _, Result};
 use std::net::SocketAddr;
 use std::time::Instant;
 
 const SYNCED: &str = "fdatasync on two of three nodes, or on the single node, before every response";
 
-pub const TABLE: [Workload; 9] = [
+pub const TABLE: [Workload; 12] = [
     ("latency: one writer, 256 B", SYNCED, latency),
     ("throughput: 64 writers, 256 B", SYNCED, throughput),
     ("failover: leader killed", SYNCED, failover),
     ("databases: 128, one 256 B row per commit, synchronous = NORMAL, synced() after each", SYNCED, databases),
     ("catch-up: a follower down during 2 GB of 64 KiB appends", SYNCED, catch_up),
     ("idle: 100,000 streams", SYNCED, idle),
+    ("idle: a new cluster", SYNCED, footprint::idle),
+    ("memory: 32 appends of 8 MiB at once, memory = 512MiB", SYNCED, footprint::large_appends),
+    ("failover: a node goes silent", SYNCED, footprint::silent_node),
     ("PDS posts: 64 clients, validated", SYNCED, replicated::throughput),
     ("PDS leader killed", SYNCED, replicated::failover),
     ("PDS blob: 50 MiB", SYNCED, replicated::large_blob),

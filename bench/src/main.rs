@@ -14,6 +14,7 @@ mod cluster;
 mod cost;
 mod daemon;
 mod database;
+mod footprint;
 mod growth;
 mod jobs;
 mod large;

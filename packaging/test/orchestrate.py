@@ -107,7 +107,7 @@ def await_ready(pods: list[Pod], timeout: float) -> float:
         time.sleep(0.05)
 
 
-def roll(site: Site, pods: list[Pod], writers: list[Stream], timeout: float) -> float:
+def roll(site: Site, pods: list[Pod], writers: list[Stream], copy_seconds: float) -> float:
     """Restarts each pod, and then replaces each volume. Returns the longest gap between two writes to a stream."""
     gaps = []
     for change in ["address", "volume"]:
@@ -116,9 +116,11 @@ def roll(site: Site, pods: list[Pod], writers: list[Stream], timeout: float) -> 
             if change == "volume":
                 shutil.rmtree(pods[index].volume)
             pods[index] = Pod(site, index)
-            waited = await_ready(pods, timeout)
+            waited = await_ready(pods, 120 + 5 * copy_seconds)
             gaps.append(max(writer.take_gap() for writer in writers))
             print(f"{pods[index].name}, new {change}: ready after {waited:.1f} s, longest gap {gaps[-1]:.2f} s")
+            if change == "volume":
+                print(f"  rebuilt at {copy_seconds / waited:.2f} of the link's rate, counted from the pod's start")
     return max(gaps)
 
 
@@ -148,7 +150,7 @@ def main() -> None:
     with ThreadPoolExecutor(STREAMS) as pool:
         running = [pool.submit(writer.write_until, stop) for writer in writers]
         try:
-            gap = roll(site, pods, writers, timeout=120 + 5 * options.megabytes * 8 / options.megabits)
+            gap = roll(site, pods, writers, copy_seconds=options.megabytes * 8 / options.megabits)
         finally:
             stop.set()
         for future in running:

@@ -12,11 +12,26 @@ use std::time::Duration;
 pub const NAME: &str = "NATS JetStream, sync_interval: always";
 
 pub fn rate(setup: Setup, replicas: usize, connections: usize, body: &str) -> Result<f64> {
+    let (servers, leader) = start(setup, replicas, Some("always"), 1)?;
+    let clients = (0..connections).map(|inbox| Request::new(inbox, "bench0", body)).collect();
+    Ok(load::drive(&[servers[leader].address], clients, setup.timed())?.per_second)
+}
+
+/// Starts the servers, and creates the streams `bench0` and so on. Also returns the leader of the last.
+pub fn start(
+    setup: Setup,
+    replicas: usize,
+    sync_interval: Option<&str>,
+    streams: usize,
+) -> Result<(Vec<Daemon>, usize)> {
     let routes = (0..replicas).map(|_| free_address()).collect::<Result<Vec<_>>>()?;
     let mut servers = Vec::new();
     for (number, route) in routes.iter().enumerate() {
         let mut server = Daemon::new(setup.directory)?;
-        let jetstream = json!({ "store_dir": server.path("data"), "sync_interval": "always" });
+        let mut jetstream = json!({ "store_dir": server.path("data") });
+        if let Some(interval) = sync_interval {
+            jetstream["sync_interval"] = interval.into();
+        }
         let mut config = json!({ "server_name": number.to_string(), "listen": server.address, "jetstream": jetstream });
         if replicas > 1 {
             let routes = Vec::from_iter(routes.iter().map(|route| format!("nats://{route}")));
@@ -26,9 +41,15 @@ pub fn rate(setup: Setup, replicas: usize, connections: usize, body: &str) -> Re
         server.start(Command::new("nats-server").arg("--config").arg(config))?;
         servers.push(server);
     }
-    let stream = json!({ "name": "bench", "storage": "file", "retention": "workqueue", "num_replicas": replicas });
-    let mut create = Request::new(connections, "$JS.API.STREAM.CREATE.bench", &stream.to_string());
-    let leader: usize = retry(|| {
+    let leader = (0..streams).try_fold(0, |_, number| create_stream(&servers, &format!("bench{number}")))?;
+    Ok((servers, leader))
+}
+
+fn create_stream(servers: &[Daemon], name: &str) -> Result<usize> {
+    let replicas = servers.len();
+    let stream = json!({ "name": name, "storage": "file", "retention": "workqueue", "num_replicas": replicas });
+    let mut create = Request::new(usize::MAX, &format!("$JS.API.STREAM.CREATE.{name}"), &stream.to_string());
+    retry(|| {
         block_on(async {
             let mut wire = Wire::connect(servers[0].address).await?;
             create.open(&mut wire).await?;
@@ -37,9 +58,7 @@ pub fn rate(setup: Setup, replicas: usize, connections: usize, body: &str) -> Re
             let leader = &serde_json::from_str::<Value>(&created)?["cluster"]["leader"];
             Ok(if replicas > 1 { leader.as_str().context("the stream has no leader")?.parse()? } else { 0 })
         })
-    })?;
-    let clients = (0..connections).map(|inbox| Request::new(inbox, "bench", body)).collect();
-    Ok(load::drive(&[servers[leader].address], clients, setup.timed())?.per_second)
+    })
 }
 
 struct Request {

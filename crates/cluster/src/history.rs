@@ -85,7 +85,8 @@ impl History {
     }
 
     /// The term of an applied entry, unless that is older than the oldest point.
-    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
+    #[must_use]
+    pub fn term_at(&self, index: u64) -> Option<u64> {
         let next = self.points.iter().chain([&self.last]).find(|point| point.index >= index)?;
         (self.points.front()?.index <= index).then_some(next.term)
     }

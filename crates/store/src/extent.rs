@@ -48,7 +48,7 @@ impl FileExtent {
     /// The extent without the blocks that end at or before object offset `start_offset`, which must be inside it.
     ///
     /// The result starts at a block boundary, so it is read like any other extent.
-    fn without_prefix(self, start_offset: u64) -> Self {
+    pub fn without_prefix(self, start_offset: u64) -> Self {
         let blocks = start_offset.saturating_sub(self.start) / BLOCK_PAYLOAD_BYTES as u64;
         let bytes = blocks * BLOCK_PAYLOAD_BYTES as u64;
         Self {

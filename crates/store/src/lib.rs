@@ -16,6 +16,7 @@
 //! - [`cold`]: offloads data files to an object store
 //! - [`scrub`], [`mod@verify`]: verifies all data of an open store, or of a closed one
 //! - [`pin`]: keeps a checkpoint's files while they are copied
+//! - [`mirror`]: keeps a copy of a store's objects in files of its own, such as in a bucket
 //! - [`log`]: the interface to the WAL
 //! - [`options`]: sizes and limits
 //! - `extent`, `data`, `runs`, `files`, `names`, `index`: extents, data files and the index
@@ -49,6 +50,7 @@ mod extent;
 mod files;
 mod index;
 pub mod log;
+pub mod mirror;
 mod names;
 pub mod open;
 pub mod options;

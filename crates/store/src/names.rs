@@ -6,7 +6,11 @@ const PREFIX: &str = "data-";
 
 /// The path of a data file.
 pub(crate) fn path(directory: &Path, file: u32) -> PathBuf {
-    directory.join(format!("{PREFIX}{file:08x}"))
+    directory.join(file_name(file))
+}
+
+pub(crate) fn file_name(file: u32) -> String {
+    format!("{PREFIX}{file:08x}")
 }
 
 /// Parses a data file's name into its number.

@@ -1,4 +1,4 @@
-//! Offloads the data files of a store while they are copied from another node, so that the copy needs no more disk
+//! Offloads the data files of a store while they are copied from another node or a backup, so that the copy needs no more disk
 //! than the original.
 
 use super::marker::{self, Marker};
@@ -48,6 +48,13 @@ impl IncomingStore {
     /// # Errors
     /// As [`crate::verify()`].
     pub fn verify(&self) -> Result<Verified, OpenError> {
-        verify_files(&self.0, &mut |_| true)
+        self.verify_with(&mut |_| true)
+    }
+
+    /// As [`Self::verify`], and calls `pace` before each read.
+    /// # Errors
+    /// As [`crate::verify()`].
+    pub fn verify_with(&self, pace: crate::Pace<'_>) -> Result<Verified, OpenError> {
+        verify_files(&self.0, pace)
     }
 }

@@ -90,6 +90,11 @@ pub trait ColdTier: Send + Sync + 'static {
         Err(ColdError::Unreachable("this object store cannot list its objects".to_owned()))
     }
 
+    /// Whether a call may never return, as on a hung mount.
+    fn can_hang(&self) -> bool {
+        true
+    }
+
     /// Its location for display, without credentials.
     fn place(&self) -> String;
 }

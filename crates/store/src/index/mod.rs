@@ -5,6 +5,7 @@
 
 mod block;
 mod load;
+pub(crate) mod memory;
 mod merge;
 mod record;
 mod scan;
@@ -33,7 +34,11 @@ const TEMPORARY: &str = ".tmp";
 
 /// The path of the index file of a generation.
 pub(crate) fn path(directory: &Path, generation: u64) -> PathBuf {
-    directory.join(format!("{PREFIX}{generation:016x}"))
+    directory.join(file_name(generation))
+}
+
+pub(crate) fn file_name(generation: u64) -> String {
+    format!("{PREFIX}{generation:016x}")
 }
 
 /// The path under which that file is written.

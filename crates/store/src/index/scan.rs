@@ -203,6 +203,24 @@ impl<'a> Scan<'a> {
         }
     }
 
+    /// Calls `each` for the records of a delta that must be complete. Returns its end and its head.
+    pub fn delta_records(
+        &self,
+        position: u64,
+        checkpoint: u64,
+        each: &mut dyn FnMut(Record) -> Result<(), ScanError>,
+    ) -> Result<(u64, Option<Head>), ScanError> {
+        let Delta::Complete { bodies, end } = self.delta(position, checkpoint)? else {
+            return corrupt(position, "an index delta is corrupt");
+        };
+        let blocks = bodies.len();
+        let mut head = None;
+        for (index, (at, body)) in bodies.into_iter().enumerate() {
+            head = decode_records(body, at, index + 1 == blocks, each)?;
+        }
+        Ok((end, head))
+    }
+
     /// The blocks of the delta at `position`, which must be of this checkpoint.
     fn delta(&self, mut position: u64, checkpoint: u64) -> Result<Delta, ScanError> {
         let mut bodies = Vec::new();

@@ -1,0 +1,319 @@
+//! A *mirror* is a store with the objects of another, in files of its own that it only appends to.
+//!
+//! Replicas lay the same objects out differently. A mirror compares object keys and offsets, not files, so it copies
+//! each byte once whichever replica it follows. That is right only while they have the same log, which the caller
+//! checks: within one log, a key and an offset always mean the same byte.
+//!
+//! It never reads its own data files. It holds every object's extents in memory.
+
+mod plan;
+mod source;
+mod writer;
+
+pub use source::{Changes, Source};
+pub use writer::Append;
+
+use crate::data::{FILE_BYTES_MAX, PAGE_BYTES};
+use crate::extent::FileExtent;
+use crate::index::memory::{self, Cursor};
+use crate::index::{self, Head, Identity, ObjectEntry, Record};
+use crate::names;
+use crate::usage::Usage;
+use bytes::Bytes;
+use highwater_base::OwnerId;
+use source::{Change, PayloadReader};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use writer::{DataFiles, end_position};
+
+/// The index gets a new base after this many deltas, each of which may be a request when it is read.
+const DELTAS_MAX: u64 = 64;
+/// It also gets one when its deltas exceed both its base and this size.
+const DELTA_BYTES_MIN: u64 = 16 << 10;
+/// Mostly dead files that one update compacts.
+const VICTIMS_MAX: usize = 2;
+
+#[derive(Clone, PartialEq, Eq)]
+struct Object {
+    state_digest: [u8; 16],
+    extents: Box<[FileExtent]>,
+}
+
+fn digest(state: &[u8]) -> [u8; 16] {
+    *blake3::hash(state).as_bytes().first_chunk().expect("a hash has 32 bytes")
+}
+
+/// See the [module](self).
+pub struct Mirror {
+    objects: BTreeMap<u64, Object>,
+    usage: Usage,
+    data: DataFiles,
+    /// Of the newest checkpoint from which it may have bytes.
+    head: Head,
+    generation: u64,
+    /// The end of its index. `None` while that does not describe `objects`.
+    index: Option<Cursor>,
+    /// How far it has followed the source's index.
+    followed: Option<Cursor>,
+    /// Files with the only intact copy of some bytes.
+    uncompactable: BTreeSet<u32>,
+}
+
+impl Mirror {
+    /// An empty mirror, whose data files grow to `file_bytes`.
+    #[must_use]
+    pub fn new(owner: OwnerId, file_bytes: u64) -> Self {
+        let bytes_max = file_bytes.min(FILE_BYTES_MAX.into());
+        Self {
+            objects: BTreeMap::new(),
+            usage: Usage::default(),
+            data: DataFiles { owner, bytes_max, lengths: BTreeMap::new(), next: 1, active: None, holes: None },
+            head: Head::default(),
+            generation: 0,
+            index: None,
+            followed: None,
+            uncompactable: BTreeSet::new(),
+        }
+    }
+
+    /// Continues the files of a mirror, or of a copy of any store. Reads only the index.
+    /// # Errors
+    /// As [`Source::read_index`].
+    pub fn load(owner: OwnerId, file_bytes: u64, own: &Source<'_>) -> io::Result<Self> {
+        let Changes { cursor, head, objects, .. } = own.read_index(owner)?;
+        let mut mirror = Self::new(owner, file_bytes);
+        let data = &mut mirror.data;
+        data.lengths = own.files.iter().filter_map(|(name, bytes)| Some((names::number(name)?, *bytes))).collect();
+        data.holes = data.lengths.iter().find(|(_, bytes)| **bytes == u64::from(PAGE_BYTES)).map(|(file, _)| *file);
+        let newest = data.lengths.last_key_value().map(|(file, bytes)| (*file, *bytes));
+        data.next = head.file_next.max(newest.map_or(1, |(file, _)| file + 1));
+        for (key, change) in objects {
+            let ObjectEntry { state, extents } = change.unwrap_or_default().entry;
+            // A file that ends otherwise may end in a torn block.
+            if let Some(last) = extents.iter().find(|extent| Some((extent.file, end_position(extent))) == newest) {
+                mirror.data.active = Some(last.file);
+            }
+            mirror.set(key, Some(Object { state_digest: digest(&state), extents: extents.into() }));
+        }
+        mirror.head = head;
+        mirror.generation = cursor.identity.generation;
+        mirror.index = Some(cursor);
+        mirror.drop_lost_extents();
+        Ok(mirror)
+    }
+
+    /// As [`Changes::meta`], for the newest checkpoint from which it may have bytes.
+    #[must_use]
+    pub fn meta(&self) -> (Bytes, u64) {
+        (self.head.meta.clone(), self.head.applied)
+    }
+
+    /// The names of its files. After an update they are a whole store.
+    #[must_use]
+    pub fn file_names(&self) -> BTreeSet<String> {
+        let index = self.index.map(|_| index::file_name(self.generation));
+        self.data.lengths.keys().map(|file| names::file_name(*file)).chain(index).collect()
+    }
+
+    /// The bytes that it lacks because they were corrupt in the source.
+    #[must_use]
+    pub fn lost_bytes(&self) -> u64 {
+        self.data.holes.and_then(|file| self.usage.get(file)).map_or(0, |file| file.payload)
+    }
+
+    /// Makes the next bytes go to a new data file.
+    pub fn close_file(&mut self) {
+        self.data.active = None;
+    }
+
+    /// Says that the next source is not a later checkpoint of the same store.
+    pub fn change_source(&mut self) {
+        self.followed = None;
+        self.uncompactable.clear();
+    }
+
+    /// Takes the actual lengths of its files. The next update copies again what they have lost.
+    pub fn set_lengths(&mut self, length_of: &dyn Fn(&str) -> u64) {
+        self.index.take_if(|index| length_of(&index::file_name(self.generation)) != index.end);
+        let mut has_lost = false;
+        for (file, length) in &mut self.data.lengths {
+            let actual = length_of(&names::file_name(*file));
+            if actual < *length {
+                *length = actual;
+                has_lost = true;
+                self.data.active.take_if(|active| active == file);
+                self.data.holes.take_if(|holes| holes == file);
+            }
+        }
+        if has_lost {
+            self.drop_lost_extents();
+        }
+    }
+
+    fn drop_lost_extents(&mut self) {
+        let mut changed = Vec::new();
+        for (key, object) in &self.objects {
+            let extents: Box<_> = object.extents.iter().filter_map(|extent| self.data.stored_part(extent)).collect();
+            if extents != object.extents {
+                changed.push((*key, Object { extents, ..*object }));
+            }
+        }
+        for (key, object) in changed {
+            self.set(key, Some(object));
+            self.index = None;
+        }
+    }
+
+    fn set(&mut self, key: u64, object: Option<Object>) {
+        for extent in object.iter().flat_map(|object| &object.extents) {
+            self.usage.add(extent);
+        }
+        let old = match object {
+            Some(object) => self.objects.insert(key, object),
+            None => self.objects.remove(&key),
+        };
+        for extent in old.iter().flat_map(|object| &object.extents) {
+            self.usage.release(extent);
+        }
+    }
+
+    /// The files to compact now.
+    fn victims(&self) -> BTreeSet<u32> {
+        let is_victim = |file: &u32| {
+            let live_bytes = self.usage.get(*file).map_or(0, |file| file.live_bytes) + u64::from(PAGE_BYTES);
+            2 * live_bytes < self.data.lengths[file]
+                && self.data.active != Some(*file)
+                && !self.uncompactable.contains(file)
+        };
+        self.data.lengths.keys().copied().filter(is_victim).take(VICTIMS_MAX).collect()
+    }
+
+    /// The index, unless it needs a new base.
+    fn appendable_index(&self) -> Option<Cursor> {
+        let is_short = |index: &Cursor| index.end - index.base_bytes < index.base_bytes.max(DELTA_BYTES_MIN);
+        self.index.filter(|index| index.deltas < DELTAS_MAX && is_short(index))
+    }
+
+    /// Reads as much of the source's index as the next update needs.
+    /// # Errors
+    /// As [`Source::read_index`].
+    pub fn read_changes(&self, source: &Source<'_>) -> io::Result<Changes> {
+        match self.followed.filter(|_| self.appendable_index().is_some() && self.victims().is_empty()) {
+            Some(cursor) => source.read_index_after(cursor, &self.head),
+            None => source.read_index(self.data.owner),
+        }
+    }
+
+    /// Copies what it lacks, and appends a checkpoint. Corrupt bytes count as [lost](Self::lost_bytes).
+    /// # Errors
+    /// That of a read or of `append`. After [`Self::set_lengths`], the next update continues where this one stopped.
+    pub fn update(&mut self, changes: Changes, source: &Source<'_>, append: Append<'_>) -> io::Result<()> {
+        let Changes { cursor, head, is_whole, mut objects } = changes;
+        // After an election or a failure, only what is missing is copied, because new writes have waited.
+        let is_steady = self.followed.take().is_some();
+        let victims = if is_steady && is_whole { self.victims() } else { BTreeSet::new() };
+        let mut index = self.appendable_index();
+        self.index = None;
+        let has_same_head = self.meta() == (head.meta.clone(), head.applied);
+        self.head = head;
+        for key in self.objects.keys().take_while(|_| is_whole) {
+            objects.entry(*key).or_insert(None);
+        }
+        let mut pass = Pass { reader: PayloadReader::new(source), append, victims, is_steady, is_whole };
+        let mut records = Vec::new();
+        for (key, change) in &objects {
+            let old = self.objects.get(key).cloned();
+            let Some(change) = change else {
+                records.extend(old.map(|_| Record::Removed { key: *key }));
+                self.set(*key, None);
+                continue;
+            };
+            self.copy_object(*key, change, &mut pass)?;
+            let new = &self.objects[key];
+            if old.as_ref() != Some(new) {
+                let state = change.has_state.then(|| change.entry.state.clone());
+                match plan::record(*key, state, old.as_ref().map_or(&[], |old| &old.extents), &new.extents) {
+                    Some(record) => records.push(record),
+                    None => index = None,
+                }
+            }
+        }
+        let mut index = match index {
+            Some(index) => index,
+            None if is_whole => {
+                records = self.base_records(objects);
+                self.generation += 1;
+                let identity = Identity { owner: self.data.owner, generation: self.generation };
+                Cursor { identity, checkpoint: 0, end: 0, base_bytes: 0, deltas: 0 }
+            }
+            // A base needs the state of every object.
+            None => return self.update(source.read_index(self.data.owner)?, source, pass.append),
+        };
+        if index.end == 0 || !records.is_empty() || !has_same_head {
+            self.head.file_next = self.data.next;
+            (pass.append)(&index::file_name(self.generation), &memory::encode(&mut index, &records, &self.head)?)?;
+        }
+        self.index = Some(index);
+        self.followed = Some(cursor);
+        self.uncompactable.extend(pass.victims);
+        self.drop_dead_files();
+        Ok(())
+    }
+
+    fn copy_object(&mut self, key: u64, change: &Change, pass: &mut Pass<'_, '_>) -> io::Result<()> {
+        let old = self.objects.get(&key);
+        let unchanged = old.filter(|_| !change.has_state);
+        let state_digest = unchanged.map_or_else(|| digest(&change.entry.state), |old| old.state_digest);
+        let mut needed = plan::still_needed(old.map_or(&[], |old| &old.extents), change);
+        // This replica may have the bytes.
+        needed.retain(|extent| !(pass.is_whole && self.data.is_hole(extent)));
+        let wanted = &change.entry.extents;
+        let mut kept = needed.clone();
+        if pass.is_steady {
+            plan::drop_merged(&mut kept, wanted);
+        }
+        kept.retain(|extent| !pass.victims.contains(&extent.file));
+        let mut added = Vec::new();
+        let mut result = self.data.copy(key, &plan::missing(&kept, wanted), &mut pass.reader, pass.append, &mut added);
+        // Corrupt bytes must not replace intact ones.
+        if kept != needed && added.iter().any(|extent| self.data.is_hole(extent)) {
+            kept = needed;
+            added.clear();
+            let parts = plan::missing(&kept, wanted);
+            result = result.and_then(|()| self.data.copy(key, &parts, &mut pass.reader, pass.append, &mut added));
+        }
+        kept.extend(added);
+        kept.sort_by_key(|extent| extent.start);
+        self.set(key, Some(Object { state_digest, extents: kept.into() }));
+        result
+    }
+
+    fn base_records(&self, all: BTreeMap<u64, Option<Change>>) -> Vec<Record> {
+        let mut records = Vec::new();
+        for (key, change) in all {
+            if let Some(change) = change {
+                records
+                    .extend(ObjectEntry { extents: self.objects[&key].extents.to_vec(), ..change.entry }.records(key));
+            }
+        }
+        records
+    }
+
+    fn drop_dead_files(&mut self) {
+        self.usage.take_dead(None);
+        let is_live = |file: &u32| self.usage.get(*file).is_some();
+        self.data.lengths.retain(|file, _| is_live(file));
+        self.data.active = self.data.active.filter(is_live);
+        self.data.holes = self.data.holes.filter(is_live);
+        self.uncompactable.retain(is_live);
+    }
+}
+
+/// What the objects of one update share.
+struct Pass<'a, 'b> {
+    reader: PayloadReader<'a>,
+    append: Append<'b>,
+    victims: BTreeSet<u32>,
+    is_steady: bool,
+    is_whole: bool,
+}

@@ -1,0 +1,60 @@
+//! Compares an object's extents in a mirror with those in its source.
+
+use super::source::Change;
+use crate::extent::{self, FileExtent, SETTLED_BYTES};
+use crate::index::{ObjectEntry, Record};
+use bytes::Bytes;
+use std::ops::Range;
+
+/// The mirror's extents that still hold bytes of the object. Blocks begin at other offsets in the source, so they may
+/// also hold some that it has released.
+pub(super) fn still_needed(old: &[FileExtent], change: &Change) -> Vec<FileExtent> {
+    let mut old = old.to_vec();
+    extent::release(&mut old, change.start_offset, drop);
+    let wanted = &change.entry.extents;
+    let needed = |own: FileExtent| {
+        if change.from.is_none_or(|from| own.start < from) {
+            return Some(own);
+        }
+        let next = wanted.get(extent::find(wanted, own.start, FileExtent::end))?;
+        (next.start < own.end()).then(|| own.without_prefix(next.start))
+    };
+    old.into_iter().filter_map(needed).collect()
+}
+
+/// Drops the small last extents that the source has merged with new bytes. Merging them too keeps their number low.
+pub(super) fn drop_merged(kept: &mut Vec<FileExtent>, wanted: &[FileExtent]) {
+    let end = kept.last().map_or(0, FileExtent::end);
+    if let Some(run) = wanted.get(extent::find(wanted, end, FileExtent::end)) {
+        while kept.pop_if(|last| last.start >= run.start && u64::from(last.length) < SETTLED_BYTES).is_some() {}
+    }
+}
+
+/// The offsets of each `wanted` extent that `kept` lacks.
+pub(super) fn missing(kept: &[FileExtent], wanted: &[FileExtent]) -> Vec<(FileExtent, Range<u64>)> {
+    let mut parts = Vec::new();
+    for extent in wanted {
+        let mut at = extent.start;
+        for own in kept[extent::find(kept, at, FileExtent::end)..].iter().take_while(|own| own.start < extent.end()) {
+            if at < own.start {
+                parts.push((*extent, at..own.start));
+            }
+            at = own.end();
+        }
+        if at < extent.end() {
+            parts.push((*extent, at..extent.end()));
+        }
+    }
+    parts
+}
+
+/// The index record that turns the extents `old` into `new`, if one can.
+pub(super) fn record(key: u64, state: Option<Bytes>, old: &[FileExtent], new: &[FileExtent]) -> Option<Record> {
+    let start_offset = new.first().map_or(old.last().map_or(0, FileExtent::end), |first| first.start);
+    let mut entry = ObjectEntry { extents: old.to_vec(), ..ObjectEntry::default() };
+    entry.apply(None, start_offset, &[]).ok()?;
+    let equal = entry.extents.iter().zip(new).take_while(|(old, new)| old == new).count();
+    let added = new[equal..].to_vec();
+    entry.apply(None, start_offset, &added).ok()?;
+    (entry.extents == new).then_some(Record::Object { key, state, start_offset, added })
+}

@@ -108,8 +108,13 @@ fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, Swapped
     if beside_file && is_file_name(&text) {
         return Err(Swapped::FileForStream);
     }
-    let segments = Vec::from_iter(text.trim_matches('/').split('/').map(segment));
-    Ok(format!("{server}{STREAM_ROOT}{}", segments.join("/")))
+    Ok(stream_url(&text, server))
+}
+
+/// The URL of the stream at a path.
+pub fn stream_url(path: &str, server: &str) -> String {
+    let segments = Vec::from_iter(path.trim_matches('/').split('/').map(segment));
+    format!("{server}{STREAM_ROOT}{}", segments.join("/"))
 }
 
 /// Like [`stream`], but a final slash limits the prefix to whole segments.

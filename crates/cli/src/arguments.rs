@@ -97,24 +97,10 @@ pub enum Tool {
     /// Back up a running or stopped server, or verify a backup
     #[command(args_conflicts_with_subcommands = true)]
     Backup(BackupArguments),
-    /// Restore a backup into an empty data directory
+    /// Restore a backup into an empty data directory, or one database, stream or queue from it
     ///
     /// At the next start every stream gets a new incarnation ID, so clients can detect lost writes.
-    Restore {
-        /// Backup directory, or the s3:// or file:// URL of an off-site backup
-        backup: PathBuf,
-        /// Data directory; must be empty or absent, or hold an interrupted off-site restore
-        #[arg(long)]
-        data: PathBuf,
-        #[command(flatten)]
-        point: PointArguments,
-        /// Accept a backup that omits corrupt groups and exit with status 6. Their streams stay unavailable
-        #[arg(long)]
-        except_damaged: bool,
-        /// Print the result as JSON
-        #[arg(long)]
-        json: bool,
-    },
+    Restore(Box<crate::restore::arguments::RestoreArguments>),
     /// Mark a data directory as restored from a snapshot or file copy
     ///
     /// Run this once after each restore, before starting the server. Every stream gets a new incarnation ID, so clients
@@ -204,6 +190,9 @@ pub struct MarkRestoredArguments {
     /// The directory was moved with all its current data: only record the new location
     #[arg(long)]
     pub moved: bool,
+    /// Also mark it as a rehearsal: its server calls nothing outside and changes no bucket
+    #[arg(long, conflicts_with = "moved")]
+    pub rehearsal: bool,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,

@@ -5,9 +5,10 @@ use crate::exit::{self, Status};
 use crate::manage::Server;
 use crate::manage::arguments::Target;
 use crate::object_store;
+use crate::offsite;
 use crate::offsite::arguments::PointArguments;
-use crate::offsite::{self, Selected};
 use crate::output::{self, Progress};
+use crate::restore::source::{self, Source};
 use crate::{response, setup};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use highwater_base::Digest;
 use highwater_client::{BackupClient, BackupRefused, Client, Options, Verb};
 use highwater_disk::{Disk, OsDisk, SystemClock, SystemRandom, system};
 use highwater_host::Secrets;
-use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied, CopyError, Local, Source, Verified};
+use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied, CopyError, Findings, Local};
 use highwater_node::data_dir::cluster_file::ClusterFile;
 use highwater_node::offsite::{Bucket, upload_backup};
 use highwater_node::{ColdOptions, Config, Node, OpenError};
@@ -89,14 +90,14 @@ fn create(arguments: BackupArguments, server: &str, bucket: Option<&Bucket>) -> 
         }
     };
     // Verify the copy, since a block that is corrupt on the server is corrupt in the backup too.
-    let (mut verified, mut accounts) = check(&to)?;
+    let (mut verified, mut accounts) = check(&Source::directory(&to)?)?;
     if let [url, _] = &url_and_directory[..]
         && replace_corrupt_leaders(url, &verified.faults)
     {
         eprintln!("highwater: a node had corrupt data; taking the backup again from other replicas");
         empty(&to).with_context(|| format!("cannot delete the corrupt backup in {}", to.display()))?;
         taken = of_server(url, &to, since.as_deref(), except_damaged)?;
-        (verified, accounts) = check(&to)?;
+        (verified, accounts) = check(&Source::directory(&to)?)?;
     }
     let mut point = None;
     if let Some(bucket) = bucket {
@@ -260,7 +261,7 @@ fn of_directory(
     copied
 }
 
-fn copy(plan: &BackupPlan, source: &dyn Source, to: &Path, since: Option<&Path>) -> Result<TakenBackup> {
+fn copy(plan: &BackupPlan, source: &dyn backup::Source, to: &Path, since: Option<&Path>) -> Result<TakenBackup> {
     let plan = &mut plan.clone();
     // A failed PDS must not prevent a backup of the streams.
     let pds_error = backup::pds::extend(plan, source).err();
@@ -285,7 +286,7 @@ struct Remote<'a> {
     id: &'a str,
 }
 
-impl Source for Remote<'_> {
+impl backup::Source for Remote<'_> {
     fn read(&self, path: &str, offset: u64, length: u64) -> Result<Bytes, String> {
         self.client.read(self.id, path, offset, length).map_err(|refused| refused.to_string())
     }
@@ -306,32 +307,19 @@ fn backup_error(url: &str, refused: &BackupRefused) -> anyhow::Error {
 }
 
 /// Verifies a backup, and counts its PDS accounts.
-fn check(backup: &Path) -> Result<(Verified, u64)> {
-    let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
-    let mut progress = Progress::new("checking");
-    let total = backup::Manifest::read(&*disk, backup)?.bytes() * 2;
-    let verified = backup::verify(&disk, backup, &mut |bytes| progress.set(bytes, total))?;
-    Ok(check_pds(backup, verified))
-}
-
-/// As [`check`], for a restore point in a bucket.
-fn check_point(selected: &Selected) -> Result<(Verified, u64)> {
+fn check(source: &Source) -> Result<(Findings, u64)> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private());
-    let staging = staging_directory()?;
-    let folder = staging.path().join("backup");
-    let contents = selected.backup.contents();
-    let total = contents.bytes();
+    let staging = source.point().map(|_| staging_directory()).transpose()?;
+    let scratch = staging.as_ref().map(|staging| staging.path().join("backup")).unwrap_or_default();
+    let contents = source.reader().describe();
+    let total = 2 * contents.bytes();
     let mut progress = Progress::new("checking");
-    selected.backup.download(&*disk, &folder, &mut |bytes| progress.set(bytes, 2 * total)).map_err(offsite::failure)?;
-    let verified =
-        backup::verify::verify_stores(&disk, &folder, &contents, &mut |bytes| progress.set(total + bytes, 2 * total));
-    Ok(check_pds(&folder, verified))
+    let verified = backup::verify_from(source.reader(), &disk, &scratch, &mut |bytes| progress.set(bytes, total));
+    let (found, folder) = verified.map_err(source::failure)?;
+    Ok(if contents.has_pds() { check_pds(&folder, found) } else { (found, 0) })
 }
 
-fn check_pds(backup: &Path, mut verified: Verified) -> (Verified, u64) {
-    if !verified.manifest.has_pds() {
-        return (verified, 0);
-    }
+fn check_pds(backup: &Path, mut verified: Findings) -> (Findings, u64) {
     let (accounts, faults) = match crate::pds::check(&backup.join(backup::pds::PREFIX), None) {
         Ok(found) => {
             if found.secrets == Secrets::Unchecked {
@@ -348,13 +336,13 @@ fn check_pds(backup: &Path, mut verified: Verified) -> (Verified, u64) {
 }
 
 fn verify(backup: &Path, point: &PointArguments, json: bool) -> Result<()> {
-    let selected = offsite::select(backup, point)?;
-    let (Verified { manifest, streams, faults }, accounts) =
-        selected.as_ref().map_or_else(|| check(backup), check_point)?;
+    let source = Source::open(backup, point, false)?;
+    let manifest = source.reader().describe();
+    let (Findings { streams, faults, losses, .. }, accounts) = check(&source)?;
     if json {
         output::json(&json!({
             "backup": backup,
-            "point": selected.as_ref().map(|selected| selected.point.id()),
+            "point": source.point().map(|point| point.id()),
             "cluster_id": manifest.cluster_id,
             "began_ms": manifest.began_ms,
             "files": manifest.files.len(),
@@ -363,6 +351,7 @@ fn verify(backup: &Path, point: &PointArguments, json: bool) -> Result<()> {
             "pds_included": accounts,
             "absent": manifest.absent,
             "faults": faults,
+            "lost": losses,
         }))?;
     } else {
         output::table(&[
@@ -375,24 +364,11 @@ fn verify(backup: &Path, point: &PointArguments, json: bool) -> Result<()> {
             ("faults", faults.len().to_string()),
         ])?;
     }
+    if !faults.is_empty() && !losses.is_empty() {
+        eprintln!("highwater: a restore would lose:{}", source::list_losses(&losses));
+    }
     ensure_intact(backup, &faults)?;
-    if let Some(what) = selected.and_then(|selected| selected.incompleteness()) {
-        return Err(exit::with(Status::Partly, what));
-    }
-    report_absent(backup, &manifest.absent)
-}
-
-/// Fails with a list of the groups that the backup omits, if there are any.
-pub fn report_absent(backup: &Path, absent: &[AbsentGroup]) -> Result<()> {
-    if absent.is_empty() {
-        return Ok(());
-    }
-    let mut words = format!("{} omits {} corrupt groups:", backup.display(), absent.len());
-    for AbsentGroup { group, why } in absent {
-        words.push_str(&format!("\n  {group}: {why}"));
-    }
-    words.push_str("\nKeep the corrupt data directory: it has the only copy of these groups' streams");
-    Err(exit::with(Status::Partly, words))
+    source.incompleteness(backup).map_or(Ok(()), |what| Err(exit::with(Status::Partly, what)))
 }
 
 /// Fails with a list of the backup's corruption, if there is any.
@@ -413,7 +389,7 @@ fn report_omissions(backup: &Path, absent: &[AbsentGroup], faults: &[BackupFault
     if !faults.iter().all(is_in_data_file) {
         return Ok(());
     }
-    let groups = report_absent(backup, absent);
+    let groups = source::describe_absent(backup, absent).map_or(Ok(()), |what| Err(exit::with(Status::Partly, what)));
     if faults.is_empty() {
         return groups;
     }

@@ -70,9 +70,7 @@ fn main() -> ExitCode {
         Tool::Clock(command) => clock::run(command),
         Tool::Lab(arguments) => lab::run(arguments),
         Tool::Backup(arguments) => backup::run(arguments, &server.unwrap_or_default()),
-        Tool::Restore { backup, data, point, except_damaged, json } => {
-            restore::run(&backup, &data, &point, except_damaged, json)
-        }
+        Tool::Restore(arguments) => restore::run(&arguments),
         Tool::Key(command) => command.run(manage::key),
         Tool::Account(command) => command.run(manage::account),
         Tool::Plan(command) => command.run(manage::plan),

@@ -35,6 +35,15 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
         replaced,
         pds: None,
     };
+    if arguments.rehearsal {
+        if serve::data::is_member(data) {
+            return Err(exit::with(
+                Status::Wrong,
+                "a cluster member's directory cannot be a rehearsal; use `highwater restore --rehearsal`",
+            ));
+        }
+        restore_marker::mark_rehearsal(&disk, data).map_err(of)?;
+    }
     let mut report = if arguments.moved {
         let cluster = restore_marker::moved(&disk, data).map_err(of)?;
         report(cluster.cluster_id, cluster.groups, false, false)

@@ -6,6 +6,7 @@
 
 use crate::api::ColdOptions;
 use crate::api::config::Config;
+use crate::data_dir::rehearsal;
 use crate::divergent;
 use crate::offload::Cold;
 use crate::open::Opened;
@@ -63,9 +64,9 @@ pub(crate) struct OffloadPasses {
 }
 
 impl OffloadPasses {
-    /// `None` if the node has no object store.
+    /// `None` if the node has no object store, or may not write to it.
     pub fn new<T>(config: &Config, disk: &Arc<dyn Disk>, opened: &Opened<T>, random: &mut dyn Random) -> Option<Self> {
-        let options = config.cold.clone()?;
+        let options = config.cold.clone().filter(|_| !rehearsal::is_on())?;
         Some(Self {
             cold: opened.cold.clone()?,
             disk: Arc::clone(disk),

@@ -7,7 +7,7 @@ use crate::data_dir::clock_jump::{self, ClockJump};
 use crate::data_dir::cluster_file::{self, ClusterFile};
 use crate::data_dir::member::{self, Invitation, Member};
 use crate::data_dir::restore_marker::{self, DirectoryIdentity, Mark};
-use crate::data_dir::{forming, pds_run, rotation};
+use crate::data_dir::{forming, pds_run, rehearsal, rotation};
 use crate::offload::{self, Cold};
 use crate::runtime::replay::Offloading;
 use crate::runtime::stores::Stores;
@@ -83,7 +83,10 @@ pub fn open<T: shard::Token>(
     }
     let mut cluster = match ClusterFile::read(disk.as_ref(), data)? {
         Some(cluster) => cluster,
-        None => initialize(config, disk.as_ref(), random)?,
+        None => {
+            offload::check_unclaimed(config)?;
+            initialize(config, disk.as_ref(), random)?
+        }
     };
     let log_path = data.join("wal");
     let store_path = data.join("store");
@@ -96,6 +99,10 @@ pub fn open<T: shard::Token>(
     let mark = Mark::read(disk.as_ref(), data)?;
     let looks_restored = DirectoryIdentity::check(disk.as_ref(), data).map_err(io(data))? == DirectoryIdentity::Other;
     let member = Member::read(disk.as_ref(), data).map_err(io(&data.join(member::NAME)))?;
+    if rehearsal::enter(disk.as_ref(), data).map_err(io(data))? && member.is_some() {
+        let why = "a cluster member's directory cannot be a rehearsal; use `highwater restore --rehearsal`";
+        return Err(OpenError::Settings(why.to_owned()));
+    }
     match member {
         None => report_restore(data, mark, looks_restored),
         Some(_) if looks_restored && mark.is_none() => {

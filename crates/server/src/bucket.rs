@@ -1,7 +1,7 @@
 //! Opens the bucket of the off-site backup.
 
 use crate::exit::{self, Status};
-use crate::object_store;
+use crate::object_store::{self, Purpose};
 use anyhow::{Context as _, Result, bail};
 use highwater_node::offsite::{Bucket, Error, Key};
 use std::io::Read as _;
@@ -12,6 +12,12 @@ const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Opens a bucket or a directory, without sending a request.
 pub fn open(location: &str, key_file: Option<&Path>) -> Result<Bucket> {
+    open_for(location, key_file, true)
+}
+
+/// As [`open`], for a command or for the server.
+pub(crate) fn open_for(location: &str, key_file: Option<&Path>, is_command: bool) -> Result<Bucket> {
+    let purpose = Purpose { is_offsite: true, is_command };
     let key = key_file.map(|path| read_key(path).with_context(|| format!("offsite_key_file {}", path.display())));
     let key = key.transpose().map_err(exit::usage_error)?;
     let location = location.trim();
@@ -20,11 +26,16 @@ pub fn open(location: &str, key_file: Option<&Path>) -> Result<Bucket> {
     } else {
         format!("file://{}", std::path::absolute(location)?.display())
     };
-    Ok(Bucket::new(object_store::open(&url).context("offsite").map_err(exit::usage_error)?, key))
+    Ok(Bucket::new(object_store::open_for(&url, purpose).context("offsite").map_err(exit::usage_error)?, key))
 }
 
 /// As [`open`], but requires a decision about encryption.
 pub fn open_for_writing(location: &str, key_file: Option<&Path>, is_unencrypted: bool) -> Result<Bucket> {
+    check_encryption(key_file, is_unencrypted)?;
+    open(location, key_file)
+}
+
+pub(crate) fn check_encryption(key_file: Option<&Path>, is_unencrypted: bool) -> Result<()> {
     match (key_file, is_unencrypted) {
         (None, false) => Err(exit::with(
             Status::Wrong,
@@ -34,7 +45,7 @@ pub fn open_for_writing(location: &str, key_file: Option<&Path>, is_unencrypted:
         (Some(_), true) => {
             Err(exit::with(Status::Wrong, "offsite_key_file and offsite_unencrypted are both set; remove one"))
         }
-        _ => open(location, key_file),
+        _ => Ok(()),
     }
 }
 
@@ -53,7 +64,9 @@ pub fn failure(error: Error) -> anyhow::Error {
         Error::Corrupt(_) | Error::Missing(_) => {
             return exit::with(
                 Status::Differs,
-                format!("{error}. `highwater backup list` shows older points for --point"),
+                format!(
+                    "{error}. `highwater restore --except-damaged` restores the rest, and `highwater backup list` shows older points for --point"
+                ),
             );
         }
         Error::Bucket { .. } | Error::InUse(_) => Status::Later,

@@ -20,10 +20,21 @@ use crate::replicator::connect::{Remote, StreamInfo};
 use crate::replicator::nodes::remember;
 use crate::restore::History;
 use crate::restore::source::Source;
-use highwater_base::Offset;
-use highwater_disk::{Disk, File};
+use highwater_base::{Digest, Incarnation, Offset, wire};
+use highwater_disk::{Disk, File, OpenMode, replace_file};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
+
+/// An incarnation ID that the stream had before a rejoin, and the offset up to which the file has its commits. A later
+/// restore may bring that incarnation back.
+type Earlier = (u64, Offset);
+
+/// The file that lists them (`docs/formats/restored.md`).
+const EARLIER: &str = "rejoined";
+const EARLIER_HEADER: &[u8] = b"HWREJOIN\x01\x00";
+const EARLIER_MAX: usize = 1_024;
+const EARLIER_BYTES_MAX: u64 = 64 << 10;
 
 /// Logs the closed database at `path` as the next commit of its restored stream, and returns that commit. `None` if
 /// the stream was not restored, or the database has rejoined it already. The next open or push sends the commit, and
@@ -68,9 +79,10 @@ pub fn rejoin(
         lineage: random_lineage()?,
         ..meta.binding.clone()
     };
+    let mut earlier = read_earlier(&**disk, &layout)?;
     let mut last_lsn = 0;
     if found.head.next > Offset(0) {
-        check_file_is_newer(&remote, &found, &meta, &Recovery { disk: &**disk, layout: &layout })?;
+        check_file_is_newer(&remote, &found, &meta, &earlier, &Recovery { disk: &**disk, layout: &layout })?;
         let source = Source::open(&remote)?;
         let start = source.manifest.images.first().map_or(source.oldest(), |image| image.boundary);
         let mut reader = StreamReader::resume(start, Until::END);
@@ -83,6 +95,9 @@ pub fn rejoin(
             binding.lineage = crate::branch::new_lineage(&binding.url)?;
         }
     }
+    earlier.push((meta.binding.incarnation.get(), meta.stream_end));
+    earlier.extend(found.head.previous.map(|(previous, end)| (previous.get(), end)));
+    write_earlier(&**disk, &layout, &earlier)?;
     let rejoined = begin_log(&**disk, &layout, &*file, &meta, binding, last_lsn, progress)?;
     for outdated in [layout.shared(), layout.outbox(), layout.resume(), layout.snapshot_state(), layout.status.clone()]
     {
@@ -94,6 +109,26 @@ pub fn rejoin(
     disk.sync_directory(&layout.folder)?;
     meta_file.save(&Meta { stream_end: found.head.next, ..rejoined }, true)?;
     Ok(Some(last_lsn + 1))
+}
+
+fn read_earlier(disk: &dyn Disk, layout: &Layout) -> io::Result<Vec<Earlier>> {
+    let file = match disk.open(&layout.folder.join(EARLIER), OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        opened => opened?,
+    };
+    let mut bytes = vec![0; file.length()?.min(EARLIER_BYTES_MAX) as usize];
+    file.read_exact_at(&mut bytes, 0)?;
+    // Without a valid list, a rejoin is only refused more often.
+    let Some((body, digest)) = bytes.split_last_chunk() else { return Ok(Vec::new()) };
+    let body = body.strip_prefix(EARLIER_HEADER).filter(|_| Digest::of(body).0 == *digest);
+    Ok(body.and_then(|body| wire::decode(body).ok()).unwrap_or_default())
+}
+
+fn write_earlier(disk: &dyn Disk, layout: &Layout, earlier: &[Earlier]) -> io::Result<()> {
+    let mut bytes = wire::encode(EARLIER_HEADER, &earlier[earlier.len().saturating_sub(EARLIER_MAX)..]);
+    bytes.extend(Digest::of(&bytes).0);
+    let path = layout.folder.join(EARLIER);
+    replace_file(disk, &path, &path.with_extension("tmp"), &bytes)
 }
 
 /// The URL of the same stream on another server.
@@ -127,10 +162,15 @@ fn check_file_is_newer(
     remote: &Remote,
     found: &StreamInfo,
     meta: &Meta,
+    earlier: &[Earlier],
     recovery: &Recovery<'_>,
 ) -> Result<(), RepairError> {
     let head = &found.head;
-    let Some((_, restored_end)) = head.previous.filter(|(previous, _)| *previous == meta.binding.incarnation) else {
+    let is_known = |(previous, end): &(Incarnation, Offset)| {
+        *previous == meta.binding.incarnation
+            || earlier.iter().any(|(own, until)| *own == previous.get() && end <= until)
+    };
+    let Some((previous, restored_end)) = head.previous.filter(is_known) else {
         return Err(refused("recreated", "the stream is not an earlier state of this database's"));
     };
     if head.next > restored_end {
@@ -139,7 +179,8 @@ fn check_file_is_newer(
     let was_fenced = meta.stop.as_ref().is_some_and(|stop| stop.code != StopCode::History);
     let mut current = meta.clone();
     current.binding.incarnation = head.incarnation;
-    if was_fenced || (head.next > meta.stream_end && has_other_writer(remote, &current, recovery)?) {
+    let is_ahead = previous == meta.binding.incarnation && head.next > meta.stream_end;
+    if was_fenced || (is_ahead && has_other_writer(remote, &current, recovery)?) {
         return Err(refused("fenced", "another machine had taken the database over, and this file lacks its commits"));
     }
     Ok(())

@@ -79,6 +79,7 @@ fn name_servers(resolv_conf: &str) -> Vec<SocketAddr> {
 }
 
 async fn exchange(server: SocketAddr, query: &Packet<'_>) -> io::Result<Vec<RData<'static>>> {
+    highwater_http::outbound::rehearsal::check()?;
     let request = query.build_bytes_vec().map_err(io::Error::other)?;
     let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;

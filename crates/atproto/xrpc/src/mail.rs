@@ -109,6 +109,7 @@ impl Mailer {
     }
 
     async fn connect_and_send(&self, message: Option<MessageBuilder<'_>>) -> Result<(), mail_send::Error> {
+        highwater_http::outbound::rehearsal::check()?;
         let mut client =
             SmtpClientBuilder::new_with_tls_connector(self.host.as_str(), self.port, Arc::clone(&TLS).into());
         client.tls_hostname = self.host.trim_matches(['[', ']']);

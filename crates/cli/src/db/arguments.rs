@@ -179,7 +179,7 @@ pub enum DbCommand {
     },
     /// Continue from a closed database's file, with its newer commits and jobs, after its server was restored
     Rejoin {
-        /// Database file
+        /// Database file, or a directory of databases
         file: PathBuf,
         /// The server's new URL, if it has changed
         #[arg(long, value_name = "URL")]

@@ -23,7 +23,7 @@ const WORKERS: usize = 8;
 const FIRST_TURN: Duration = Duration::from_secs(10);
 
 /// The bound databases below `directory`, sorted. Symbolic links to directories are not followed.
-fn find(directory: &Path) -> Result<Vec<PathBuf>> {
+pub(super) fn find(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let mut unread = vec![directory.canonicalize()?];
     while let Some(folder) = unread.pop() {

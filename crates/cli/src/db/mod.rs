@@ -76,7 +76,8 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             repair::adopt(&absolute(&file)?, force, timeout_s, client, json)
         }
         DbCommand::Rejoin { file, server, timeout_s, json } => {
-            repair::rejoin(&absolute(&file)?, server.as_deref(), timeout_s, client, json)
+            let file = if file.is_dir() { file } else { absolute(&file)? };
+            repair::rejoin(&file, server.as_deref(), timeout_s, client, json)
         }
         DbCommand::ExportLost { file, output, json } => repair::export_lost(
             &absolute(&file)?,

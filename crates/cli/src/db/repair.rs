@@ -44,6 +44,25 @@ pub fn rejoin(
     client: ConnectOptions,
     json: bool,
 ) -> Result<()> {
+    if !file.is_dir() {
+        log_rejoin(file, server, &client)?;
+        return push::run(file, timeout_s, client, json);
+    }
+    let mut refused = 0;
+    for database in super::directory::find(file)? {
+        if let Err(error) = log_rejoin(&database, server, &client) {
+            eprintln!("highwater: {}: {error:#}", database.display());
+            refused += 1;
+        }
+    }
+    let pushed = super::directory::push(file, timeout_s, client.nodes.as_ref(), json);
+    if refused > 0 {
+        return Err(exit::with(exit::Status::Partly, format!("{refused} database(s) did not rejoin")));
+    }
+    pushed
+}
+
+fn log_rejoin(file: &Path, server: Option<&str>, client: &ConnectOptions) -> Result<()> {
     let options = ConnectOptions { client: highwater_client::Options::from_environment(), nodes: client.nodes.clone() };
     let server = server.map(crate::values::url);
     let rejoined = highwater_sqlite::rejoin::rejoin(
@@ -55,8 +74,9 @@ pub fn rejoin(
     );
     match rejoined.map_err(exit::of(RepairError::code))? {
         Some(commit) => eprintln!(
-            "rejoined as commit {commit}; the application can start while it is sent. Unless the server was restored from \
-             its newest off-site point, jobs that were sent since the backup can be missing: compare them with your tables"
+            "{} rejoined as commit {commit}; the application can start while it is sent. Unless the server was restored from \
+             its newest off-site point, jobs that were sent since the backup can be missing: compare them with your tables",
+            file.display()
         ),
         None => eprintln!("{} already follows its stream's current history", file.display()),
     }
@@ -67,7 +87,7 @@ pub fn rejoin(
             );
         }
     }
-    push::run(file, timeout_s, client, json)
+    Ok(())
 }
 
 pub fn export_lost(file: &Path, target: &Path, json: bool) -> Result<()> {

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 pub use account::run as account;
 pub use highwater_client::queue::segment;
-pub use key::run as key;
+pub use key::{random_credential, run as key};
 pub use plan::run as plan;
 
 /// How long to retry refused connections, so that a command can run right after the server is started.

@@ -1,12 +1,13 @@
 //! Backups in a bucket: choosing a restore point.
 
 pub mod arguments;
+pub mod firehose;
 pub mod list;
 
 use crate::exit::{self, Status};
 use anyhow::Result;
 use arguments::{KeyArguments, PointArguments};
-use highwater_node::offsite::{self, Backup, Error, Kind, Point};
+use highwater_node::offsite::{self, Backup, Bucket, Error, Kind, Point};
 use std::path::Path;
 
 pub use highwater_server::bucket::{failure, open, open_for_writing};
@@ -18,6 +19,7 @@ pub fn is_url(text: &str) -> bool {
 
 /// The restore point that a command's arguments select.
 pub struct Selected {
+    pub bucket: Bucket,
     pub point: Point,
     pub backup: Backup,
     /// The newest complete one up to it.
@@ -25,7 +27,7 @@ pub struct Selected {
 }
 
 /// `None` if `backup` is a backup directory.
-pub fn select(backup: &Path, arguments: &PointArguments) -> Result<Option<Selected>> {
+pub fn select(backup: &Path, arguments: &PointArguments, except_damaged: bool) -> Result<Option<Selected>> {
     let PointArguments { at, point, key: KeyArguments { offsite_key_file } } = arguments;
     let location = backup.to_string_lossy();
     if !location.contains("://") && !backup.join("points").is_dir() {
@@ -53,9 +55,10 @@ pub fn select(backup: &Path, arguments: &PointArguments) -> Result<Option<Select
         Error::NoPoint => exit::with(Status::NotFound, format!("{error}; the oldest is {oldest}")),
         other => failure(other),
     })?;
-    let precedes = |other: &Point| other.history() == point.history() && other.time <= point.time;
+    let precedes = |other: &Point| other.history() == point.history() && other.time <= point.time && *other != point;
     let last_complete = points.iter().rfind(|other| other.kind == Kind::Complete && precedes(other)).copied();
-    Ok(Some(Selected { point, backup: Backup::open(&bucket, point).map_err(failure)?, last_complete }))
+    let backup = if except_damaged { Backup::salvage(&bucket, point) } else { Backup::open(&bucket, point) };
+    Ok(Some(Selected { bucket, point, backup: backup.map_err(failure)?, last_complete }))
 }
 
 impl Selected {

@@ -8,10 +8,11 @@ use crate::{output, response};
 use anyhow::{Context as _, Result};
 use highwater_base::Random as _;
 use highwater_client::Verb;
-use highwater_disk::{Disk, OpenMode, OsDisk, SystemClock, SystemRandom, create_directory_durably};
+use highwater_disk::{Disk, OsDisk, SystemClock, SystemRandom};
 use highwater_host::layout::Paths;
 use highwater_host::{Dependencies, OpenError, Secrets, Verified};
-use highwater_node::backup::target::write_file;
+use highwater_node::backup::pds::PREFIX;
+use highwater_node::backup::{PdsDirectory, Reader as _, restore_files};
 use highwater_pds::restore::Marker;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -61,7 +62,7 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
             aside.display()
         );
     }
-    let copied = copy_all(&disk, backup, &directory);
+    let copied = copy_all(&disk, backup, data);
     let (files, bytes) = copied
         .with_context(|| format!("{} was not restored; you can delete the partial files", directory.display()))?;
     let (id, _) = restored::mark(&directory, lost)?;
@@ -104,37 +105,15 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
 }
 
 /// Copies all files, the layout file last. Returns the number of files and bytes.
-fn copy_all(disk: &OsDisk, backup: &Path, directory: &Path) -> std::io::Result<(u64, u64)> {
-    let mut done = (0, 0);
-    copy_recursively(disk, backup, directory, &mut done)?;
-    done.1 += copy(disk, &Paths::new(backup).layout(), &Paths::new(directory).layout())?;
-    disk.sync_directory(directory)?;
-    Ok((done.0 + 1, done.1))
-}
-
-fn copy_recursively(disk: &OsDisk, from: &Path, to: &Path, done: &mut (u64, u64)) -> std::io::Result<()> {
-    create_directory_durably(disk, to)?;
-    for name in disk.list(from)? {
-        let (source, target) = (from.join(&name), to.join(&name));
-        if source.is_dir() {
-            copy_recursively(disk, &source, &target, done)?;
-        } else if source != Paths::new(from).layout() {
-            done.1 += copy(disk, &source, &target)?;
-            done.0 += 1;
-        }
-    }
-    disk.sync_directory(to)
-}
-
-fn copy(disk: &OsDisk, from: &Path, to: &Path) -> std::io::Result<u64> {
-    let source = disk.open(from, OpenMode::Read)?;
-    let length = source.length()?;
-    write_file(disk, to, length, std::convert::identity, |offset, bytes| {
-        let mut chunk = vec![0; bytes as usize];
-        source.read_exact_at(&mut chunk, offset)?;
-        Ok(chunk.into())
-    })?;
-    Ok(length)
+fn copy_all(disk: &OsDisk, backup: &Path, data: &Path) -> Result<(usize, u64)> {
+    let reader = PdsDirectory::open(&(Arc::new(OsDisk::new()) as Arc<dyn Disk>), backup)?;
+    let contents = reader.describe();
+    let total = contents.bytes();
+    let layout = Paths::new(Path::new(PREFIX)).layout();
+    let mut progress = output::Progress::new("restoring");
+    restore_files(&reader, disk, data, &|path| Path::new(path) != layout, &mut |bytes| progress.set(bytes, total))?;
+    restore_files(&reader, disk, data, &|path| Path::new(path) == layout, &mut drop)?;
+    Ok((contents.files.len(), total))
 }
 
 /// Verifies a directory without changing it.

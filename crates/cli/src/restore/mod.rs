@@ -1,80 +1,131 @@
 //! `highwater restore`: restores a backup directory, or a restore point in a bucket, into a data directory.
 
+pub mod arguments;
+mod item;
+mod queue;
+pub mod source;
+mod staged;
+
 use crate::exit::{self, Status};
-use crate::offsite::arguments::PointArguments;
-use crate::offsite::{self, Selected};
+use crate::object_store::{self, Purpose};
+use crate::offsite::{self, firehose};
 use crate::output::{self, Progress};
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use arguments::RestoreArguments;
 use highwater_disk::{Disk, OsDisk, SystemRandom};
-use highwater_node::backup::{self, Manifest};
-use highwater_node::offsite::{Error, Point};
+use highwater_node::ColdOptions;
+use highwater_node::backup::{self, Findings, Outcome, RestoreOptions};
+use highwater_node::offsite::Point;
 use serde_json::json;
+use source::{Source, failure, list_losses};
 use std::path::Path;
 use std::sync::Arc;
 
-pub fn run(backup: &Path, data: &Path, point: &PointArguments, except_damaged: bool, json: bool) -> Result<()> {
-    let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(data));
-    if let Some(selected) = offsite::select(backup, point)? {
-        return from_bucket(&selected, &disk, data, except_damaged, json);
-    }
-    let total = Manifest::read(&*disk, backup)?.bytes();
-    let mut progress = Progress::new("restoring");
-    let mut report_progress = |bytes| progress.set(bytes, total);
-    let restored = backup::restore(&disk, backup, data, except_damaged, &mut SystemRandom, &mut report_progress)
-        .with_context(|| format!("{} was not restored", data.display()))?;
-    drop(progress);
-    print(&restored.manifest, data, None, 0, json)?;
-    crate::backup::report_absent(backup, &restored.manifest.absent)
-}
-
-fn from_bucket(selected: &Selected, disk: &Arc<dyn Disk>, data: &Path, except_damaged: bool, json: bool) -> Result<()> {
-    let incompleteness = selected.incompleteness();
-    if let Some(what) = incompleteness.as_ref().filter(|_| !except_damaged) {
-        return Err(exit::with(
-            Status::Failed,
-            format!("{what}\nPass --except-damaged to accept that, or choose with --point"),
-        ));
-    }
-    let contents = selected.backup.contents();
-    let total = contents.bytes();
-    let mut progress = Progress::new("restoring");
-    let restored = selected.backup.restore(disk, data, &mut SystemRandom, &mut |bytes| progress.set(bytes, total));
-    let resumed_bytes = restored.map_err(|error| {
-        let advice = if matches!(error, Error::Bucket { .. }) { "; run the command again to continue" } else { "" };
-        offsite::failure(error).context(format!("{} was not restored{advice}", data.display()))
+pub fn run(arguments: &RestoreArguments) -> Result<()> {
+    let source = Source::open(&arguments.backup, &arguments.point, arguments.except_damaged)?;
+    let Some(data) = &arguments.data else { return item::run(&source, arguments) };
+    let outcome = restore(&source, data, arguments).map_err(|error| {
+        let advice = if exit::is(&error, Status::Later) { "; run the command again to continue" } else { "" };
+        error.context(format!("{} was not restored{advice}", data.display()))
     })?;
-    drop(progress);
-    print(&contents, data, Some(selected.point), resumed_bytes, json)?;
-    eprintln!(
-        "highwater: start the server and check `highwater status`. A database file that survived continues after `highwater db rejoin FILE`"
-    );
-    incompleteness.map_or(Ok(()), |what| Err(exit::with(Status::Partly, what)))
+    print(&outcome, data, source.point(), arguments)?;
+    report_losses(&outcome, source.incompleteness(&arguments.backup))
 }
 
-fn print(manifest: &Manifest, data: &Path, point: Option<Point>, resumed_bytes: u64, json: bool) -> Result<()> {
-    if json {
+fn restore(source: &Source, data: &Path, arguments: &RestoreArguments) -> Result<Outcome> {
+    let except_damaged = arguments.except_damaged;
+    let mut options = RestoreOptions { except_damaged, is_rehearsal: arguments.rehearsal, ..RestoreOptions::default() };
+    match source {
+        Source::Directory(_) if except_damaged => {}
+        Source::Directory(directory) => directory.check_whole()?,
+        Source::Bucket(selected) => {
+            if let Some(what) = selected.incompleteness().filter(|_| !except_damaged) {
+                return Err(exit::with(
+                    Status::Failed,
+                    format!("{what}\nPass --except-damaged to accept that, or choose with --point"),
+                ));
+            }
+            options.firehose_seq_min =
+                firehose::seq_min(&selected.bucket, &selected.backup).map_err(offsite::failure)?;
+        }
+    }
+    if let Some(url) = arguments.object_store.as_deref().filter(|url| !url.is_empty() && !arguments.rehearsal) {
+        let store =
+            object_store::open_for(url, Purpose { is_offsite: false, is_command: true }).map_err(exit::usage_error)?;
+        options.cold =
+            Some(ColdOptions { local_bytes_max: arguments.object_store_local_bytes, ..ColdOptions::new(store) });
+    }
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(data));
+    let mut progress = Progress::new("restoring");
+    let mut done = 0;
+    let mut report = |bytes, total| {
+        if bytes < std::mem::replace(&mut done, bytes) {
+            progress = Progress::new("checking");
+        }
+        progress.set(bytes, total);
+    };
+    backup::restore_from(source.reader(), &disk, data, &options, &mut SystemRandom, &mut report).map_err(failure)
+}
+
+/// `admitted` is what the backup itself says that it lacks.
+fn report_losses(outcome: &Outcome, admitted: Option<String>) -> Result<()> {
+    let Findings { faults, losses, omitted_forks, .. } = &outcome.findings;
+    for path in omitted_forks {
+        eprintln!(
+            "highwater: the fork {} is left out: it was created or deleted during the backup",
+            output::escape(path)
+        );
+    }
+    if losses.is_empty() && !faults.is_empty() {
+        eprintln!("highwater: the backup is damaged, but only in bytes that are not needed");
+    }
+    if outcome.contents.absent.iter().any(|absent| absent.group == "control") {
+        eprintln!("highwater: all API keys are lost; create an admin key before you expose the server");
+    }
+    let lost = (!losses.is_empty()).then(|| format!("everything was restored except:{}", list_losses(losses)));
+    let text = Vec::from_iter(admitted.into_iter().chain(lost)).join("\n");
+    if text.is_empty() { Ok(()) } else { Err(exit::with(Status::Partly, text)) }
+}
+
+fn print(outcome: &Outcome, data: &Path, point: Option<Point>, arguments: &RestoreArguments) -> Result<()> {
+    let Outcome { contents, findings, resumed_bytes, .. } = outcome;
+    if arguments.json {
         output::json(&json!({
             "data": data,
-            "pds": manifest.has_pds(),
-            "cluster_id": manifest.cluster_id,
-            "began_ms": manifest.began_ms,
-            "files": manifest.files.len(),
-            "bytes": manifest.bytes(),
-            "absent": manifest.absent,
+            "pds": contents.has_pds(),
+            "cluster_id": contents.cluster_id,
+            "began_ms": contents.began_ms,
+            "files": contents.files.len(),
+            "bytes": contents.bytes(),
+            "absent": contents.absent,
             "point": point.map(|point| point.id()),
             "resumed_bytes": resumed_bytes,
+            "lost": findings.losses,
+            "omitted_forks": findings.omitted_forks,
+            "rehearsal": arguments.rehearsal,
         }))?;
     } else {
         let mut rows = vec![
             ("data", data.display().to_string()),
-            ("cluster", manifest.cluster_id.clone()),
-            ("files", manifest.files.len().to_string()),
-            ("bytes", output::bytes(manifest.bytes())),
+            ("cluster", contents.cluster_id.clone()),
+            ("files", contents.files.len().to_string()),
+            ("bytes", output::bytes(contents.bytes())),
         ];
         rows.extend(point.map(|point| ("point", point.to_string())));
         output::table(&rows)?;
     }
-    if manifest.has_pds() {
+    if arguments.rehearsal {
+        eprintln!(
+            "highwater: this is a rehearsal: a server on this directory calls nothing outside and changes no bucket"
+        );
+        return Ok(());
+    }
+    if point.is_some() {
+        eprintln!(
+            "highwater: start the server and check `highwater status`. A database file that survived continues after `highwater db rejoin FILE`"
+        );
+    }
+    if contents.has_pds() {
         eprintln!(
             "highwater: PDS accounts are restored: start the server, read the restore report, and run `highwater pds announce`"
         );

@@ -75,6 +75,21 @@ pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, json: bo
     Ok(())
 }
 
+/// Writes the source's current data. JSON messages are written as one array per line.
+pub fn write(source: &Stream, out: &mut dyn std::io::Write) -> Result<()> {
+    let head = fetch_head(source)?;
+    let mut at = head.retained;
+    while at < head.next {
+        let chunk = read(source, &head, at)?;
+        out.write_all(&chunk.body)?;
+        if is_json(&head.content_type) {
+            out.write_all(b"\n")?;
+        }
+        at = chunk.next;
+    }
+    Ok(())
+}
+
 fn create(stream: &Stream, like: &Head) -> Result<Head> {
     let create = Create { content_type: &like.content_type, expiry: like.expiry.clone(), close: false, body: None };
     into_result(stream, stream.create_with(&create).1)?;

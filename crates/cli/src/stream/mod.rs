@@ -2,7 +2,7 @@
 
 mod append;
 mod batches;
-mod copy;
+pub mod copy;
 pub mod fork;
 mod last;
 mod list;

@@ -8,6 +8,7 @@ mod guard;
 mod tests;
 
 pub use guard::{OutboundError, Resolver, Resolving, SystemResolver};
+pub use highwater_node::data_dir::rehearsal;
 
 use crate::core::bounded::{BodyError, Bounded, Pace};
 use crate::core::network::Network;

@@ -325,6 +325,8 @@ pub struct Status {
     pub control: GroupStatus,
     /// Whether the directory appears to be a copy but has no restore marker. See `highwater mark-restored`.
     pub looks_restored: bool,
+    /// Whether it is a rehearsal, which calls nothing outside.
+    pub rehearsal: bool,
     /// Whether the directory was marked as restored and a group has not recorded its new history yet.
     pub history_pending: bool,
     /// Bytes of the log's segments.

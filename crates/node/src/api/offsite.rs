@@ -35,7 +35,27 @@ pub struct Position {
     pub(crate) is_corrupt: bool,
 }
 
+/// In `opened_at`, marks a position that [`Position::to_stored`] made.
+const STORED: u64 = 1 << 63;
+
 impl Position {
+    /// Its form in a manifest. An earlier release must see another origin, or it would append a replica's files to the
+    /// mirror's. It must also see a lower term, or it would report a rollback.
+    pub(crate) fn to_stored(mut self) -> Self {
+        self.origin.opened_at |= STORED;
+        self.origin.term = self.origin.term.wrapping_sub(1);
+        self
+    }
+
+    /// Reverses [`Self::to_stored`].
+    pub(crate) fn to_actual(mut self) -> Self {
+        if self.origin.opened_at & STORED != 0 {
+            self.origin.opened_at &= !STORED;
+            self.origin.term = self.origin.term.wrapping_add(1);
+        }
+        self
+    }
+
     pub(crate) fn has_same_writes(&self, other: &Self) -> bool {
         self.origin == other.origin && self.written == other.written
     }
@@ -66,7 +86,7 @@ pub struct OffsiteStatus {
     pub error: Option<String>,
     /// Why the last cleanup failed.
     pub cleanup_error: Option<String>,
-    /// Whether another server has recently written to the same prefix.
+    /// Whether another server has recently written to the same prefix, or a restore has replaced this one.
     pub shared: bool,
     /// Objects that the uploading node has written since its start.
     pub uploads: u64,

@@ -4,21 +4,34 @@
 //! ([`verify()`]) and restored into an empty directory ([`restore()`]). It contains every write acknowledged before it
 //! began, and possibly some later ones. Each group is consistent on its own. See `docs/formats/backup.md` for the
 //! format.
+//!
+//! [`restore_from`] and [`verify_from`] work on a [`Reader`], of which each format has one.
 
 pub mod copy;
+mod directory;
+pub(crate) mod error;
+mod examine;
+mod forks;
+mod item;
 pub mod manifest;
 pub(crate) mod order;
 pub mod pds;
+pub(crate) mod reader;
 pub mod restore;
 pub mod session;
 pub mod target;
+mod transfer;
 pub mod verify;
 
 pub use copy::{Copied, CopyError, Local, Source, copy};
+pub use directory::{Directory, PdsDirectory};
+pub use examine::{Findings, Loss};
+pub use item::Item;
 pub use manifest::{AbsentGroup, Entry, Manifest, ManifestError};
-pub use restore::{RestoreError, Restored, restore};
+pub use reader::{Contents, Event, Observer, Reader};
+pub use restore::{Outcome, RestoreError, RestoreOptions, Restored, restore, restore_files, restore_from};
 pub use session::{BackupError, BackupFile, BackupPlan};
-pub use verify::{BackupFault, Verified, verify};
+pub use verify::{BackupFault, Verified, verify, verify_from};
 
 use highwater_base::{GroupId, OwnerId};
 

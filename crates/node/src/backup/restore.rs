@@ -1,82 +1,61 @@
-//! Restores a backup into an empty directory.
+//! Restores a backup of any format into an empty directory.
 
-use super::CHUNK_BYTES;
-use super::manifest::{AbsentGroup, Entry, Manifest, ManifestError};
-use crate::data_dir::cluster_file::{self, ClusterFile, ClusterFileError};
-use crate::data_dir::restore_marker;
-use highwater_base::{Digest, NodeId, OwnerId, Random};
-use highwater_disk::{Disk, OpenMode, create_directory_durably};
+pub use super::error::RestoreError;
+
+use super::directory::Directory;
+use super::error::failed;
+use super::examine::{Findings, examine};
+use super::forks;
+use super::item::Item;
+use super::manifest::Manifest;
+use super::reader::{Contents, Event, Reader};
+use super::transfer::{Offloading, copy_files, files_of, remove_others, write_header};
+use super::verify::Tally;
+use crate::api::ColdOptions;
+use crate::api::backup::PREFIX;
+use crate::data_dir::cluster_file::{self, ClusterFile};
+use crate::data_dir::restore_marker::Mark;
+use crate::data_dir::{rehearsal, small_file};
+use crate::offload::{ClaimedTier, GenerationFile};
+use highwater_base::{NodeId, OwnerId, Random};
+use highwater_disk::{Disk, File, OpenMode, create_directory_durably};
+use highwater_pds::restore::{MARKER_BYTES_MAX, MARKER_NAME, Marker};
+use highwater_store::ColdStore;
 use highwater_wal::Log;
-use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use thiserror::Error;
 
 /// Names that may already exist in the target directory.
 const ALLOWED_NAMES: [&str; 2] = ["lock", "lost+found"];
+/// The file that marks a directory as an unfinished restore. It holds a digest of the backup's contents.
+const UNFINISHED: &str = "restoring";
 
-/// Why a restore failed. A server does not start on the partial result.
-#[derive(Debug, Error)]
-pub enum RestoreError {
-    /// The target directory is not empty.
-    #[error(
-        "{} is not empty (it contains `{name}`). Restore into an empty directory, and keep the old data until the \
-         restored server runs",
-        directory.display()
-    )]
-    NotEmpty {
-        /// The directory.
-        directory: PathBuf,
-        /// A name in it.
-        name: String,
-    },
-    /// The manifest.
-    #[error(transparent)]
-    Manifest(#[from] ManifestError),
-    /// The backup omits groups, and the caller did not accept that.
-    #[error(
-        "the backup omits corrupt groups: {}. Use another backup, or pass --except-damaged to restore without their \
-         streams",
-        absent.join(", ")
-    )]
-    Absent {
-        /// The groups.
-        absent: Vec<String>,
-    },
-    /// The cluster file and the manifest disagree on the number of groups.
-    #[error(
-        "the backup is inconsistent: its cluster file lists {cluster} groups and its manifest {manifest}. Use \
-         another backup"
-    )]
-    Groups {
-        /// By the cluster file.
-        cluster: u32,
-        /// By the manifest.
-        manifest: u32,
-    },
-    /// A file in the backup is corrupt.
-    #[error("{} is corrupt: {what}. Use another backup", path.display())]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        what: String,
-    },
-    /// The backup's cluster file.
-    #[error(transparent)]
-    ClusterFile(#[from] ClusterFileError),
-    /// The WAL could not be created.
-    #[error("cannot create the WAL: {0}")]
-    Log(String),
-    /// An I/O error.
-    #[error("{}: {error}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The I/O error.
-        error: io::Error,
-    },
+/// How to restore.
+#[derive(Debug, Clone, Default)]
+pub struct RestoreOptions {
+    /// Whether to go on when the backup's files are corrupt or missing.
+    pub except_damaged: bool,
+    /// Whether to mark the result as a [rehearsal], which offloads nothing.
+    pub is_rehearsal: bool,
+    /// Where to offload data files as they arrive.
+    pub cold: Option<ColdOptions>,
+    /// The PDS numbers its events above this.
+    pub firehose_seq_min: Option<u64>,
+    /// Restores only the partitions that this needs. The others count as absent.
+    pub only: Option<Item>,
+}
+
+/// The result of a restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// What the directory has of the backup.
+    pub contents: Contents,
+    /// What it lacks.
+    pub findings: Findings,
+    /// The bytes that an interrupted restore had left.
+    pub resumed_bytes: u64,
 }
 
 /// A backup that was restored.
@@ -86,19 +65,7 @@ pub struct Restored {
     pub manifest: Manifest,
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {
-    let path = path.to_owned();
-    |error| RestoreError::Io { path, error }
-}
-
-/// Restores a backup into the empty or new directory `data` and writes a restore marker. At the next start every stream
-/// gets a new incarnation ID, so clients can detect that later writes were lost.
-///
-/// Every file is verified while it is copied. The cluster file is written last, so that no server starts on a partial
-/// restore. `progress` receives the number of bytes done.
-///
-/// A backup that omits groups requires `except_damaged`. The server then rejects requests for those groups and serves
-/// the rest. An omitted control group is replaced by an empty one, without keys or accounts.
+/// As [`restore_from`], for a backup directory. One that omits groups requires `except_damaged`.
 /// # Errors
 /// [`RestoreError`].
 pub fn restore(
@@ -109,57 +76,168 @@ pub fn restore(
     random: &mut dyn Random,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Restored, RestoreError> {
-    let manifest = Manifest::read(&**disk, backup)?;
-    if !manifest.absent.is_empty() && !except_damaged {
-        return Err(RestoreError::Absent {
-            absent: manifest.absent.iter().map(|absent| absent.group.clone()).collect(),
-        });
+    let reader = Directory::open(disk, backup)?;
+    if !except_damaged {
+        reader.check_whole()?;
     }
-    check_empty(&**disk, data)?;
-    let cluster = ClusterFile::read(&**disk, backup)?.ok_or_else(|| RestoreError::Damaged {
-        path: backup.join(cluster_file::NAME),
-        what: "the file is missing".to_owned(),
-    })?;
-    if cluster.groups != manifest.groups {
-        return Err(RestoreError::Groups { cluster: cluster.groups, manifest: manifest.groups });
-    }
-    let stores = manifest.files.iter().filter(|entry| entry.path != cluster_file::NAME);
-    let folders: BTreeSet<PathBuf> =
-        stores.clone().filter_map(|e| data.join(&e.path).parent().map(PathBuf::from)).collect();
-    for folder in &folders {
-        create_directory_durably(&**disk, folder).map_err(failed(folder))?;
-    }
-    let mut through = 0;
-    for entry in stores {
-        copy(&**disk, backup, data, entry, &mut |bytes| {
-            through += bytes;
-            progress(through);
-        })?;
-    }
-    for folder in &folders {
-        disk.sync_directory(folder).map_err(failed(folder))?;
-    }
-    finish(disk, data, cluster, &manifest.absent, random)?;
-    Ok(Restored { manifest })
+    // This function cannot name losses, so it accepts no damaged file.
+    restore_from(&reader, disk, data, &RestoreOptions::default(), random, &mut |bytes, _| progress(bytes))?;
+    Ok(Restored { manifest: reader.manifest })
 }
 
-/// Turns durable copies of the stores into a data directory that is marked as restored.
-pub(crate) fn finish(
+/// Restores a backup into `data`, which is new, empty, or holds an interrupted restore. At the next start every stream
+/// gets a new incarnation ID, so clients can detect that later writes were lost.
+///
+/// All that was copied is then read, as in a verification. The server rejects requests for what the findings name as
+/// lost, and serves the rest. A lost control group is replaced by an empty one, without keys or accounts. `progress`
+/// receives the number of bytes done and their total, first for the copy and then for the reading.
+/// # Errors
+/// [`RestoreError`]. No server starts on the directory, and another restore continues in it.
+pub fn restore_from(
+    reader: &dyn Reader,
     disk: &Arc<dyn Disk>,
     data: &Path,
-    mut cluster: ClusterFile,
-    absent: &[AbsentGroup],
+    options: &RestoreOptions,
     random: &mut dyn Random,
-) -> Result<(), RestoreError> {
-    let control = OwnerId::CONTROL.to_string();
-    let new_node = absent.iter().any(|absent| absent.group == control).then_some(cluster.node);
-    create_wal(disk, &data.join("wal"), new_node, random)?;
-    restore_marker::write_mark(&**disk, data, random).map_err(failed(data))?;
-    cluster.bootstrapped = true;
-    cluster.write(&**disk, data).map_err(failed(&data.join(cluster_file::NAME)))
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Outcome, RestoreError> {
+    let mut contents = reader.describe();
+    let cold = options.cold.as_ref().filter(|_| !options.is_rehearsal);
+    let _lock = begin(&**disk, data, &contents, cold)?;
+    if let Some(item) = &options.only {
+        item.select(reader, &mut contents, disk, data)?;
+    }
+    let mark = Mark { nonce: random.next_u64() };
+    let offloading = cold.map(|cold| begin_offloading(&**disk, data, cold, &contents, mark, random)).transpose()?;
+    let total = contents.bytes();
+    let mut report = |bytes| progress(bytes, total);
+    let mut tally = Tally::new(&mut report);
+    let mut observe = |event: Event<'_>| tally.note(event, options.except_damaged);
+    let mut files = files_of(&contents);
+    if let Some(offloading) = &offloading {
+        offloading.copy(reader, &mut files, (disk, data), random, &mut observe)?;
+    }
+    copy_files(reader, &files, &**disk, data, &mut observe)?;
+    let found = tally.settle(&mut contents);
+    if !found.faults.is_empty() {
+        remove_leftovers(&**disk, data, &contents, true).map_err(failed(data))?;
+    }
+    let cold = offloading.as_ref().map(|offloading| &offloading.store);
+    tally.bytes = 0;
+    let findings = examine(disk, data, &contents, cold, found, &mut |bytes| tally.advance(bytes));
+    // A store does not open without one of its files, even if nothing is left of that.
+    let partitions = contents.partitions();
+    for fault in findings.faults.iter().filter(|fault| !contents.files.contains_key(&fault.file)) {
+        if super::reader::partition_of(&fault.file).is_some_and(|id| partitions.contains(&id)) {
+            write_header(&**disk, data, &fault.file)?;
+        }
+    }
+    forks::delete(disk, data, contents.groups, &findings.omitted_forks, cold)?;
+    let has_control = contents.absent.iter().all(|absent| absent.group != OwnerId::CONTROL.to_string());
+    create_wal(disk, &data.join("wal"), (!has_control).then_some(NodeId(contents.node)), random)?;
+    finish(&**disk, data, &contents, options, mark).map_err(failed(data))?;
+    Ok(Outcome { contents, findings, resumed_bytes: tally.kept_bytes })
 }
 
-pub(crate) fn check_empty(disk: &dyn Disk, data: &Path) -> Result<(), RestoreError> {
+/// Only copies those files of a backup whose paths are `wanted`, such as a PDS into an existing data directory. Returns
+/// the bytes that were already there.
+/// # Errors
+/// [`RestoreError`], also for any damage.
+pub fn restore_files(
+    reader: &dyn Reader,
+    disk: &dyn Disk,
+    data: &Path,
+    wanted: &dyn Fn(&str) -> bool,
+    progress: &mut dyn FnMut(u64),
+) -> Result<u64, RestoreError> {
+    let mut contents = reader.describe();
+    contents.files.retain(|path, _| wanted(path));
+    let mut tally = Tally::new(progress);
+    copy_files(reader, &files_of(&contents), disk, data, &mut |event| tally.note(event, false))?;
+    Ok(tally.kept_bytes)
+}
+
+/// Locks the directory, and removes what an interrupted restore left that this one cannot use.
+fn begin(
+    disk: &dyn Disk,
+    data: &Path,
+    contents: &Contents,
+    cold: Option<&ColdOptions>,
+) -> Result<Arc<dyn File>, RestoreError> {
+    let exists = |name| disk.exists(&data.join(name)).map_err(failed(data));
+    if !exists(UNFINISHED)? || exists(cluster_file::NAME)? {
+        check_empty(disk, data)?;
+    }
+    create_directory_durably(disk, data).map_err(failed(data))?;
+    let lock = disk.open(&data.join(UNFINISHED), OpenMode::Create).map_err(failed(data))?;
+    if !lock.try_lock().map_err(failed(data))? {
+        return Err(RestoreError::InUse(data.to_owned()));
+    }
+    let identity = blake3::hash(format!("{contents:?} {:?}", cold.map(|cold| &cold.store)).as_bytes());
+    let prepare = || {
+        let mut earlier = [0; blake3::OUT_LEN];
+        lock.read_at(&mut earlier, 0)?;
+        remove_leftovers(disk, data, contents, identity == earlier)?;
+        lock.write_at(identity.as_bytes(), 0)?;
+        lock.sync_all()
+    };
+    prepare().map_err(failed(data))?;
+    Ok(lock)
+}
+
+fn remove_leftovers(disk: &dyn Disk, data: &Path, contents: &Contents, keeps_offloaded: bool) -> io::Result<()> {
+    for name in ["store", "pds", "wal", rehearsal::NAME] {
+        remove_others(disk, data, name, contents, keeps_offloaded)?;
+    }
+    disk.sync_directory(data)
+}
+
+/// Begins the directory's generation now, so that the server takes the offloaded objects for its own.
+fn begin_offloading(
+    disk: &dyn Disk,
+    data: &Path,
+    cold: &ColdOptions,
+    contents: &Contents,
+    mark: Mark,
+    random: &mut dyn Random,
+) -> Result<Offloading, RestoreError> {
+    let tier = ClaimedTier::new(Arc::clone(&cold.store.0), contents.cluster_id.clone(), false);
+    tier.claim().map_err(|error| RestoreError::ObjectStore(error.to_string()))?;
+    let mut file = GenerationFile::draw(mark.nonce, true, random);
+    if let Ok(Some(interrupted)) = GenerationFile::read(disk, data) {
+        file.id = interrupted.id;
+    }
+    file.write(disk, data).map_err(failed(data))?;
+    Ok(Offloading { store: ColdStore(Arc::new(tier)), generation: file.id, local_bytes_max: cold.local_bytes_max })
+}
+
+/// Writes the markers, and then the cluster file, without which no server starts.
+fn finish(disk: &dyn Disk, data: &Path, contents: &Contents, options: &RestoreOptions, mark: Mark) -> io::Result<()> {
+    if let Some(seq_min) = options.firehose_seq_min {
+        raise_firehose(disk, &data.join(PREFIX), seq_min)?;
+    }
+    if options.is_rehearsal {
+        rehearsal::mark(disk, data)?;
+    }
+    mark.write(disk, data)?;
+    let cluster_id = contents.cluster_id.clone();
+    ClusterFile { cluster_id, node: NodeId(contents.node), groups: contents.groups, bootstrapped: true }
+        .write(disk, data)?;
+    disk.remove(&data.join(UNFINISHED))?;
+    disk.sync_directory(data)
+}
+
+/// Also if the backup has no PDS, since a new one must not repeat numbers either.
+fn raise_firehose(disk: &dyn Disk, directory: &Path, seq_min: u64) -> io::Result<()> {
+    create_directory_durably(disk, directory)?;
+    let mut stored = [0; MARKER_BYTES_MAX];
+    let length = disk.open(&directory.join(MARKER_NAME), OpenMode::Create)?.read_at(&mut stored, 0)?;
+    let mut marker = Marker::parse(&stored[..length]).map_err(io::Error::other)?;
+    marker.seq_min = marker.seq_min.max(Some(seq_min));
+    small_file::write(disk, directory, "pds.restored.tmp", MARKER_NAME, marker.to_string().as_bytes())
+}
+
+fn check_empty(disk: &dyn Disk, data: &Path) -> Result<(), RestoreError> {
     let names = match disk.list(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(failed(data))?,
@@ -168,39 +246,6 @@ pub(crate) fn check_empty(disk: &dyn Disk, data: &Path) -> Result<(), RestoreErr
         Some(name) => Err(RestoreError::NotEmpty { directory: data.to_owned(), name }),
         None => Ok(()),
     }
-}
-
-/// Copies and verifies one file.
-fn copy(
-    disk: &dyn Disk,
-    backup: &Path,
-    data: &Path,
-    entry: &Entry,
-    progress: &mut dyn FnMut(u64),
-) -> Result<(), RestoreError> {
-    let from = backup.join(&entry.path);
-    let to = data.join(&entry.path);
-    let corrupt = |what: &str| RestoreError::Damaged { path: from.clone(), what: what.to_owned() };
-    let source = disk.open(&from, OpenMode::Read).map_err(failed(&from))?;
-    if source.length().map_err(failed(&from))? != entry.bytes {
-        return Err(corrupt("its size does not match the manifest"));
-    }
-    let file = disk.open(&to, OpenMode::CreateNew).map_err(failed(&to))?;
-    let mut hasher = blake3::Hasher::new();
-    let mut offset = 0;
-    let mut chunk = Vec::new();
-    while offset < entry.bytes {
-        chunk.resize(CHUNK_BYTES.min(entry.bytes - offset) as usize, 0);
-        source.read_exact_at(&mut chunk, offset).map_err(failed(&from))?;
-        hasher.update(&chunk);
-        file.write_at(&chunk, offset).map_err(failed(&to))?;
-        offset += chunk.len() as u64;
-        progress(chunk.len() as u64);
-    }
-    if Digest(*hasher.finalize().as_bytes()) != entry.digest {
-        return Err(corrupt("its checksum does not match the manifest"));
-    }
-    file.sync_all().map_err(failed(&to))
 }
 
 /// Creates an empty WAL, since the checkpoints hold all data. With `new_control_node`, also bootstraps an empty control

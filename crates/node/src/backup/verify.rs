@@ -1,25 +1,17 @@
-//! Verifies a backup's files against its manifest, and its stores for internal consistency.
+//! Verifies a backup: its files against their digests, and then that all it holds can be read.
 
-use super::manifest::{Entry, Manifest, ManifestError};
-use super::{CHUNK_BYTES, owner_of};
-use highwater_base::{Digest, OwnerId};
-use highwater_disk::{Disk, OpenMode};
-use highwater_stream::{Machine, Options};
-use serde::Serialize;
+pub use super::examine::BackupFault;
+
+use super::directory::Directory;
+use super::error::RestoreError;
+use super::examine::{Findings, examine};
+use super::manifest::{Manifest, ManifestError};
+use super::reader::{Contents, Event, Reader, is_payload, partition_of};
+use super::transfer::{copy_files, files_of};
+use highwater_disk::Disk;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// Corruption found in a backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct BackupFault {
-    /// The file, by its path in the backup.
-    pub file: String,
-    /// What is wrong.
-    pub what: String,
-    /// The affected stream, if any.
-    pub stream: Option<String>,
-}
 
 /// A backup that was checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,128 +24,98 @@ pub struct Verified {
     pub faults: Vec<BackupFault>,
 }
 
-/// Verifies a backup without changing it: every file against its digest, every index, and every stream block against
-/// its index. `progress` receives the number of bytes done, out of twice the manifest's total.
-/// # Errors
-/// Only if the manifest cannot be read. Other problems are returned as faults.
-pub fn verify(disk: &Arc<dyn Disk>, backup: &Path, progress: &mut dyn FnMut(u64)) -> Result<Verified, ManifestError> {
-    let manifest = Manifest::read(&**disk, backup)?;
-    let mut verified = Verified { manifest: manifest.clone(), streams: 0, faults: Vec::new() };
-    let mut through = 0;
-    for entry in &manifest.files {
-        let mut report_progress = |bytes| {
-            through += bytes;
-            progress(through);
-        };
-        if let Err(what) = check_file(&**disk, backup, entry, &mut report_progress) {
-            verified.faults.push(BackupFault { file: entry.path.clone(), what, stream: None });
-        }
-    }
-    let stores = verify_stores(disk, backup, &manifest, &mut |bytes| progress(through + bytes));
-    verified.streams = stores.streams;
-    verified.faults.extend(stores.faults);
-    Ok(verified)
+/// Adds up a reader's events.
+pub(super) struct Tally<'a> {
+    pub progress: &'a mut dyn FnMut(u64),
+    pub bytes: u64,
+    pub kept_bytes: u64,
+    pub found: Findings,
 }
 
-/// The second half of [`verify()`], for files whose digests were checked as they were downloaded.
+impl<'a> Tally<'a> {
+    pub fn new(progress: &'a mut dyn FnMut(u64)) -> Self {
+        Self { progress, bytes: 0, kept_bytes: 0, found: Findings::default() }
+    }
+
+    /// Returns true, as a [`highwater_store::Pace`] that never stops.
+    pub fn advance(&mut self, bytes: u64) -> bool {
+        self.bytes += bytes;
+        (self.progress)(self.bytes);
+        true
+    }
+
+    pub fn note(&mut self, event: Event<'_>, accepts_damage: bool) -> Result<(), RestoreError> {
+        match event {
+            Event::Copied(bytes) => drop(self.advance(bytes)),
+            Event::Kept(bytes) => {
+                self.kept_bytes += bytes;
+                self.advance(bytes);
+            }
+            Event::Damaged(_, error) if !accepts_damage => return Err(error),
+            Event::Damaged(path, error) => {
+                let what = if let RestoreError::Damaged { what, .. } = error { what } else { error.to_string() };
+                self.found.faults.push(BackupFault { file: path.to_owned(), what, stream: None });
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes from `contents` what the damage so far has made useless, and returns the findings.
+    pub fn settle(&mut self, contents: &mut Contents) -> Findings {
+        let mut found = std::mem::take(&mut self.found);
+        found.faults.sort_by(|one, other| (&one.file, &one.what).cmp(&(&other.file, &other.what)));
+        found.faults.dedup();
+        for BackupFault { file, what, .. } in found.faults.clone() {
+            if let Some(id) = partition_of(&file).filter(|_| !is_payload(&file)) {
+                contents.omit(id, format!("{file}: {what}"));
+            } else if file.contains("/blobs/") {
+                contents.files.remove(&file);
+                found.lose("pds", file.rsplit('/').next().unwrap_or_default(), "this blob");
+            }
+        }
+        found
+    }
+}
+
+/// Verifies a backup of any format without changing it, and also returns where its files are. Those that are not in a
+/// directory are copied to `scratch`. `progress` receives the number of bytes done, out of twice the backup's size.
+/// # Errors
+/// Only if the backup or `scratch` cannot be reached. Damage is in the findings.
+pub fn verify_from(
+    reader: &dyn Reader,
+    disk: &Arc<dyn Disk>,
+    scratch: &Path,
+    progress: &mut dyn FnMut(u64),
+) -> Result<(Findings, PathBuf), RestoreError> {
+    let mut contents = reader.describe();
+    let mut tally = Tally::new(progress);
+    let mut observe = |event: Event<'_>| tally.note(event, true);
+    let root = match reader.check_in_place(&mut observe)? {
+        Some(root) => root,
+        None => copy_files(reader, &files_of(&contents), &**disk, scratch, &mut observe).map(|()| scratch)?,
+    };
+    let found = tally.settle(&mut contents);
+    Ok((examine(disk, root, &contents, None, found, &mut |bytes| tally.advance(bytes)), root.to_owned()))
+}
+
+/// As [`verify_from`], for a backup directory.
+/// # Errors
+/// Only if the manifest cannot be read, or a file cannot be opened. Other problems are returned as faults.
+pub fn verify(disk: &Arc<dyn Disk>, backup: &Path, progress: &mut dyn FnMut(u64)) -> Result<Verified, ManifestError> {
+    let reader = Directory::open(disk, backup)?;
+    let failed = |error| ManifestError::Io { path: backup.to_owned(), error: io::Error::other(error) };
+    let (Findings { streams, faults, .. }, _) = verify_from(&reader, disk, backup, progress).map_err(failed)?;
+    Ok(Verified { manifest: reader.manifest, streams, faults })
+}
+
+/// The second half of [`verify()`], for files whose digests have been checked.
 pub fn verify_stores(
     disk: &Arc<dyn Disk>,
     backup: &Path,
     manifest: &Manifest,
     progress: &mut dyn FnMut(u64),
 ) -> Verified {
-    let mut verified = Verified { manifest: manifest.clone(), streams: 0, faults: Vec::new() };
-    let mut through = 0;
-    for folder in manifest.stores() {
-        let Some(owner) = owner_of(folder) else { continue };
-        check_store(disk, backup, folder, owner, &mut verified, &mut |bytes| {
-            through += bytes;
-            progress(through);
-            true
-        });
-    }
-    let stores = manifest.stores();
-    let both = manifest.absent.iter().any(|absent| stores.contains(absent.group.as_str()));
-    let stores = stores.into_iter().chain(manifest.absent.iter().map(|absent| absent.group.as_str()));
-    let stores = stores.filter_map(owner_of).filter(|owner| owner.as_spool().is_none()).count() as u64;
-    if both || stores != u64::from(manifest.groups) + 1 {
-        let what = format!("the backup lists {stores} stores, but the cluster has {} groups", manifest.groups + 1);
-        verified.faults.push(BackupFault { file: "store".to_owned(), what, stream: None });
-    }
-    verified
-}
-
-/// Checks a file against its entry.
-pub(super) fn check_file(
-    disk: &dyn Disk,
-    backup: &Path,
-    entry: &Entry,
-    progress: &mut dyn FnMut(u64),
-) -> Result<(), String> {
-    let words = |error: io::Error| error.to_string();
-    let file = disk.open(&backup.join(&entry.path), OpenMode::Read).map_err(words)?;
-    let length = file.length().map_err(words)?;
-    if length != entry.bytes {
-        return Err(format!("it has {length} bytes, expected {}", entry.bytes));
-    }
-    let mut hasher = blake3::Hasher::new();
-    let mut offset = 0;
-    let mut chunk = Vec::new();
-    while offset < length {
-        chunk.resize(CHUNK_BYTES.min(length - offset) as usize, 0);
-        file.read_exact_at(&mut chunk, offset).map_err(words)?;
-        hasher.update(&chunk);
-        offset += chunk.len() as u64;
-        progress(chunk.len() as u64);
-    }
-    if Digest(*hasher.finalize().as_bytes()) == entry.digest {
-        Ok(())
-    } else {
-        Err("its checksum does not match the manifest".to_owned())
-    }
-}
-
-fn check_store(
-    disk: &Arc<dyn Disk>,
-    backup: &Path,
-    folder: &str,
-    owner: OwnerId,
-    verified: &mut Verified,
-    pace: &mut dyn FnMut(u64) -> bool,
-) {
-    let directory = backup.join("store").join(folder);
-    let store = match highwater_store::verify(Arc::clone(disk), &directory, owner, pace) {
-        Ok(store) => store,
-        Err(error) => {
-            let fault = BackupFault { file: format!("store/{folder}"), what: error.to_string(), stream: None };
-            return verified.faults.push(fault);
-        }
-    };
-    let machine = match streams(owner, &store) {
-        Ok(machine) => machine,
-        Err(what) => {
-            verified.faults.push(BackupFault { file: format!("store/{folder}"), what, stream: None });
-            None
-        }
-    };
-    verified.streams += machine.as_ref().map_or(0, Machine::streams);
-    for fault in store.faults {
-        let stream = fault.object.and_then(|(object, _)| machine.as_ref()?.holder_of(object));
-        let name = fault.path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        verified.faults.push(BackupFault {
-            file: format!("store/{folder}/{name}"),
-            what: format!("byte {}: {}", fault.position, fault.what),
-            stream: stream.map(|holder| holder.path.to_owned()),
-        });
-    }
-}
-
-/// The streams of a group's checkpoint; `None` for the control group and for spools.
-fn streams(owner: OwnerId, store: &highwater_store::Verified) -> Result<Option<Machine>, String> {
-    if owner.as_group().is_none() {
-        return Ok(None);
-    }
-    let meta = crate::runtime::meta::Meta::decode(store.meta.clone()).map_err(|error| error.to_string())?.machine;
-    let machine = Machine::load(Options::default(), meta, store.objects.clone());
-    machine.map(Some).map_err(|error| format!("cannot decode a stream: {error}"))
+    let mut tally = Tally::new(progress);
+    let found = examine(disk, backup, &manifest.into(), None, Findings::default(), &mut |bytes| tally.advance(bytes));
+    Verified { manifest: manifest.clone(), streams: found.streams, faults: found.faults }
 }

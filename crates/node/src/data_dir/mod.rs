@@ -7,6 +7,7 @@ pub mod forming;
 pub mod member;
 pub(crate) mod pds_run;
 pub mod pending_keys;
+pub mod rehearsal;
 pub mod restore_marker;
 pub mod rotation;
 pub(crate) mod small_file;

@@ -101,9 +101,17 @@ pub fn mark(disk: &dyn Disk, data: &Path, random: &mut dyn Random) -> Result<Mar
     Ok(Marked { cluster_id: cluster.cluster_id, groups: cluster.groups, again })
 }
 
+/// Marks a stopped server's directory as a [rehearsal](super::rehearsal).
+/// # Errors
+/// [`RestoredError`].
+pub fn mark_rehearsal(disk: &dyn Disk, data: &Path) -> Result<(), RestoredError> {
+    let _lock = stopped(disk, data)?;
+    super::rehearsal::mark(disk, data).map_err(failed(data))
+}
+
 /// Writes the marker durably. The directory must be locked, or not yet be a data directory.
 pub(crate) fn write_mark(disk: &dyn Disk, data: &Path, random: &mut dyn Random) -> io::Result<()> {
-    write(disk, data, NAME_MARK_TEMPORARY, NAME_MARK, &encode(MAGIC_MARK, random.next_u64()))
+    Mark { nonce: random.next_u64() }.write(disk, data)
 }
 
 /// Records that a stopped server's directory was moved, so that it no longer looks restored.
@@ -132,6 +140,10 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> RestoredError + use<> {
 }
 
 impl Mark {
+    pub(crate) fn write(self, disk: &dyn Disk, data: &Path) -> io::Result<()> {
+        write(disk, data, NAME_MARK_TEMPORARY, NAME_MARK, &encode(MAGIC_MARK, self.nonce))
+    }
+
     /// Reads the marker, if there is one. The caller must hold the directory's lock.
     /// # Errors
     /// `Mark` if it is invalid, or an I/O error.

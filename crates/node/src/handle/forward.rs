@@ -97,6 +97,8 @@ pub(crate) enum Request {
     Position(u32),
     /// Since version 7: the node's off-site status, if it has the setting.
     OffsiteStatus,
+    /// Since version 8: runs an off-site round. Responds whether it was complete, if the node uploads.
+    OffsiteFlush,
 }
 
 impl Encode for Request {

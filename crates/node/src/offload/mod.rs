@@ -14,9 +14,9 @@ pub(crate) use status::OffloadStatus;
 
 use crate::api::ColdOptions;
 use crate::api::config::Config;
-use crate::data_dir::OpenError;
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::data_dir::restore_marker::Mark;
+use crate::data_dir::{OpenError, rehearsal};
 use highwater_base::Random;
 use highwater_disk::Disk;
 use highwater_store::{ColdTier as _, GenerationId, moved_files};
@@ -83,23 +83,39 @@ pub(crate) fn open(
     if known.as_ref() != Some(&file) {
         file.write(&**disk, data).map_err(failed)?;
     }
-    if claim_with_timeout(&tier)? && !file.established {
+    if !rehearsal::is_on() && claim_with_timeout(&tier)? && !file.established {
         GenerationFile { established: true, ..file.clone() }.write(&**disk, data).map_err(failed)?;
     }
     Ok(Some(Cold { tier, generation: file.id, status }))
 }
 
+/// Refuses to create a cluster whose object store belongs to another. One that does not respond is checked later.
+/// # Errors
+/// `ObjectStore`.
+pub fn check_unclaimed(config: &Config) -> Result<(), OpenError> {
+    let Some(tier) = config.cold.as_ref().map(|options| Arc::clone(&options.store.0)) else { return Ok(()) };
+    let url = tier.place();
+    let Ok(Ok(Some(found))) = with_timeout(move || claim::owner(&*tier))? else { return Ok(()) };
+    Err(OpenError::ObjectStore(format!(
+        "{url} is the object store of cluster {found}, but this directory is empty. Restore that cluster, or give each \
+         cluster its own directory or prefix"
+    )))
+}
+
+fn with_timeout<T: Send + 'static>(
+    call: impl FnOnce() -> T + Send + 'static,
+) -> Result<Result<T, mpsc::RecvTimeoutError>, OpenError> {
+    let (sender, receiver) = mpsc::channel();
+    // The send fails if the caller has timed out.
+    let spawned = std::thread::Builder::new().name("object-store".to_owned()).spawn(move || drop(sender.send(call())));
+    spawned.map_err(|error| OpenError::LogFailed(format!("cannot start a thread: {error}")))?;
+    Ok(receiver.recv_timeout(CLAIM_TIMEOUT))
+}
+
 /// Claims the object store, with a timeout. Returns whether it responded.
 fn claim_with_timeout(tier: &Arc<ClaimedTier>) -> Result<bool, OpenError> {
-    let (sender, receiver) = mpsc::channel();
     let claimed_tier = Arc::clone(tier);
-    let try_claim = move || {
-        // The caller may have timed out.
-        drop(sender.send(claimed_tier.claim()));
-    };
-    let spawned = std::thread::Builder::new().name("object-store".to_owned()).spawn(try_claim);
-    spawned.map_err(|error| OpenError::LogFailed(format!("cannot start a thread: {error}")))?;
-    match receiver.recv_timeout(CLAIM_TIMEOUT) {
+    match with_timeout(move || claimed_tier.claim())? {
         Ok(Ok(())) => Ok(true),
         Ok(Err(claim::ClaimError::Foreign(foreign))) => Err(OpenError::ObjectStore(foreign.to_string())),
         Ok(Err(error)) => {

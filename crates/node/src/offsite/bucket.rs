@@ -20,6 +20,9 @@ use std::time::Duration;
 /// The object that names the cluster which owns the prefix.
 const OWNER: &str = "offsite-owner";
 const OWNER_BYTES_MAX: u64 = 4 << 10;
+/// Written and deleted to test the credentials.
+const PROBE: &str = "offsite-probe";
+pub(super) const WORKERS: usize = 8;
 const POINTS: &str = "points";
 /// The limit on a manifest, far above that of a cluster with the most groups and spools.
 const OBJECT_BYTES_MAX: u64 = 256 << 20;
@@ -37,6 +40,8 @@ pub struct Bucket {
     store: Arc<dyn ColdTier>,
     pub(super) cipher: Cipher,
     pub(super) counters: Arc<Counters>,
+    /// The number of concurrent downloads.
+    pub(super) workers: usize,
 }
 
 pub(super) fn point_name(point: &Point) -> String {
@@ -55,13 +60,30 @@ impl Bucket {
     /// Sends no request. Without a key, objects are not encrypted.
     #[must_use]
     pub fn new(store: Arc<dyn ColdTier>, key: Option<Key>) -> Self {
-        Self { store, cipher: Cipher(key), counters: Arc::default() }
+        Self { store, cipher: Cipher(key), counters: Arc::default(), workers: 1 }
     }
 
-    /// The same bucket, whose calls fail after `timeout` even on a hung mount.
+    /// The same bucket, whose calls fail after `timeout` without progress, even on a hung mount.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { store: Arc::new(WithTimeout::new(Arc::clone(&self.store), timeout)), ..self.clone() }
+    }
+
+    /// The same bucket for a server. `timeout` applies if the store has none of its own.
+    pub(super) fn for_service(&self, timeout: Duration) -> Self {
+        if self.store.can_hang() { self.with_timeout(timeout) } else { Self { workers: WORKERS, ..self.clone() } }
+    }
+
+    /// Checks that objects can be written, without taking the prefix.
+    /// # Errors
+    /// The bucket's.
+    pub fn check_writable(&self) -> Result<(), Error> {
+        if self.read(PROBE, 0, 1).is_err() {
+            self.put(PROBE, Bytes::from_static(b"\n"))?;
+        }
+        // A bucket with a retention policy refuses this, and also another write of the same name.
+        drop(self.delete(PROBE));
+        Ok(())
     }
 
     /// Its URL.
@@ -79,8 +101,11 @@ impl Bucket {
             Ok(owner) => Err(Error::OtherCluster { url: self.url(), owner }),
             Err(Error::Missing(_) | Error::Corrupt(_)) => {
                 // Backups that have lost this object still belong to their cluster and key.
-                let Some(point) = self.points()?.pop() else { return Ok(false) };
-                match self.manifest(&point)?.cluster_id {
+                let points = self.points()?;
+                let mut manifests = points.iter().rev().map(|point| self.manifest(point));
+                let intact = manifests.find(|read| !read.as_ref().is_err_and(Error::is_damage));
+                let Some(manifest) = intact.or_else(|| Some(self.manifest(points.last()?))) else { return Ok(false) };
+                match manifest?.cluster_id {
                     owner if Some(owner.as_str()) == cluster_id => Ok(false),
                     owner => Err(Error::OtherCluster { url: self.url(), owner }),
                 }
@@ -123,41 +148,45 @@ impl Bucket {
         if manifest.is_valid() { Ok(manifest) } else { Err(Error::Corrupt(name)) }
     }
 
-    /// All files of a part, including those in its pages.
-    pub(super) fn files(&self, history: History, part: &Part) -> Result<Files, Error> {
+    /// All files of a part, including those in its pages. `lost` gets the error of each page without an intact copy.
+    pub(super) fn files(&self, history: History, part: &Part, lost: &mut Vec<Error>) -> Result<Files, Error> {
         let mut files = part.files.clone();
-        for page in &part.pages {
-            files.append(&mut self.page(history, page)?);
+        for copies in part.pages.chunk_by(|one, other| one.digest == other.digest) {
+            let page = match (self.page(history, &copies[0]), copies.get(1)) {
+                (Err(error), Some(second)) if error.is_damage() => self.page(history, second),
+                (page, _) => page,
+            };
+            match page {
+                Err(error) if error.is_damage() => lost.push(error),
+                page => files.append(&mut page?),
+            }
         }
         Ok(files)
     }
 
     pub(super) fn page(&self, history: History, page: &Range) -> Result<Files, Error> {
-        let mut files = None;
-        self.read_ranges(history, &[*page], &mut |_, bytes| {
-            files = wire::decode(bytes).ok().filter(are_valid);
-            Ok(())
-        })?;
-        files.ok_or_else(|| Error::Corrupt(pack_name(history, page.pack)))
+        let files = self.read_ranges(history, &[*page])?.remove(0)?;
+        wire::decode(&files).ok().filter(are_valid).ok_or_else(|| Error::Corrupt(pack_name(history, page.pack)))
     }
 
-    /// Reads ranges of one pack, which are in order, with one request. `take` gets each one's index and verified bytes.
-    pub(super) fn read_ranges(&self, history: History, ranges: &[Range], take: TakeRange<'_>) -> Result<(), Error> {
-        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(()) };
+    /// Reads ranges of one pack, which are in order, with one request. Returns the verified bytes of each, or why they
+    /// are lost.
+    pub(super) fn read_ranges(&self, history: History, ranges: &[Range]) -> Result<Vec<Result<Bytes, Error>>, Error> {
+        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(Vec::new()) };
         let name = pack_name(history, first.pack);
-        let corrupt = || Error::Corrupt(name.clone());
         let start = |range: &Range| (range.offset - first.offset) as usize;
         let end = |range: &Range| start(range) + range.bytes as usize + self.cipher.tag_bytes();
-        let mut stored = Vec::from(self.read(&name, first.offset.into(), end(last) as u64)?);
-        for (index, range) in ranges.iter().enumerate() {
-            let bytes = stored.get_mut(start(range)..end(range)).ok_or_else(corrupt)?;
-            let plain = self.cipher.decrypt(&range.pack, "", range.offset, bytes).ok_or_else(corrupt)?;
-            if Digest::of(plain) != range.digest && !active(Bug::OffsiteTrustsBytes) {
-                return Err(corrupt());
-            }
-            take(index, plain)?;
-        }
-        Ok(())
+        let stored = match self.read(&name, first.offset.into(), end(last) as u64) {
+            Err(Error::Missing(_)) => return Ok(ranges.iter().map(|_| Err(Error::Missing(name.clone()))).collect()),
+            stored => stored?,
+        };
+        let open = |range: &Range| {
+            let mut bytes = stored.get(start(range)..end(range))?.to_vec();
+            let plain = self.cipher.decrypt(&range.pack, "", range.offset, &mut bytes)?;
+            let is_intact = Digest::of(plain) == range.digest || active(Bug::OffsiteTrustsBytes);
+            is_intact.then(|| Bytes::from(bytes).slice(..range.bytes as usize))
+        };
+        Ok(ranges.iter().map(|range| open(range).ok_or_else(|| Error::Corrupt(name.clone()))).collect())
     }
 
     pub(super) fn read_object<T: DeserializeOwned>(&self, name: &str, bytes_max: u64) -> Result<T, Error> {
@@ -165,8 +194,11 @@ impl Bucket {
         wire::decode(&self.cipher.open_object(name, &stored)?).map_err(|_| Error::Corrupt(name.to_owned()))
     }
 
-    pub(super) fn put_object(&self, name: &str, salt: &Salt, value: &impl Serialize) -> Result<(), Error> {
-        self.put(name, self.cipher.frame_object(name, salt, &wire::encode(&[], value)).into())
+    /// Returns its size.
+    pub(super) fn put_object(&self, name: &str, salt: &Salt, value: &impl Serialize) -> Result<u64, Error> {
+        let object = self.cipher.frame_object(name, salt, &wire::encode(&[], value));
+        let bytes = object.len() as u64;
+        self.put(name, object.into()).map(|()| bytes)
     }
 
     pub(super) fn put(&self, name: &str, mut object: Bytes) -> Result<(), Error> {
@@ -202,5 +234,3 @@ impl Bucket {
         Error::Bucket { action, url: self.url(), why: error.to_string() }
     }
 }
-
-type TakeRange<'a> = &'a mut dyn FnMut(usize, &[u8]) -> Result<(), Error>;

@@ -5,7 +5,7 @@
 
 use super::bucket::{Bucket, pack_name, point_name};
 use super::error::Error;
-use super::manifest::{Files, PackId, Range};
+use super::manifest::{Files, PackId, Part, Range};
 use super::point::{Point, history_name};
 use super::retention::{self, DAY_MS, HOUR_MS};
 use super::round::salt;
@@ -20,7 +20,8 @@ type Ages = BTreeMap<PackId, u64>;
 enum Task {
     Delete(String),
     ReadManifest(Point),
-    ReadPage(Range),
+    /// The copies of one page.
+    ReadPage(Vec<Range>),
     /// Every manifest has been read.
     AgePacks,
 }
@@ -31,7 +32,7 @@ pub(super) struct Cleanup {
     tasks: VecDeque<Task>,
     /// The packs for which this pass has found no use so far.
     unused: BTreeSet<PackId>,
-    pages_read: BTreeSet<(PackId, u32)>,
+    pages_read: BTreeSet<[u8; 32]>,
     /// `None` until they are read from the bucket.
     ages: Option<Ages>,
     aged_at: u64,
@@ -54,7 +55,8 @@ impl Cleanup {
         let expired = retention::expired(&points, self.history, source.wall(), keep_ms);
         let expired_names = BTreeSet::from_iter(expired.iter().map(Point::name));
         let stays = |point: &Point| point.run.history == self.history && !expired_names.contains(&point.name());
-        let reads = points.into_iter().filter(stays).map(Task::ReadManifest);
+        // Newest first, because those list the most copies of a page.
+        let reads = points.into_iter().rev().filter(stays).map(Task::ReadManifest);
         let deletions = expired.iter().map(|point| Task::Delete(point_name(point)));
         self.tasks = deletions.chain(reads).chain([Task::AgePacks]).collect();
         self.pages_read.clear();
@@ -67,7 +69,7 @@ impl Cleanup {
             None => Ok(()),
             Some(Task::Delete(name)) => self.bucket.delete(&name),
             Some(Task::ReadManifest(point)) => self.read_manifest(&point),
-            Some(Task::ReadPage(page)) => self.bucket.page(self.history, &page).map(|files| self.note_used(&files)),
+            Some(Task::ReadPage(copies)) => self.read_page(copies),
             Some(Task::AgePacks) => self.age_packs(source),
         };
         if result.is_err() {
@@ -85,14 +87,23 @@ impl Cleanup {
     fn read_manifest(&mut self, point: &Point) -> Result<(), Error> {
         for part in self.bucket.manifest(point)?.parts.into_values() {
             self.note_used(&part.files);
-            for page in part.pages {
-                self.unused.remove(&page.pack);
-                if self.pages_read.insert((page.pack, page.offset)) {
-                    self.tasks.push_front(Task::ReadPage(page));
+            for copies in part.pages.chunk_by(|one, other| one.digest == other.digest) {
+                for page in copies {
+                    self.unused.remove(&page.pack);
+                }
+                if self.pages_read.insert(copies[0].digest.0) {
+                    self.tasks.push_front(Task::ReadPage(copies.to_vec()));
                 }
             }
         }
         Ok(())
+    }
+
+    fn read_page(&mut self, pages: Vec<Range>) -> Result<(), Error> {
+        let mut lost = Vec::new();
+        let files = self.bucket.files(self.history, &Part { pages, ..Part::default() }, &mut lost)?;
+        self.note_used(&files);
+        lost.pop().map_or(Ok(()), Err)
     }
 
     /// Stores the ages in the bucket, so that a server which restarts every day deletes packs too.

@@ -79,6 +79,28 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether an object is corrupt or missing.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt(_) | Self::Missing(_))
+    }
+
+    /// The bucket's own error, if that is why a restore failed.
+    #[must_use]
+    pub fn of_restore(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Reader(error) => {
+                error.downcast().map_or_else(|other| RestoreError::Reader(other).into(), |own| *own)
+            }
+            RestoreError::InUse(path) => Self::InUse(path),
+            other => other.into(),
+        }
+    }
+
+    pub(super) fn into_restore(self) -> RestoreError {
+        if let Self::Restore(error) = self { error } else { RestoreError::Reader(Box::new(self)) }
+    }
+
     pub(super) fn io(path: &Path) -> impl Fn(io::Error) -> Self + '_ {
         |error| RestoreError::Io { path: path.to_owned(), error }.into()
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use highwater_base::Millis;
 use highwater_cluster::PartitionId;
 use highwater_cluster::topology::Topology;
+use highwater_cluster::version::V8;
 use std::io;
 use std::sync::Arc;
 use tokio::runtime::Runtime;
@@ -34,6 +35,23 @@ impl Export for PdsFiles {
 }
 
 impl Live {
+    pub fn new(handle: Handle) -> io::Result<Self> {
+        Ok(Self { handle, runtime: tokio::runtime::Builder::new_current_thread().enable_time().build()? })
+    }
+
+    /// Has the control group's leader run a round, and returns whether that was complete.
+    pub fn flush_on_leader(&self) -> Result<bool, Unavailable> {
+        let group = self.handle.number_of(PartitionId::Control);
+        let no_leader = Unavailable::NoLeader { group };
+        let leader = self.handle.routes().leaders.get(&group).copied();
+        let (Some(node), Some(network)) = (leader, self.handle.forwarding()) else { return Err(no_leader) };
+        if network.transport.version(node).ok_or(no_leader.clone())? < V8 {
+            return Ok(false);
+        }
+        let flushed = self.runtime.block_on(network.call::<Option<bool>>(node, &Request::OffsiteFlush));
+        flushed.unwrap_or(Ok(None))?.ok_or(no_leader)
+    }
+
     fn stopped_pds_position(&self) -> Result<Option<Position>, Unavailable> {
         self.runtime.block_on(self.handle.query_core(ShardCore::stopped_pds_position))
     }
@@ -98,6 +116,13 @@ impl Source for Live {
         let number = self.handle.number_of(id);
         let local = || self.handle.verify_here(number);
         self.runtime.block_on(self.handle.routed(number, Retry::SNAPSHOT, || Request::Verify(number), local))
+    }
+
+    fn report_corrupt(&mut self, id: PartitionId) {
+        let handle = self.handle.clone();
+        // If this fails, the background scrub finds the corruption later.
+        let scrub = move || drop(Self::new(handle).map(|mut live| live.is_corrupt(id)));
+        drop(std::thread::Builder::new().name("offsite-scrub".to_owned()).spawn(scrub));
     }
 
     fn may_have_outbox(&mut self) -> bool {

@@ -25,6 +25,13 @@ pub(super) struct Range {
     pub digest: Digest,
 }
 
+impl Range {
+    /// Its end in the pack, without the tag.
+    pub fn end(&self) -> u64 {
+        u64::from(self.offset) + u64::from(self.bytes)
+    }
+}
+
 /// Files by their paths in the data directory.
 pub(super) type Files = BTreeMap<String, Vec<Range>>;
 
@@ -33,10 +40,10 @@ pub(super) type Files = BTreeMap<String, Vec<Range>>;
 pub(super) struct Part {
     /// The copy has at least the writes up to here.
     pub position: Option<Position>,
-    /// Why the round could not read the partition. The files are then those of an earlier round, if there are any.
+    /// Why the round could not read all of the partition. The files may then be those of an earlier round.
     pub fault: Option<String>,
     pub files: Files,
-    /// Further encoded [`Files`]. They list what rarely changes, so that manifests stay small.
+    /// Further encoded [`Files`]. They list what rarely changes, so that manifests stay small. Each may be stored twice.
     pub pages: Vec<Range>,
 }
 
@@ -76,7 +83,7 @@ impl Manifest {
         let mut defects = Vec::new();
         for (name, part) in &self.parts {
             if let Some(why) = &part.fault {
-                let state = if part.files.is_empty() { "missing" } else { "an older copy" };
+                let state = if part.files.is_empty() { "missing" } else { "incomplete" };
                 defects.push(format!("{name} is {state}: {why}"));
             }
         }

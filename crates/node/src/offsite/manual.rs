@@ -39,22 +39,27 @@ pub fn upload_backup(
         let path = folder.join(&entry.path);
         let file = disk.open(&path, OpenMode::Read).map_err(Error::io(&path))?;
         let ranges = partitions.entry(name).or_default().entry(entry.path.clone()).or_default();
-        packer.extend(ranges, entry.bytes, &|offset, length| {
+        let extended = packer.extend(ranges, entry.bytes, &|offset, length| {
             let mut bytes = vec![0; length as usize];
-            file.read_exact_at(&mut bytes, offset).map_err(Error::io(&path))?;
+            file.read_exact_at(&mut bytes, offset)?;
             Ok(bytes.into())
-        })?;
+        });
+        extended.map_err(|error| error.downcast().unwrap_or_else(Error::io(&path)))?;
         done += entry.bytes;
         progress(done);
     }
     let mut parts = BTreeMap::<String, Part>::new();
-    for (name, files) in partitions {
-        parts.insert(name.to_owned(), packer.part(files, &[])?);
+    // The second pass stores the pages again, in another pack.
+    for _ in 0..2 {
+        for (name, files) in &partitions {
+            let part = parts.entry((*name).to_owned()).or_default();
+            *part = packer.part(files.clone(), &part.pages)?;
+        }
+        packer.flush()?;
     }
     for AbsentGroup { group, why } in backup.absent.iter().chain(faults) {
         parts.entry(group.clone()).or_default().fault = Some(why.clone());
     }
-    packer.flush()?;
     let backup::Manifest { cluster_id, node, groups, began_ms, .. } = backup;
     let run = Run { history, after: 0, began_ms, id: draw() as u32 };
     let point = Point { run, number: 1, time: Millis(began_ms), kind: Kind::Manual, bytes: 0 };

@@ -1,6 +1,6 @@
 //! Continuous backup to a bucket (`docs/adr/0036-offsite-backup.md`, `docs/formats/offsite.md`).
 //!
-//! A *round* checkpoints the partitions that have changed, uploads the new ends of their files in *packs*, and then
+//! A *round* checkpoints the partitions that have changed, uploads their new bytes in *packs*, and then
 //! writes a *manifest* that maps every file to *ranges* of packs. Each manifest is a restore [`Point`].
 //!
 //! The [`Uploader`] makes every decision. It gets data, time and entropy from a [`Source`], so that the simulator and
@@ -9,11 +9,13 @@
 mod bucket;
 mod cipher;
 mod cleanup;
+mod download;
 mod error;
 mod live;
 mod manifest;
 mod manual;
 mod packer;
+mod partition;
 mod point;
 mod restore;
 mod retention;

@@ -8,11 +8,12 @@ use crate::api::offsite::History;
 use bytes::Bytes;
 use highwater_base::{Digest, wire};
 use std::collections::BTreeSet;
+use std::io;
 
 /// How the data is divided. Tests use small values.
 #[derive(Debug, Clone, Copy)]
 pub struct Sizes {
-    /// A pack is uploaded before it would exceed this. A range holds a quarter of it at most.
+    /// A pack is uploaded before it would exceed this. It is also the size of a data file, and sixteen times that of a range.
     pub pack_bytes: usize,
     /// This many small ranges at the end of a file are uploaded again as one.
     pub merged_ranges: usize,
@@ -26,13 +27,13 @@ impl Default for Sizes {
     }
 }
 
-/// Reads exactly the bytes at an offset and a length.
-pub(super) type Read<'a> = &'a dyn Fn(u64, u64) -> Result<Bytes, Error>;
+/// Reads the bytes at an offset and a length.
+pub(super) type Read<'a> = &'a dyn Fn(u64, u64) -> io::Result<Bytes>;
 
 pub(super) struct Packer {
-    bucket: Bucket,
-    history: History,
-    sizes: Sizes,
+    pub bucket: Bucket,
+    pub history: History,
+    pub sizes: Sizes,
     /// The pack being filled.
     id: PackId,
     buffer: Vec<u8>,
@@ -86,50 +87,65 @@ impl Packer {
         written
     }
 
+    /// The size of a full range, which is what a flipped bit costs.
+    pub fn range_bytes(&self) -> usize {
+        self.sizes.pack_bytes / 16
+    }
+
     /// Extends `ranges`, which hold the start of a file, to its first `bytes`. After an error they are still a start.
-    pub fn extend(&mut self, ranges: &mut Vec<Range>, bytes: u64, read: Read<'_>) -> Result<(), Error> {
-        if length(ranges) < bytes {
-            let from = self.merge_start(ranges);
-            // Bytes that have changed on the disk are corrupt there, so the bucket's stay.
-            if matching(ranges, from, bytes, read)? == ranges.len() {
-                ranges.truncate(from);
+    /// An error of the bucket is wrapped.
+    pub fn extend(&mut self, ranges: &mut Vec<Range>, bytes: u64, read: Read<'_>) -> io::Result<()> {
+        for offset in (length(ranges)..bytes).step_by(self.range_bytes()) {
+            let wanted = (bytes - offset).min(self.range_bytes() as u64);
+            let chunk = read(offset, wanted)?;
+            if chunk.len() as u64 != wanted {
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
-        }
-        let range_bytes = (self.sizes.pack_bytes / 4 - self.bucket.cipher.tag_bytes()) as u64;
-        for offset in (length(ranges)..bytes).step_by(range_bytes as usize) {
-            ranges.push(self.add(&read(offset, range_bytes.min(bytes - offset))?)?);
+            ranges.push(self.add(&chunk).map_err(io::Error::other)?);
         }
         Ok(())
     }
 
-    /// Where the small ranges begin that are merged now. With two size classes, a byte is uploaded about three times
-    /// at most.
-    fn merge_start(&self, ranges: &[Range]) -> usize {
+    /// Appends to a file. `tail` keeps the bytes of its last small ranges, which are uploaded again as one when there
+    /// are many. With two size classes, a byte is uploaded about three times at most.
+    pub fn append(&mut self, ranges: &mut Vec<Range>, tail: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Error> {
         let Sizes { pack_bytes, merged_ranges, .. } = self.sizes;
-        for (bytes_max, count_max) in [(pack_bytes / 32, 2 * merged_ranges), (pack_bytes / 256, merged_ranges)] {
-            let count = ranges.iter().rev().take_while(|range| (range.bytes as usize) < bytes_max).count();
-            if count >= count_max {
-                return ranges.len() - count;
+        let classes = [(pack_bytes / 128, 2 * merged_ranges), (pack_bytes / 1_024, merged_ranges)];
+        let mut known = std::mem::take(tail);
+        let mut from = known.len();
+        for (bytes_max, count_max) in classes {
+            let small = small_tail(ranges, bytes_max, known.len());
+            if small.len() >= count_max {
+                from -= length(small) as usize;
+                ranges.truncate(ranges.len() - small.len());
+                break;
             }
         }
-        ranges.len()
+        known.extend_from_slice(bytes);
+        for chunk in known[from..].chunks(self.range_bytes()) {
+            ranges.push(self.add(chunk)?);
+        }
+        let small_bytes = length(small_tail(ranges, classes[0].0, known.len())) as usize;
+        *tail = known.split_off(known.len() - small_bytes);
+        Ok(())
     }
 
-    /// Uploads the ranges of lost and sparse packs again. Returns the index of a lost one whose bytes have changed.
-    pub fn relocate(&mut self, ranges: &mut [Range], read: Read<'_>) -> Result<Option<usize>, Error> {
-        let mut offset = 0;
-        for (index, range) in ranges.iter_mut().enumerate() {
-            if self.must_move(&range.pack) {
-                let plain = read(offset, range.bytes.into())?;
-                if Digest::of(&plain) == range.digest {
-                    *range = self.add(&plain)?;
-                } else if self.lost.contains(&range.pack) {
-                    return Ok(Some(index));
+    /// Moves a file's ranges out of sparse packs, and cuts it before its first lost range. Returns whether it was cut.
+    pub fn repair(&mut self, ranges: &mut Vec<Range>) -> Result<bool, Error> {
+        for index in 0..ranges.len() {
+            let range = ranges[index];
+            if self.sparse.contains(&range.pack) && !self.lost.contains(&range.pack) {
+                match self.bucket.read_file(self.history, &[range]) {
+                    Err(error) if error.is_damage() => drop(self.lost.insert(range.pack)),
+                    plain => ranges[index] = self.add(&plain?)?,
                 }
             }
-            offset += u64::from(range.bytes);
+            if self.lost.contains(&range.pack) {
+                ranges.truncate(index);
+                return Ok(true);
+            }
         }
-        Ok(None)
+        Ok(false)
     }
 
     /// Lists a partition's files, and reuses those of the `earlier` pages that are unchanged.
@@ -137,7 +153,7 @@ impl Packer {
         let growing = files.keys().rfind(|path| path.contains("/data-")).cloned();
         let is_full =
             |path: &String| (path.contains("/data-") || path.contains("/blobs/")) && Some(path) != growing.as_ref();
-        let mut pages = Vec::new();
+        let mut pages = Vec::<Range>::new();
         if files.keys().filter(|path| is_full(path)).count() > self.sizes.inline_files {
             let full = Vec::from_iter(files.extract_if(.., |path, _| is_full(path)));
             // Pages end at names, not at counts, so that a deleted file changes only one.
@@ -146,9 +162,11 @@ impl Packer {
             for page in full.split_inclusive(|(path, _)| ends_page(path)) {
                 let encoded = wire::encode(&[], page);
                 let digest = Digest::of(&encoded);
-                match earlier.iter().find(|page| page.digest == digest && !self.must_move(&page.pack)) {
-                    Some(page) => pages.push(*page),
-                    None => pages.push(self.add(&encoded)?),
+                let before = pages.len();
+                pages.extend(earlier.iter().filter(|page| page.digest == digest && !self.must_move(&page.pack)));
+                // A lost page loses all of its files, so a later round stores it again in another pack.
+                if pages.len() - before < 2 {
+                    pages.push(self.add(&encoded)?);
                 }
             }
         }
@@ -156,15 +174,28 @@ impl Packer {
     }
 }
 
-/// The index of the first range, from `from` on, that differs from a file of `bytes`, or else the number of ranges.
-pub(super) fn matching(ranges: &[Range], from: usize, bytes: u64, read: Read<'_>) -> Result<usize, Error> {
-    let mut offset = length(&ranges[..from]);
-    for (index, range) in ranges.iter().enumerate().skip(from) {
-        let end = offset + u64::from(range.bytes);
-        if end > bytes || Digest::of(&read(offset, range.bytes.into())?) != range.digest {
-            return Ok(index);
+/// The last ranges that are each below `range_bytes`, and together within `total_bytes`.
+fn small_tail(ranges: &[Range], range_bytes: usize, mut total_bytes: usize) -> &[Range] {
+    for (index, range) in ranges.iter().enumerate().rev() {
+        let bytes = range.bytes as usize;
+        if bytes >= range_bytes || bytes > total_bytes {
+            return &ranges[index + 1..];
         }
-        offset = end;
+        total_bytes -= bytes;
+    }
+    ranges
+}
+
+/// How many of the first ranges a file of `bytes` has too.
+pub(super) fn matching(ranges: &[Range], bytes: u64, read: Read<'_>) -> io::Result<usize> {
+    let mut offset = 0;
+    for (index, range) in ranges.iter().enumerate() {
+        let end = offset + u64::from(range.bytes);
+        match (end <= bytes).then(|| read(offset, range.bytes.into())) {
+            Some(Ok(chunk)) if Digest::of(&chunk) == range.digest => offset = end,
+            Some(Err(error)) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
+            _ => return Ok(index),
+        }
     }
     Ok(ranges.len())
 }

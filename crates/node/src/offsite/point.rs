@@ -103,6 +103,12 @@ impl Point {
         (self.number, self.time)
     }
 
+    /// Whether `other` is an earlier point of the same server.
+    pub(super) fn follows(&self, other: &Self) -> bool {
+        let end = if other.run == self.run { self.number } else { self.run.after + 1 };
+        other.run.history == self.run.history && other.number < end
+    }
+
     /// Whether `run` took over from this point. A deposed leader's last manifest may arrive after that.
     fn is_continued_by(&self, run: &Run) -> bool {
         let arrived_late = self.number == run.after + 1 && self.time.0 <= run.began_ms + SKEW_MS && *run > self.run;
@@ -142,6 +148,21 @@ pub(super) fn tips(points: &[Point]) -> Vec<Point> {
         last.range(first..end).any(|(run, _)| point.is_continued_by(run))
     };
     last.values().filter(|point| !is_continued(point)).copied().collect()
+}
+
+/// The name of a server's history in this bucket. A new one counts more restores than any other, even if it began with
+/// an old point, so that no clock is needed to order them.
+pub(super) fn ranked(points: &[Point], own: History) -> History {
+    let all = || points.iter().map(|point| point.run.history);
+    let next = all().filter(|_| own.restores > 0).map(|other| other.restores + 1).fold(own.restores, u64::max);
+    all().filter(|other| other.nonce == own.nonce).max().unwrap_or(History { restores: next, ..own })
+}
+
+/// Whether a later restore has backed up here since the history `own` began.
+pub(super) fn is_replaced(points: &[Point], own: History) -> bool {
+    let began_ms = points.iter().filter(|point| point.run.history == own).map(|point| point.run.began_ms).min();
+    let is_later = |point: &Point| began_ms.is_some_and(|began_ms| point.time.0 > began_ms);
+    points.iter().any(|point| point.run.history.restores > own.restores && is_later(point))
 }
 
 /// The newest restore point, or the newest up to the time `at`.

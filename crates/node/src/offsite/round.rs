@@ -3,12 +3,12 @@
 use super::bucket::{Bucket, point_name};
 use super::cipher::{Salt, draw_salt};
 use super::error::Error;
-use super::manifest::{Files, Manifest, PackId, Part, Range, length};
-use super::packer::{Packer, Sizes, matching};
-use super::point::{Kind, Point, Run, tips};
+use super::manifest::{Files, Manifest, PackId, Part, Range};
+use super::packer::{Packer, Sizes};
+use super::partition::PartitionCopy;
+use super::point::{Kind, Point, Run, is_replaced, ranked, tips};
 use super::retention::HOUR_MS;
 use super::source::Source;
-use crate::api::backup::PREFIX;
 use crate::api::offsite::{History, Origin, Position};
 use crate::backup::order::{PinOrder, Step, active_spools};
 use crate::data_dir::cluster_file::ClusterFile;
@@ -18,18 +18,14 @@ use highwater_base::planted::{Bug, active};
 use highwater_cluster::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a listing is trusted to show that the packs exist. Far below the day for which unused ones stay.
-const AUDIT_MS: u64 = 600_000;
+/// How long a round trusts a listing to show that the packs exist. Far below the day for which unused ones stay.
+const AUDIT_MS: u64 = 480_000;
+/// The same while there are no rounds.
+const IDLE_AUDIT_MS: u64 = 3_000_000;
+/// How often rounds look for another server's points.
+const RIVAL_CHECK_MS: u64 = 40_000;
 /// How long a partition may be unavailable before rounds go on without it. Longer than an election.
 const FAULT_GRACE_MS: u64 = 10_000;
-
-/// The uploaded start of a file.
-#[derive(Default)]
-struct Uploaded {
-    /// The replica whose file is known to begin with these ranges.
-    origin: Option<Origin>,
-    ranges: Vec<Range>,
-}
 
 /// The bytes that a part uses of each pack.
 type Usage = BTreeMap<PackId, u64>;
@@ -48,8 +44,10 @@ pub(super) struct Rounds {
     pub manifest: Manifest,
     /// By the name of each part of that manifest.
     usage: BTreeMap<String, Usage>,
-    /// By partition and path. It includes what failed rounds uploaded, so that the next one continues.
-    uploaded: BTreeMap<String, BTreeMap<String, Uploaded>>,
+    copies: BTreeMap<String, PartitionCopy>,
+    /// The replicas that were told of their corruption.
+    reported: BTreeMap<PartitionId, Origin>,
+    rivals_checked_at: u64,
     packer: Packer,
     sizes: Sizes,
     audited_at: Option<u64>,
@@ -98,8 +96,9 @@ impl Rounds {
     /// Begins a run after the newest point of the node's history.
     pub fn begin(bucket: &Bucket, cluster: &ClusterFile, sizes: Sizes, source: &mut dyn Source) -> Result<Self, Error> {
         bucket.claim(&cluster.cluster_id, &mut || source.draw())?;
-        let history = history_of(cluster, source)?;
-        let own = bucket.points()?.into_iter().filter(|point| point.run.history == history);
+        let points = bucket.points()?;
+        let history = ranked(&points, history_of(cluster, source)?);
+        let own = points.into_iter().filter(|point| point.run.history == history);
         let point = own.max_by_key(|point| (point.order(), point.kind == Kind::Kept));
         let after = point.map_or(0, |point| point.number);
         let mut rounds = Self {
@@ -114,7 +113,9 @@ impl Rounds {
                 parts: BTreeMap::new(),
             },
             usage: BTreeMap::new(),
-            uploaded: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            reported: BTreeMap::new(),
+            rivals_checked_at: 0,
             packer: Packer::new(bucket.clone(), history, sizes, salt(source)),
             sizes,
             audited_at: None,
@@ -132,61 +133,93 @@ impl Rounds {
         let manifest = self.bucket.manifest(&point)?;
         let is_rolled_back = PartitionId::permanent(manifest.groups).any(|id| {
             let saved = manifest.parts.get(&name_of(id)).and_then(|part| part.position);
-            saved.is_some_and(|saved| source.position(id).is_ok_and(|now| now.is_rolled_back_from(&saved)))
+            saved.is_some_and(|saved| source.position(id).is_ok_and(|now| now.is_rolled_back_from(&saved.to_actual())))
         });
         if (is_rolled_back || source.looks_restored()) && point.kind != Kind::Kept {
             self.bucket.put_object(&point_name(&Point { kind: Kind::Kept, ..point }), &salt(source), &manifest)?;
             tracing::warn!(event = "offsite_point_kept", %point, "the bucket may have writes that this server lacks; that restore point will not expire");
         }
         for (name, part) in manifest.parts {
-            let files = self.bucket.files(self.run.history, &part)?;
+            let Some(id) = PartitionId::from_name(&name) else { continue };
+            let mut lost = Vec::new();
+            let files = self.bucket.files(self.run.history, &part, &mut lost)?;
+            if !lost.is_empty() {
+                self.packer.lost.extend(part.pages.iter().map(|page| page.pack));
+            }
             self.usage.insert(name.clone(), usage_of(files.values().flatten().chain(&part.pages)));
-            let origin = part.position.map(|position| position.origin);
-            let uploaded = files.into_iter().map(|(path, ranges)| (path, Uploaded { origin, ranges }));
-            self.uploaded.insert(name.clone(), uploaded.collect());
+            self.copies.insert(name.clone(), PartitionCopy::new(id, files));
             self.manifest.parts.insert(name, part);
         }
         Ok(())
     }
 
-    /// The packs that the next manifest may name.
-    pub fn packs_in_use(&self) -> BTreeSet<PackId> {
-        let ranges = self.uploaded.values().flat_map(BTreeMap::values).flat_map(|file| &file.ranges);
-        ranges.map(|range| range.pack).chain(self.usage.values().flat_map(Usage::keys).copied()).collect()
+    fn ranges(&self) -> impl Iterator<Item = &Range> {
+        let pages = self.manifest.parts.values().flat_map(|part| &part.pages);
+        self.copies.values().flat_map(|copy| copy.files.values().flatten()).chain(pages)
     }
 
-    /// Compares the bucket with what this run takes to be there. The next round replaces what is missing.
+    /// The packs that the next manifest may name.
+    pub fn packs_in_use(&self) -> BTreeSet<PackId> {
+        self.ranges().map(|range| range.pack).chain(self.usage.values().flat_map(Usage::keys).copied()).collect()
+    }
+
+    fn has_written(&self) -> bool {
+        self.point.is_some_and(|point| point.run == self.run)
+    }
+
+    /// Looks for the newest manifest, and for those of other servers.
+    fn audit_points(&mut self, source: &dyn Source) -> Result<(), Error> {
+        let points = self.bucket.points()?;
+        self.is_manifest_lost |= self.point.is_some_and(|own| !points.contains(&own));
+        let is_recent = |point: &Point| source.wall().0.abs_diff(point.time.0) < HOUR_MS;
+        let has_rival = self.has_written() && tips(&points).iter().any(|tip| tip.overlaps(&self.run) && is_recent(tip));
+        self.is_shared = has_rival || is_replaced(&points, self.run.history);
+        self.rivals_checked_at = source.monotonic();
+        Ok(())
+    }
+
+    /// Compares the bucket with what this run takes to be there. The next round replaces what is missing or truncated.
     pub fn audit(&mut self, source: &mut dyn Source) -> Result<(), Error> {
         let began = source.monotonic();
         self.bucket.claim(&self.manifest.cluster_id, &mut || source.draw())?;
-        let points = self.bucket.points()?;
+        self.audit_points(source)?;
         let packs = self.bucket.packs(self.run.history)?;
-        if let Some(own) = &mut self.point {
-            match points.iter().find(|point| point.name() == own.name()) {
-                Some(listed) => own.bytes = listed.bytes,
-                None => self.is_manifest_lost = true,
-            }
-        }
-        let is_recent = |point: &Point| source.wall().0.abs_diff(point.time.0) < HOUR_MS;
-        let has_written = self.point.is_some_and(|point| point.run == self.run);
-        self.is_shared = has_written && tips(&points).iter().any(|tip| tip.overlaps(&self.run) && is_recent(tip));
+        let tag_bytes = self.bucket.cipher.tag_bytes() as u64;
+        let is_cut = |range: &&Range| packs.get(&range.pack).is_some_and(|bytes| *bytes < range.end() + tag_bytes);
+        let mut lost = BTreeSet::from_iter(self.ranges().filter(is_cut).map(|range| range.pack));
         // A failed upload may have left part of a pack.
         let is_lost = |pack: &PackId| self.packer.lost.contains(pack) || !packs.contains_key(pack);
-        self.packer.lost = self.packs_in_use().into_iter().filter(is_lost).collect();
-        self.packer.sparse = self.sparse_packs(&packs);
+        lost.extend(self.packs_in_use().into_iter().filter(is_lost));
+        let found = lost.difference(&self.packer.lost).count();
+        if found > 0 {
+            tracing::warn!(
+                event = "offsite_damaged",
+                packs = found,
+                "objects are missing or truncated; uploading the data again. Older restore points may stay damaged"
+            );
+        }
+        self.packer.lost = lost;
+        if self.has_written() {
+            self.packer.sparse = self.sparse_packs(&packs);
+        }
         self.audited_at = Some(began);
         Ok(())
     }
 
+    /// Whether the bucket should be audited although nothing has changed.
+    pub fn is_audit_overdue(&self, now: u64) -> bool {
+        self.audited_at.is_none_or(|at| now >= at + IDLE_AUDIT_MS)
+    }
+
     /// Reads back what is in use of a pack, and returns the bytes read. The next round replaces a corrupt one.
     pub fn verify_pack(&mut self, pack: PackId) -> Result<u64, Error> {
-        let of_files = self.uploaded.values().flat_map(BTreeMap::values).flat_map(|file| &file.ranges);
-        let pages = self.manifest.parts.values().flat_map(|part| &part.pages);
-        let mut ranges = Vec::from_iter(of_files.chain(pages).filter(|range| range.pack == pack).copied());
+        let mut ranges = Vec::from_iter(self.ranges().filter(|range| range.pack == pack).copied());
         ranges.sort_by_key(|range| range.offset);
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(0) };
         let is_known_lost = self.packer.lost.contains(&pack);
-        if !is_known_lost && is_damaged(self.bucket.read_ranges(self.run.history, &ranges, &mut |_, _| Ok(())))? {
+        if !is_known_lost
+            && is_damaged(self.bucket.download(self.run.history, &ranges, &mut |_, bytes| bytes.map(drop)))?
+        {
             self.packer.lost.insert(pack);
         }
         Ok(u64::from(last.offset - first.offset + last.bytes))
@@ -221,7 +254,13 @@ impl Rounds {
 
     fn audit_if_due(&mut self, source: &mut dyn Source) -> Result<(), Error> {
         let is_fresh = self.audited_at.is_some_and(|at| source.monotonic() < at + AUDIT_MS);
-        if is_fresh { Ok(()) } else { self.audit(source) }
+        if !is_fresh {
+            self.audit(source)
+        } else if source.monotonic() >= self.rivals_checked_at + RIVAL_CHECK_MS {
+            self.audit_points(source)
+        } else {
+            Ok(())
+        }
     }
 
     fn uses_any(&self, name: &str, packs: &BTreeSet<PackId>) -> bool {
@@ -229,8 +268,9 @@ impl Rounds {
     }
 
     fn has_saved(&self, name: &str, position: &Position) -> bool {
-        let saved = self.manifest.parts.get(name).and_then(|part| part.position);
-        saved.is_some_and(|saved| saved.has_same_writes(position)) && !self.uses_any(name, &self.packer.lost)
+        let saved = self.manifest.parts.get(name).filter(|part| part.fault.is_none()).and_then(|part| part.position);
+        saved.is_some_and(|saved| saved.to_actual().has_same_writes(position))
+            && !self.uses_any(name, &self.packer.lost)
     }
 
     /// Whether the bucket has every write that was acknowledged before this call. Sends nothing to the bucket.
@@ -253,6 +293,9 @@ impl Rounds {
         if matches!(result, Err(Error::Bucket { .. })) {
             // The bucket may come back empty. The audit also fails before any checkpoint while it is down.
             self.audited_at = None;
+        } else if result.is_err() {
+            // The next round continues with what this one has copied. A failure here marks the pack as lost.
+            drop(self.packer.flush());
         }
         result
     }
@@ -301,14 +344,12 @@ impl Rounds {
         let number = self.point.map_or(0, |point| point.number) + 1;
         let point = Point { run: self.run, number, time, kind, bytes: 0 };
         let written = self.bucket.put_object(&point_name(&point), &salt(source), &manifest);
-        if !active(Bug::OffsiteSkipsFailedRound) {
-            written?;
-        }
+        let bytes = if active(Bug::OffsiteSkipsFailedRound) { written.unwrap_or(0) } else { written? };
         if active(Bug::OffsiteManifestFirst) {
             self.packer.flush()?;
         }
-        self.uploaded.retain(|name, _| manifest.parts.contains_key(name));
-        self.point = Some(point);
+        self.copies.retain(|name, _| manifest.parts.contains_key(name));
+        self.point = Some(Point { bytes, ..point });
         self.manifest = manifest;
         self.usage = usage;
         self.is_manifest_lost = false;
@@ -318,7 +359,10 @@ impl Rounds {
 
     fn earlier_part(&self, name: &str, fault: Option<String>) -> (Part, Usage) {
         match self.manifest.parts.get(name).filter(|_| !self.uses_any(name, &self.packer.lost)) {
-            Some(part) => (Part { fault, ..part.clone() }, self.usage[name].clone()),
+            Some(part) => {
+                let fault = fault.map(|why| format!("it is an older copy, because {why}"));
+                (Part { fault, ..part.clone() }, self.usage[name].clone())
+            }
             None => (Part { fault, ..Part::default() }, Usage::new()),
         }
     }
@@ -386,56 +430,24 @@ impl Rounds {
             if had_files && position.applied == 0 {
                 return Err(Error::partition(&name, "it is not running, and its files are not on this node"));
             }
-            self.uploaded.remove(&name);
+            self.copies.remove(&name);
             return Ok((Part { position: Some(position), ..Part::default() }, Usage::new()));
         };
-        let folder = if id == PartitionId::Pds { PREFIX.to_owned() } else { format!("store/{name}/") };
-        let uploaded = self.uploaded.entry(name.clone()).or_default();
-        // A scrub keeps corrupt bytes from replacing a good copy.
-        let mut is_scrubbed = active(Bug::OffsiteUploadsCorruption);
-        let mut check_intact = || {
-            if !is_scrubbed && source.is_corrupt(id).map_err(|why| Error::partition(&name, why))? {
-                return Err(Error::partition(&name, "its files are corrupt"));
-            }
-            is_scrubbed = true;
-            Ok(())
-        };
-        let listed = export.list();
-        // Compaction moves bytes to new files, where corruption shows in no comparison.
-        let is_listed =
-            |path: &str| listed.iter().any(|(name, _)| path.strip_prefix(folder.as_str()) == Some(name.as_str()));
-        let drops_file = position.is_corrupt && uploaded.keys().any(|path| path.contains("/data-") && !is_listed(path));
-        if drops_file || uploaded.values().any(|file| file.origin != Some(position.origin)) {
-            check_intact()?;
+        let copy = self.copies.entry(name.clone()).or_insert_with(|| PartitionCopy::new(id, Files::new()));
+        let updated = copy.update(&position, export, &mut self.packer);
+        if copy.is_source_corrupt && self.reported.insert(id, position.origin) != Some(position.origin) {
+            source.report_corrupt(id);
         }
-        let mut files = Files::new();
-        for (file_name, bytes) in listed {
-            let path = format!("{folder}{file_name}");
-            let read = |offset, length| match export.read(&file_name, offset, length) {
-                Ok(chunk) if chunk.len() as u64 == length => Ok(chunk),
-                Ok(_) => Err(Error::partition(&name, format!("{path} ends early"))),
-                Err(error) => Err(Error::partition(&name, format!("{path}: {error}"))),
-            };
-            // The PDS's other files are replaced as a whole.
-            let only_grows = ["/data-", "/index-", "/blobs/"].iter().any(|kind| path.contains(kind));
-            let file = uploaded.entry(path.clone()).or_default();
-            let is_same_file = file.origin == Some(position.origin) || active(Bug::OffsiteTrustsNames);
-            if !is_same_file || !only_grows || length(&file.ranges) > bytes {
-                let equal = matching(&file.ranges, 0, bytes, &read)?;
-                file.ranges.truncate(equal);
-                file.origin = Some(position.origin);
-            }
-            if let Some(changed) = self.packer.relocate(&mut file.ranges, &read)? {
-                check_intact()?;
-                file.ranges.truncate(changed);
-            }
-            self.packer.extend(&mut file.ranges, bytes, &read)?;
-            files.insert(path, file.ranges.clone());
-        }
-        uploaded.retain(|path, _| files.contains_key(path));
+        let lost_bytes = updated?;
+        let fault =
+            (lost_bytes > 0).then(|| format!("{lost_bytes} bytes were corrupt on the server before their upload"));
         let earlier_pages = self.manifest.parts.get(&name).map_or(&[][..], |part| &part.pages);
-        let part = Part { position: Some(position), ..self.packer.part(files, earlier_pages)? };
-        let usage = usage_of(uploaded.values().flat_map(|file| &file.ranges).chain(&part.pages));
+        let part = Part {
+            position: Some(position.to_stored()),
+            fault,
+            ..self.packer.part(copy.files.clone(), earlier_pages)?
+        };
+        let usage = usage_of(copy.files.values().flatten().chain(&part.pages));
         Ok((part, usage))
     }
 }

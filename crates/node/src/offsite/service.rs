@@ -7,23 +7,37 @@ use super::uploader::{Options, POLL_MS, Uploader};
 use crate::api::offsite::OffsiteStatus;
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::handle::Handle;
+use crate::threads::backups::OffsiteRequest;
 use highwater_base::NodeId;
 use std::io;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
+use tokio::sync::oneshot;
 
-/// The limit on one call to the bucket: above the S3 client's own for a full pack.
+/// How long a call to a directory may make no progress.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a shutdown waits for the last round.
-const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
+const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long it waits for leaders. Without a majority there will be none.
+const LAST_ELECTION_MS: u64 = 3_000;
+/// How long a member that stops goes on serving the last rounds of others that stop with it.
+const LINGER: Duration = Duration::from_millis(300);
 /// How long the uploading node may be unknown before that is reported.
 const ELECTION_MS_MAX: u64 = 15_000;
 
 /// The off-site backup of a running node.
 pub struct Service {
-    stop: Sender<()>,
+    stop: StopOnDrop,
     /// Receives whether the last round left nothing behind.
     stopped: Receiver<bool>,
+}
+
+struct StopOnDrop(Sender<OffsiteRequest>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        drop(self.0.send(OffsiteRequest::Stop));
+    }
 }
 
 impl Service {
@@ -35,37 +49,37 @@ impl Service {
         let cluster_id = identity.cluster_id.clone();
         let cluster =
             ClusterFile { cluster_id, node: NodeId(identity.node_id), groups: handle.groups(), bootstrapped: true };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        let mut live = Live { handle, runtime };
+        let mut live = Live::new(handle)?;
         let now = live.monotonic();
-        let mut uploader = Uploader::new(bucket.with_timeout(CALL_TIMEOUT), cluster, options, now);
+        let mut uploader = Uploader::new(bucket.for_service(CALL_TIMEOUT), cluster, options, now);
         live.report(uploader.status(now));
-        let (stop, stop_requests) = mpsc::channel();
+        let (stop, requests) = mpsc::channel();
+        live.handle.shared.backups.offsite_requests.get_or_init(|| stop.clone());
+        let stop = StopOnDrop(stop);
         let (done, stopped) = mpsc::channel();
         std::thread::Builder::new().name("offsite".to_owned()).spawn(move || {
             loop {
                 let pause_ms = uploader.step(&mut live).unwrap_or_else(|| follow_leader(&mut uploader, &mut live));
-                if stop_requests.recv_timeout(Duration::from_millis(pause_ms)) != Err(RecvTimeoutError::Timeout) {
-                    break;
+                match requests.recv_timeout(Duration::from_millis(pause_ms)) {
+                    Ok(OffsiteRequest::Flush(reply)) => flush_for(reply, &mut uploader, &mut live),
+                    Ok(OffsiteRequest::Stop) | Err(RecvTimeoutError::Disconnected) => break,
+                    Err(RecvTimeoutError::Timeout) => {}
                 }
             }
-            uploader.hurry();
-            uploader.step(&mut live);
-            // In a cluster, the next leader continues.
-            let is_done = live.handle.is_member() || uploader.status(live.monotonic()).lag_ms == 0;
+            let is_done = finish(&mut uploader, &mut live, &requests);
             drop(live);
             done.send(is_done).unwrap_or_default();
         })?;
         Ok(Self { stop, stopped })
     }
 
-    /// Runs a last round, and blocks for ten seconds at most.
+    /// Runs a last round, and blocks for twenty seconds at most.
     pub fn stop(self) {
         drop(self.stop);
         if self.stopped.recv_timeout(LAST_ROUND_TIMEOUT) != Ok(true) {
             tracing::warn!(
                 event = "offsite_unfinished",
-                "the last writes are not in the off-site backup; the next start uploads them"
+                "the last writes may not be in the off-site backup; the other nodes or the next start upload them"
             );
         }
     }
@@ -77,6 +91,30 @@ impl Handle {
     pub fn offsite_lag_ms_max(&self) -> Option<u64> {
         let status = self.shared.backups.offsite.status(self.shared.clock.monotonic())?;
         Some(status.lag_ms_max(self.wall()))
+    }
+}
+
+fn flush_for(reply: oneshot::Sender<bool>, uploader: &mut Uploader, live: &mut Live) {
+    if let Some(is_complete) = uploader.flush(live) {
+        reply.send(is_complete).unwrap_or_default();
+    }
+}
+
+/// Returns whether the bucket has every write so far. All members may be stopping, so each one waits for that, and
+/// thereby keeps the majority that a round needs.
+fn finish(uploader: &mut Uploader, live: &mut Live, requests: &Receiver<OffsiteRequest>) -> bool {
+    if !live.handle.is_member() {
+        return uploader.flush(live) == Some(true);
+    }
+    let deadline = live.monotonic() + LAST_ELECTION_MS;
+    loop {
+        let flushed = if live.term().is_some() { uploader.flush(live) } else { live.flush_on_leader().ok() };
+        while let Ok(OffsiteRequest::Flush(reply)) = requests.recv_timeout(LINGER) {
+            flush_for(reply, uploader, live);
+        }
+        if flushed.is_some() || live.monotonic() >= deadline {
+            return flushed == Some(true);
+        }
     }
 }
 

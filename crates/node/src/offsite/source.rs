@@ -43,6 +43,11 @@ pub trait Source {
     /// The partition does not serve.
     fn is_corrupt(&mut self, id: PartitionId) -> Result<bool, Unavailable>;
 
+    /// Has the leader scrub its files, so that another replica takes over. It need not wait for that.
+    fn report_corrupt(&mut self, id: PartitionId) {
+        drop(self.is_corrupt(id));
+    }
+
     /// Whether an outbox may have sent to any queue.
     fn may_have_outbox(&mut self) -> bool;
 

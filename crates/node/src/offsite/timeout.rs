@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// The limit on calls that still hang. Each holds a thread, and perhaps a pack.
 const HUNG_CALLS_MAX: usize = 2;
+/// An upload makes progress whenever it has taken this much.
+const CHUNK_BYTES: usize = 1 << 20;
 
 pub(super) struct WithTimeout {
     store: Arc<dyn ColdTier>,
@@ -22,9 +24,10 @@ impl WithTimeout {
         Self { store, timeout, running: Arc::default() }
     }
 
+    /// `call` reports its progress through its second argument, which starts the timeout again.
     fn call<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&dyn ColdTier) -> Result<T, ColdError> + Send + 'static,
+        call: impl FnOnce(&dyn ColdTier, &dyn Fn()) -> Result<T, ColdError> + Send + 'static,
     ) -> Result<T, ColdError> {
         let timed_out = || ColdError::Unreachable(format!("no response within {} s", self.timeout.as_secs()));
         if Arc::strong_count(&self.running) > HUNG_CALLS_MAX {
@@ -34,12 +37,16 @@ impl WithTimeout {
         let running = Arc::clone(&self.running);
         let (sender, receiver) = mpsc::channel();
         let spawned = std::thread::Builder::new().name("offsite-call".to_owned()).spawn(move || {
-            let result = call(&*store);
+            let result = call(&*store, &|| drop(sender.send(None)));
             drop(running);
-            drop(sender.send(result));
+            drop(sender.send(Some(result)));
         });
         spawned.map_err(|error| ColdError::Unreachable(error.to_string()))?;
-        receiver.recv_timeout(self.timeout).map_err(|_| timed_out())?
+        loop {
+            if let Some(result) = receiver.recv_timeout(self.timeout).map_err(|_| timed_out())? {
+                return result;
+            }
+        }
     }
 }
 
@@ -51,22 +58,31 @@ impl ColdTier for WithTimeout {
         }
         let mut chunks = chunks.into_iter();
         let name = name.to_owned();
-        self.call(move |store| store.put(&name, bytes, &mut || Ok(chunks.next().unwrap_or_default())))
+        let mut rest = Bytes::new();
+        self.call(move |store, progress| {
+            store.put(&name, bytes, &mut || {
+                progress();
+                if rest.is_empty() {
+                    rest = chunks.next().unwrap_or_default();
+                }
+                Ok(rest.split_to(rest.len().min(CHUNK_BYTES)))
+            })
+        })
     }
 
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {
         let name = name.to_owned();
-        self.call(move |store| store.read(&name, offset, length))
+        self.call(move |store, _| store.read(&name, offset, length))
     }
 
     fn delete(&self, name: &str) -> Result<(), ColdError> {
         let name = name.to_owned();
-        self.call(move |store| store.delete(&name))
+        self.call(move |store, _| store.delete(&name))
     }
 
     fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, ColdError> {
         let folder = folder.to_owned();
-        self.call(move |store| store.list(&folder))
+        self.call(move |store, _| store.list(&folder))
     }
 
     fn place(&self) -> String {

@@ -106,13 +106,19 @@ impl Uploader {
         self.inherited_lag_ms = lag_ms;
     }
 
-    /// Makes the next round due now.
-    pub(super) fn hurry(&mut self) {
+    /// Runs a round now if there are new writes. Returns whether the bucket then has all that were acknowledged before
+    /// the call, or `None` if this node does not upload or a partition is between leaders.
+    pub(super) fn flush(&mut self, source: &mut dyn Source) -> Option<bool> {
         self.round_due = 0;
+        match self.upload_if_due(source)? {
+            Ok(()) => Some(self.status.error.is_none()),
+            Err(Error::Partition { .. } | Error::Deposed) => None,
+            Err(_) => Some(false),
+        }
     }
 
-    /// Does what is due. Returns the milliseconds until the next call, or `None` if another node uploads.
-    pub fn step(&mut self, source: &mut dyn Source) -> Option<u64> {
+    /// `None` if another node uploads.
+    fn upload_if_due(&mut self, source: &mut dyn Source) -> Option<Result<(), Error>> {
         let term = source.term();
         if self.session.as_ref().is_some_and(|session| Some(session.term) != term) {
             self.session = None;
@@ -123,20 +129,35 @@ impl Uploader {
         let term = term?;
         let began = source.monotonic();
         let is_due = began >= self.round_due;
+        // A round begins with an audit, and writes nothing if nothing is wrong.
+        let needs_audit = self.session.as_ref().is_some_and(|session| session.rounds.is_audit_overdue(began));
         if !self.is_pending || is_due {
-            self.is_pending = !self.session.as_mut().is_some_and(|session| session.rounds.is_current(source));
+            let is_current = self.session.as_mut().is_some_and(|session| session.rounds.is_current(source));
+            self.is_pending = !is_current || (needs_audit && self.failing_since.is_some());
             if !self.is_pending {
                 self.note_covered(began);
             }
         }
-        if self.is_pending && is_due {
+        let mut result = Ok(());
+        if (self.is_pending && is_due) || (needs_audit && self.failing_since.is_none()) {
+            self.is_pending = true;
             source.report(self.status(source.monotonic()));
             match self.round(term, source) {
                 Ok(defects) => self.round_ended(began, &defects, source),
-                Err(error) => self.round_failed(began, &error, source.monotonic()),
+                Err(error) => {
+                    self.round_failed(began, &error, source.monotonic());
+                    result = Err(error);
+                }
             }
         }
         source.report(self.status(source.monotonic()));
+        Some(result)
+    }
+
+    /// Does what is due. Returns the milliseconds until the next call, or `None` if another node uploads.
+    pub fn step(&mut self, source: &mut dyn Source) -> Option<u64> {
+        // The status has the error.
+        drop(self.upload_if_due(source)?);
         if self.failing_since.is_none() {
             self.clean(source);
         }
@@ -169,8 +190,11 @@ impl Uploader {
                 empty.insert(Session { term, rounds, scrub, cleanup, cleanup_due: now + CLEANUP_DELAY_MS.min(keep_ms) })
             }
         };
+        let before = session.rounds.point;
         session.rounds.run(term, source)?;
-        session.cleanup_due = session.cleanup_due.min(now + HOUR_MS.min(keep_ms));
+        if session.rounds.point != before {
+            session.cleanup_due = session.cleanup_due.min(now + HOUR_MS.min(keep_ms));
+        }
         Ok(session.rounds.manifest.defects())
     }
 
@@ -193,7 +217,10 @@ impl Uploader {
             self.status.error = Some(error.to_string());
         }
         self.status.rounds_failed += 1;
-        self.round_due = now + (failing_ms / 2).clamp(RETRY_MS_MIN, RETRY_MS_MAX).min(self.options.interval_ms);
+        // An election ends soon, and waiting for it sends little to the bucket.
+        let retry_ms_max =
+            if matches!(error, Error::Partition { .. }) && self.session.is_some() { POLL_MS } else { RETRY_MS_MAX };
+        self.round_due = now + (failing_ms / 2).clamp(RETRY_MS_MIN, retry_ms_max).min(self.options.interval_ms);
     }
 
     fn clean(&mut self, source: &mut dyn Source) {

@@ -98,6 +98,7 @@ kinds! {
     PDS_IDENTITY = Kind::new("pds_identity", Warning, PDS_STATUS).reported();
 
     STREAMS_OVERDUE = Kind::new("streams_overdue", Notice, "highwater stream list");
+    REHEARSAL = Kind::new("rehearsal", Notice, "highwater restore --help");
     ZONE_RISK = Kind::new("zone_risk", Notice, "highwater cluster join --zone NEW_ZONE");
     SINGLE_COPY = Kind::new("single_copy", Notice, "highwater queue move --help");
 }

@@ -32,6 +32,8 @@ pub struct NodeFacts {
     pub faults: usize,
     /// Whether its data directory is an unmarked copy.
     pub looks_restored: bool,
+    /// Whether it is a rehearsal.
+    pub is_rehearsal: bool,
     /// Its object store.
     pub object_store: ObjectStoreFacts,
     /// Its disk, links, clock and descriptors.
@@ -140,6 +142,7 @@ impl NodeFacts {
             disk_free_bytes: status.disk_free_bytes,
             faults: status.scrub.faults.len(),
             looks_restored: status.looks_restored,
+            is_rehearsal: status.rehearsal,
             object_store: status.object_store.as_ref().map(ObjectStoreFacts::of).unwrap_or_default(),
             health: Some(status.health.clone()),
             groups: groups.map(|group| (group.id, group.state.clone())).collect(),
@@ -204,6 +207,9 @@ fn add_storage_problems(node: &NodeFacts, list: &mut List) {
     }
     if node.faults > 0 {
         list.add(&kind::DATA_CORRUPT, &scope, "stored data is corrupt; see docs/operations/corruption.md");
+    }
+    if node.is_rehearsal {
+        list.add(&kind::REHEARSAL, &scope, "this server is a rehearsal: it calls nothing outside and backs nothing up");
     }
     if node.looks_restored {
         let message = "the data directory looks restored; see `highwater mark-restored --help`";

@@ -18,7 +18,10 @@ pub(super) fn add_problems(status: &OffsiteStatus, list: &mut List) {
         list.add(&kind::OFFSITE_BEHIND, SCOPE, format!("the off-site backup is {at_least}{lag} behind: {cause}"));
     }
     if status.shared {
-        let message = format!("another server also backs up to {}; give one of them another prefix", status.url);
+        let message = format!(
+            "another server also backs up to {}, and may have replaced this one; stop one of them, or give it another prefix",
+            status.url
+        );
         list.add(&kind::OFFSITE_SHARED, SCOPE, message);
     }
     if let Some(error) = &status.cleanup_error {

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{NodeId, wire};
-use highwater_cluster::ReplicaId;
 use highwater_cluster::history::History;
+use highwater_cluster::{PartitionId, ReplicaId};
 use highwater_consensus::{Base, HardState};
 
 #[derive(Debug, Clone)]
@@ -15,7 +15,7 @@ pub(crate) struct Meta {
     pub replica: ReplicaId,
     /// The WAL position at which replay begins.
     pub position: u64,
-    /// Checksums of the applied entries. Stored only by cluster members, once every node supports protocol version 3.
+    /// Checksums of the applied entries. A cluster member stores them only once every node supports protocol version 3.
     pub history: Option<History>,
 }
 
@@ -61,6 +61,11 @@ impl Meta {
         }
         let base = Base { index: applied, ..Base::bootstrap(NodeId(1)) };
         Ok(Self { machine: bytes, ..Self::new(base, ReplicaId(1)) })
+    }
+
+    /// Reads the metadata of any partition's checkpoint at entry `applied`.
+    pub fn of_partition(id: PartitionId, bytes: Bytes, applied: u64) -> Result<Self, DecodeError> {
+        if id == PartitionId::Pds { Self::decode_pds(bytes, applied) } else { Self::decode(bytes) }
     }
 
     /// The stored history, or one that knows only the last entry.

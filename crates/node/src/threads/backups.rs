@@ -9,7 +9,8 @@ use highwater_cluster::PartitionId;
 use highwater_store::blank_range;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
+use tokio::sync::oneshot;
 
 /// A backup in progress.
 pub(crate) struct Session {
@@ -29,9 +30,24 @@ pub(crate) struct Backups {
     sessions: Mutex<BTreeMap<String, Arc<Session>>>,
     pub pds: OnceLock<Provider>,
     pub offsite: StatusCell,
+    pub offsite_requests: OnceLock<mpsc::Sender<OffsiteRequest>>,
+}
+
+/// A message to the thread of the off-site backup.
+pub(crate) enum OffsiteRequest {
+    /// Run a round now, and reply whether it was complete. A node that does not upload sends no reply.
+    Flush(oneshot::Sender<bool>),
+    Stop,
 }
 
 impl Backups {
+    /// See [`OffsiteRequest::Flush`].
+    pub async fn flush_offsite(&self) -> Option<bool> {
+        let (reply, flushed) = oneshot::channel();
+        self.offsite_requests.get()?.send(OffsiteRequest::Flush(reply)).ok()?;
+        flushed.await.ok()
+    }
+
     pub fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Session>>> {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -242,6 +242,7 @@ impl Shared {
             groups,
             control,
             looks_restored: self.looks_restored,
+            rehearsal: crate::data_dir::rehearsal::is_on(),
             history_pending: self.history_pending.load(Ordering::Relaxed),
             wal_bytes: metrics.log_bytes,
             wal_syncs: metrics.syncs,

@@ -26,6 +26,13 @@ impl Machine {
         })
     }
 
+    /// The name of the queue whose messages an object holds, and the first of their IDs.
+    #[must_use]
+    pub fn holder_of(&self, object: u64) -> Option<(&str, u64)> {
+        let key = object.checked_sub(super::CHUNK)?;
+        Some((&self.queues.get(&self.chunks.by_key.get(&key)?.queue)?.stored.name, key))
+    }
+
     pub(super) fn apply_ownership(&mut self, name: String, request: Ownership) -> Result<Response, Error> {
         match request {
             Ownership::Reserve(settings) => self.reserve(name, &settings).map(Response::Count),

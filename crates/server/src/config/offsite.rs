@@ -54,7 +54,8 @@ impl Settings {
             return Ok(None);
         }
         let key_file = Some(self.text("offsite_key_file")).filter(|path| !path.is_empty()).map(Path::new);
-        let bucket = crate::bucket::open_for_writing(location, key_file, is_unencrypted)?;
+        crate::bucket::check_encryption(key_file, is_unencrypted)?;
+        let bucket = crate::bucket::open_for(location, key_file, false)?;
         let data = std::path::absolute(self.data())?;
         if bucket.url().strip_prefix("file://").is_some_and(|folder| Path::new(folder).starts_with(data)) {
             bail!("offsite = {location:?} is inside the data directory, and would be lost with it");

@@ -1,5 +1,6 @@
 //! Opens the object store at a configured URL.
 
+mod guard;
 #[cfg(feature = "s3")]
 mod s3;
 
@@ -9,11 +10,32 @@ use highwater_store::{ColdTier, Folder};
 use std::path::Path;
 use std::sync::Arc;
 
+/// Who uses a bucket.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Purpose {
+    /// Whether it is the off-site backup's, and not that of offloaded files. Each can have its own `AWS_` variables.
+    pub is_offsite: bool,
+    /// Whether a command uses it, which waits out a short outage. A server repeats its work later instead.
+    pub is_command: bool,
+}
+
 /// Opens the object store at a URL, without sending a request.
 ///
 /// # Errors
 /// If the URL is not supported.
 pub fn open(location: &str) -> Result<Arc<dyn ColdTier>> {
+    open_for(location, Purpose::default())
+}
+
+/// As [`open`], for any purpose.
+///
+/// # Errors
+/// If the URL is not supported.
+pub fn open_for(location: &str, purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
+    Ok(Arc::new(guard::Guarded(connect(location, purpose)?)))
+}
+
+fn connect(location: &str, purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
     if location.split_once("://").is_some_and(|(_, rest)| rest.contains('@')) {
         // Do not echo the URL: the part before the at sign may be a secret.
         bail!("the URL must not contain credentials; set them in the environment");
@@ -22,7 +44,7 @@ pub fn open(location: &str) -> Result<Arc<dyn ColdTier>> {
         return folder(path);
     }
     if location.starts_with("s3://") {
-        return bucket(location);
+        return bucket(location, purpose);
     }
     bail!("{location} is not an object store URL; use file:///srv/archive or s3://bucket/prefix")
 }
@@ -35,12 +57,12 @@ fn folder(path: &str) -> Result<Arc<dyn ColdTier>> {
 }
 
 #[cfg(feature = "s3")]
-fn bucket(location: &str) -> Result<Arc<dyn ColdTier>> {
-    s3::open(location)
+fn bucket(location: &str, purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
+    s3::open(location, purpose.is_offsite, purpose.is_command)
 }
 
 #[cfg(not(feature = "s3"))]
-fn bucket(_location: &str) -> Result<Arc<dyn ColdTier>> {
+fn bucket(_location: &str, _purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
     bail!("this binary was built without S3; rebuild with `--features s3`, or use a file:// URL")
 }
 

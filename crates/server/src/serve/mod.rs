@@ -23,6 +23,7 @@ use crate::stderr;
 use anyhow::{Context as _, Result, bail};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_http::{ConnectionThreads, HttpOptions, Server, Tls};
+use highwater_node::data_dir::rehearsal;
 use highwater_node::{Config, Handle, Node};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -98,13 +99,21 @@ async fn serve(settings: &Settings) -> Result<()> {
     // A certificate renewal must not kill a server that is starting.
     let hang_up = signal(SignalKind::hangup())?;
     let early_exit = exit_on_signal_as_init()?;
+    // Opening the directory reports an error here.
+    let is_rehearsal = rehearsal::enter(&OsDisk::new(), &settings.data()).unwrap_or(false);
+    if is_rehearsal {
+        tracing::warn!(
+            event = "rehearsal",
+            "this server is a rehearsal: it calls nothing outside, and ignores offsite and peers"
+        );
+    }
     let mut config = config(settings).map_err(exit::usage_error)?;
     let options =
         HttpOptions { requests_logged: settings.log_requests().map_err(exit::usage_error)?, ..HttpOptions::default() };
     let options = descriptors::fit_to_file_limit(options, &mut config);
     let webhooks = highwater_http::outbound::Outbound::new(settings.webhook_allow().map_err(exit::usage_error)?);
     let planned = plan(settings).await?;
-    let cluster = settings.cluster().map_err(exit::usage_error)?;
+    let cluster = if is_rehearsal { None } else { settings.cluster().map_err(exit::usage_error)? };
     let admin_key = settings.admin_key().map_err(exit::usage_error)?;
     let pds_settings = settings.pds().map_err(exit::usage_error)?;
     if let Some(pds) = &pds_settings {
@@ -135,12 +144,14 @@ async fn serve(settings: &Settings) -> Result<()> {
             cluster_id: settings.cluster_id(),
             config: &config,
             has_pds: pds_settings.is_some_and(|pds| pds.zone_at(local).is_some()),
-            check_creation: &|| check_new_cluster(settings, refused_without_keys.is_some() && admin_key.is_none()),
+            check_creation: &|| {
+                check_new_cluster(settings, &config, refused_without_keys.is_some() && admin_key.is_none())
+            },
         };
         let mut waiting = waiting::Waiting::start(&listeners, options.clone())?;
         declared = Some((tokio::task::block_in_place(|| formation.prepare(&mut waiting))?, waiting));
     }
-    let offsite = offsite::Offsite::check(settings)?;
+    let offsite = if is_rehearsal { None } else { offsite::Offsite::check(settings)? };
     let node = open(config.clone(), &data).await?;
     let handle = node.handle();
     if let Some(key) = admin_key {
@@ -231,13 +242,14 @@ async fn serve(settings: &Settings) -> Result<()> {
 }
 
 /// Rejects the creation of a cluster that would have no key to use it with, or whose data is in the off-site backup.
-fn check_new_cluster(settings: &Settings, lacks_key: bool) -> Result<()> {
+fn check_new_cluster(settings: &Settings, config: &Config, lacks_key: bool) -> Result<()> {
     if lacks_key {
         let message = "the new cluster would be public, but there are no API keys. Run `highwater key generate > FILE`, \
                        and set admin_key_file on every node";
         return Err(exit::with(Status::Wrong, message));
     }
-    offsite::probe(settings).map(drop)
+    highwater_node::offload::check_unclaimed(config)?;
+    offsite::Offsite::check(settings).map(drop)
 }
 
 /// Opens or creates a data directory.

@@ -2,6 +2,7 @@
 
 use crate::core::network::Network;
 use axum::http::Uri;
+use highwater_node::data_dir::rehearsal;
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -126,6 +127,7 @@ impl Guard {
     /// The addresses of a URL, if every one of them is permitted.
     pub async fn addresses(&self, uri: &Uri) -> Result<Vec<SocketAddr>, OutboundError> {
         let (host, port) = target(uri)?;
+        rehearsal::check().map_err(|error| OutboundError::Transport(error.to_string()))?;
         let addresses = match host.parse() {
             Ok(literal) => vec![SocketAddr::new(literal, port)],
             Err(_) => {

@@ -130,6 +130,9 @@ impl Handle {
         if !self.query_core(is_serving).await? {
             return conflict("not every group is serving. Check /v1/admin/status before creating a cluster");
         }
+        if crate::data_dir::rehearsal::is_on() {
+            return conflict("this server is a rehearsal, and connects to no other node");
+        }
         if shared.looks_restored {
             return conflict(
                 "the data directory looks like a copy. Stop the server and run `highwater mark-restored` first",

@@ -102,7 +102,24 @@ impl PdsState {
         Ok((loaded, store.map_err(PartitionError::OpenStore)?))
     }
 
-    fn decode(machine: &Bytes) -> Result<Self, DecodeError> {
+    /// As [`Self::load`], from the objects' keys and states.
+    pub(crate) fn of_objects(machine: &Bytes, objects: Vec<(u64, Bytes)>) -> Result<Self, String> {
+        let mut loaded = Self::decode(machine).map_err(PartitionError::CorruptCheckpoint)?;
+        objects.into_iter().try_for_each(|(key, state)| loaded.load_object(Visited { key, state, evictable: true }))?;
+        Ok(loaded)
+    }
+
+    /// Whose bytes an object holds, and what they are.
+    pub(crate) fn holder_of(&self, object: u64) -> (String, String) {
+        let (account, what) = match self.objects.get(&object) {
+            _ if object == EVENTS => return ("firehose".to_owned(), "past events".to_owned()),
+            Some(blob) => (blob.account, format!("the blob {}", blob.cid)),
+            None => (AccountId(object >> 2), "blocks of its repository".to_owned()),
+        };
+        (self.state.accounts.get(&account).map_or_else(|| account.0.to_string(), |row| row.did.to_string()), what)
+    }
+
+    pub(crate) fn decode(machine: &Bytes) -> Result<Self, DecodeError> {
         if machine.is_empty() {
             return Ok(Self::default());
         }

@@ -3,11 +3,13 @@
 
 use crate::runtime::error::PartitionError;
 use crate::runtime::load::Load;
+use crate::runtime::meta::Meta;
 use crate::runtime::replay::{Changes, StateMachine};
 use bytes::Bytes;
+use highwater_base::Millis;
 use highwater_consensus::Entry;
-use highwater_store::{Found, Keep, Opening, Residence, Store, Visited};
-use highwater_stream::{Command, Loading, Machine};
+use highwater_store::{Found, Keep, LogError, LogSource, Opening, Residence, Store, Visited};
+use highwater_stream::{Command, Effect, Loading, Machine, Operation};
 use highwater_wal::Location;
 use std::collections::BTreeSet;
 
@@ -66,6 +68,28 @@ impl StateMachine for StreamState {
     }
 }
 
+/// Deletes streams from the checkpoint of a store that has no log yet.
+pub(crate) fn delete_offline(opening: Opening, paths: &[&str]) -> Result<(), PartitionError> {
+    struct NoLog;
+    impl LogSource for NoLog {
+        fn read(&self, _: Location) -> Result<Bytes, LogError> {
+            Err(LogError::Failed("there is no log".to_owned()))
+        }
+    }
+    let (applied, stored) = (opening.applied(), opening.meta().clone());
+    let meta = Meta::decode(stored.clone()).map_err(PartitionError::CorruptCheckpoint)?;
+    let (StreamState { mut machine, .. }, mut store) = StreamState::load(meta.machine, opening, u64::MAX)?;
+    for path in paths {
+        let operation = Operation::Delete { incarnation: None };
+        for effect in machine.apply(&Command { at: Millis(0), path: (*path).to_owned(), operation }).effects {
+            release(&effect, &mut store);
+        }
+    }
+    let done = store.begin_checkpoint(applied, stored, machine.take_changed()).run(&NoLog);
+    drop(store.finish_checkpoint(done.map_err(|error| PartitionError::WriteCheckpoint(Box::new(error)))?));
+    Ok(())
+}
+
 pub(super) fn command(entry: &Entry) -> Result<Command, PartitionError> {
     Command::decode(entry.data()).map_err(|source| PartitionError::InvalidCommand { index: entry.index, source })
 }
@@ -122,7 +146,6 @@ pub(super) fn apply_effects(
     location: Location,
     store: &mut Store,
 ) {
-    use highwater_stream::Effect;
     let within = command.body_range(location.length);
     for effect in &applied.effects {
         let within = within.clone();
@@ -135,15 +158,24 @@ pub(super) fn apply_effects(
             }
             // The store must distinguish new objects from those that are on disk but not cached.
             Effect::Created { object, .. } | Effect::Part { object, .. } => store.create(object),
-            Effect::Removed { object } | Effect::PartRemoved { object } => store.remove(object),
-            Effect::Retained { object, offset } => store.release_prefix(object, offset.0),
-            Effect::Unneeded { object, start, end } => store.release_range(object, start.0..end.0),
-            Effect::Append { .. }
-            | Effect::Published { .. }
-            | Effect::Touched { .. }
-            | Effect::HistoryBegun
-            | Effect::Hidden
-            | Effect::Led => {}
+            _ => release(effect, store),
         }
+    }
+}
+
+/// Applies an effect that frees bytes.
+fn release(effect: &Effect, store: &mut Store) {
+    match *effect {
+        Effect::Removed { object } | Effect::PartRemoved { object } => store.remove(object),
+        Effect::Retained { object, offset } => store.release_prefix(object, offset.0),
+        Effect::Unneeded { object, start, end } => store.release_range(object, start.0..end.0),
+        Effect::Created { .. }
+        | Effect::Part { .. }
+        | Effect::Append { .. }
+        | Effect::Published { .. }
+        | Effect::Touched { .. }
+        | Effect::HistoryBegun
+        | Effect::Hidden
+        | Effect::Led => {}
     }
 }

@@ -3,7 +3,7 @@
 mod cache;
 mod feed;
 mod housekeeping;
-mod machine;
+pub(crate) mod machine;
 mod read;
 mod snapshot;
 mod wait;

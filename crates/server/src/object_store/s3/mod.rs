@@ -4,43 +4,44 @@
 //! uploaded in one request, because aborted multipart uploads stay in the bucket, unlisted but billed. That holds one
 //! 64 MiB file in memory at a time.
 
+mod credentials;
+mod environment;
+mod transport;
+
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
+use environment::Environment;
 use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::{ClientConfigKey, Error, ObjectStore as _, ObjectStoreExt as _, PutPayload, RetryConfig};
-use std::future::Future;
+use object_store::{Error, GetOptions, ObjectStore as _, ObjectStoreExt as _, PutPayload, RetryConfig};
+use std::future::poll_fn;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
-/// The timeout of a listing, and of the largest upload: 64 MiB at the slowest rate.
-const TIMEOUT_MAX: Duration = Duration::from_secs(240);
+/// How long a command repeats a request that keeps failing.
+const RETRY_FOR: Duration = Duration::from_secs(300);
+/// The same before the first response, when a wrong setting is the likelier cause.
+const FIRST_RETRY_FOR: Duration = Duration::from_secs(8);
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// The timeout of a request without a body.
-const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// A slower transfer is better retried.
-const BYTES_PER_SECOND_MIN: u64 = 300_000;
-
-fn transfer_timeout(bytes: u64) -> Duration {
-    (TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)).min(TIMEOUT_MAX)
-}
-
-/// Names the setting to check, where the error shows it. The library has no types for S3's error codes.
-fn explain(error: &Error) -> String {
+/// Describes an error that no retry can fix, and names the setting to check. The library has no types for S3's codes.
+fn permanent_cause(error: &Error) -> Option<String> {
     let text = error.to_string();
     let causes = [
         ("NoSuchBucket", "the bucket does not exist"),
         ("InvalidAccessKeyId", "wrong credentials: AWS_ACCESS_KEY_ID is unknown"),
         ("SignatureDoesNotMatch", "wrong credentials: AWS_SECRET_ACCESS_KEY does not match"),
         ("AccessDenied", "the credentials lack a permission for this bucket"),
+        ("InvalidObjectState", "a lifecycle rule has archived the object; restore it at the provider"),
     ];
     match causes.into_iter().find(|(code, _)| text.contains(code)) {
-        Some((code, cause)) => format!("{cause} ({code})"),
-        None => text,
+        Some((code, cause)) => Some(format!("{cause} ({code})")),
+        None => matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. }).then_some(text),
     }
 }
 
@@ -49,6 +50,8 @@ pub struct Bucket {
     bucket: AmazonS3,
     prefix: String,
     url: String,
+    is_command: bool,
+    has_responded: AtomicBool,
     /// `None` only during drop.
     runtime: Option<Runtime>,
 }
@@ -57,23 +60,28 @@ pub struct Bucket {
 ///
 /// # Errors
 /// If the URL is invalid, or the environment lacks the connection settings.
-pub fn open(url: &str) -> Result<Arc<dyn ColdTier>> {
+pub fn open(url: &str, is_offsite: bool, is_command: bool) -> Result<Arc<dyn ColdTier>> {
     let (name, prefix) = url.strip_prefix("s3://").map_or(("", ""), |rest| rest.split_once('/').unwrap_or((rest, "")));
-    if name.is_empty() {
-        bail!("{url} has no bucket name; use s3://bucket/prefix");
+    if name.is_empty() || !environment::is_name(name) {
+        bail!("{url} has no valid bucket name; use s3://bucket/prefix");
     }
     // The library is built without its own TLS crypto provider, so that the program has only one.
     if rustls::crypto::CryptoProvider::get_default().is_none() {
         drop(rustls::crypto::ring::default_provider().install_default());
     }
     let retry = RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(15), ..RetryConfig::default() };
-    let built = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry);
-    let built = built.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::ConnectTimeout), "5 seconds");
-    let timeout = format!("{} seconds", TIMEOUT_MAX.as_secs());
-    let built = built.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout).build();
+    let variables =
+        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    let environment =
+        Environment::new(if is_offsite { "HIGHWATER_OFFSITE_" } else { "HIGHWATER_OBJECT_STORE_" }, variables);
+    let built = environment.builder()?.with_bucket_name(name).with_retry(retry).build();
+    // Before the runtime exists, because dropping one panics in an async task.
+    let bucket = built.context("cannot configure the S3 client")?;
     let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();
     Ok(Arc::new(Bucket {
-        bucket: built.context("cannot configure the S3 client")?,
+        bucket,
+        is_command,
+        has_responded: AtomicBool::new(false),
         prefix: prefix.trim_matches('/').to_owned(),
         url: url.trim_end_matches('/').to_owned(),
         runtime: Some(runtime.context("cannot start the runtime")?),
@@ -94,21 +102,62 @@ impl Bucket {
         Path::from(format!("{}/{name}", self.prefix))
     }
 
-    /// Blocks on a request, with a timeout.
-    fn wait<T>(&self, timeout: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, ColdError> {
+    /// Blocks on a request. For a command, it repeats one that may pass later.
+    fn wait<T>(&self, mut request: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, ColdError> {
         let runtime =
             self.runtime.as_ref().ok_or_else(|| ColdError::Unreachable("the S3 client is closed".to_owned()))?;
-        match runtime.block_on(async { tokio::time::timeout(timeout, answer).await }) {
-            Ok(Ok(answered)) => Ok(answered),
-            Ok(Err(Error::NotFound { .. })) => Err(ColdError::Missing),
-            Ok(Err(error)) => Err(ColdError::Unreachable(explain(&error))),
-            Err(_) => Err(ColdError::Unreachable(format!("no response within {} s", timeout.as_secs()))),
+        let mut failing_since = None;
+        loop {
+            let error = match runtime.block_on(request()) {
+                Ok(response) => {
+                    self.has_responded.store(true, Ordering::Relaxed);
+                    return Ok(response);
+                }
+                Err(error) => error,
+            };
+            if let Some(cause) = permanent_cause(&error) {
+                return Err(ColdError::Unreachable(cause));
+            }
+            if matches!(error, Error::NotFound { .. }) {
+                return Err(ColdError::Missing);
+            }
+            let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
+            let retry_for = if self.has_responded.load(Ordering::Relaxed) { RETRY_FOR } else { FIRST_RETRY_FOR };
+            if !self.is_command || failing_for >= retry_for {
+                return Err(ColdError::Unreachable(error.to_string()));
+            }
+            if failing_for >= PAUSE_MAX {
+                eprintln!("highwater: retrying a request to {}: {error}", self.url);
+            }
+            std::thread::sleep((failing_for / 2).clamp(PAUSE_MIN, PAUSE_MAX));
         }
+    }
+
+    /// Appends a range of an object to `out`. Returns false if the connection broke after some of it.
+    async fn read_into(&self, path: &Path, range: std::ops::Range<u64>, out: &mut Vec<u8>) -> Result<bool, Error> {
+        let options = GetOptions { range: Some(range.clone().into()), ..GetOptions::default() };
+        let response = match self.bucket.get_opts(path, options).await {
+            // A range past the end is rejected, and servers word that differently. Compare with the object's size.
+            Err(Error::Generic { .. }) if self.bucket.head(path).await.is_ok_and(|head| head.size <= range.start) => {
+                return Ok(true);
+            }
+            response => response?,
+        };
+        let before = out.len();
+        out.reserve_exact((response.range.end - response.range.start) as usize);
+        let mut chunks = response.into_stream();
+        while let Some(chunk) = poll_fn(|context| chunks.as_mut().poll_next(context)).await {
+            match chunk {
+                Err(_) if out.len() > before => return Ok(false),
+                chunk => out.extend_from_slice(&chunk?),
+            }
+        }
+        Ok(true)
     }
 }
 
 impl ColdTier for Bucket {
-    fn put(&self, name: &str, bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
+    fn put(&self, name: &str, _bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
         let mut payload = Vec::new();
         loop {
             let chunk = next_chunk().map_err(|error| ColdError::Source(error.to_string()))?;
@@ -118,36 +167,40 @@ impl ColdTier for Bucket {
             payload.push(chunk);
         }
         let path = self.path(name);
-        self.wait(transfer_timeout(bytes), self.bucket.put(&path, PutPayload::from_iter(payload))).map(drop)
+        let payload = PutPayload::from_iter(payload);
+        self.wait(async || self.bucket.put(&path, payload.clone()).await).map(drop)
     }
 
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {
         let path = self.path(name);
-        match self.wait(transfer_timeout(length), self.bucket.get_range(&path, offset..offset.saturating_add(length))) {
-            // A range past the end is rejected, and servers word that differently. Compare with the object's size.
-            Err(ColdError::Unreachable(why)) => match self.wait(TIMEOUT, self.bucket.head(&path)) {
-                Ok(head) if head.size <= offset => Ok(Bytes::new()),
-                Err(ColdError::Missing) => Err(ColdError::Missing),
-                _ => Err(ColdError::Unreachable(why)),
-            },
-            answer => answer,
+        let end = offset.saturating_add(length);
+        let mut bytes = Vec::new();
+        let mut is_done = false;
+        while !is_done && (bytes.len() as u64) < length {
+            let start = offset + bytes.len() as u64;
+            is_done = self.wait(async || self.read_into(&path, start..end, &mut bytes).await)?;
         }
+        Ok(bytes.into())
     }
 
     fn delete(&self, name: &str) -> Result<(), ColdError> {
-        match self.wait(TIMEOUT, self.bucket.delete(&self.path(name))) {
+        match self.wait(async || self.bucket.delete(&self.path(name)).await) {
             Err(ColdError::Missing) => Ok(()),
             answer => answer,
         }
     }
 
     fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, ColdError> {
-        let listed = self.wait(TIMEOUT_MAX, self.bucket.list_with_delimiter(Some(&self.path(folder))))?;
+        let listed = self.wait(async || self.bucket.list_with_delimiter(Some(&self.path(folder))).await)?;
         Ok(listed
             .objects
             .iter()
             .filter_map(|object| Some((object.location.filename()?.to_owned(), object.size)))
             .collect())
+    }
+
+    fn can_hang(&self) -> bool {
+        false
     }
 
     fn place(&self) -> String {

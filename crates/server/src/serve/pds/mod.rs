@@ -90,7 +90,8 @@ fn host_options(settings: &PdsSettings, config: &Config, zone: &Zone) -> highwat
         retention_seconds: settings.events_seconds,
         events_bytes_max: settings.events_bytes_max,
         account_limit: settings.account_limit,
-        witness_path: settings.witness_path.clone(),
+        // That file is the original's.
+        witness_path: settings.witness_path.clone().filter(|_| !highwater_node::data_dir::rehearsal::is_on()),
         witness_beside_path: Some(data.join(HIGH_WATER_MARK_FILE)),
         ..options
     }

@@ -30,6 +30,8 @@ enum RelayError {
     Setup(#[from] Arc<SetupError>),
     #[error(transparent)]
     Unanswered(#[from] Unanswered),
+    #[error(transparent)]
+    Refused(#[from] std::io::Error),
     #[error("status {0}")]
     Status(u16),
 }
@@ -112,6 +114,7 @@ impl Relays {
     }
 
     fn call(&self, relay: &Relay, method: &str, body: Option<String>) -> Result<(u16, Value), RelayError> {
+        highwater_node::data_dir::rehearsal::check()?;
         let (verb, url) = (
             if body.is_some() { Verb::Post } else { Verb::Get },
             format!("{}/xrpc/com.atproto.sync.{method}", relay.url),

@@ -1,0 +1,54 @@
+//! Serves a temporary restore on a loopback port, so that the ordinary clients can read from it.
+
+use crate::manage::random_credential;
+use anyhow::{Context as _, Result};
+use highwater_client::{Options, TokenSource};
+use highwater_control::{CreateKey, Operation, Scopes};
+use highwater_http::{HttpOptions, Listener, ListenerPolicy, Server};
+use highwater_node::{Config, Node};
+use std::path::Path;
+use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
+
+pub(super) struct Staged {
+    pub url: String,
+    /// A new admin key. Other users of the machine can reach the port.
+    pub key: String,
+    _runtime: Runtime,
+    _node: Node,
+}
+
+impl Staged {
+    pub fn serve(data: &Path) -> Result<Self> {
+        let runtime = Runtime::new().context("cannot start the runtime")?;
+        let node =
+            runtime.block_on(crate::serve::open(Config { scrub_bytes_per_second: 0, ..Config::new(data) }, data))?;
+        let credential = random_credential();
+        let create = Operation::CreateKey(CreateKey {
+            id: credential.id,
+            secret: credential.hash(),
+            scopes: Scopes::parse("admin").context("the admin scope is unknown")?,
+            prefixes: Vec::new(),
+            account: None,
+            expires: None,
+            note: String::new(),
+            request: None,
+        });
+        runtime.block_on(node.handle().control(create))?.result?;
+        let socket = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
+        let url = format!("http://{}", socket.local_addr()?);
+        let listener =
+            Listener { socket, tls: None, front: ListenerPolicy { open: false, ..ListenerPolicy::default() } };
+        let handle = node.handle();
+        runtime.spawn(async move {
+            Server::new(handle, HttpOptions::default())
+                .serve_boxed(vec![listener], Box::pin(std::future::pending()))
+                .await
+        });
+        Ok(Self { url, key: credential.reveal(), _runtime: runtime, _node: node })
+    }
+
+    pub fn client_options(&self) -> Options {
+        Options { token: TokenSource::fixed(&self.key), ..Options::default() }
+    }
+}

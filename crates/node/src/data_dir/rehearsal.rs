@@ -1,0 +1,51 @@
+//! A *rehearsal* is a restored copy that runs beside the original, and so must change nothing outside itself.
+//!
+//! A file marks its directory. Opening that directory turns on a switch for the rest of the process's life. Each place
+//! that opens a connection or writes to a bucket calls [`check`], so no feature has to know of rehearsals.
+
+use super::small_file;
+use highwater_disk::Disk;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The file's name. Its contents do not matter.
+pub const NAME: &str = "rehearsal";
+
+static IS_ON: AtomicBool = AtomicBool::new(false);
+
+/// Marks a directory durably.
+/// # Errors
+/// Any I/O error.
+pub fn mark(disk: &dyn Disk, data: &Path) -> io::Result<()> {
+    let text = b"This is a rehearsal. While this file exists, a server on this directory calls nothing outside.\n";
+    small_file::write(disk, data, "rehearsal.tmp", NAME, text)
+}
+
+/// Turns the switch on if the directory is marked, and returns whether it is.
+/// # Errors
+/// Any I/O error.
+pub fn enter(disk: &dyn Disk, data: &Path) -> io::Result<bool> {
+    let is_marked = disk.exists(&data.join(NAME))?;
+    IS_ON.fetch_or(is_marked, Ordering::Relaxed);
+    Ok(is_marked)
+}
+
+/// Whether this process is a rehearsal.
+#[must_use]
+pub fn is_on() -> bool {
+    IS_ON.load(Ordering::Relaxed)
+}
+
+/// Permits a call to the outside.
+/// # Errors
+/// `PermissionDenied` in a rehearsal.
+pub fn check() -> io::Result<()> {
+    if is_on() {
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "this server is a rehearsal, and calls nothing outside",
+        ));
+    }
+    Ok(())
+}

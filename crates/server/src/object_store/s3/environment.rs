@@ -1,0 +1,159 @@
+//! Configures the S3 client from `AWS_` variables. The library panics on a value that is not valid in a URL or a header,
+//! so each is checked here.
+
+use super::credentials::CredentialsFile;
+use super::transport::Connector;
+use anyhow::{Context as _, Result, bail, ensure};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// A variable for one setting replaces all general ones of its group, so that no secret goes to the wrong provider.
+const GROUPS: [&[&str]; 2] = [
+    &["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"],
+    &[
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "AWS_SESSION_TOKEN",
+        "AWS_TOKEN",
+        "AWS_PROFILE",
+        "AWS_WEB_IDENTITY_TOKEN_FILE",
+    ],
+];
+const CREDENTIALS_FILE: &str = "AWS_SHARED_CREDENTIALS_FILE";
+
+pub(super) struct Environment(BTreeMap<String, String>);
+
+impl Environment {
+    /// The variables that are not empty. Those with `prefix` replace those without.
+    pub fn new(prefix: &str, all: impl Iterator<Item = (String, String)>) -> Self {
+        let trimmed = all.map(|(name, value)| (name, value.trim().to_owned()));
+        let mut values = BTreeMap::from_iter(trimmed.filter(|(_, value)| !value.is_empty()));
+        let own =
+            values.iter().filter_map(|(name, value)| Some((name.strip_prefix(prefix)?.to_owned(), value.clone())));
+        let own = BTreeMap::from_iter(own);
+        for group in GROUPS {
+            let has_own_file = group.contains(&"AWS_PROFILE") && own.contains_key(CREDENTIALS_FILE);
+            if has_own_file || group.iter().any(|name| own.contains_key(*name)) {
+                values.retain(|name, _| !group.contains(&name.as_str()));
+            }
+        }
+        values.extend(own);
+        Self(values)
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    fn is_true(&self, name: &str) -> bool {
+        self.get(name).is_some_and(super::transport::is_true)
+    }
+
+    pub fn builder(&self) -> Result<AmazonS3Builder> {
+        // Objects are deleted one at a time anyway, and some providers have no bulk delete.
+        let mut builder = AmazonS3Builder::new().with_config(Key::DisableBulkDelete, "true");
+        for (name, value) in self.0.iter().filter(|(name, _)| name.starts_with("AWS_")) {
+            if let Ok(key) = name.to_ascii_lowercase().parse() {
+                self.check(key, value).with_context(|| name.clone())?;
+                builder = builder.with_config(key, value);
+            }
+        }
+        let connector = Connector::new(self.get("AWS_CA_BUNDLE")).context("AWS_CA_BUNDLE")?;
+        self.with_credentials(builder.with_http_connector(connector))
+    }
+
+    /// No error repeats the value, which may be a secret.
+    fn check(&self, key: Key, value: &str) -> Result<()> {
+        match key {
+            Key::Endpoint | Key::S3Endpoint => {
+                let is_allowed = url(value)?.scheme() == "https" || self.is_true("AWS_ALLOW_HTTP");
+                ensure!(is_allowed, "a URL with http:// needs AWS_ALLOW_HTTP=true");
+            }
+            Key::MetadataEndpoint | Key::StsEndpoint | Key::ContainerCredentialsFullUri => drop(url(value)?),
+            Key::Region | Key::DefaultRegion => ensure!(is_name(value), "this is not the name of a region"),
+            Key::AccessKeyId | Key::Token => ensure!(!value.contains(char::is_control), "it has a line break"),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// In the order of the AWS tools: variables, web identity, the credentials file, the container, the instance.
+    fn with_credentials(&self, builder: AmazonS3Builder) -> Result<AmazonS3Builder> {
+        let has = |name| self.get(name).is_some();
+        match (has("AWS_ACCESS_KEY_ID"), has("AWS_SECRET_ACCESS_KEY")) {
+            (true, true) => return Ok(builder),
+            (false, false) => {}
+            _ => bail!("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither"),
+        }
+        if self.is_true("AWS_SKIP_SIGNATURE") || (has("AWS_WEB_IDENTITY_TOKEN_FILE") && has("AWS_ROLE_ARN")) {
+            return Ok(builder);
+        }
+        let in_home = || Some(PathBuf::from(self.get("HOME")?).join(".aws/credentials"));
+        if let Some(path) = self.get(CREDENTIALS_FILE).map(PathBuf::from).or_else(in_home) {
+            match CredentialsFile::open(path, self.get("AWS_PROFILE").unwrap_or("default")) {
+                Ok(file) => return Ok(builder.with_credentials(Arc::new(file))),
+                Err(error) if has(CREDENTIALS_FILE) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        let has_container = has("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
+            || (has("AWS_CONTAINER_CREDENTIALS_FULL_URI") && has("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"));
+        ensure!(
+            has_container || !self.is_true("AWS_EC2_METADATA_DISABLED"),
+            "there are no credentials, and AWS_EC2_METADATA_DISABLED is set. Set AWS_ACCESS_KEY_ID and \
+             AWS_SECRET_ACCESS_KEY, or {CREDENTIALS_FILE}"
+        );
+        Ok(builder)
+    }
+}
+
+/// Whether the name of a bucket or a region can be part of a URL.
+pub(super) fn is_name(text: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    text.bytes().all(is_plain) && url(&format!("https://s3.{text}.example")).is_ok()
+}
+
+fn url(text: &str) -> Result<reqwest::Url> {
+    let has_scheme = text.parse::<hyper::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+    text.parse().ok().filter(|_| has_scheme).context("this must be a URL such as https://s3.example.com")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn environment(text: &str) -> Environment {
+        let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
+        Environment::new("OWN_", pairs.map(|(name, value)| (name.to_owned(), value.to_owned())))
+    }
+
+    #[test]
+    fn each_mistake_names_its_variable() {
+        for mistake in [
+            "AWS_ENDPOINT_URL=s3.example:9000",
+            "AWS_ENDPOINT_URL=https://s3.example:99999",
+            "AWS_ENDPOINT_URL=https://s3.example/a b",
+            "AWS_ENDPOINT_URL_S3=http://s3.example",
+            "AWS_REGION=eu west",
+            "AWS_ACCESS_KEY_ID=a\nb",
+            "AWS_SESSION_TOKEN=a\nb",
+            "AWS_SECRET_ACCESS_KEY=",
+            "AWS_CA_BUNDLE=/dev/null",
+            "AWS_EC2_METADATA_DISABLED=true,AWS_ACCESS_KEY_ID=,AWS_SECRET_ACCESS_KEY=",
+        ] {
+            let error =
+                environment(&format!("AWS_ACCESS_KEY_ID=a,AWS_SECRET_ACCESS_KEY=b,{mistake}")).builder().unwrap_err();
+            assert!(format!("{error:#}").contains(mistake.split('=').next().unwrap()), "{mistake}: {error:#}");
+        }
+    }
+
+    #[test]
+    fn another_provider_inherits_no_credentials_or_endpoint() {
+        let general = "AWS_ACCESS_KEY_ID=a,AWS_SESSION_TOKEN=t,AWS_ENDPOINT_URL_S3=e,AWS_REGION=r";
+        let own = environment(&format!("{general},OWN_AWS_PROFILE=p\n,OWN_AWS_ENDPOINT_URL=f"));
+        let values = own.0.iter().filter(|(name, _)| name.starts_with("AWS_")).map(|(_, value)| value);
+        assert_eq!(Vec::from_iter(values), ["f", "p", "r"]);
+    }
+}

@@ -243,6 +243,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "The PDS disagrees with DID documents, or has revisions ahead of the clock."}
+      - alert: HighwaterRehearsal
+        expr: max by (job, code) (highwater_problems{code="rehearsal"}) > 0
+        for: 1h
+        labels: {severity: info}
+        annotations: {summary: "The server is a rehearsal, which calls nothing outside and backs nothing up."}
       - alert: HighwaterZoneRisk
         expr: max by (job, code) (highwater_problems{code="zone_risk"}) > 0
         for: 1h

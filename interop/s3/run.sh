@@ -28,7 +28,7 @@ url=http://127.0.0.1:$port
 stream=$url/v1/stream/films
 place=s3://archive/prefix
 export AWS_ACCESS_KEY_ID=interop AWS_SECRET_ACCESS_KEY=not-to-be-logged AWS_REGION=us-east-1
-export AWS_ENDPOINT_URL=http://127.0.0.1:$s3 AWS_ALLOW_HTTP=true
+export AWS_ENDPOINT_URL=http://127.0.0.1:$s3 AWS_METADATA_ENDPOINT=http://127.0.0.1:$s3 AWS_ALLOW_HTTP=true
 
 s3_request() {
     curl -fsS --aws-sigv4 "aws:amz:$AWS_REGION:s3" --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" \

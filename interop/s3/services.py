@@ -69,6 +69,7 @@ class Seaweed:
             del os.environ[name]
         os.environ.update(AWS_ACCESS_KEY_ID=ACCESS_KEY, AWS_SECRET_ACCESS_KEY=SECRET, AWS_REGION="us-east-1")
         os.environ.update(AWS_ENDPOINT_URL=self.url, AWS_ALLOW_HTTP="true", AWS_EC2_METADATA_DISABLED="true")
+        os.environ.update(AWS_METADATA_ENDPOINT=self.url)
         (folder / "weed").mkdir()
         flags = [f"-dir={folder}/weed", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-s3"]
         flags += ["-s3.port.iceberg=0", "-master.volumeSizeLimitMB=1024", "-volume.max=200"]

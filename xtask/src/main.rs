@@ -61,6 +61,7 @@ usage: cargo xtask <command>
           capture [--from DIRECTORY] [ROW...]: db exec --capture and --gate beside stock SQLite and Litestream
           replicas [--from DIRECTORY]: lag, takeover and read rate, beside stock SQLite and Litestream
           offsite [--from DIRECTORY]: the off-site backup beside Litestream, on SeaweedFS
+          recovery [--from DIRECTORY] [--megabytes N] [--megabits N]: that backup across elections, and a restore
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
   cost    count instructions, allocations and system calls against bench/cost.json; --record updates that
   dist    build the packages for this machine, or for each --target TRIPLE; --from DIRECTORY packages an existing
@@ -129,7 +130,8 @@ fn run() -> Result<()> {
         ["bench", "databases", rest @ ..] => {
             process::run(&process::python()?, &["bench/peers/databases.py", &dist::artifacts(rest)?.to_string_lossy()])
         }
-        ["bench", "capture", rest @ ..] => bench_capture(rest.to_vec()),
+        ["bench", "capture", rest @ ..] => bench_script("bench/peers/capture.py", rest.to_vec()),
+        ["bench", "recovery", rest @ ..] => bench_script("interop/s3/recovery_bench.py", rest.to_vec()),
         ["bench", "replicas", rest @ ..] => {
             process::run(&process::python()?, &["bench/peers/replicas.py", &dist::artifacts(rest)?.to_string_lossy()])
         }
@@ -162,9 +164,9 @@ fn run() -> Result<()> {
     }
 }
 
-fn bench_capture(mut arguments: Vec<&str>) -> Result<()> {
+fn bench_script(path: &str, mut arguments: Vec<&str>) -> Result<()> {
     let built = process::take_from(&mut arguments)?.map_or_else(|| dist::artifacts(&[]), Ok)?;
-    let script = ["bench/peers/capture.py", &*built.to_string_lossy()];
+    let script = [path, &*built.to_string_lossy()];
     process::run(&process::python()?, &[&script[..], &arguments].concat())
 }
 

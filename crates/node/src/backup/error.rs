@@ -63,7 +63,7 @@ pub enum RestoreError {
     #[error("it is not in this backup")]
     NoItem,
     /// Files could not be offloaded.
-    #[error("cannot offload to the object store: {0}")]
+    #[error("cannot offload to the object store: {0}. With --object-store '', all files stay on the disk")]
     ObjectStore(String),
     /// An error of the backup's format, such as the bucket's.
     #[error(transparent)]

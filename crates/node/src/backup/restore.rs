@@ -102,7 +102,8 @@ pub fn restore_from(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Outcome, RestoreError> {
     let mut contents = reader.describe();
-    let cold = options.cold.as_ref().filter(|_| !options.is_rehearsal);
+    // A restore that fits on the disk must not depend on the object store.
+    let cold = options.cold.as_ref().filter(|cold| !options.is_rehearsal && contents.bytes() > cold.local_bytes_max);
     let _lock = begin(&**disk, data, &contents, cold)?;
     if let Some(item) = &options.only {
         item.select(reader, &mut contents, disk, data)?;

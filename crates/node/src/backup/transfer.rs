@@ -107,7 +107,10 @@ impl Offloading {
     fn choose<'a>(&self, files: &[(&'a str, u64)]) -> Vec<(&'a str, u64)> {
         let total: u64 = files.iter().map(|(_, bytes)| bytes).sum();
         let local_share = self.local_bytes_max as f64 / total as f64;
-        let data = Vec::from_iter(files.iter().filter(|(path, _)| path.contains("/data-")).copied());
+        // The PDS never offloads.
+        let data = Vec::from_iter(
+            files.iter().filter(|(path, _)| path.starts_with("store/") && path.contains("/data-")).copied(),
+        );
         let mut chosen = Vec::new();
         for store in data.chunk_by(|one, other| partition_of(one.0) == partition_of(other.0)) {
             let mut left: u64 = store.iter().map(|(_, bytes)| bytes).sum();
@@ -160,5 +163,18 @@ impl Offloading {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_older_data_files_of_groups_are_offloaded() {
+        let store = ColdStore(Arc::new(highwater_store::Folder::new(Arc::new(highwater_disk::SimDisk::new(1)), "/")));
+        let paths = ["pds/store/data-1", "pds/store/data-2", "store/g0/data-1", "store/g0/data-2", "store/g0/index-1"];
+        let files = paths.map(|path| (path, 1 << 20));
+        assert_eq!(Offloading { store, generation: GenerationId(1), local_bytes_max: 0 }.choose(&files), [files[2]]);
     }
 }

@@ -4,6 +4,7 @@
 //! shortens it. A pass makes few calls per step, so that rounds can run in between.
 
 use super::bucket::{Bucket, pack_name, point_name};
+use super::drafts;
 use super::error::Error;
 use super::manifest::{Files, PackId, Part, Range};
 use super::point::{Point, history_name};
@@ -58,7 +59,10 @@ impl Cleanup {
         // Newest first, because those list the most copies of a page.
         let reads = points.into_iter().rev().filter(stays).map(Task::ReadManifest);
         let deletions = expired.iter().map(|point| Task::Delete(point_name(point)));
-        self.tasks = deletions.chain(reads).chain([Task::AgePacks]).collect();
+        // A pass follows a successful round, which has made them useless.
+        let folder = drafts::folder(self.history);
+        let drafts = self.bucket.list(&folder)?.into_iter().map(|(name, _)| Task::Delete(format!("{folder}/{name}")));
+        self.tasks = deletions.chain(drafts).chain(reads).chain([Task::AgePacks]).collect();
         self.pages_read.clear();
         Ok(())
     }

@@ -10,6 +10,7 @@ mod bucket;
 mod cipher;
 mod cleanup;
 mod download;
+mod drafts;
 mod error;
 mod live;
 mod manifest;

@@ -2,6 +2,7 @@
 
 use super::bucket::{Bucket, point_name};
 use super::cipher::{Salt, draw_salt};
+use super::drafts;
 use super::error::Error;
 use super::manifest::{Files, Manifest, PackId, Part, Range};
 use super::packer::{Packer, Sizes};
@@ -17,6 +18,7 @@ use highwater_base::Digest;
 use highwater_base::planted::{Bug, active};
 use highwater_cluster::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 /// How long a round trusts a listing to show that the packs exist. Far below the day for which unused ones stay.
 const AUDIT_MS: u64 = 480_000;
@@ -24,6 +26,8 @@ const AUDIT_MS: u64 = 480_000;
 const IDLE_AUDIT_MS: u64 = 3_000_000;
 /// How often rounds look for another server's points.
 const RIVAL_CHECK_MS: u64 = 40_000;
+/// A partition that uploads more packs than this in one round gets a draft.
+const DRAFT_PACKS_MIN: u64 = 2;
 /// How long a partition may be unavailable before rounds go on without it. Longer than an election.
 const FAULT_GRACE_MS: u64 = 10_000;
 
@@ -125,6 +129,9 @@ impl Rounds {
         };
         if let Some(point) = point {
             rounds.is_manifest_lost = is_damaged(rounds.load(point, source))?;
+        }
+        for (id, files) in drafts::read(bucket, history, after)? {
+            rounds.copies.insert(name_of(id), PartitionCopy::new(id, files));
         }
         Ok(rounds)
     }
@@ -434,11 +441,18 @@ impl Rounds {
             return Ok((Part { position: Some(position), ..Part::default() }, Usage::new()));
         };
         let copy = self.copies.entry(name.clone()).or_insert_with(|| PartitionCopy::new(id, Files::new()));
+        let uploaded_bytes = || self.bucket.counters.uploaded_bytes.load(Ordering::Relaxed);
+        let before = uploaded_bytes();
         let updated = copy.update(&position, export, &mut self.packer);
         if copy.is_source_corrupt && self.reported.insert(id, position.origin) != Some(position.origin) {
             source.report_corrupt(id);
         }
         let lost_bytes = updated?;
+        if uploaded_bytes() - before > self.sizes.pack_bytes as u64 * DRAFT_PACKS_MIN {
+            self.packer.flush()?;
+            let after = self.point.map_or(0, |point| point.number);
+            drafts::write(&self.bucket, self.run.history, (after, source.wall()), id, &copy.files, &salt(source))?;
+        }
         let fault =
             (lost_bytes > 0).then(|| format!("{lost_bytes} bytes were corrupt on the server before their upload"));
         let earlier_pages = self.manifest.parts.get(&name).map_or(&[][..], |part| &part.pages);

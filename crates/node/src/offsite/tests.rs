@@ -1,13 +1,12 @@
 //! Tests of the stored format, of retention and of the choice of a point. The simulator tests rounds.
 
 use super::cipher::Cipher;
-use super::manifest::{Manifest, Part, Range, length};
+use super::manifest::{Manifest, Part, Range};
 use super::packer::Packer;
-use super::point::Run;
+use super::point::{Run, is_replaced, ranked};
 use super::retention::{DAY_MS, HOUR_MS, expired};
 use super::*;
 use crate::api::offsite::{History, Origin};
-use bytes::Bytes;
 use highwater_base::{Digest, Millis, wire};
 use highwater_disk::{Disk as _, SimDisk};
 use highwater_store::Folder;
@@ -78,15 +77,18 @@ fn a_growing_file_has_few_ranges_and_is_uploaded_few_times() {
         let disk = SimDisk::new(1);
         disk.create_directory(Path::new("/b")).unwrap();
         let bucket = Bucket::new(Arc::new(Folder::new(Arc::new(disk), "/b")), None);
-        // At a 64th of the real sizes, a full data file has 1 MiB.
-        let sizes = Sizes { pack_bytes: 256 << 10, ..Sizes::default() };
+        // At a 16th of the real sizes, a full data file has 1 MiB.
+        let sizes = Sizes { pack_bytes: 1 << 20, ..Sizes::default() };
         let mut packer = Packer::new(bucket.clone(), History::default(), sizes, [0; 16]);
         let mut ranges = Vec::new();
-        for bytes in (0..1 << 20).step_by(step_bytes) {
-            packer.extend(&mut ranges, bytes, &|_, length| Ok(Bytes::from(vec![0; length as usize]))).unwrap();
-            assert!(length(&ranges) == bytes && ranges.len() <= 128, "{step_bytes}: {} ranges", ranges.len());
+        let mut tail = Vec::new();
+        let file = Vec::from_iter((0..1 << 20).map(|at| (at % 251) as u8));
+        for bytes in file.chunks(step_bytes) {
+            packer.append(&mut ranges, &mut tail, bytes).unwrap();
+            assert!(ranges.len() <= 128, "{step_bytes}: {} ranges", ranges.len());
         }
         packer.flush().unwrap();
+        assert!(bucket.read_file(History::default(), &ranges).unwrap() == file);
         assert!(bucket.counters.uploaded_bytes.load(Ordering::Relaxed) <= 3 << 20, "{step_bytes}");
     }
 }
@@ -132,4 +134,27 @@ fn a_restored_server_is_chosen_unless_its_clock_says_otherwise() {
     let original = point(run(0, 50_000), 9, 60_000);
     assert_eq!(choose(&[original, restored(70_000)], None).unwrap(), restored(70_000));
     assert!(matches!(choose(&[original, restored(1_000)], None), Err(Error::Ambiguous(_))));
+}
+
+#[test]
+fn a_restore_of_an_old_point_outranks_every_earlier_restore() {
+    let first_of = |history, time_ms| point(Run { history, ..run(0, time_ms) }, 1, time_ms);
+    let mut points =
+        Vec::from_iter((0..3).map(|restores| first_of(History { restores, nonce: restores }, restores * 10)));
+    let own = History { restores: 1, nonce: 9 };
+    let history = ranked(&points, own);
+    points.push(first_of(history, 30));
+    assert_eq!((ranked(&points, own), choose(&points, None).unwrap()), (history, points[3]));
+    assert_eq!(
+        Vec::from_iter(points.iter().map(|point| is_replaced(&points, point.run.history))),
+        [true, true, true, false]
+    );
+}
+
+#[test]
+fn an_earlier_release_takes_a_stored_position_for_another_replica_without_a_rollback() {
+    let actual = manifest("").parts["g0"].position.unwrap();
+    let stored = actual.to_stored();
+    assert!(stored.origin != actual.origin && !actual.is_rolled_back_from(&stored));
+    assert_eq!((stored.to_actual(), actual.to_actual()), (actual, actual));
 }

@@ -6,6 +6,11 @@ use crate::index::{ObjectEntry, Record};
 use bytes::Bytes;
 use std::ops::Range;
 
+/// A merge uploads bytes again and leaves dead ones for a restore to download, so larger extents usually stay.
+const MERGED_BYTES_MAX: u64 = 256 << 10;
+/// With this many unsettled last extents, they are merged too. A store reads all of those into memory at its next append.
+const UNSETTLED_MAX: usize = 12;
+
 /// The mirror's extents that still hold bytes of the object. Blocks begin at other offsets in the source, so they may
 /// also hold some that it has released.
 pub(super) fn still_needed(old: &[FileExtent], change: &Change) -> Vec<FileExtent> {
@@ -24,9 +29,11 @@ pub(super) fn still_needed(old: &[FileExtent], change: &Change) -> Vec<FileExten
 
 /// Drops the small last extents that the source has merged with new bytes. Merging them too keeps their number low.
 pub(super) fn drop_merged(kept: &mut Vec<FileExtent>, wanted: &[FileExtent]) {
+    let unsettled = kept.iter().rev().take_while(|extent| u64::from(extent.length) < SETTLED_BYTES).count();
+    let bytes_max = if unsettled < UNSETTLED_MAX { MERGED_BYTES_MAX } else { SETTLED_BYTES };
     let end = kept.last().map_or(0, FileExtent::end);
     if let Some(run) = wanted.get(extent::find(wanted, end, FileExtent::end)) {
-        while kept.pop_if(|last| last.start >= run.start && u64::from(last.length) < SETTLED_BYTES).is_some() {}
+        while kept.pop_if(|last| last.start >= run.start && u64::from(last.length) < bytes_max).is_some() {}
     }
 }
 

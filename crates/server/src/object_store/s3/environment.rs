@@ -4,6 +4,7 @@
 use super::credentials::CredentialsFile;
 use super::transport::Connector;
 use anyhow::{Context as _, Result, bail, ensure};
+use object_store::ClientConfigKey;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -51,6 +52,13 @@ impl Environment {
         self.get(name).is_some_and(super::transport::is_true)
     }
 
+    pub fn check_bucket(&self, name: &str) -> Result<()> {
+        // Ceph puts a tenant and a colon before the name, which works only in a path.
+        let is_in_host = self.is_true("AWS_VIRTUAL_HOSTED_STYLE_REQUEST") || self.is_true("AWS_S3_EXPRESS");
+        ensure!(name.splitn(if is_in_host { 1 } else { 2 }, ':').all(is_name), "{name:?} is not the name of a bucket");
+        Ok(())
+    }
+
     pub fn builder(&self) -> Result<AmazonS3Builder> {
         // Objects are deleted one at a time anyway, and some providers have no bulk delete.
         let mut builder = AmazonS3Builder::new().with_config(Key::DisableBulkDelete, "true");
@@ -73,8 +81,8 @@ impl Environment {
             }
             Key::MetadataEndpoint | Key::StsEndpoint | Key::ContainerCredentialsFullUri => drop(url(value)?),
             Key::Region | Key::DefaultRegion => ensure!(is_name(value), "this is not the name of a region"),
-            Key::AccessKeyId | Key::Token => ensure!(!value.contains(char::is_control), "it has a line break"),
-            _ => {}
+            Key::Client(ClientConfigKey::ProxyCaCertificate) => {}
+            _ => ensure!(!value.contains(char::is_control), "it has a line break"),
         }
         Ok(())
     }
@@ -110,7 +118,7 @@ impl Environment {
 }
 
 /// Whether the name of a bucket or a region can be part of a URL.
-pub(super) fn is_name(text: &str) -> bool {
+fn is_name(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     text.bytes().all(is_plain) && url(&format!("https://s3.{text}.example")).is_ok()
 }

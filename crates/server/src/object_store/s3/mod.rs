@@ -62,8 +62,8 @@ pub struct Bucket {
 /// If the URL is invalid, or the environment lacks the connection settings.
 pub fn open(url: &str, is_offsite: bool, is_command: bool) -> Result<Arc<dyn ColdTier>> {
     let (name, prefix) = url.strip_prefix("s3://").map_or(("", ""), |rest| rest.split_once('/').unwrap_or((rest, "")));
-    if name.is_empty() || !environment::is_name(name) {
-        bail!("{url} has no valid bucket name; use s3://bucket/prefix");
+    if name.is_empty() {
+        bail!("{url} has no bucket name; use s3://bucket/prefix");
     }
     // The library is built without its own TLS crypto provider, so that the program has only one.
     if rustls::crypto::CryptoProvider::get_default().is_none() {
@@ -74,6 +74,7 @@ pub fn open(url: &str, is_offsite: bool, is_command: bool) -> Result<Arc<dyn Col
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     let environment =
         Environment::new(if is_offsite { "HIGHWATER_OFFSITE_" } else { "HIGHWATER_OBJECT_STORE_" }, variables);
+    environment.check_bucket(name)?;
     let built = environment.builder()?.with_bucket_name(name).with_retry(retry).build();
     // Before the runtime exists, because dropping one panics in an async task.
     let bucket = built.context("cannot configure the S3 client")?;

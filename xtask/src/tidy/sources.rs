@@ -166,3 +166,31 @@ fn security_rules_name_existing_tests() {
         assert!(proof.trim().starts_with('`'), "nothing proves: {row}");
     }
 }
+
+/// A feature that opened connections of its own would reach production's services from a rehearsal.
+#[test]
+fn the_server_checks_for_a_rehearsal_wherever_it_connects() {
+    let connects = [
+        "TcpStream::connect",
+        "UdpSocket::bind",
+        "SmtpClientBuilder::",
+        " Client::new(",
+        "Client::builder(",
+        "process::Command",
+    ];
+    // The first two have their guard in a neighboring file. A rehearsal is never a member, and so has no peers.
+    let exempt = ["http/src/core/outbound.rs", "server/src/object_store/s3", "node/src/handle/cluster"];
+    for (path, text) in sources() {
+        let is_in = |folder: &&str| path.starts_with(root().join("crates").join(folder));
+        let is_server =
+            ["server/src", "http/src", "node/src", "atproto/xrpc/src", "atproto/host/src"].iter().any(is_in);
+        let production = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        if is_server && !exempt.iter().any(is_in) && connects.iter().any(|call| production.contains(call)) {
+            assert!(
+                production.contains("rehearsal::check()"),
+                "{} connects without rehearsal::check()",
+                path.display()
+            );
+        }
+    }
+}

@@ -1,5 +1,9 @@
 //! Tests the off-site backup on real processes, with a directory as the bucket. `interop/s3` does so over S3.
 
+mod recovery;
+#[cfg(feature = "s3")]
+mod s3;
+
 use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;
 use crate::pds::{base, create, newest};

@@ -230,7 +230,7 @@ fn backup_saves_the_rest_of_a_group_that_lost_an_object_and_deleting_frees_space
 
     let mut restored = Server::new(folder.path());
     restored.data = folder.path().join("restored");
-    highwater(["restore", text(&partial), "--data", text(&restored.data)]).ok();
+    highwater(["restore", text(&partial), "--data", text(&restored.data)]).fails(6, &["stream films: offsets 0 to"]);
     restored.restart();
     assert_eq!(get(&restored.url("notes")), "kept");
     assert_eq!([0, 90 << 20].map(|offset| read_at(&restored, offset).0), [500, 200]);

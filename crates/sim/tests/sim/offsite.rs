@@ -23,6 +23,10 @@ fn every_restore_point_has_the_writes_before_its_round() {
         "pack deleted",
         "restore resumed",
         "corrupt object found",
+        "fork between checkpoints",
+        "restore offloaded",
+        "lost stream named",
+        "older copy restored",
     ];
     explore(OFFSITE, &expected);
 }
@@ -39,7 +43,7 @@ fn planted_skips_failed_round_is_found() {
 
 #[test]
 fn planted_trusts_names_is_found() {
-    assert_detected("cluster faults", Bug::OffsiteTrustsNames, &[BackupRestores]);
+    assert_detected("rolled-back volume", Bug::OffsiteTrustsNames, &[BackupRestores]);
 }
 
 #[test]

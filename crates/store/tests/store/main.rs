@@ -8,6 +8,7 @@ mod crash;
 mod failure;
 mod golden;
 mod memory;
+mod mirror;
 mod model;
 mod object_stores;
 mod pinned;

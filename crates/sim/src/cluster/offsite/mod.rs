@@ -1,18 +1,23 @@
 //! Scenarios of the off-site backup. Every manifest is restored when it appears, and again at the end.
 
+mod extras;
 mod shop;
 mod site;
 mod source;
 mod store;
+mod worst_day;
 
 use super::faults::{heal, isolate, pick_victim, random_fault_round};
+use super::object_store::ObjectStore;
 use super::recovery::{NoClients, SPOOL};
-use super::world::{CONTROL_GROUP, Cluster, DATA, STREAM_GROUPS, spool_partition};
+use super::world::{CONTROL_GROUP, Cluster, DATA, STREAM_GROUPS, Workload as _, spool_partition};
 use super::{replay, run_workload};
 use crate::invariants::{Checked, Invariant, hold};
 use crate::run::{Failure, Report};
+use extras::Extras;
 use highwater_base::Random as _;
 use highwater_disk::{Disk as _, SimDisk};
+use highwater_node::ColdOptions;
 use highwater_node::offsite::{Bucket, Error, Key, Kind, choose};
 use shop::{Item, MARK};
 use site::{DAY_MS, Site, open, restore_onto, served_from, server_on};
@@ -24,7 +29,7 @@ type Scenario = fn(&mut Site<'_>) -> Checked;
 
 /// Each with its name and its number of nodes. A seed selects one by its remainder. Their number is odd, so each
 /// gets odd and even seeds.
-const SCENARIOS: [(&str, usize, Scenario); 15] = [
+const SCENARIOS: [(&str, usize, Scenario); 17] = [
     ("refused calls", 1, |site| fail_each_call(site, Fault::Refuse)),
     ("lost responses", 1, |site| fail_each_call(site, Fault::LoseResponse)),
     ("power cuts", 1, |site| fail_each_call(site, Fault::PowerCut)),
@@ -41,7 +46,12 @@ const SCENARIOS: [(&str, usize, Scenario); 15] = [
     // Twice in a row, so that it runs with and without encryption, which also detects changed bytes.
     ("damaged bucket", 1, damaged_bucket),
     ("damaged bucket", 1, damaged_bucket),
+    (WITH_EXTRAS[0], 3, worst_day::rolling_restart),
+    (WITH_EXTRAS[1], 1, worst_day::each_object_damaged),
 ];
+
+/// The scenarios with forks, a PDS and offloading.
+const WITH_EXTRAS: [&str; 2] = ["rolling restart", "each object damaged"];
 
 /// The name of the scenario that [`run_offsite`] runs for a seed.
 #[must_use]
@@ -53,14 +63,24 @@ pub fn offsite_scenario(seed: u64) -> &'static str {
 /// # Errors
 /// The first invariant that broke.
 pub fn run_offsite(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    let (_, size, scenario) = SCENARIOS[seed as usize % SCENARIOS.len()];
+    let (name, size, scenario) = SCENARIOS[seed as usize % SCENARIOS.len()];
     let key = Key::new(&[0xff; 32]).ok().filter(|_| !seed.is_multiple_of(2));
     let run = |cluster: &mut Cluster, _: &mut NoClients| {
         cluster.size = size;
         cluster.config.store.file_bytes_max = 128 << 10;
+        let mut extras = WITH_EXTRAS.contains(&name).then(Extras::default);
+        if let Some(extras) = &mut extras {
+            extras.pds.configure(cluster);
+            cluster.config.cold =
+                Some(ColdOptions { local_bytes_max: 0, ..ColdOptions::new(Arc::new(ObjectStore::new(seed))) });
+        }
         shop::set_up(cluster)?;
         let mut site = Site::new(cluster, Arc::default(), key);
+        site.shop.extras = extras;
         site.write()?;
+        while site.shop.extras.as_ref().is_some_and(|extras| extras.firehose_seq() == 0) && site.now() < 600_000 {
+            site.write()?;
+        }
         site.cluster.run_between(1_000..3_000, &mut site.shop)?;
         site.catch_up()?;
         scenario(&mut site)?;
@@ -142,7 +162,7 @@ fn cluster_faults(site: &mut Site<'_>) -> Checked {
     site.check_default_point()
 }
 
-/// An idle cluster is silent, although its queue logs heartbeats. Then the bucket is down for several retention periods.
+/// An idle cluster only audits the bucket, with four calls an hour, although its queue logs heartbeats. Then the bucket is down for several retention periods.
 fn idle_and_outage(site: &mut Site<'_>) -> Checked {
     // Leaders are still being balanced.
     site.run_for(20_000)?;
@@ -150,13 +170,17 @@ fn idle_and_outage(site: &mut Site<'_>) -> Checked {
     site.clocks.skipped_ms += DAY_MS;
     site.step()?;
     let calls_before = site.store.state().calls;
+    let uploads_before = site.store.state().uploads;
     for _ in 0..20 {
         site.run_for(3_500)?;
         site.clocks.skipped_ms += DAY_MS / 24;
         site.step()?;
     }
     let calls = site.store.state().calls - calls_before;
-    hold(Invariant::IdleBackupIsSilent, calls == 0, || format!("{calls} calls"))?;
+    let uploads = site.store.state().uploads - uploads_before;
+    hold(Invariant::IdleBackupIsSilent, calls <= 4 * 20 && uploads == 0, || {
+        format!("{calls} calls, {uploads} uploads")
+    })?;
     site.pass_days(3)?;
     let before = site.points();
     site.store.state().is_down = true;
@@ -238,14 +262,14 @@ fn second_server(site: &mut Site<'_>, disk: SimDisk) -> Checked {
     other.check_bucket()
 }
 
-/// Blocks of one group rot while the node is down. The others' writes still arrive, and its last good copy stays.
+/// Blocks of one group rot while the node is down. That costs the backup nothing until it loses its own copy too,
+/// and then only those blocks.
 fn corrupt_group(site: &mut Site<'_>) -> Checked {
     let group = site.cluster.random.below(STREAM_GROUPS.into()) as u32;
     let is_in_group = |item: &Item| matches!(item, Item::Order(own, _) if *own == group);
     while !site.shop.acknowledged.iter().any(is_in_group) {
         site.pass_days(1)?;
     }
-    let good = site.shop.acknowledged.clone();
     site.cluster.crash(1, true, 1);
     site.cluster.tampered.insert(1);
     let disk = site.cluster.disks[&1].clone();
@@ -255,8 +279,10 @@ fn corrupt_group(site: &mut Site<'_>) -> Checked {
             disk.flip_bit(&path, at as u64).expect("the file exists");
         }
     }
+    site.pass_days(6)?;
+    site.store.state().objects.clear();
     let mut status = None;
-    for _ in 0..12 {
+    for _ in 0..3 {
         site.write()?;
         site.run_for(500)?;
         site.shop.is_open = false;
@@ -269,8 +295,8 @@ fn corrupt_group(site: &mut Site<'_>) -> Checked {
         .is_some_and(|status| status.error.as_ref().is_some_and(|error| error.contains(&format!("g{group}"))));
     hold(Invariant::StatusIsHonest, is_named, || format!("{status:?}"))?;
     let (point, items) = site.written.last().expect("a round has run");
-    let others = site.shop.acknowledged.iter().filter(|item| !is_in_group(item));
-    let missing = others.chain(&good).find(|item| !items.contains(item));
+    let mut others = site.shop.acknowledged.iter().filter(|item| !is_in_group(item));
+    let missing = others.find(|item| !items.contains(item));
     hold(Invariant::BackupRestores, point.kind == Kind::Partial && missing.is_none(), || {
         format!("{point} lacks {missing:?}")
     })
@@ -341,5 +367,18 @@ fn damaged_bucket(site: &mut Site<'_>) -> Checked {
         site.check_default_point()?;
         served_from(site.restored_disk(site.newest())?)?;
     }
+    // A truncated pack is noticed within ten minutes on a busy server, and within an hour on an idle one.
+    for minutes in [10, 60] {
+        for (_, object) in site.store.state().objects.iter_mut().filter(|(name, _)| name.contains("packs/")) {
+            object.truncate(object.len() / 2);
+        }
+        site.clocks.skipped_ms += minutes * 60_000;
+        if minutes == 10 {
+            site.write()?;
+        }
+        site.catch_up()?;
+        served_from(site.restored_disk(site.newest())?)?;
+    }
+    site.written.drain(..site.written.len() - 1);
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! The workload: appends orders to streams, and sends a job for each one that is acknowledged, as an outbox does.
 
+use super::extras::Extras;
 use crate::cluster::faults::{change_topology, grow_cluster, heal};
 use crate::cluster::recovery::{CONTENT_TYPE, NoClients, queue};
 use crate::cluster::streams::read;
@@ -15,7 +16,7 @@ use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
 use highwater_stream::{Append, Create, Operation};
 use std::collections::{BTreeMap, BTreeSet};
 
-const PATHS: [&str; 4] = ["b/a", "b/b", "b/c", "b/d"];
+pub(super) const PATHS: [&str; 4] = ["b/a", "b/b", "b/c", "b/d"];
 const SPOOL: u32 = 1;
 /// Every record is this and its number, repeated.
 pub(super) const MARK: &[u8; 8] = b"<secret>";
@@ -31,6 +32,7 @@ pub(super) enum Item {
 #[derive(Default)]
 pub(super) struct Shop {
     pub is_open: bool,
+    pub extras: Option<Extras>,
     pub acknowledged: BTreeSet<Item>,
     pending: BTreeMap<u64, Item>,
     /// The request of the uploader that is in flight, and its response.
@@ -45,7 +47,7 @@ fn number_of(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.last_chunk()?)).filter(|number| record(*number) == bytes)
 }
 
-fn write(token: u64, path: &str, operation: Operation) -> Input<u64> {
+pub(super) fn write(token: u64, path: &str, operation: Operation) -> Input<u64> {
     Input::Write { token, proposal: Proposal::new(Millis(0), path.to_owned(), operation) }
 }
 
@@ -73,7 +75,7 @@ pub(super) fn set_up(cluster: &mut Cluster) -> Checked {
     heal(cluster, &mut NoClients)
 }
 
-/// Reads every order and job of a restored server.
+/// Reads every order and job of a restored server. A stream with lost bytes yields none.
 pub(super) fn contents(cluster: &mut Cluster) -> Checked<BTreeSet<Item>> {
     let mut items = BTreeSet::new();
     for path in PATHS {
@@ -83,12 +85,20 @@ pub(super) fn contents(cluster: &mut Cluster) -> Checked<BTreeSet<Item>> {
             group,
             |token| read(token, path, 0, true),
             |threadless, answer| match answer {
-                Answer::Read(Ok(Ok(located))) => threadless.fetch(located).ok(),
+                Answer::Read(Ok(Ok(located))) => {
+                    Some(threadless.fetch(located).map(|read| read.body).unwrap_or_default())
+                }
                 _ => None,
             },
         )?;
-        items.extend(whole.body.chunks(RECORD_BYTES).filter_map(number_of).map(|number| Item::Order(group, number)));
+        items.extend(whole.chunks(RECORD_BYTES).filter_map(number_of).map(|number| Item::Order(group, number)));
     }
+    items.extend(jobs(cluster)?);
+    Ok(items)
+}
+
+pub(super) fn jobs(cluster: &mut Cluster) -> Checked<BTreeSet<Item>> {
+    let mut items = BTreeSet::new();
     change_topology(cluster, &mut NoClients, &Change::AcceptSingleCopy)?;
     let mut from = 0;
     while let Response::Messages(messages, _) = queue(cluster, &Request::Browse { state: None, from, limit: 100 })?
@@ -109,13 +119,28 @@ impl Workload for Shop {
             let append = Operation::Append(Append::plain(CONTENT_TYPE, record(number)));
             self.pending.insert(cluster.request(node, |token| write(token, path, append)), Item::Order(group, number));
         }
-        Ok(())
+        let Some(extras) = self.extras.as_mut().filter(|_| self.is_open) else { return Ok(()) };
+        if cluster.chance(20) {
+            extras.begin_fork(cluster, path);
+        }
+        extras.pds.act(cluster)
+    }
+
+    fn poll(&mut self, cluster: &mut Cluster) -> Checked {
+        self.extras.as_mut().map_or(Ok(()), |extras| extras.pds.poll(cluster))
+    }
+
+    fn is_served(&self) -> bool {
+        self.extras.as_ref().is_none_or(|extras| extras.pds.is_served())
     }
 
     fn response(&mut self, cluster: &mut Cluster, node: u64, token: u64, answer: Answer) -> Checked {
         if let Some((_, response)) = self.awaited.as_mut().filter(|(awaited, _)| *awaited == token) {
             *response = Some(answer);
             return Ok(());
+        }
+        if let Some(extras) = &mut self.extras {
+            extras.continue_fork(cluster, token, &answer);
         }
         let is_acknowledged = match answer {
             Answer::Write(Ok(written)) => written.result.is_ok(),

@@ -1,5 +1,6 @@
 //! A cluster with an uploader on each node, and the checks of what they write.
 
+use super::extras::{Content, read_stream, verify_pds};
 use super::shop::{self, Item, MARK, Shop};
 use super::source::{Clocks, NodeSource};
 use super::store::Store;
@@ -9,6 +10,7 @@ use crate::invariants::{Checked, Invariant, hold, violated};
 use highwater_base::NodeId;
 use highwater_base::random::SplitMix;
 use highwater_disk::{Disk, SimDisk};
+use highwater_node::backup::verify_from;
 use highwater_node::data_dir::cluster_file::ClusterFile;
 use highwater_node::offsite::{
     Backup, Bucket, Error, Key, Kind, OffsiteStatus, Options, Point, Sizes, Source as _, Uploader, choose,
@@ -120,6 +122,7 @@ impl<'a> Site<'a> {
 
     fn step_node(&mut self, node: u64, process: u64) -> Checked<Option<OffsiteStatus>> {
         let acknowledged = self.shop.acknowledged.clone();
+        let extras = self.shop.extras.as_ref().map(|extras| (extras.acknowledged_forks.clone(), extras.firehose_seq()));
         let began = self.now();
         self.seen_at = acknowledged.iter().map(|item| (*item, *self.seen_at.get(item).unwrap_or(&began))).collect();
         let before = self.points();
@@ -131,7 +134,9 @@ impl<'a> Site<'a> {
                 let file = ClusterFile { cluster_id, node: NodeId(node), groups: STREAM_GROUPS, bootstrapped: true };
                 // Large packs have their ranges merged, and of small ones a round needs several.
                 let mut options = OPTIONS;
-                if !self.written.is_empty() && self.cluster.chance(30) {
+                if self.shop.extras.is_some() {
+                    options.sizes.pack_bytes = 256 << 10;
+                } else if !self.written.is_empty() && self.cluster.chance(30) {
                     options.sizes.pack_bytes = 16 << 10;
                 }
                 Uploader::new(bucket, file, options, self.now())
@@ -140,6 +145,7 @@ impl<'a> Site<'a> {
         let mut source = NodeSource {
             cluster: self.cluster,
             shop: &mut self.shop,
+            store: &self.store,
             node,
             process,
             clocks: self.clocks,
@@ -153,6 +159,9 @@ impl<'a> Site<'a> {
         let after = self.points();
         for point in after.iter().filter(|point| point.kind != Kind::Kept && !before.contains(point)) {
             self.check_new_point(*point, &acknowledged)?;
+            if let Some((forks, seq)) = extras.as_ref().filter(|_| point.kind == Kind::Complete) {
+                self.check_extras(*point, forks, *seq)?;
+            }
         }
         if before.iter().any(|point| !after.contains(point)) {
             self.cluster.trace.count("point expired");
@@ -172,7 +181,7 @@ impl<'a> Site<'a> {
     }
 
     pub fn now(&self) -> u64 {
-        self.cluster.now() + self.clocks.skipped_ms
+        self.cluster.now() + self.clocks.skipped_ms + self.store.state().busy_ms
     }
 
     fn check_new_point(&mut self, point: Point, acknowledged: &BTreeSet<Item>) -> Checked {
@@ -188,6 +197,32 @@ impl<'a> Site<'a> {
             })?;
         }
         self.written.push((point, items));
+        Ok(())
+    }
+
+    /// Every fork and repository of a complete point can be read, and those acknowledged before its round are there.
+    fn check_extras(&mut self, point: Point, forks: &BTreeSet<String>, firehose_seq: u64) -> Checked {
+        let scratch: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
+        let verified = open(&self.view(), point)
+            .and_then(|backup| Ok(verify_from(&backup, &scratch, Path::new(DATA), &mut drop)?));
+        let (found, _) = verified.map_err(|error| Invariant::BackupRestores.violation(error.to_string()))?;
+        hold(Invariant::BackupRestores, found.losses.is_empty() && found.faults.is_empty(), || format!("{found:?}"))?;
+        if !found.omitted_forks.is_empty() {
+            self.cluster.trace.count("fork between checkpoints");
+        }
+        let disk = self.restored_disk(point)?;
+        let pds = verify_pds(self.cluster, &disk)?;
+        hold(Invariant::BackupRestores, pds.faults.is_empty() && pds.ceiling >= firehose_seq, || {
+            format!("{point}: {pds:?}")
+        })?;
+        disk.power_loss();
+        let mut server = server_on(disk, 1);
+        for path in self.shop.extras.iter().flat_map(|extras| &extras.forks) {
+            let content = read_stream(&mut server, path)?;
+            let is_right =
+                matches!(content, Content::Bytes(_)) || (content == Content::Absent && !forks.contains(path));
+            hold(Invariant::BackupRestores, is_right, || format!("{point}: {path} is {content:?}"))?;
+        }
         Ok(())
     }
 

@@ -1,8 +1,11 @@
 //! A simulated node as the uploader's source. The cluster and its clients run while a call waits.
 
 use super::shop::Shop;
+use super::store::Store;
+use crate::cluster::pds_scenarios::read_backup;
 use crate::cluster::world::{Cluster, EPOCH, STREAM_GROUPS};
 use crate::invariants::Checked;
+use bytes::Bytes;
 use highwater_base::{GroupId, Millis, Random as _};
 use highwater_cluster::PartitionId;
 use highwater_cluster::topology::Topology;
@@ -10,7 +13,9 @@ use highwater_node::Unavailable;
 use highwater_node::offsite::{OffsiteStatus, Position, Source};
 use highwater_node::shard::{Answer, Export, Input, request};
 use highwater_node::threadless::ThreadlessNode;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, mpsc};
 
 const TIMEOUT_MS: u64 = 3_000;
 
@@ -25,6 +30,7 @@ pub(super) struct Clocks {
 pub(super) struct NodeSource<'a> {
     pub cluster: &'a mut Cluster,
     pub shop: &'a mut Shop,
+    pub store: &'a Store,
     pub node: u64,
     pub process: u64,
     pub clocks: Clocks,
@@ -32,7 +38,35 @@ pub(super) struct NodeSource<'a> {
     pub checked: Checked,
 }
 
+struct PdsFiles(BTreeMap<String, Bytes>);
+
+impl Export for PdsFiles {
+    fn list(&self) -> Vec<(String, u64)> {
+        self.0.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect()
+    }
+
+    fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes> {
+        let rest = self.0[name].slice(offset as usize..);
+        Ok(rest.slice(..rest.len().min(length as usize)))
+    }
+}
+
 impl NodeSource<'_> {
+    fn pin_pds(&mut self) -> Result<Option<Box<dyn Export>>, Unavailable> {
+        let Some(extras) = &self.shop.extras else { return Ok(None) };
+        let group = PartitionId::Pds.number(STREAM_GROUPS);
+        let node = self.leader(group)?;
+        let host =
+            extras.pds.clients.serving().filter(|_| extras.pds.node == node).ok_or(Unavailable::NoLeader { group })?;
+        let (sender, backup) = mpsc::channel();
+        self.cluster.spawn(node, move || drop(sender.send(read_backup(&host))));
+        if self.checked.is_ok() {
+            self.checked = self.cluster.run_for(300, self.shop);
+        }
+        let files = backup.try_recv().ok().flatten().ok_or(Unavailable::NoLeader { group })?;
+        Ok(Some(Box::new(PdsFiles(files.into_iter().collect()))))
+    }
+
     fn own(&self) -> Option<&ThreadlessNode<u64>> {
         self.cluster.up.get(&self.node).filter(|process| process.id == self.process).map(|process| &process.threadless)
     }
@@ -60,7 +94,7 @@ impl NodeSource<'_> {
 
 impl Source for NodeSource<'_> {
     fn monotonic(&self) -> u64 {
-        self.cluster.now() + self.clocks.skipped_ms
+        self.cluster.now() + self.clocks.skipped_ms + self.store.state().busy_ms
     }
 
     fn wall(&self) -> Millis {
@@ -84,7 +118,7 @@ impl Source for NodeSource<'_> {
     }
 
     fn position(&mut self, id: PartitionId) -> Result<Position, Unavailable> {
-        if id == PartitionId::Pds {
+        if id == PartitionId::Pds && self.shop.extras.is_none() {
             return Ok(Position::default());
         }
         let group = id.number(STREAM_GROUPS);
@@ -96,7 +130,11 @@ impl Source for NodeSource<'_> {
 
     fn pin(&mut self, id: PartitionId) -> Result<Option<Box<dyn Export>>, Unavailable> {
         if id == PartitionId::Pds {
-            return Ok(None);
+            return self.pin_pds();
+        }
+        // Long enough for a fork to be created between two checkpoints.
+        if self.shop.extras.is_some() && self.shop.is_open && self.checked.is_ok() {
+            self.checked = self.cluster.run_for(200, self.shop);
         }
         let group = id.number(STREAM_GROUPS);
         let node = self.leader(group)?;

@@ -1,4 +1,4 @@
-//! The simulated bucket, in which any one call can fail.
+//! The simulated bucket, in which any one call can fail, and transfers can take time.
 
 use bytes::Bytes;
 use highwater_store::cold::ChunkSource;
@@ -24,9 +24,19 @@ pub(super) struct State {
     pub is_down: bool,
     /// Whether the next upload of a manifest is refused.
     pub refuses_manifest: bool,
+    pub uploads: u64,
+    /// The bandwidth, and the time that all transfers have taken at it.
+    pub bytes_per_second: Option<u64>,
+    pub busy_ms: u64,
     pub deleted_packs: u64,
     /// An object that was written twice.
     pub overwritten: Option<String>,
+}
+
+impl State {
+    fn transfer(&mut self, bytes: usize) {
+        self.busy_ms += self.bytes_per_second.map_or(0, |rate| bytes as u64 * 1_000 / rate);
+    }
 }
 
 #[derive(Default)]
@@ -66,6 +76,8 @@ impl ColdTier for Store {
             if name.contains("points/") && std::mem::take(&mut state.refuses_manifest) {
                 return Err(ColdError::Unreachable("injected".to_owned()));
             }
+            state.uploads += 1;
+            state.transfer(object.len());
             if state.objects.insert(name.to_owned(), object.into()).is_some() {
                 state.overwritten = Some(name.to_owned());
             }
@@ -76,7 +88,9 @@ impl ColdTier for Store {
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {
         self.call(|state| {
             let object = state.objects.get(name).ok_or(ColdError::Missing)?;
-            Ok(object.slice(object.len().min(offset as usize)..object.len().min((offset + length) as usize)))
+            let bytes = object.slice(object.len().min(offset as usize)..object.len().min((offset + length) as usize));
+            state.transfer(bytes.len());
+            Ok(bytes)
         })
     }
 

@@ -1,0 +1,241 @@
+//! Rehearsals, damaged backups, single items and sequences of restores.
+
+use super::{Bucket, append, append_and_wait, notes, status};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, text, wait_for};
+use crate::lab::Lab;
+use crate::pds::{base, create, newest};
+use std::fs;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+
+/// The sizes and paths of all files below a folder, the largest last.
+fn files(folder: &Path) -> Vec<(u64, PathBuf)> {
+    let mut found = Vec::new();
+    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+        found.extend(if path.is_dir() { files(&path) } else { vec![(path.metadata().unwrap().len(), path)] });
+    }
+    found.sort();
+    found
+}
+
+fn flip_bit_in_largest(folder: &Path) {
+    let (length, path) = files(folder).pop().unwrap();
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[length as usize / 2] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+fn write_large(url: &str, bytes: usize) {
+    highwater(["stream", "create", "logs/large", "--url", url]).ok();
+    highwater_with(["stream", "append", "logs/large", "--url", url], &vec![b'x'; bytes]).ok();
+}
+
+fn has_problem(server: &Server, code: &str) -> bool {
+    status(&base(server))["details"].as_array().is_some_and(|all| all.iter().any(|problem| problem["code"] == code))
+}
+
+#[test]
+fn a_rehearsal_with_the_settings_of_production_changes_nothing_outside() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let outside = TcpListener::bind("127.0.0.1:0").unwrap();
+    outside.set_nonblocking(true).unwrap();
+    let outside_url = format!("http://{}", outside.local_addr().unwrap());
+    let mut server = bucket.server(folder.path(), "100ms");
+    let url = base(&server);
+    let account = create(&server, &[]);
+    highwater(["subscription", "create", "hook", "--pattern", "notes/*", "--webhook", &outside_url, "--url", &url])
+        .ok();
+    server.terminate();
+    let before = files(&bucket.folder);
+    let witness = bucket.folder.join("witness");
+    let more = [
+        "--pds-relays",
+        &outside_url,
+        "--pds-check-on-boot",
+        "true",
+        "--object-store",
+        &bucket.url,
+        "--pds-witness-path",
+        text(&witness),
+    ];
+    server.options.extend(more.map(str::to_owned));
+    bucket.replace(&mut server, &["--rehearsal"]);
+    server.kill();
+    server.restart();
+    assert!(has_problem(&server, "rehearsal"));
+    append(&url, "one");
+    account.write(&server, "note", "rehearsed");
+    wait_for("the relay's turn", || server.log().contains("relay_unreachable").then_some(()));
+    let hook = || highwater(["subscription", "list", "--json", "--url", &url]).ok();
+    wait_for("the webhook's turn", || hook().contains("rehearsal").then_some(()));
+    highwater(["cluster", "init", "--peer-address", "127.0.0.1", "--url", &url]).fails(1, &["rehearsal"]);
+    server.terminate();
+    assert!(outside.accept().is_err());
+    assert_eq!(files(&bucket.folder), before);
+}
+
+#[test]
+fn damage_in_either_format_costs_only_the_streams_that_are_named() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let url = base(&server);
+    write_large(&url, 3 << 20);
+    highwater(["stream", "fork", "logs/large", "logs/fork", "--url", &url]).ok();
+    append(&url, "one");
+    let directory = folder.path().join("backup");
+    highwater(["backup", &url, text(&directory)]).ok();
+    server.terminate();
+    for backup in [&bucket.folder, &directory] {
+        flip_bit_in_largest(backup);
+        fs::remove_dir_all(&server.data).unwrap();
+        let restore = |flags: &[&str]| {
+            highwater([&["restore", text(backup), "--offsite-key-file", text(&bucket.key)], flags].concat())
+        };
+        let file = backup.with_extension("txt");
+        restore(&["--stream", "logs/fork", "--to", text(&file)]).fails(4, &["inherits from logs/large"]);
+        restore(&["--stream", "notes/one", "--to", text(&file)]).ok();
+        assert_eq!(fs::read(file).unwrap(), b"one");
+        assert!(restore(&["--data", text(&server.data)]).stderr.contains("--except-damaged"));
+        let restored = restore(&["--data", text(&server.data), "--except-damaged"]);
+        assert!(!restored.fails(6, &["stream logs/large: offsets", "stream logs/fork"]).contains("notes/one"));
+        server.options.clear();
+        server.restart();
+        assert_eq!(notes(&server), "one");
+        server.kill();
+    }
+}
+
+#[test]
+fn one_item_is_restored_into_a_running_server() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let url = base(&server);
+    let run = |words: &[&str]| highwater([words, &["--url", &url]].concat());
+    let [original, copy, lines] = ["app.db", "copy.db", "jobs.json"].map(|name| folder.path().join(name));
+    rusqlite::Connection::open(&original).unwrap().execute_batch("CREATE TABLE t AS SELECT 7 AS n").unwrap();
+    run(&["db", "bind", text(&original), "apps/shop"]).ok();
+    highwater(["db", "push", text(&original)]).ok();
+    run(&["queue", "create", "jobs"]).ok();
+    run(&["queue", "send", "jobs", "first"]).ok();
+    append(&url, "one");
+    run(&["stream", "fork", "notes/one", "notes/fork"]).ok();
+    server.terminate();
+    server.options.clear();
+    server.restart();
+    let restore = |flags: &[&str]| bucket.run(&["restore", "--url", &url], flags);
+    restore(&["--stream", "notes/none", "--into", "notes/back"]).fails(3, &["not in this backup"]);
+    for repeated in [0, 1] {
+        restore(&["--stream", "notes/fork", "--into", "notes/back"]).ok();
+        assert_eq!(restore(&["--queue", "jobs", "--into", "back"]).json()["duplicates"], repeated);
+    }
+    assert_eq!(run(&["stream", "read", "notes/back"]).ok(), "one");
+    assert_eq!(run(&["queue", "show", "back", "--json"]).json()["stats"]["ready"], 1);
+    restore(&["--queue", "jobs", "--to", text(&lines)]).ok();
+    assert!(fs::read_to_string(lines).unwrap().contains(r#""body":"first""#));
+    restore(&["--database", "apps/shop", "--to", text(&original)]).fails(1, &["exists"]);
+    assert_ne!(restore(&["--database", "apps/shop", "--into", "apps/shop"]).status, 0);
+    restore(&["--database", "apps/shop", "--into", "apps/back"]).ok();
+    run(&["db", "restore", "--detached", "apps/back", text(&copy)]).ok();
+    assert_eq!(rusqlite::Connection::open(copy).unwrap().query_row("SELECT n FROM t", [], |row| row.get(0)), Ok(7));
+}
+
+#[test]
+fn any_sequence_of_restores_raises_the_firehose_and_lets_databases_rejoin() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let databases = folder.path().join("databases");
+    fs::create_dir(&databases).unwrap();
+    for name in ["a", "b"] {
+        rusqlite::Connection::open(databases.join(name)).unwrap().execute_batch("CREATE TABLE t (n)").unwrap();
+        highwater(["db", "bind", text(&databases.join(name)), &server.url(&format!("apps/{name}"))]).ok();
+    }
+    highwater(["db", "push", text(&databases)]).ok();
+    create(&server, &[]).write(&server, "note", "kept");
+    let mut numbers = vec![newest(&server)];
+    server.terminate();
+    let mut original = Server::new(&databases);
+    original.data = folder.path().join("original");
+    crate::fixture::copy_folder(&server.data, &original.data);
+    let mut points = Vec::new();
+    // The newest twice, the first, a later one again, and the newest. One restore passes without a rejoin.
+    for (index, rejoins) in [(None, false), (None, true), (Some(0), true), (Some(2), true), (None, true)] {
+        let listed = bucket.run(&["backup", "list"], &[]).json();
+        points
+            .push(format!("--point={}", listed["points"].as_array().unwrap().last().unwrap()["id"].as_str().unwrap()));
+        bucket.replace(&mut server, index.map(|index: usize| points[index].as_str()).as_slice());
+        if rejoins {
+            highwater(["db", "rejoin", text(&databases), "--timeout-s", "20"]).ok();
+            highwater(["db", "verify", text(&databases.join("b")), &server.url("apps/b")]).ok();
+        }
+        numbers.push(newest(&server));
+        assert!(!has_problem(&server, "offsite_shared"));
+        server.terminate();
+    }
+    assert!(numbers.is_sorted_by(|one, next| one < next), "{numbers:?}");
+    original.options = server.options.clone();
+    original.port = server.port;
+    original.restart();
+    wait_for("the report", || has_problem(&original, "offsite_shared").then_some(()));
+}
+
+#[test]
+fn a_restore_offloads_and_a_new_server_is_refused_before_it_writes() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    write_large(&base(&server), 17 << 20);
+    server.terminate();
+    let [cold, new] = ["cold", "new"].map(|name| folder.path().join(name));
+    fs::create_dir(&cold).unwrap();
+    let flags =
+        [&*format!("--object-store=file://{}", cold.display()), "--object-store-local-bytes=0"].map(str::to_owned);
+    fs::remove_dir_all(&server.data).unwrap();
+    bucket.run(&["restore", "--data", text(&server.data)], &[&flags[0], &flags[1]]).ok();
+    assert!(files(&server.data.join("store")).pop().unwrap().0 < 2 << 20);
+    server.options = flags.to_vec();
+    server.restart();
+    assert_eq!(highwater(["stream", "read", &server.url("logs/large")]).ok().len(), 17 << 20);
+    ProcessOutput::of(Server::command(&new, 0).args(flags), b"").fails(1, &["is the object store of cluster"]);
+    assert!(!new.join("cluster").exists());
+}
+
+#[test]
+fn a_cluster_is_repaired_without_its_bucket_and_uploads_its_last_writes() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let lab = Lab::with(folder.path(), &[], &bucket.flags("1h"));
+    let away = folder.path().join("away");
+    fs::rename(&bucket.folder, &away).unwrap();
+    lab.act("wipe", 3);
+    lab.act("start", 3);
+    highwater(["health", lab.url(3), "--wait", "40"]).ok();
+    fs::rename(&away, &bucket.folder).unwrap();
+    lab.run(1, &["queue", "create", "jobs"]).ok();
+    lab.run(1, &["queue", "send", "jobs", "first"]).ok();
+    append(lab.url(1), "last");
+    highwater(["lab", "down", "--dir", text(&lab.dir)]).ok();
+    for (kind, name, expected) in [("--stream", "notes/one", "last"), ("--queue", "jobs", "first")] {
+        let file = folder.path().join(expected);
+        bucket.run(&["restore"], &[kind, name, "--to", text(&file)]).ok();
+        assert!(fs::read_to_string(file).unwrap().contains(expected));
+    }
+}
+
+#[test]
+fn a_restart_neither_reads_nor_uploads_old_data() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "100ms");
+    let url = base(&server);
+    write_large(&url, 1 << 20);
+    server.terminate();
+    flip_bit_in_largest(&server.data.join("store"));
+    server.restart();
+    append_and_wait(&url, "one");
+    assert!(status(&url)["offsite"]["uploaded_bytes"].as_u64().unwrap() < 256 << 10);
+    bucket.run(&["backup", "verify"], &[]).ok();
+}

@@ -1,0 +1,135 @@
+//! A mirror follows two replicas in turn, which checkpoint and compact at different times.
+
+use crate::world::{DIRECTORY, World, disk, owner, small};
+use bytes::Bytes;
+use highwater_base::Random as _;
+use highwater_base::random::SplitMix;
+use highwater_disk::{Disk, OpenMode, create_directory_durably};
+use highwater_store::mirror::{Mirror, Source};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+const FILE_BYTES: u64 = 300 << 10;
+
+struct Copy {
+    mirror: Mirror,
+    files: BTreeMap<String, Vec<u8>>,
+}
+
+impl Copy {
+    fn new() -> Self {
+        Self { mirror: Mirror::new(owner(), FILE_BYTES), files: BTreeMap::new() }
+    }
+
+    /// Fails after `appends_max` appends. Returns the bytes written to data files.
+    fn follow(&mut self, replica: &mut World, mut appends_max: u64) -> io::Result<usize> {
+        replica.checkpoint().unwrap();
+        let pin = replica.store.pin().unwrap();
+        let files = pin.files().iter().map(|file| (file.name.clone(), file.bytes)).collect();
+        let source = Source { files, read: &|name, offset, length| pin.read(name, offset, length) };
+        let changes = self.mirror.read_changes(&source)?;
+        self.mirror.set_lengths(&|name| self.files.get(name).map_or(0, |bytes| bytes.len() as u64));
+        let mut written = 0;
+        self.mirror.update(changes, &source, &mut |name, bytes| {
+            appends_max = appends_max.checked_sub(1).ok_or(io::ErrorKind::TimedOut)?;
+            written += if name.starts_with("data-") { bytes.len() } else { 0 };
+            self.files.entry(name.to_owned()).or_default().extend(bytes);
+            Ok(())
+        })?;
+        let names = self.mirror.file_names();
+        self.files.retain(|name, _| names.contains(name));
+        Ok(written)
+    }
+
+    fn reload(&mut self) {
+        let files = self.files.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect();
+        let read =
+            |name: &str, at, length| Ok(Bytes::copy_from_slice(&self.files[name][at as usize..][..length as usize]));
+        self.mirror = Mirror::load(owner(), FILE_BYTES, &Source { files, read: &read }).unwrap();
+    }
+
+    /// Opens its files as a store, which compares every state and byte with the model.
+    fn open(&self, like: &World) -> World {
+        let disk = disk(1);
+        create_directory_durably(&disk, Path::new(DIRECTORY)).unwrap();
+        for (name, bytes) in &self.files {
+            disk.open(&Path::new(DIRECTORY).join(name), OpenMode::Create).unwrap().write_at(bytes, 0).unwrap();
+        }
+        let (_, loaded) =
+            highwater_store::Store::open(Arc::new(disk.clone()), Path::new(DIRECTORY), owner(), small()).unwrap();
+        assert_eq!(loaded.applied, like.commands.len() as u64);
+        World::open(Arc::new(disk), small(), like.log.clone(), like.commands.clone()).unwrap()
+    }
+}
+
+#[test]
+fn a_mirror_equals_whichever_replica_it_follows() {
+    let seeds = std::env::var("HIGHWATER_SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
+    for seed in 0..seeds {
+        let mut random = SplitMix::new(seed);
+        let mut replicas = [1, 2].map(|seed| World::new(&disk(seed), small()));
+        let mut copy = Copy::new();
+        let mut keys = [0, 1, 2];
+        for _ in 0..40 {
+            for _ in 0..random.below(6) {
+                let key = &mut keys[random.below(3) as usize];
+                let (step, part) = (random.below(12), random.below(1_001));
+                for replica in &mut replicas {
+                    match step {
+                        0 => replica.remove(*key),
+                        1 | 2 => replica.release(*key, part),
+                        3 => replica.release_range(*key, part / 4..(800 + part / 2).min(1_000)),
+                        4..7 => replica.append(*key, 1 + part * 150),
+                        _ => replica.append(*key, 1 + part * 5),
+                    }
+                    if random.below(3) == 0 {
+                        replica.compact(200_000).unwrap();
+                    }
+                }
+                *key += if step == 0 { 3 } else { 0 };
+            }
+            match random.below(10) {
+                0 | 1 => {
+                    replicas.reverse();
+                    copy.mirror.change_source();
+                }
+                2 => drop(copy.follow(&mut replicas[0], random.below(4))),
+                3 if !copy.files.is_empty() => copy.reload(),
+                4 if !copy.files.is_empty() => {
+                    let index = random.below(copy.files.len() as u64) as usize;
+                    let file = copy.files.values_mut().nth(index).unwrap();
+                    file.truncate(random.below(file.len() as u64) as usize);
+                }
+                _ => {}
+            }
+            copy.follow(&mut replicas[0], u64::MAX).unwrap();
+            let mut restored = copy.open(&replicas[0]);
+            keys.iter().for_each(|key| restored.append(*key, 10));
+            restored.compact(u64::MAX).unwrap();
+            restored.check_payload();
+        }
+    }
+}
+
+#[test]
+fn another_replica_adds_only_what_was_corrupt_in_the_first() {
+    let disks = [disk(1), disk(2)];
+    let [mut first, mut second] = disks.each_ref().map(|disk| World::new(disk, small()));
+    for key in [1, 2, 1, 2] {
+        first.append(key, 100_000);
+        second.append(key, 100_000);
+        second.checkpoint().unwrap();
+    }
+    first.checkpoint().unwrap();
+    disks[0].flip_bit(&Path::new(DIRECTORY).join("data-00000001"), 5_000).unwrap();
+    let mut copy = Copy::new();
+    copy.follow(&mut first, u64::MAX).unwrap();
+    copy.reload();
+    assert_eq!(copy.mirror.lost_bytes(), 65_504);
+    assert_eq!(copy.follow(&mut second, u64::MAX).unwrap(), 64 << 10);
+    copy.reload();
+    assert_eq!((copy.follow(&mut first, u64::MAX).unwrap(), copy.mirror.lost_bytes()), (0, 0));
+    copy.open(&second);
+}

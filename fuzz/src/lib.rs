@@ -290,9 +290,16 @@ pub fn sqlite_wal(data: &[u8]) {
     assert_eq!(apply(), apply());
 }
 
-/// An off-site object's frame, a manifest, and a restore point's name.
+/// An off-site object's frame, a manifest, a restore point's name, a credentials file, and a database's `rejoined`.
 pub fn offsite_objects(data: &[u8]) {
     highwater_node::offsite::fuzz(data);
+    if let Some(keys) = highwater_server::object_store::profile::parse(&String::from_utf8_lossy(data), "default") {
+        assert!(![keys.key_id, keys.secret_key, keys.token.unwrap_or_default()].concat().contains(char::is_control));
+    }
+    let framed = [b"HWREJOIN\x01\x00", data].concat();
+    for bytes in [data, &[&framed[..], blake3::hash(&framed).as_bytes()].concat()] {
+        std::hint::black_box(highwater_sqlite::rejoin::decode_earlier(bytes));
+    }
 }
 
 /// A backup's `pds.files`. No accepted path leaves the PDS directory.

@@ -35,7 +35,13 @@ pub struct Arguments {
 #[derive(Debug, Subcommand)]
 pub enum Tool {
     /// Run the server
-    Serve(ServeArguments),
+    Serve {
+        /// Mark the data directory, a copy of another, as a rehearsal: from now on its server calls nothing outside
+        #[arg(long)]
+        rehearsal: bool,
+        #[command(flatten)]
+        settings: ServeArguments,
+    },
     /// Check the server settings without starting it
     ///
     /// A port or data directory in use is only a warning, so you can run this beside a live server. Stored data is not
@@ -190,9 +196,6 @@ pub struct MarkRestoredArguments {
     /// The directory was moved with all its current data: only record the new location
     #[arg(long)]
     pub moved: bool,
-    /// Also mark it as a rehearsal: its server calls nothing outside and changes no bucket
-    #[arg(long, conflicts_with = "moved")]
-    pub rehearsal: bool,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,

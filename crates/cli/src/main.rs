@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     }
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match arguments.tool {
-        Tool::Serve(arguments) => run_server(&arguments),
+        Tool::Serve { settings, rehearsal } => run_server(&settings, rehearsal),
         Tool::Health { url, wait, json } => health::run(&url, wait, json),
         Tool::Status { server, target } => status::run(server.as_deref(), target),
         Tool::Extension(command) => install::extension(&command),
@@ -83,12 +83,15 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_server(arguments: &ServeArguments) -> anyhow::Result<()> {
+fn run_server(arguments: &ServeArguments, is_rehearsal: bool) -> anyhow::Result<()> {
     highwater_allocator::disable_huge_pages();
     let settings = arguments.settings()?;
     if arguments.print_config {
         print!("{}", settings.print());
         return Ok(());
+    }
+    if is_rehearsal {
+        mark_restored::rehearsal(&settings.data())?;
     }
     serve::run(&settings)
 }

@@ -35,15 +35,6 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
         replaced,
         pds: None,
     };
-    if arguments.rehearsal {
-        if serve::data::is_member(data) {
-            return Err(exit::with(
-                Status::Wrong,
-                "a cluster member's directory cannot be a rehearsal; use `highwater restore --rehearsal`",
-            ));
-        }
-        restore_marker::mark_rehearsal(&disk, data).map_err(of)?;
-    }
     let mut report = if arguments.moved {
         let cluster = restore_marker::moved(&disk, data).map_err(of)?;
         report(cluster.cluster_id, cluster.groups, false, false)
@@ -87,6 +78,17 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Marks a copy as a rehearsal. That of a member could serve only with the original's peers.
+pub fn rehearsal(data: &std::path::Path) -> Result<()> {
+    if serve::data::is_member(data) {
+        return Err(exit::with(
+            Status::Wrong,
+            "a cluster member's directory cannot be a rehearsal; use `highwater restore --rehearsal`",
+        ));
+    }
+    restore_marker::mark_rehearsal(&OsDisk::private_in(data), data).map_err(of)
 }
 
 fn of(error: RestoredError) -> anyhow::Error {

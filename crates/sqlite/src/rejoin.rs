@@ -119,9 +119,15 @@ fn read_earlier(disk: &dyn Disk, layout: &Layout) -> io::Result<Vec<Earlier>> {
     let mut bytes = vec![0; file.length()?.min(EARLIER_BYTES_MAX) as usize];
     file.read_exact_at(&mut bytes, 0)?;
     // Without a valid list, a rejoin is only refused more often.
-    let Some((body, digest)) = bytes.split_last_chunk() else { return Ok(Vec::new()) };
-    let body = body.strip_prefix(EARLIER_HEADER).filter(|_| Digest::of(body).0 == *digest);
-    Ok(body.and_then(|body| wire::decode(body).ok()).unwrap_or_default())
+    Ok(decode_earlier(&bytes).unwrap_or_default())
+}
+
+/// Public for fuzzing.
+#[doc(hidden)]
+#[must_use]
+pub fn decode_earlier(bytes: &[u8]) -> Option<Vec<(u64, Offset)>> {
+    let (body, digest) = bytes.split_last_chunk()?;
+    wire::decode(body.strip_prefix(EARLIER_HEADER).filter(|_| Digest::of(body).0 == *digest)?).ok()
 }
 
 fn write_earlier(disk: &dyn Disk, layout: &Layout, earlier: &[Earlier]) -> io::Result<()> {
@@ -223,4 +229,26 @@ fn begin_log(
         fingerprint: old.fingerprint,
         ..Meta::new(binding, Checkpoint { position: end, lsn, pages: shape.pages, checksum }, Offset(0))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_incarnations_match_their_golden_file() {
+        let disk = highwater_disk::SimDisk::new(1);
+        let layout = Layout::of(Path::new("/app.db"));
+        let earlier = vec![(1 << 52, Offset(300))];
+        disk.create_directory(&layout.folder).unwrap();
+        write_earlier(&disk, &layout, &earlier).unwrap();
+        let (_, written) = disk.files().into_iter().next().unwrap();
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/rejoined-v1.bin");
+        if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden.exists() {
+            std::fs::write(&golden, &written).unwrap();
+        }
+        assert_eq!(std::fs::read(golden).unwrap(), written);
+        assert_eq!(read_earlier(&disk, &layout).unwrap(), earlier);
+        assert!((0..written.len()).all(|length| decode_earlier(&written[..length]).is_none()));
+    }
 }

@@ -14,7 +14,7 @@ use anyhow::Result;
 use arguments::RestoreArguments;
 use highwater_disk::{Disk, OsDisk, SystemRandom};
 use highwater_node::ColdOptions;
-use highwater_node::backup::{self, Findings, Outcome, RestoreOptions};
+use highwater_node::backup::{self, Findings, Outcome, RestoreError, RestoreOptions};
 use highwater_node::offsite::Point;
 use serde_json::json;
 use source::{Source, failure, list_losses};
@@ -50,10 +50,11 @@ fn restore(source: &Source, data: &Path, arguments: &RestoreArguments) -> Result
         }
     }
     if let Some(url) = arguments.object_store.as_deref().filter(|url| !url.is_empty() && !arguments.rehearsal) {
-        let store =
-            object_store::open_for(url, Purpose { is_offsite: false, is_command: true }).map_err(exit::usage_error)?;
-        options.cold =
-            Some(ColdOptions { local_bytes_max: arguments.object_store_local_bytes, ..ColdOptions::new(store) });
+        let local_bytes_max = arguments.object_store_local_bytes;
+        match object_store::open_for(url, Purpose { is_offsite: false, is_command: true }) {
+            Ok(store) => options.cold = Some(ColdOptions { local_bytes_max, ..ColdOptions::new(store) }),
+            Err(error) => eprintln!("highwater: cannot use the object store: {error:#}; all files stay on the disk"),
+        }
     }
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(data));
     let mut progress = Progress::new("restoring");
@@ -64,7 +65,16 @@ fn restore(source: &Source, data: &Path, arguments: &RestoreArguments) -> Result
         }
         progress.set(bytes, total);
     };
-    backup::restore_from(source.reader(), &disk, data, &options, &mut SystemRandom, &mut report).map_err(failure)
+    let mut run = |options: &RestoreOptions| {
+        backup::restore_from(source.reader(), &disk, data, options, &mut SystemRandom, &mut report)
+    };
+    match run(&options) {
+        Err(error @ RestoreError::NoObjectStore(_)) => {
+            eprintln!("highwater: {error}; all files stay on the disk");
+            run(&RestoreOptions { cold: None, ..options }).map_err(failure)
+        }
+        restored => restored.map_err(failure),
+    }
 }
 
 /// `admitted` is what the backup itself says that it lacks.

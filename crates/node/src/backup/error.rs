@@ -62,6 +62,9 @@ pub enum RestoreError {
     /// The backup does not have the requested stream or queue.
     #[error("it is not in this backup")]
     NoItem,
+    /// The object store is down or belongs to another cluster, and nothing has been offloaded to it.
+    #[error("cannot use the object store: {0}")]
+    NoObjectStore(String),
     /// Files could not be offloaded.
     #[error("cannot offload to the object store: {0}. With --object-store '', all files stay on the disk")]
     ObjectStore(String),

@@ -203,9 +203,11 @@ fn begin_offloading(
     random: &mut dyn Random,
 ) -> Result<Offloading, RestoreError> {
     let tier = ClaimedTier::new(Arc::clone(&cold.store.0), contents.cluster_id.clone(), false);
-    tier.claim().map_err(|error| RestoreError::ObjectStore(error.to_string()))?;
+    let interrupted = GenerationFile::read(disk, data).ok().flatten();
+    let kind = if interrupted.is_some() { RestoreError::ObjectStore } else { RestoreError::NoObjectStore };
+    tier.claim().map_err(|error| kind(error.to_string()))?;
     let mut file = GenerationFile::draw(mark.nonce, true, random);
-    if let Ok(Some(interrupted)) = GenerationFile::read(disk, data) {
+    if let Some(interrupted) = interrupted {
         file.id = interrupted.id;
     }
     file.write(disk, data).map_err(failed(data))?;

@@ -1,6 +1,8 @@
 //! Opens the object store at a configured URL.
 
 mod guard;
+#[doc(hidden)]
+pub mod profile;
 #[cfg(feature = "s3")]
 mod s3;
 

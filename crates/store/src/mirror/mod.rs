@@ -261,7 +261,7 @@ impl Mirror {
     }
 
     fn copy_object(&mut self, key: u64, change: &Change, pass: &mut Pass<'_, '_>) -> io::Result<()> {
-        let old = self.objects.get(&key);
+        let old = self.objects.get(&key).filter(|_| !change.is_recreated);
         let unchanged = old.filter(|_| !change.has_state);
         let state_digest = unchanged.map_or_else(|| digest(&change.entry.state), |old| old.state_digest);
         let mut needed = plan::still_needed(old.map_or(&[], |old| &old.extents), change);

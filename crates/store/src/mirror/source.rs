@@ -34,12 +34,14 @@ pub(super) struct Change {
     /// The offset from which `entry` lists the extents. Without one, they are unchanged.
     pub from: Option<u64>,
     pub has_state: bool,
+    /// Whether its key was removed first. Only deltas show that, so no service may rely on it.
+    pub is_recreated: bool,
     pub entry: ObjectEntry,
 }
 
 impl Change {
     fn whole(entry: ObjectEntry) -> Self {
-        Self { start_offset: 0, from: Some(0), has_state: true, entry }
+        Self { start_offset: 0, from: Some(0), has_state: true, is_recreated: false, entry }
     }
 }
 
@@ -73,7 +75,8 @@ fn fold(objects: &mut BTreeMap<u64, Option<Change>>, record: Record) -> Result<(
     match record {
         Record::Object { key, state, start_offset, added } => {
             let change = objects.entry(key).or_insert_with(|| Some(Change::default()));
-            let change = change.get_or_insert_with(|| Change::whole(ObjectEntry::default()));
+            let change =
+                change.get_or_insert_with(|| Change { is_recreated: true, ..Change::whole(ObjectEntry::default()) });
             change.start_offset = change.start_offset.max(start_offset);
             change.from = change.from.into_iter().chain(added.first().map(|first| first.start)).min();
             change.has_state |= state.is_some();

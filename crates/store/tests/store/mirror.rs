@@ -133,3 +133,15 @@ fn another_replica_adds_only_what_was_corrupt_in_the_first() {
     assert_eq!((copy.follow(&mut first, u64::MAX).unwrap(), copy.mirror.lost_bytes()), (0, 0));
     copy.open(&second);
 }
+
+#[test]
+fn a_key_that_is_removed_and_used_again_keeps_no_old_bytes() {
+    let mut replica = World::new(&disk(1), small());
+    let mut copy = Copy::new();
+    for _ in 0..2 {
+        replica.remove(1);
+        replica.append(1, 100);
+        copy.follow(&mut replica, u64::MAX).unwrap();
+        copy.open(&replica);
+    }
+}

@@ -60,6 +60,11 @@ fn a_rehearsal_with_the_settings_of_production_changes_nothing_outside() {
         text(&witness),
     ];
     server.options.extend(more.map(str::to_owned));
+    server.options.push("--rehearsal".to_owned());
+    server.restart();
+    assert!(has_problem(&server, "rehearsal"));
+    server.terminate();
+    server.options.pop();
     bucket.replace(&mut server, &["--rehearsal"]);
     server.kill();
     server.restart();
@@ -190,11 +195,14 @@ fn a_restore_offloads_and_a_new_server_is_refused_before_it_writes() {
     write_large(&base(&server), 17 << 20);
     server.terminate();
     let [cold, new] = ["cold", "new"].map(|name| folder.path().join(name));
-    fs::create_dir(&cold).unwrap();
     let flags =
         [&*format!("--object-store=file://{}", cold.display()), "--object-store-local-bytes=0"].map(str::to_owned);
-    fs::remove_dir_all(&server.data).unwrap();
-    bucket.run(&["restore", "--data", text(&server.data)], &[&flags[0], &flags[1]]).ok();
+    for is_down in [true, false] {
+        fs::remove_dir_all(&server.data).unwrap();
+        let restored = bucket.run(&["restore", "--data", text(&server.data)], &[&flags[0], &flags[1]]);
+        assert_eq!((restored.status, restored.stderr.contains("stay on the disk")), (0, is_down));
+        fs::create_dir_all(&cold).unwrap();
+    }
     assert!(files(&server.data.join("store")).pop().unwrap().0 < 2 << 20);
     server.options = flags.to_vec();
     server.restart();
@@ -238,4 +246,49 @@ fn a_restart_neither_reads_nor_uploads_old_data() {
     append_and_wait(&url, "one");
     assert!(status(&url)["offsite"]["uploaded_bytes"].as_u64().unwrap() < 256 << 10);
     bucket.run(&["backup", "verify"], &[]).ok();
+}
+
+/// The bucket keeps whatever it has for a key and an offset, so no service may use those twice.
+#[test]
+fn a_restore_equals_the_server_after_its_objects_were_replaced() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let url = base(&server);
+    let run = |words: &[&str]| highwater([words, &["--url", &url]].concat());
+    let account = create(&server, &[]);
+    run(&["spool", "create", "other", "--replicas", "1", "--sync", "0"]).ok();
+    let contents = |server: &Server| {
+        (notes(server), account.note(server, "note"), run(&["queue", "browse", "jobs", "--json"]).json())
+    };
+    let mut expected = None;
+    for letter in ["a", "b", "c"] {
+        if expected.is_some() {
+            server.restart();
+            run(&["stream", "delete", "notes/one"]).ok();
+            run(&["queue", if letter == "b" { "purge" } else { "delete" }, "jobs"]).ok();
+        }
+        append(&url, letter);
+        run(&["queue", "create", "jobs"]).ok();
+        for spool in ["other", "default"] {
+            run(&["queue", "send", "jobs", letter]).ok();
+            run(&["queue", "move", "jobs", spool]).ok();
+            wait_for("the move", || (run(&["queue", "show", "jobs", "--json"]).json()["spool"] == spool).then_some(()));
+        }
+        let mut length = 300_000;
+        wait_for("a compaction", || {
+            length += 1;
+            account.write(&server, "note", &letter.repeat(length));
+            let metrics = crate::cluster::get(&format!("{url}/metrics"));
+            metrics
+                .lines()
+                .find(|line| line.starts_with("highwater_pds_compactions") && !line.ends_with(" 0"))
+                .map(drop)
+        });
+        expected = Some(contents(&server));
+        server.terminate();
+    }
+    bucket.run(&["backup", "verify"], &[]).ok();
+    bucket.replace(&mut server, &[]);
+    assert!(Some(contents(&server)) == expected);
 }

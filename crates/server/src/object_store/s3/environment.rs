@@ -59,7 +59,8 @@ impl Environment {
         Ok(())
     }
 
-    pub fn builder(&self) -> Result<AmazonS3Builder> {
+    /// `warn` gets what is wrong with a file that the client can do without.
+    pub fn builder(&self, warn: &mut dyn FnMut(String)) -> Result<AmazonS3Builder> {
         // Objects are deleted one at a time anyway, and some providers have no bulk delete.
         let mut builder = AmazonS3Builder::new().with_config(Key::DisableBulkDelete, "true");
         for (name, value) in self.0.iter().filter(|(name, _)| name.starts_with("AWS_")) {
@@ -68,8 +69,11 @@ impl Environment {
                 builder = builder.with_config(key, value);
             }
         }
-        let connector = Connector::new(self.get("AWS_CA_BUNDLE")).context("AWS_CA_BUNDLE")?;
-        self.with_credentials(builder.with_http_connector(connector))
+        let connector = Connector::new(self.get("AWS_CA_BUNDLE")).or_else(|error| {
+            warn(format!("AWS_CA_BUNDLE is ignored: {error:#}"));
+            Connector::new(None)
+        })?;
+        self.with_credentials(builder.with_http_connector(connector), warn)
     }
 
     /// No error repeats the value, which may be a secret.
@@ -88,7 +92,7 @@ impl Environment {
     }
 
     /// In the order of the AWS tools: variables, web identity, the credentials file, the container, the instance.
-    fn with_credentials(&self, builder: AmazonS3Builder) -> Result<AmazonS3Builder> {
+    fn with_credentials(&self, builder: AmazonS3Builder, warn: &mut dyn FnMut(String)) -> Result<AmazonS3Builder> {
         let has = |name| self.get(name).is_some();
         match (has("AWS_ACCESS_KEY_ID"), has("AWS_SECRET_ACCESS_KEY")) {
             (true, true) => return Ok(builder),
@@ -102,7 +106,9 @@ impl Environment {
         if let Some(path) = self.get(CREDENTIALS_FILE).map(PathBuf::from).or_else(in_home) {
             match CredentialsFile::open(path, self.get("AWS_PROFILE").unwrap_or("default")) {
                 Ok(file) => return Ok(builder.with_credentials(Arc::new(file))),
-                Err(error) if has(CREDENTIALS_FILE) => return Err(error),
+                Err(error) if has(CREDENTIALS_FILE) || has("AWS_PROFILE") => {
+                    warn(format!("{error:#}; looking for other credentials"))
+                }
                 Err(_) => {}
             }
         }
@@ -148,13 +154,21 @@ mod tests {
             "AWS_ACCESS_KEY_ID=a\nb",
             "AWS_SESSION_TOKEN=a\nb",
             "AWS_SECRET_ACCESS_KEY=",
-            "AWS_CA_BUNDLE=/dev/null",
             "AWS_EC2_METADATA_DISABLED=true,AWS_ACCESS_KEY_ID=,AWS_SECRET_ACCESS_KEY=",
         ] {
-            let error =
-                environment(&format!("AWS_ACCESS_KEY_ID=a,AWS_SECRET_ACCESS_KEY=b,{mistake}")).builder().unwrap_err();
+            let error = environment(&format!("AWS_ACCESS_KEY_ID=a,AWS_SECRET_ACCESS_KEY=b,{mistake}"))
+                .builder(&mut drop)
+                .unwrap_err();
             assert!(format!("{error:#}").contains(mistake.split('=').next().unwrap()), "{mistake}: {error:#}");
         }
+    }
+
+    #[test]
+    fn unusable_files_are_only_warnings() {
+        let mut warnings = Vec::new();
+        let files = environment("AWS_CA_BUNDLE=/dev/null,AWS_SHARED_CREDENTIALS_FILE=/dev/null");
+        assert!(files.builder(&mut |warning| warnings.push(warning)).is_ok());
+        assert_eq!(warnings.len(), 2);
     }
 
     #[test]

@@ -75,7 +75,14 @@ pub fn open(url: &str, is_offsite: bool, is_command: bool) -> Result<Arc<dyn Col
     let environment =
         Environment::new(if is_offsite { "HIGHWATER_OFFSITE_" } else { "HIGHWATER_OBJECT_STORE_" }, variables);
     environment.check_bucket(name)?;
-    let built = environment.builder()?.with_bucket_name(name).with_retry(retry).build();
+    let mut warn = |text| {
+        if is_command {
+            eprintln!("highwater: {text}");
+        } else {
+            tracing::warn!(event = "bucket_setting_ignored", "{text}");
+        }
+    };
+    let built = environment.builder(&mut warn)?.with_bucket_name(name).with_retry(retry).build();
     // Before the runtime exists, because dropping one panics in an async task.
     let bucket = built.context("cannot configure the S3 client")?;
     let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();

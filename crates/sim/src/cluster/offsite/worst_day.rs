@@ -182,6 +182,6 @@ impl Intact {
                 same(path, read_stream(&mut server, path)? == Content::Unreadable)?;
             }
         }
-        same("the queue", is_named("q") || is_named("control") || shop::jobs(&mut server)? == self.jobs)
+        same("the queue", ["q", "s1", "control"].into_iter().any(is_named) || shop::jobs(&mut server)? == self.jobs)
     }
 }

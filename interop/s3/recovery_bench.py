@@ -75,9 +75,14 @@ class Cluster:
         return run(self.program, "lab", f"--dir={self.folder}", *map(str, words))
 
     def wait_until_healthy(self) -> None:
-        wait_for("the nodes", lambda: [each["ready"] for each in json.loads(self.lab("status", "--json"))["nodes"]] == [True] * 3)
+        wait_for(
+            "the nodes",
+            lambda: [each["ready"] for each in json.loads(self.lab("status", "--json"))["nodes"]] == [True] * 3,
+        )
         self.urls = [each["url"].rstrip("/") for each in json.loads(self.lab("status", "--json"))["nodes"]]
-        wait_for("the cluster", lambda: run(self.program, "cluster", "status", "--wait=60", f"--url={self.urls[0]}"), 600)
+        wait_for(
+            "the cluster", lambda: run(self.program, "cluster", "status", "--wait=60", f"--url={self.urls[0]}"), 600
+        )
 
     def points(self) -> list[tuple[float, float]]:
         """When each complete point was checkpointed, and when it was in the bucket."""
@@ -115,7 +120,9 @@ class Cluster:
             self.wait_until_healthy()
         time.sleep(15)
         report("Loss window across a rolling restart, s", self.loss_window(began), "25")
-        report("Uploaded meanwhile, new writes included, % of the data", 100 * self.offsite.moved("PUT", began) / size, "5")
+        report(
+            "Uploaded meanwhile, new writes included, % of the data", 100 * self.offsite.moved("PUT", began) / size, "5"
+        )
 
     def measure_restart(self) -> None:
         for node in (1, 2, 3):
@@ -125,7 +132,11 @@ class Cluster:
             list(pool.map(lambda node: self.lab("start", node), (1, 2, 3)))
         until = self.point_after(began)
         report("Offloaded by each node, MB", sum(self.cold.sizes.values()) / 3e6)
-        report("Downloaded of that before the first point after a restart, MB", self.cold.moved("GET", began, until) / 1e6, "0")
+        report(
+            "Downloaded of that before the first point after a restart, MB",
+            self.cold.moved("GET", began, until) / 1e6,
+            "0",
+        )
         report("Manifests and indexes downloaded by then, MB", self.offsite.moved("GET", began, until) / 1e6)
 
 
@@ -153,10 +164,14 @@ def measure(built: Path, folder: Path, size: int, bytes_per_second: float) -> No
             cluster.lab("down")
     began = time.time()
     server.restore()
-    report("Restore rate: bytes of streams, as a share of the link", size / (time.time() - began) / bytes_per_second, "0.8")
+    report(
+        "Restore rate: bytes of streams, as a share of the link", size / (time.time() - began) / bytes_per_second, "0.8"
+    )
     with server.running():
         for number, digest in enumerate(digests):
-            restored = subprocess.check_output([server.program, "stream", "read", f"{server.url}/v1/stream/bench/{number}"])
+            restored = subprocess.check_output(
+                [server.program, "stream", "read", f"{server.url}/v1/stream/bench/{number}"]
+            )
             if hashlib.sha256(restored[: size // STREAMS]).digest() != digest:
                 sys.exit(f"the restored stream {number} differs")
 

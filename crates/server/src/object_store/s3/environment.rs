@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     fn environment(text: &str) -> Environment {
-        let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
+        let pairs = BTreeMap::from_iter(text.split(',').filter_map(|pair| pair.split_once('='))).into_iter();
         Environment::new("OWN_", pairs.map(|(name, value)| (name.to_owned(), value.to_owned())))
     }
 

@@ -265,8 +265,8 @@ fn a_restore_equals_the_server_after_its_objects_were_replaced() {
     for letter in ["a", "b", "c"] {
         if expected.is_some() {
             server.restart();
-            run(&["stream", "delete", "notes/one"]).ok();
-            run(&["queue", if letter == "b" { "purge" } else { "delete" }, "jobs"]).ok();
+            run(&["stream", "delete", "notes/one", "--yes"]).ok();
+            run(&["queue", if letter == "b" { "purge" } else { "delete" }, "jobs", "--yes"]).ok();
         }
         append(&url, letter);
         run(&["queue", "create", "jobs"]).ok();

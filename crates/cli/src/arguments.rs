@@ -35,7 +35,13 @@ pub struct Arguments {
 #[derive(Debug, Subcommand)]
 pub enum Tool {
     /// Run the server
-    Serve(ServeArguments),
+    Serve {
+        /// Mark the data directory, a copy of another, as a rehearsal: from now on its server calls nothing outside
+        #[arg(long)]
+        rehearsal: bool,
+        #[command(flatten)]
+        settings: ServeArguments,
+    },
     /// Check the server settings without starting it
     ///
     /// A port or data directory in use is only a warning, so you can run this beside a live server. Stored data is not
@@ -97,24 +103,10 @@ pub enum Tool {
     /// Back up a running or stopped server, or verify a backup
     #[command(args_conflicts_with_subcommands = true)]
     Backup(BackupArguments),
-    /// Restore a backup into an empty data directory
+    /// Restore a backup into an empty data directory, or one database, stream or queue from it
     ///
     /// At the next start every stream gets a new incarnation ID, so clients can detect lost writes.
-    Restore {
-        /// Backup directory, or the s3:// or file:// URL of an off-site backup
-        backup: PathBuf,
-        /// Data directory; must be empty or absent, or hold an interrupted off-site restore
-        #[arg(long)]
-        data: PathBuf,
-        #[command(flatten)]
-        point: PointArguments,
-        /// Accept a backup that omits corrupt groups and exit with status 6. Their streams stay unavailable
-        #[arg(long)]
-        except_damaged: bool,
-        /// Print the result as JSON
-        #[arg(long)]
-        json: bool,
-    },
+    Restore(Box<crate::restore::arguments::RestoreArguments>),
     /// Mark a data directory as restored from a snapshot or file copy
     ///
     /// Run this once after each restore, before starting the server. Every stream gets a new incarnation ID, so clients

@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     }
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match arguments.tool {
-        Tool::Serve(arguments) => run_server(&arguments),
+        Tool::Serve { settings, rehearsal } => run_server(&settings, rehearsal),
         Tool::Health { url, wait, json } => health::run(&url, wait, json),
         Tool::Status { server, target } => status::run(server.as_deref(), target),
         Tool::Extension(command) => install::extension(&command),
@@ -70,9 +70,7 @@ fn main() -> ExitCode {
         Tool::Clock(command) => clock::run(command),
         Tool::Lab(arguments) => lab::run(arguments),
         Tool::Backup(arguments) => backup::run(arguments, &server.unwrap_or_default()),
-        Tool::Restore { backup, data, point, except_damaged, json } => {
-            restore::run(&backup, &data, &point, except_damaged, json)
-        }
+        Tool::Restore(arguments) => restore::run(&arguments),
         Tool::Key(command) => command.run(manage::key),
         Tool::Account(command) => command.run(manage::account),
         Tool::Plan(command) => command.run(manage::plan),
@@ -85,13 +83,16 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_server(arguments: &ServeArguments) -> anyhow::Result<()> {
+fn run_server(arguments: &ServeArguments, is_rehearsal: bool) -> anyhow::Result<()> {
     highwater_allocator::disable_huge_pages();
     highwater_allocator::share_large_blocks();
     let settings = arguments.settings()?;
     if arguments.print_config {
         print!("{}", settings.print());
         return Ok(());
+    }
+    if is_rehearsal {
+        mark_restored::rehearsal(&settings.data())?;
     }
     serve::run(&settings)
 }

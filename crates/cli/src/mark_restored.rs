@@ -80,6 +80,17 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
     Ok(())
 }
 
+/// Marks a copy as a rehearsal. That of a member could serve only with the original's peers.
+pub fn rehearsal(data: &std::path::Path) -> Result<()> {
+    if serve::data::is_member(data) {
+        return Err(exit::with(
+            Status::Wrong,
+            "a cluster member's directory cannot be a rehearsal; use `highwater restore --rehearsal`",
+        ));
+    }
+    restore_marker::mark_rehearsal(&OsDisk::private_in(data), data).map_err(of)
+}
+
 fn of(error: RestoredError) -> anyhow::Error {
     let status = match &error {
         RestoredError::NoDataDirectory(_) => Status::NotFound,

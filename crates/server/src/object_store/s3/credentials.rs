@@ -1,0 +1,48 @@
+//! The standard credentials file. It is read for each request, so that keys can be rotated without a restart.
+
+use crate::object_store::profile::{Keys, parse};
+use anyhow::{Context as _, Result};
+use object_store::CredentialProvider;
+use object_store::aws::AwsCredential;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+
+#[derive(Debug)]
+pub(super) struct CredentialsFile {
+    path: PathBuf,
+    profile: String,
+    /// Used while the file is being replaced.
+    last: Mutex<Arc<AwsCredential>>,
+}
+
+fn read(path: &Path, profile: &str) -> Result<Arc<AwsCredential>> {
+    let text = std::fs::read_to_string(path)
+        .with_context(|| format!("cannot read the credentials file {}", path.display()))?;
+    let lacks = || format!("{} lacks aws_access_key_id or aws_secret_access_key under [{profile}]", path.display());
+    let Keys { key_id, secret_key, token } = parse(&text, profile).with_context(lacks)?;
+    Ok(Arc::new(AwsCredential { key_id, secret_key, token }))
+}
+
+impl CredentialsFile {
+    pub fn open(path: PathBuf, profile: &str) -> Result<Self> {
+        Ok(Self { last: read(&path, profile)?.into(), path, profile: profile.to_owned() })
+    }
+}
+
+impl CredentialProvider for CredentialsFile {
+    type Credential = AwsCredential;
+
+    fn get_credential<'a: 'b, 'b>(
+        &'a self,
+    ) -> Pin<Box<dyn Future<Output = object_store::Result<Arc<AwsCredential>>> + Send + 'b>>
+    where
+        Self: 'b,
+    {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Ok(current) = read(&self.path, &self.profile) {
+            *last = current;
+        }
+        Box::pin(std::future::ready(Ok(Arc::clone(&last))))
+    }
+}

@@ -19,6 +19,8 @@ pub struct Database {
     pub deleted: bool,
     /// Why there are no contents.
     pub error: Option<String>,
+    #[serde(default)]
+    pub copies: Vec<crate::copies::CopyStatus>,
     #[serde(flatten)]
     pub contents: Option<Contents>,
 }

@@ -20,6 +20,7 @@
 pub mod access;
 pub mod admin;
 pub mod code;
+pub mod copies;
 pub mod databases;
 pub mod messages;
 pub mod pds;

@@ -1,7 +1,9 @@
 //! JSON management requests for keys, accounts and plans.
 
+use crate::classify::{self, Answer};
 use crate::exchange::{Client, Request, Unanswered};
 use bytes::Bytes;
+use highwater_api::copies::{Exchange, Update};
 use ureq::http::Method;
 
 /// The response size limit, enough to list the maximum number of keys.
@@ -32,6 +34,26 @@ pub struct Managed {
 }
 
 impl Client {
+    /// Reports the state of database copies to `server`, and returns what has changed for them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exchange_copies(&self, server: &str, exchange: &Exchange) -> Answer<Update> {
+        let body = serde_json::to_vec(exchange).expect("it has no maps");
+        let request = Request {
+            method: Method::POST,
+            url: format!("{server}/v1/databases/copies"),
+            headers: vec![("content-type", "application/json".to_owned())],
+            body: Some(&body),
+            answer_bytes_max: RESPONSE_BYTES_MAX,
+        };
+        match self.attempt(&request).1 {
+            Ok(reply) => {
+                classify::read(reply.status, &reply.headers, &reply.body, |_| serde_json::from_slice(&reply.body).ok())
+            }
+            Err(failure) => Answer::failed(failure),
+        }
+    }
+
     /// Sends a GET to any server, with extra headers and a response size limit.
     /// # Errors
     /// Why there is no complete response.

@@ -86,6 +86,9 @@ impl<S: Service> Server<S> {
             let service = context.service.clone();
             watching.spawn(watch(tls.clone(), move || service.wall(), acceptor.clone()));
         }
+        if let Some((databases, node)) = databases.as_ref().zip(context.of_node()) {
+            databases.serve_peers(&node.service);
+        }
         let mut app = App::new(context, certificates, mounted, webhooks);
         app.databases = databases;
         app.streams.spawn(&mut watching);

@@ -74,7 +74,7 @@ impl Node {
             health: Mutex::default(),
             dismissal: Default::default(),
             service_facts: Mutex::default(),
-            takeovers: Mutex::default(),
+            database_peer: Mutex::default(),
             problem_history: Mutex::default(),
             opened_ms: clock.monotonic(),
             clock,

@@ -8,12 +8,37 @@ use crate::command::Operation;
 use crate::outcome::StreamRejection;
 use crate::state::Stream;
 use highwater_base::planted::{Bug, active};
+use highwater_base::{Incarnation, Offset};
 
 /// The content type of a database's stream.
 pub const DATABASE_CONTENT_TYPE: &str = "application/vnd.ursula.sqlite-vfs.v2";
 
 /// The producer ID with which every owner of a database appends.
 pub const DATABASE_PRODUCER_ID: &str = "sqlite-ursula-vfs/2";
+
+/// The end of a database's stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DatabaseHead {
+    /// The stream's incarnation ID.
+    pub incarnation: Incarnation,
+    /// Its end.
+    pub next: Offset,
+    /// The epoch of its owner; 0 if it has none.
+    pub epoch: u64,
+}
+
+/// If the operation claims a database: the epoch, and the ID of the sender's commit log, with which a claim ends.
+#[must_use]
+pub fn claim(operation: &Operation) -> Option<(u64, [u8; 16])> {
+    match operation {
+        Operation::AsOwner { operation, .. } => claim(operation),
+        Operation::Append(append) => {
+            let key = append.producer.as_ref().filter(|key| key.seq == 0 && key.id == DATABASE_PRODUCER_ID)?;
+            Some((key.epoch, *append.body.last_chunk()?))
+        }
+        _ => None,
+    }
+}
 
 impl Stream {
     pub fn is_database(&self) -> bool {

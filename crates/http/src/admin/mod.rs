@@ -2,6 +2,7 @@
 
 mod backup;
 pub(crate) mod cluster;
+mod databases;
 mod history;
 pub(crate) mod manage;
 mod offsite;

@@ -130,7 +130,10 @@ async fn list_problems<S: Service>(app: &Admin<S>, status: &Status, services: &V
 async fn update_service_facts(node: &Handle, services: &Value) {
     let mut facts = service_facts(services);
     facts.overdue_queues = timeout(STATUS_WAIT, super::queues::overdue(node)).await.unwrap_or_default();
-    facts.contested_databases = node.contested_databases();
+    let databases = timeout(STATUS_WAIT, node.database_facts()).await.unwrap_or_default();
+    facts.contested_databases = databases.contested;
+    facts.databases_without_writer =
+        timeout(STATUS_WAIT, super::databases::with_work(node, databases.unattended)).await.unwrap_or_default();
     node.set_service_facts(facts);
 }
 

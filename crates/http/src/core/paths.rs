@@ -13,7 +13,7 @@ pub(crate) fn below_streams(path: &str) -> Option<&str> {
 
 /// Whether a path is the endpoint for listing and branching databases.
 pub(crate) fn is_databases(path: &str) -> bool {
-    matches!(path, "/v1/databases" | "/v1/databases/commits" | "/v1/databases/writers")
+    matches!(path, "/v1/databases" | "/v1/databases/commits" | "/v1/databases/writers" | "/v1/databases/copies")
 }
 
 /// Whether the PDS serves a path: XRPC, OAuth, their metadata and the account page.

@@ -83,14 +83,8 @@ pub(crate) async fn append<S: Service>(
         close: requested.close,
         body,
     };
-    let claim = owner::claim(&append).map(|claim| (path.clone(), claim));
     let operation = owner::append(app, append, requested.owner_epoch);
     let answer = app.service.write(path, operation, whole.admission).await?;
-    if let (Some((path, (epoch, lineage))), Ok(_)) = (claim, &answer.result)
-        && let Some(node) = app.of_node()
-    {
-        node.service.record_claim(path, epoch, lineage);
-    }
     if let (Err(StreamRejection::InvalidJson), Some(fault)) = (&answer.result, fault) {
         return Err(Error::new(Code::InvalidJson, fault.to_string()));
     }

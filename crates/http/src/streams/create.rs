@@ -4,6 +4,7 @@ use crate::auth::Authority;
 use crate::context::Context;
 use crate::error::{Code, Error};
 use crate::service::Service;
+use crate::streams::expired_branch;
 use crate::streams::expiry;
 use crate::streams::fields;
 use crate::streams::fork;
@@ -19,6 +20,7 @@ use highwater_node::Handle;
 use highwater_node::api::json::is_json;
 use highwater_node::api::usage::LimitReservation;
 use highwater_stream::fork::Request;
+use highwater_stream::owner::DATABASE_CONTENT_TYPE;
 use highwater_stream::{Create, Operation};
 
 /// The default content type of a stream.
@@ -51,6 +53,9 @@ pub(crate) async fn create<S: Service>(
             .await;
     }
     let content_type = content_type.unwrap_or_else(|| CONTENT_TYPE_DEFAULT.to_owned());
+    if let Some(node) = app.of_node().filter(|_| content_type == DATABASE_CONTENT_TYPE) {
+        expired_branch::check(&node.service, &path).await?;
+    }
     let whole = app.read_body(body, head).await?;
     let body = if is_json(&content_type) { messages(whole.bytes).await? } else { whole.bytes };
     let operation = Operation::Create(Create {

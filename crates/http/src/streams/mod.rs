@@ -11,6 +11,7 @@ mod cursor;
 pub(crate) mod databases;
 mod delete;
 mod dispatch;
+mod expired_branch;
 mod expiry;
 mod fanout;
 mod fields;

@@ -30,12 +30,6 @@ pub(crate) fn append<S: Service>(app: &super::state::Streams<S>, append: Append,
     if is_owners { operation.under(epoch) } else { operation.for_owner(None) }
 }
 
-/// If the append claims a database: the epoch, and the ID of the sender's commit log, with which a claim ends.
-pub(crate) fn claim(append: &Append) -> Option<(u64, [u8; 16])> {
-    let key = append.producer.as_ref().filter(|key| key.seq == 0 && key.id == DATABASE_PRODUCER_ID)?;
-    Some((key.epoch, *append.body.last_chunk()?))
-}
-
 fn checks_owners(node: Option<&Context<Handle>>) -> bool {
     node.is_some_and(|node| node.service.checks_owners())
 }

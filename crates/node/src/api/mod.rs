@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub mod config;
+pub mod databases;
 mod health;
 pub mod json;
 mod offload;

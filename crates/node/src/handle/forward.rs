@@ -97,6 +97,10 @@ pub(crate) enum Request {
     Position(u32),
     /// Since version 7: the node's off-site status, if it has the setting.
     OffsiteStatus,
+    /// Since version 8: the reports of database copies in one group.
+    Copies(u32, highwater_api::copies::Exchange),
+    /// Since version 8: a query about a database, for the front end on the leader of its stream.
+    Database(String, Chunk),
 }
 
 impl Encode for Request {

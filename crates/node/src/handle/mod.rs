@@ -2,6 +2,7 @@
 
 mod chunks;
 pub mod cluster;
+mod databases;
 pub(crate) mod fork;
 pub(crate) mod forward;
 mod inherited;

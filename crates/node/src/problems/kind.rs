@@ -94,6 +94,7 @@ kinds! {
     MESSAGES_OVERDUE = Kind::new("messages_overdue", Warning, "highwater queue list").reported();
     SUBSCRIPTION_FAILING = Kind::new("subscription_failing", Warning, "highwater subscription list");
     DATABASE_CONTESTED = Kind::new("database_contested", Warning, "highwater db status FILE").reported();
+    DATABASE_WITHOUT_WRITER = Kind::new("database_without_writer", Warning, "highwater db list").reported();
     PDS_UNANNOUNCED = Kind::new("pds_unannounced", Warning, "highwater pds announce").reported();
     PDS_IDENTITY = Kind::new("pds_identity", Warning, PDS_STATUS).reported();
 

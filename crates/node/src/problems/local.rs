@@ -78,6 +78,8 @@ pub struct ServiceFacts {
     pub overdue_queues: Vec<OverdueQueue>,
     /// The paths of the databases whose owner keeps changing.
     pub contested_databases: Vec<String>,
+    /// The paths of the databases that have work and no live writer.
+    pub databases_without_writer: Vec<String>,
     /// The PDS.
     pub pds: PdsFacts,
 }
@@ -295,6 +297,10 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
     for path in &services.contested_databases {
         let message = format!("machines keep taking the database {path} from each other. Send all writes to one");
         list.add(&kind::DATABASE_CONTESTED, format!("database {path}"), message);
+    }
+    for path in &services.databases_without_writer {
+        let message = format!("the database {path} has waiting jobs or commits, and no live writer");
+        list.add(&kind::DATABASE_WITHOUT_WRITER, format!("database {path}"), message);
     }
     let pds = &services.pds;
     if let Some(why) = pds.unavailable.as_ref().filter(|_| has_majority) {

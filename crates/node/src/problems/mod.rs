@@ -9,13 +9,11 @@ mod list;
 mod local;
 mod loss;
 mod offsite;
-mod takeovers;
 
 pub use cluster::{logs, members, spool_name};
 pub(crate) use history::{ProblemChange, ProblemHistory};
 pub use local::{NodeFacts, ObjectStoreFacts, OverdueQueue, PdsFacts, ServiceFacts, SubscriptionFault, skew};
 pub use loss::losses;
-pub(crate) use takeovers::Takeovers;
 
 use crate::api::Problem;
 use crate::api::cluster::{ClusterStatus, ZoneStatus};

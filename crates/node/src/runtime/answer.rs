@@ -35,6 +35,8 @@ pub enum Answer {
     Topology(Result<Result<u64, Rejection>, Unavailable>),
     /// To a request to the PDS.
     Pds(Result<Session, Unavailable>),
+    /// To the reports of database copies.
+    Copies(Result<highwater_api::copies::Update, Unavailable>),
 }
 
 /// A read whose bytes are located and not yet fetched.

@@ -7,6 +7,7 @@ use crate::api::queue::QueueLocated;
 use crate::api::route::group_of;
 use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuery};
 use crate::api::{ControlAnswer, ReadRequest, Unavailable, WriteAnswer};
+use highwater_api::copies::{Exchange, Update};
 use highwater_base::{GroupId, Incarnation, Millis};
 use highwater_cluster::{PartitionId, Rejection};
 use highwater_stream::{ProducerKey, StreamRejection};
@@ -94,6 +95,8 @@ requests! {
         ControlIndex {} -> Topology(Result<u64, Rejection>);
         /// Locates a byte range of the snapshot part that is stored as `object`, in the group of the stream at `path`.
         Locate { path: String, object: u64, range: Range<u64> } -> Located(ObjectLocated);
+        /// Records the state of database copies in one stream group, and responds with what has changed for them.
+        Copies { group: GroupId, exchange: Exchange } -> Copies(Update);
         /// A request for a queue in this spool.
         Queue { spool: u32, queue: String, request: highwater_queue::Request } -> Queue(QueueLocated);
         /// A request for the PDS.
@@ -151,6 +154,7 @@ impl Request {
             }
             Self::Query(query) => group_of(query.path(), groups).0,
             Self::Locate { path, .. } => group_of(path, groups).0,
+            Self::Copies { group, .. } => group.0,
             Self::Queue { spool, .. } => PartitionId::Spool(*spool).number(groups),
             Self::ControlIndex {} => PartitionId::Control.number(groups),
             Self::Pds { .. } => PartitionId::Pds.number(groups),
@@ -164,7 +168,7 @@ impl Request {
             Self::Write { .. } | Self::ChangeControl { .. } | Self::ChangeTopology { .. } => true,
             Self::Queue { request, .. } => request.is_write(),
             Self::Pds { request } => matches!(request, PdsRequest::Commit { .. }),
-            Self::Query(_) | Self::Locate { .. } | Self::ControlIndex {} => false,
+            Self::Query(_) | Self::Locate { .. } | Self::Copies { .. } | Self::ControlIndex {} => false,
             Self::ConfirmLeader { .. } | Self::Pin { .. } | Self::Export { .. } => false,
         }
     }

@@ -99,6 +99,7 @@ impl<T: Token> ShardCore<T> {
             }
             Request::Query(_) | Request::Locate { .. } | Request::ControlIndex {} | Request::Pds { .. } => rejection,
             Request::ConfirmLeader { .. } | Request::Pin { .. } | Request::Export { .. } => rejection,
+            Request::Copies { .. } => rejection,
             Request::Queue { request, .. } => {
                 let pressure = self.queue_pressure(request);
                 match self.slots.get(&number) {

@@ -33,7 +33,7 @@ use crate::api::{GroupStatus, Identity, NodeHealth, Status, Unavailable};
 use crate::formation::Declared;
 use crate::network::Network;
 use crate::offload::OffloadStatus;
-use crate::problems::{ProblemHistory, ServiceFacts, Takeovers};
+use crate::problems::{ProblemHistory, ServiceFacts};
 use crate::read_budget::ReadBudget;
 use crate::scrub::Faults;
 use crate::shard::{Input, Routes, ShardCore};
@@ -96,7 +96,8 @@ pub(crate) struct Shared {
     /// Set once a peer says that the cluster no longer accepts this node.
     pub dismissal: std::sync::OnceLock<crate::api::Dismissal>,
     pub service_facts: Mutex<ServiceFacts>,
-    pub takeovers: Mutex<Takeovers>,
+    /// Serves the database queries that other nodes forward.
+    pub database_peer: Mutex<Option<PeerHandler>>,
     pub problem_history: Mutex<ProblemHistory>,
     pub opened_ms: u64,
     pub random: Mutex<Box<dyn Random>>,

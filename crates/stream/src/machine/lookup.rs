@@ -4,6 +4,7 @@
 use super::Machine;
 use crate::fork::Phase;
 use crate::outcome::StreamRejection;
+use crate::owner::DatabaseHead;
 use crate::record::{Record, is_name};
 use crate::state::Stream;
 use crate::tail::{INTERNAL, Tail};
@@ -79,6 +80,14 @@ pub struct Holder<'a> {
 }
 
 impl Machine {
+    /// The database at `path`, if there is one.
+    #[must_use]
+    pub fn database(&self, path: &str, at: Millis) -> Option<DatabaseHead> {
+        let (_, stream) = self.find(path, at).filter(|(_, stream)| stream.is_database())?;
+        let incarnation = stream.identity(&self.group).incarnation;
+        Some(DatabaseHead { incarnation, next: stream.next, epoch: stream.owner_epoch().unwrap_or(0) })
+    }
+
     /// The relatives of the stream at `path`, also if it is kept only for its forks.
     /// # Errors
     /// `StreamNotFound`.

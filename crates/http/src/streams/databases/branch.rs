@@ -8,8 +8,10 @@ use crate::auth::{self, Authority};
 use crate::context::Context;
 use crate::error::{Code, Error};
 use crate::streams::create::reserve;
+use crate::streams::expired_branch;
 use crate::streams::path::{self, Target};
 use axum::body::Body;
+use axum::extract::Query;
 use axum::http::request::Parts;
 use highwater_api::databases::Branch;
 use highwater_base::{Incarnation, Millis};
@@ -89,7 +91,7 @@ pub(super) async fn branch(
         // The search for an earlier commit may take longer than a busy source keeps a snapshot, so it is not repeated.
         let start: BranchStart = match found.take() {
             Some((searched, start)) if searched == incarnation && point != BranchPoint::default() => start,
-            _ => match databases.parse(node, &opened, move |format, stored| format.branch_start(stored, point)).await {
+            _ => match databases.branch_start(node, &source, incarnation, point).await {
                 Err(error) if error.code() == Code::StreamGone => continue,
                 start => start?,
             },
@@ -110,11 +112,14 @@ pub(super) async fn branch(
             check_replaceable(node, &path, &source).await?;
             delete(node, &path, incarnation).await?;
         }
+        // A fork without an expiry of its own takes its source's.
+        let expires_at_ms = expires_at_ms(expiry.or(opened.head.expiry));
+        if let Some(at) = expires_at_ms {
+            expired_branch::mark(node, &path, Millis(at)).await?;
+        }
         match node.fork_with(path.clone(), fork, Some(snapshot), start.body.clone(), admission).await?.result {
             Ok(Outcome::Created(_)) => {
                 let time_ms = start.time.map(|time| time.0);
-                // A fork without an expiry of its own takes its source's.
-                let expires_at_ms = expires_at_ms(expiry.or(opened.head.expiry));
                 return Ok(Branch { path, source, commit, time_ms, expires_at_ms, replaced });
             }
             Ok(_) | Err(StreamRejection::AlreadyExists) => return Err(exists(&path)),
@@ -128,6 +133,21 @@ pub(super) async fn branch(
         found = Some((incarnation, start));
     }
     Err(StreamRejection::from(ForkError::Aborted).into())
+}
+
+/// `DELETE /v1/databases?expired=PATH`: allows a new database where a branch has expired.
+pub(super) async fn free_expired(node: &Handle, head: &Parts) -> Result<String, Error> {
+    #[derive(Deserialize)]
+    struct Target {
+        expired: String,
+    }
+    let Query(Target { expired: path }) =
+        Query::try_from_uri(&head.uri).map_err(|_| Error::method_not_allowed("GET, HEAD, POST"))?;
+    Authority::of(head)?.permit(&[Scope::Delete], &path)?;
+    if node.head(&path).await?.is_ok() || !expired_branch::unmark(node, &path).await? {
+        return Err(Error::new(Code::StreamNotFound, format!("no branch has expired at {path}")));
+    }
+    Ok(path)
 }
 
 /// Only a branch of the same source is replaced, so that swapped or mistyped paths cannot delete another database.

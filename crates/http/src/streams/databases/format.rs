@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use highwater_base::{Millis, Offset};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::fmt::Debug;
 use std::io;
 
@@ -22,7 +22,7 @@ pub struct StoredDatabase<'a> {
 }
 
 /// The last commit of a branch. With neither field, it is the source's last.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BranchPoint {
     /// This commit.
     pub commit: Option<u64>,
@@ -44,7 +44,7 @@ pub struct BranchStart {
 }
 
 /// One commit in a database's history.
-#[derive(Debug, Clone, Copy, Serialize)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Commit {
     /// Its number.
     pub commit: u64,
@@ -57,7 +57,7 @@ pub struct Commit {
 }
 
 /// A copy of a database that has owned its stream.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Writer {
     /// The epoch of its latest claim.
     pub epoch: u64,

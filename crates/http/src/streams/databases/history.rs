@@ -1,7 +1,8 @@
 //! `GET /v1/databases/commits` and `/v1/databases/writers`: the history of one database.
 
 use super::format::{BranchPoint, Commit, Writer};
-use super::reader::{Databases, Opened};
+use super::query::DatabaseQuery;
+use super::reader::Databases;
 use crate::auth::Authority;
 use crate::error::{Code, Error};
 use crate::names;
@@ -60,10 +61,10 @@ pub(super) async fn commits(node: &Handle, databases: &Databases, head: &Parts) 
     if !(1..=COMMITS_MAX).contains(&limit) {
         return Err(invalid());
     }
-    let opened = open(node, head, &query.path).await?;
+    authorize(head, &query.path)?;
     let until = BranchPoint { commit: query.cursor.map(NonZeroU64::get), time: query.time_ms.map(Millis) };
-    let mut commits =
-        databases.parse(node, &opened, move |format, stored| format.commits(stored, until, limit + 1)).await?;
+    let mut commits: Vec<Commit> =
+        databases.query(node, &query.path, DatabaseQuery::Commits { until, limit: limit + 1 }).await?;
     let cursor = commits.get(limit).map(|next| next.commit.to_string());
     commits.truncate(limit);
     Ok(respond(CommitPage { commits, cursor }))
@@ -72,10 +73,10 @@ pub(super) async fn commits(node: &Handle, databases: &Databases, head: &Parts) 
 pub(super) async fn writers(node: &Handle, databases: &Databases, head: &Parts) -> Result<Response, Error> {
     let Query(WritersQuery { path }) =
         Query::try_from_uri(&head.uri).map_err(|_| Error::new(Code::InvalidRequest, "the only parameter is path"))?;
-    let opened = open(node, head, &path).await?;
+    authorize(head, &path)?;
     let is_branch = node.family(&path).await??.source.is_some();
     let branch_paths = if is_branch { url_paths(&path) } else { Vec::new() };
-    let writers = databases.parse(node, &opened, move |format, stored| format.writers(stored, &branch_paths)).await?;
+    let writers = databases.query(node, &path, DatabaseQuery::Writers { branch_paths }).await?;
     Ok(respond(Writers { writers, group: node.group(&path) }))
 }
 
@@ -85,12 +86,12 @@ fn url_paths(path: &str) -> Vec<String> {
     vec![format!("/v1/stream/{}", path::encode(path)), format!("/v1/stream/{}", utf8_percent_encode(path, REQUIRED))]
 }
 
-async fn open(node: &Handle, head: &Parts, path: &str) -> Result<Opened, Error> {
+fn authorize(head: &Parts, path: &str) -> Result<(), Error> {
     Authority::of(head)?.permit(&[Scope::Read], path)?;
     if !matches!(head.method, Method::GET | Method::HEAD) {
         return Err(Error::method_not_allowed("GET, HEAD"));
     }
-    Opened::new(node, path).await
+    Ok(())
 }
 
 fn respond(body: impl Serialize) -> Response {

@@ -1,6 +1,7 @@
 //! `GET /v1/databases`: a page of the databases that a key may read.
 
-use super::reader::{Databases, Opened, expires_at_ms};
+use super::query::DatabaseQuery;
+use super::reader::Databases;
 use crate::auth::Authority;
 use crate::context::Context;
 use crate::core::page_cursor;
@@ -8,7 +9,7 @@ use crate::error::{Code, Error};
 use crate::streams::head::DATABASE_CONTENT_TYPE;
 use axum::extract::Query;
 use axum::http::request::Parts;
-use highwater_api::databases::{Contents, Database, DatabasePage};
+use highwater_api::databases::{Database, DatabasePage};
 use highwater_control::Scope;
 use highwater_node::Handle;
 use serde::Deserialize;
@@ -110,13 +111,13 @@ async fn entry(
 ) -> Result<Option<Database>, Error> {
     let Ok(family) = node.family(path).await? else { return Ok(None) };
     let deleted = !family.forks.is_empty() && node.head(path).await?.is_err();
-    let (contents, error) = if deleted {
-        (None, Some("deleted; its data stays until its branches are deleted".to_owned()))
+    let (contents, copies, error) = if deleted {
+        (None, Vec::new(), Some("deleted; its data stays until its branches are deleted".to_owned()))
     } else {
-        match describe(node, databases, path).await {
-            Ok(contents) => (Some(contents), None),
+        match databases.query(node, path, DatabaseQuery::Describe).await {
+            Ok((contents, copies)) => (Some(contents), copies, None),
             // One corrupt database must not hide the others.
-            Err(error) => (None, Some(error.message().to_owned())),
+            Err(error) => (None, Vec::new(), Some(error.message().to_owned())),
         }
     };
     let readable = family.forks.iter().filter(|fork| authority.permit(&[Scope::Read], fork).is_ok());
@@ -128,14 +129,7 @@ async fn entry(
         stored_bytes: family.stored_bytes,
         deleted,
         error,
+        copies,
         contents,
     }))
-}
-
-async fn describe(node: &Handle, databases: &Databases, path: &str) -> Result<Contents, Error> {
-    let opened = Opened::new(node, path).await?;
-    let description = databases.parse(node, &opened, |format, database| format.describe(database)).await?;
-    let contents =
-        serde_json::from_value(description).map_err(|error| Error::new(Code::Internal, error.to_string()))?;
-    Ok(Contents { expires_at_ms: expires_at_ms(opened.head.expiry), ..contents })
 }

@@ -1,9 +1,11 @@
 //! `/v1/databases`: lists the streams that hold databases, and branches them.
 
 mod branch;
+mod copies;
 pub mod format;
 mod history;
 mod list;
+mod query;
 mod reader;
 
 pub(crate) use reader::Databases;
@@ -31,11 +33,13 @@ pub(crate) async fn serve(
     match head.uri.path() {
         "/v1/databases/commits" => return history::commits(&app.service, databases, head).await,
         "/v1/databases/writers" => return history::writers(&app.service, databases, head).await,
+        "/v1/databases/copies" => return copies::exchange(app, head, body).await,
         _ => {}
     }
     let (status, value) = match head.method {
         Method::GET | Method::HEAD => (StatusCode::OK, json!(list::list(app, databases, head).await?)),
         Method::POST => (StatusCode::CREATED, json!(branch::branch(app, databases, head, body).await?)),
+        Method::DELETE => (StatusCode::OK, json!({ "path": branch::free_expired(&app.service, head).await? })),
         _ => return Err(Error::method_not_allowed("GET, HEAD, POST")),
     };
     let content_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -305,6 +305,8 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
             let summary = handle.query_core(|core| core.pds_replica().map(|replica| replica.summary())).await;
             network.respond(call, &summary);
         }
+        Request::Copies(group, exchange) => network.respond(call, &handle.exchange_in(group, exchange).await),
+        Request::Database(path, Chunk(query)) => network.respond(call, &handle.query_database_here(path, query).await),
         Request::Head(path) => network.respond(call, &handle.head(&path).await),
         Request::Read(request, bytes) => {
             network.respond(call, &handle.read_here(request, bytes, ClientId::UNMETERED).await)

@@ -33,19 +33,6 @@ impl Handle {
         *self.shared.service_facts.lock().unwrap_or_else(PoisonError::into_inner) = facts;
     }
 
-    /// Notes that the commit log `lineage` has claimed a database's stream through this node.
-    pub fn record_claim(&self, path: String, epoch: u64, lineage: [u8; 16]) {
-        let now = self.wall();
-        self.shared.takeovers.lock().unwrap_or_else(PoisonError::into_inner).record_claim(path, epoch, lineage, now);
-    }
-
-    /// The paths of the databases whose owner keeps changing.
-    #[must_use]
-    pub fn contested_databases(&self) -> Vec<String> {
-        let now = self.wall();
-        self.shared.takeovers.lock().unwrap_or_else(PoisonError::into_inner).contested(now)
-    }
-
     pub(super) fn service_facts(&self) -> ServiceFacts {
         self.shared.service_facts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -1,6 +1,7 @@
 //! The stream service: one group's streams, their readers and their expiry.
 
 mod cache;
+mod copies;
 mod feed;
 mod housekeeping;
 mod machine;
@@ -41,6 +42,7 @@ pub(crate) struct Streams<T> {
     own: housekeeping::InternalProposals,
     cache: cache::StreamCache<T>,
     feed: feed::Feed,
+    copies: copies::Copies<T>,
     /// The latest time that a command carried.
     clock: Millis,
     /// Streams whose readers are woken at the end of the turn.
@@ -58,6 +60,7 @@ impl<T> Streams<T> {
             cache: cache::StreamCache::new(state.hot_bytes_max),
             state,
             feed: feed::Feed::default(),
+            copies: copies::Copies::new(),
             clock: Millis(0),
             changed: Vec::new(),
             history_changed: false,
@@ -131,12 +134,16 @@ impl<T: Token> Service<T> for Streams<T> {
             }
             Request::Query(query) => return self.query(PendingRead { token, query }, cx.now, cx.out),
             Request::Locate { object, range, .. } => self.locate_object(token, object, range, cx.out),
+            Request::Copies { exchange, .. } => {
+                self.exchange_copies(token, exchange, cx.now, cx.out);
+                return self.is_due(cx.now);
+            }
             other => cx.reject_misrouted(token, &other),
         }
         true
     }
 
-    fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
+    fn apply(&mut self, entry: &Entry, location: Location, cx: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
         let command = machine::command(entry)?;
         let store = &mut self.partition.store;
         let missing = self.state.machine.missing(&command, &|key| machine::is_stored(store, key));
@@ -151,6 +158,9 @@ impl<T: Token> Service<T> for Streams<T> {
         self.partition.heartbeats += u64::from(matches!(command.operation, Operation::Heartbeat { .. }));
         self.note_applied(&command.path, &applied);
         self.history_changed |= applied.effects.contains(&Effect::HistoryBegun);
+        if self.partition.serving.is_some() && applied.result.is_ok() && applied.effects.iter().any(Effect::wakes) {
+            self.notify_copies(&command, cx.now);
+        }
         let machine = &self.state.machine;
         if self.feed.is_on() && !applied.effects.is_empty() {
             let position = Position { history: machine.history_events(), index: entry.index };
@@ -164,11 +174,13 @@ impl<T: Token> Service<T> for Streams<T> {
     }
 
     fn lead(&mut self, term: u64, cx: &mut Context<'_, T>) -> bool {
+        self.copies.lead(self.partition.id.0, term, cx.now);
         self.prepare_to_lead(term, cx)
     }
 
     fn step_down(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
         self.forget_touches();
+        self.copies.step_down(why, out);
         for pending in self.reads.take_all() {
             out.push(pending.reject(why.clone()));
         }
@@ -180,6 +192,7 @@ impl<T: Token> Service<T> for Streams<T> {
 
     fn begin_turn(&mut self, cx: &mut Context<'_, T>) {
         self.resume_parked(cx.now, cx.waiters_left, cx.out);
+        self.resume_copies(cx.now, cx.out);
         if self.cache.take_sweep_due() && cx.may_free {
             self.sweep(cx);
         }
@@ -200,6 +213,7 @@ impl<T: Token> Service<T> for Streams<T> {
         self.answer_confirmed(cx.now, cx.waiters_left, cx.out);
         self.touch_accessed(cx.now, cx.may_write && self.partition.serving.is_some(), cx.uncommitted);
         self.expire(cx.now, cx.out);
+        self.copies.respond(cx.now, cx.out);
         self.begin_load(cx.now, cx.out);
         self.evict();
     }
@@ -210,6 +224,7 @@ impl<T: Token> Service<T> for Streams<T> {
             self.sweep(cx);
         }
         self.feed.tick();
+        self.copies.tick(ticks, cx.now, cx.out);
         if ticks.is_multiple_of(ABANDONED_TICKS) {
             self.waiters.drop_where(T::abandoned);
         }

@@ -1,4 +1,4 @@
-//! Finds the databases whose owner keeps changing, from the claims that pass through this node.
+//! Finds the databases whose owner keeps changing, from the claims that their leader applies.
 
 use highwater_base::Millis;
 use std::collections::{BTreeMap, VecDeque};
@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 /// A failover and the return from it are two takeovers, and so is a deploy of two machines.
 const CONTESTED_TAKEOVERS: usize = 6;
 const WINDOW_MS: u64 = 300_000;
-/// Databases with a recent claim that are tracked. This limits the memory to a few megabytes.
-const DATABASES_MAX: usize = 16_384;
+/// Databases of one group with a recent claim that are tracked. This limits the memory to about a megabyte.
+const DATABASES_MAX: usize = 4_096;
 
 /// The recent claims, by stream path.
 #[derive(Debug, Default)]
@@ -32,8 +32,7 @@ impl Takeovers {
         if epoch <= owner.epoch {
             return;
         }
-        // A skipped epoch was claimed through another node.
-        if lineage != owner.lineage || epoch - owner.epoch > 1 {
+        if lineage != owner.lineage {
             owner.takeovers.push_front(now);
             owner.takeovers.truncate(CONTESTED_TAKEOVERS);
         }
@@ -42,10 +41,17 @@ impl Takeovers {
         owner.claimed_at = now;
     }
 
-    /// The paths with too many recent takeovers. Forgets old claims.
-    pub(crate) fn contested(&mut self, now: Millis) -> Vec<String> {
-        let is_recent = |at: &Millis| now.0.abs_diff(at.0) < WINDOW_MS;
-        self.0.retain(|_, owner| is_recent(&owner.claimed_at));
+    pub(crate) fn has_claim(&self, path: &str) -> bool {
+        self.0.contains_key(path)
+    }
+
+    pub(crate) fn forget_old(&mut self, now: Millis) {
+        self.0.retain(|_, owner| now.since(owner.claimed_at) < WINDOW_MS);
+    }
+
+    /// The paths with too many recent takeovers.
+    pub(crate) fn contested(&self, now: Millis) -> Vec<String> {
+        let is_recent = |at: &Millis| now.since(*at) < WINDOW_MS;
         let is_contested = |owner: &Owner| owner.takeovers.get(CONTESTED_TAKEOVERS - 1).is_some_and(is_recent);
         self.0.iter().filter(|(_, owner)| is_contested(owner)).map(|(path, _)| path.clone()).collect()
     }
@@ -62,9 +68,9 @@ mod tests {
             assert!(takeovers.contested(Millis(epoch)).is_empty());
             takeovers.record_claim("restarts".into(), epoch, [0; 16], Millis(epoch));
             takeovers.record_claim("alternates".into(), epoch, [epoch as u8 % 2; 16], Millis(epoch));
-            takeovers.record_claim("two nodes".into(), 2 * epoch, [0; 16], Millis(epoch));
+            takeovers.record_claim("skips epochs".into(), 2 * epoch, [0; 16], Millis(epoch));
         }
-        assert_eq!(takeovers.contested(Millis(8)), ["alternates", "two nodes"]);
+        assert_eq!(takeovers.contested(Millis(8)), ["alternates"]);
         assert!(takeovers.contested(Millis(WINDOW_MS + 2)).is_empty());
     }
 }

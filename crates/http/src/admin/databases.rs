@@ -1,0 +1,26 @@
+//! Finds the databases whose work waits for a writer.
+
+use highwater_node::Handle;
+use highwater_node::api::databases::Unattended;
+
+/// The paths of those that have unsent work, or ready messages in a queue that they send to.
+pub(super) async fn with_work(node: &Handle, databases: Vec<Unattended>) -> Vec<String> {
+    let view = node.control_view().borrow().clone();
+    let Some(view) = view.filter(|_| !databases.is_empty()) else { return Vec::new() };
+    let account = |database: &Unattended| view.owner_of(&database.path).map_or("", |account| &account.name);
+    let mut spools = node.active_spools().await.unwrap_or_default();
+    spools.retain(|_, status| {
+        databases.iter().any(|database| !database.queues.is_empty() && account(database) == status.spool.account)
+    });
+    let described = node.describe_queues(spools.keys().copied().collect()).await;
+    let has_jobs = |database: &Unattended| {
+        let own = described.iter().filter(|(number, _)| spools[number].spool.account == account(database));
+        let mut queues = own.flat_map(|(_, queues)| database.queues.iter().filter_map(|name| queues.get(name)));
+        queues.any(|queue| queue.ready > 0 && !queue.paused)
+    };
+    databases
+        .iter()
+        .filter(|database| database.has_unsent || has_jobs(database))
+        .map(|database| database.path.clone())
+        .collect()
+}

@@ -1,0 +1,77 @@
+use super::roster::Roster;
+use highwater_api::copies::{Exchange, Intent, Report, Role, View};
+use highwater_base::random::SplitMix;
+use highwater_base::{Incarnation, Offset};
+use highwater_stream::owner::DatabaseHead;
+
+fn head(epoch: u64, next: u64) -> DatabaseHead {
+    DatabaseHead { incarnation: Incarnation::issue(&mut SplitMix::new(1)), next: Offset(next), epoch }
+}
+
+fn id(copy: u128) -> String {
+    format!("{copy:032x}")
+}
+
+fn exchange(copy: u128, intent: Intent, epoch: u64, offset: u64) -> Exchange {
+    let incarnation = head(0, 0).incarnation.get();
+    let report = Report {
+        path: "db".into(),
+        id: id(copy),
+        incarnation,
+        role: Role::Failover,
+        intent,
+        epoch,
+        offset,
+        ..Report::default()
+    };
+    Exchange { reports: vec![report], watcher: (intent == Intent::Stay).then_some(copy as u64), ..Exchange::default() }
+}
+
+/// Copy 1 is the writer.
+fn roster() -> Roster {
+    let mut roster = Roster::new(0, 1, 0);
+    roster.add("db", head(1, 100), 0);
+    assert!(view(&roster, 0).settling);
+    roster.record(&exchange(1, Intent::Stay, 1, 100), 0);
+    roster
+}
+
+fn view(roster: &Roster, now: u64) -> View {
+    roster.view("db", now).expect("it is listed")
+}
+
+#[test]
+fn late_reports_undo_neither_a_release_nor_a_claim() {
+    let mut roster = roster();
+    roster.record(&exchange(2, Intent::Write, 0, 100), 1);
+    roster.record(&exchange(3, Intent::Write, 0, 100), 2);
+    assert!(!view(&roster, 2).is_free_for(&id(2)));
+    roster.record(&exchange(1, Intent::Stay, 0, 100), 3);
+    roster.record(&exchange(1, Intent::Stay, 1, 100), 4);
+    assert!(view(&roster, 4).is_free_for(&id(2)) && !view(&roster, 4).is_free_for(&id(3)));
+    roster.advance("db", Some(head(2, 180)), Some(2_u128.to_be_bytes()), 5);
+    roster.record(&exchange(2, Intent::Stay, 0, 100), 6);
+    assert_eq!(view(&roster, 6).live_writer().map(|writer| &writer.id), Some(&id(2)));
+    assert_eq!(view(&roster, 6).next_writer, Some(id(3)));
+}
+
+#[test]
+fn silent_writer_frees_the_database_and_then_leaves_it_vacant() {
+    let roster = roster();
+    let state = |now| (view(&roster, now).is_free_for(&id(2)), view(&roster, now).vacant);
+    assert_eq!([2_999, 3_000, 7_000].map(state), [(false, false), (true, false), (true, true)]);
+}
+
+#[test]
+fn busy_stream_wakes_a_watcher_once_per_report() {
+    let mut roster = roster();
+    let mut watch = exchange(2, Intent::Stay, 0, 100);
+    roster.record(&watch, 0);
+    for (next, is_urgent) in [(200, true), (300, false)] {
+        watch.cursors = roster.update(&watch, 0).cursors;
+        roster.advance("db", Some(head(1, next)), None, 0);
+        assert_eq!(roster.is_urgent(&watch, 0), is_urgent);
+        assert_eq!(roster.update(&watch, 0).databases[0].copies[1].lag_bytes, next - 100);
+    }
+    assert_eq!(Roster::new(0, 2, 0).update(&watch, 0).lost, [0]);
+}

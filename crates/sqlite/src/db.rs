@@ -107,6 +107,12 @@ impl Error {
         }
     }
 
+    fn coded(code: &str, error: &dyn Display) -> Self {
+        let text = error.to_string();
+        let message = text.strip_prefix(&format!("{code}: ")).unwrap_or(&text);
+        Self::Highwater { code: code.to_owned(), message: message.to_owned() }
+    }
+
     /// Errors pass through SQLite as `code: message`.
     fn parse(text: &str) -> Self {
         let (code, message) = text.split_once(": ").unwrap_or(("internal", text));
@@ -137,7 +143,7 @@ impl From<Failure> for Error {
 
 impl From<StreamError> for Error {
     fn from(error: StreamError) -> Self {
-        Self::parse(&error.to_string())
+        Self::coded(error.code(), &error)
     }
 }
 
@@ -152,7 +158,9 @@ pub fn open(url: &str, path: impl AsRef<Path>, options: &Options) -> Result<Conn
     unsafe { register_auto_extension(std::mem::transmute::<EntryPoint, RawAutoExtension>(entry::auto_extension)) }?;
     // SQLite looks up the VFS before it runs the entry point that registers it.
     Connection::open_in_memory()?;
-    bind::bind(&path, url, options.for_bind()?)?;
+    let options = options.for_bind()?;
+    bind::leave_capture(&path, url).map_err(|error| Error::coded(error.code(), &error))?;
+    bind::prepare(&path, url, options)?;
     Ok(Connection::open_with_flags_and_vfs(path, OpenFlags::default(), VFS_NAME)?)
 }
 

@@ -88,6 +88,16 @@ impl Layout {
         self.folder.join("lost")
     }
 
+    /// The downloaded part of a commit that is not complete yet.
+    pub(crate) fn incoming(&self) -> PathBuf {
+        self.folder.join("incoming")
+    }
+
+    /// What the server last said about the database's copies, as JSON.
+    pub(crate) fn copies(&self) -> PathBuf {
+        self.folder.join("copies.json")
+    }
+
     /// Where a standby resumes reading, as JSON.
     pub(crate) fn resume(&self) -> PathBuf {
         self.folder.join("resume.json")

@@ -29,6 +29,7 @@
 // - `pending`: which closed databases a process attaches, until their work is sent
 // - `catalog`, `branch`: what a server reads to list or branch a database, and the client's side of a branch
 // - `repair`: adopting outside writes, exporting lost commits, changing the URL
+// - `promote`: a standby becomes the writer on command
 // - `rollback`: an earlier state as a new commit
 // - `settings`: the point-in-time window
 // - `permissions`: owner and mode of the files beside a database
@@ -89,6 +90,8 @@ pub mod outbox;
 pub mod pending;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod permissions;
+#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
+pub mod promote;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod push;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]

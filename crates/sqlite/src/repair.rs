@@ -175,14 +175,40 @@ pub fn export_lost(
     output: &Path,
     progress: BindProgress<'_>,
 ) -> Result<Lost, RepairError> {
+    export_lost_file(disk, path, None, output, progress)
+}
+
+/// Like [`export_lost`]. `kept` chooses a file in `lost/` by its name or path.
+/// # Errors
+/// See [`RepairError`].
+pub fn export_lost_file(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    kept: Option<&Path>,
+    output: &Path,
+    progress: BindProgress<'_>,
+) -> Result<Lost, RepairError> {
     let layout = bound(&**disk, path)?;
     let meta = open_meta(&**disk, &layout)?.1;
-    if meta.stop.is_none() {
-        let Some(kept) = lost::list(&**disk, &layout).pop() else {
-            let text = "no reset has stopped this database; `highwater db push` sends its pending commits";
+    if meta.stop.is_none() || kept.is_some() {
+        let is_chosen = |file: &lost::SetAside| kept.is_none_or(|kept| kept.file_stem() == file.path.file_stem());
+        let Some(kept) = lost::list(&**disk, &layout).into_iter().rfind(is_chosen) else {
+            let text = match kept {
+                Some(_) => "there is no such file in lost/; `highwater db status` lists them",
+                None => "no reset has stopped this database; `highwater db push` sends its pending commits",
+            };
             return Err(RepairError::Refused("not_found", text.into()));
         };
-        copy_database(disk, &Layout::of(&kept.path), output, progress)?;
+        if kept.is_delta() {
+            let plain = kept.path.with_extension("export");
+            let copied = lost::expand(&**disk, &kept, &plain)
+                .map_err(BindError::Io)
+                .and_then(|()| copy_database(disk, &Layout::of(&plain), output, progress));
+            remove_if_exists(&**disk, &plain)?;
+            copied?;
+        } else {
+            copy_database(disk, &Layout::of(&kept.path), output, progress)?;
+        }
         let code = StopCode::ALL.into_iter().find(|code| code.as_str() == kept.reason).unwrap_or(StopCode::Fenced);
         let reason = StopReason::new(code, kept.to_string());
         return Ok(Lost { reason, url: meta.binding.url, acknowledged_lsn: kept.acknowledged, lsn: kept.commit });

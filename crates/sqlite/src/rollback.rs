@@ -2,26 +2,31 @@
 //!
 //! It acts as one more machine: it restores the database, takes its stream over, adopts the earlier file and sends it.
 
+mod jobs;
+
 use crate::bind::BindError;
 use crate::engine::{Engine, OpenOptions};
+use crate::handover::copies;
 use crate::handover::standby::Standby;
 use crate::outbox::detect::file_may_have_outbox;
+use crate::push::system_sqlite;
 use crate::repair::{self, RepairError, SCHEMA_COOKIE};
+use crate::replicator::connect::Remote;
 use crate::replicator::machine::Condition;
 use crate::replicator::{ConnectOptions, Replication, SyncedError};
 use crate::restore::{RestoreMode, RestoreProgress, restore_as};
 use crate::settings;
+use highwater_api::copies::{Intent, Report, Role};
 use highwater_client::{Nodes, Options};
 use highwater_disk::{Disk, OpenMode};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-/// Attempts to claim the stream. Each first applies up to 16 MiB of the owner's newer commits.
-const CLAIMS_MAX: u32 = 200;
-/// Those of them that may fail although there was nothing to apply.
-const IDLE_CLAIMS_MAX: u32 = 3;
+/// How often the server hears that the rollback still runs. Other writers wait meanwhile.
+const HEARTBEAT: Duration = Duration::from_millis(500);
 /// How long sending may make no progress. It outlasts a restart of the server and an election.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,6 +47,7 @@ pub struct Rollback {
     pub has_outbox: bool,
     /// The point-in-time window, which limits how long the rollback can be undone. `None` keeps all history.
     pub retention_ms: Option<u64>,
+    url: String,
     disk: Arc<dyn Disk>,
     /// A plain file with the target's state.
     earlier: PathBuf,
@@ -89,16 +95,61 @@ impl Rollback {
         let is_current = have_same_contents(&*disk, &earlier, &current)?;
         let has_outbox = file_may_have_outbox(&*disk, &earlier)? || file_may_have_outbox(&*disk, &current)?;
         let retention_ms = settings::retention_ms(&*disk, &current);
-        Ok(Self { target, last, is_current, has_outbox, retention_ms, disk, earlier, current, client, nodes })
+        Ok(Self {
+            target,
+            last,
+            is_current,
+            has_outbox,
+            retention_ms,
+            url: url.to_owned(),
+            disk,
+            earlier,
+            current,
+            client,
+            nodes,
+        })
     }
 
-    /// Fences the database's owner, and commits the earlier state. Readers of the stream see all of it or none.
+    /// Whether the jobs of undone commits can be cancelled. That needs the system's SQLite library.
+    #[must_use]
+    pub fn cancels_jobs(&self) -> bool {
+        self.has_outbox && system_sqlite().is_some()
+    }
+
+    /// Takes the database over, and commits the earlier state. Readers of the stream see all of it or none.
     /// # Errors
     /// `unavailable`, a replication condition, or `fenced` if another machine took the stream over meanwhile.
     pub fn apply(self, progress: RollbackProgress<'_>) -> Result<RolledBack, RepairError> {
-        let previous = self.with_engine(|engine| self.take_over(engine))?;
+        let remote = Remote::new(&self.url, ConnectOptions { client: (self.client)(), nodes: self.nodes.clone() })?;
+        let report = self.with_engine(|engine| self.take_over(engine))?;
+        let once = remote.clone().until(Some(Instant::now()));
+        let previous = report.commit;
+        let (running, ended) = channel::<()>();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                while ended.recv_timeout(HEARTBEAT) == Err(RecvTimeoutError::Timeout) {
+                    drop(copies::send(&once, report.clone(), 0));
+                }
+                drop(copies::send(&once, Report { intent: Intent::Close, ..report }, 0));
+            });
+            let _running = running;
+            self.commit_earlier(&remote, previous, progress)
+        })
+    }
+
+    fn commit_earlier(
+        &self,
+        remote: &Remote,
+        previous: u64,
+        progress: RollbackProgress<'_>,
+    ) -> Result<RolledBack, RepairError> {
         // Recovery writes the commits that were applied meanwhile into the file.
         self.with_engine(|_| Ok(()))?;
+        if let Some(api) = self.has_outbox.then(system_sqlite).flatten() {
+            let undone = self.current.with_file_name("undone.db");
+            self.disk.rename(&self.current, &undone)?;
+            jobs::cancel(api, remote, (&self.earlier, &undone), self.target + 1..=previous)?;
+        }
         let bytes = self.disk.open(&self.earlier, OpenMode::Read)?.length()?;
         self.disk.rename(&self.earlier, &self.current)?;
         let mut report = |done: u64, pages: u64| progress("logging", bytes / pages.max(1) * done, bytes);
@@ -119,27 +170,16 @@ impl Rollback {
         result
     }
 
-    /// Claims the stream as a standby's first write does, and returns its last commit. Claiming only when the commit is
-    /// ready would never succeed against a busy owner.
-    fn take_over(&self, engine: &Arc<Engine>) -> Result<u64, RepairError> {
-        let standby = Standby::new(engine.clone(), Box::new(self.client));
-        let mut idle_claims = 0;
-        for _ in 0..CLAIMS_MAX {
-            let before = engine.progress().stream_end;
-            if standby.is_behind() {
-                standby.catch_up(None);
-            }
-            if let Some(reason) = engine.stop_reason() {
-                let text = "the stream changed while it was read, and nothing was rolled back; run the command again";
-                return Err(RepairError::Refused(reason.code.as_str(), text.to_owned()));
-            }
-            if standby.take_over().is_ok() {
-                return Ok(engine.progress().last_lsn);
-            }
-            idle_claims += u32::from(engine.progress().stream_end == before);
-            if idle_claims >= IDLE_CLAIMS_MAX {
-                break;
-            }
+    /// Claims the stream, and returns the new owner's report. Claiming only when the commit is ready would never succeed
+    /// against a busy owner.
+    fn take_over(&self, engine: &Arc<Engine>) -> Result<Report, RepairError> {
+        let identity = Report { role: Role::Exclusive, ..copies::identify(engine) };
+        if Standby::new(engine.clone(), Box::new(self.client)).acquire(&identity).is_ok() {
+            return Ok(copies::report(engine, &identity));
+        }
+        if let Some(reason) = engine.stop_reason() {
+            let text = "the stream changed while it was read, and nothing was rolled back; run the command again";
+            return Err(RepairError::Refused(reason.code.as_str(), text.to_owned()));
         }
         let text = "cannot take the database over from its owner, and nothing was rolled back. Check that the server \
                     responds and that the key has the scope append, or stop the application first";

@@ -45,6 +45,14 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Make this machine's copy the writer, after the current writer has sent its commits
+    Promote {
+        /// Database file, or a directory for all databases below it
+        file: PathBuf,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Rebuild a database from its stream
     Restore {
         /// Stream URL
@@ -58,7 +66,7 @@ pub enum DbCommand {
         #[arg(long, value_name = "N")]
         commit: Option<std::num::NonZeroU64>,
         /// Restore the last commit made by this time, such as "2026-03-01 14:30" (UTC), 2026-03-01T14:30:00+01:00 or "10m ago"; implies --detached
-        #[arg(long, value_name = "TIME", value_parser = times::time, conflicts_with = "commit")]
+        #[arg(long, value_name = "TIME", value_parser = times::restore_time, conflicts_with = "commit")]
         at: Option<Millis>,
         /// Print the result as JSON
         #[arg(long)]
@@ -76,7 +84,7 @@ pub enum DbCommand {
         #[arg(long, value_name = "N")]
         commit: Option<std::num::NonZeroU64>,
         /// Branch from the last commit made by this time, such as "2026-03-01 14:30" (UTC) or "10m ago"
-        #[arg(long, value_name = "TIME", value_parser = times::time, conflicts_with = "commit")]
+        #[arg(long, value_name = "TIME", value_parser = times::restore_time, conflicts_with = "commit")]
         at: Option<Millis>,
         /// Delete an earlier branch of the same source at NEW_URL, with all that was written to it
         #[arg(long)]
@@ -197,6 +205,9 @@ pub enum DbCommand {
         file: PathBuf,
         /// Path for the copy [default: FILE with the extension .lost.db]
         output: Option<PathBuf>,
+        /// Export this file of lost/, as `db status` lists it, instead of the newest
+        #[arg(long, value_name = "NAME")]
+        from: Option<PathBuf>,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,

@@ -6,7 +6,7 @@ use crate::manage::{Server, segment, text};
 use crate::{confirm, nodes, output, response, stream};
 use anyhow::Result;
 use highwater_api::databases::{Database, DatabasePage};
-use highwater_client::Nodes;
+use highwater_client::{Nodes, Verb};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 
@@ -32,6 +32,15 @@ pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()>
     }
     let head = stream::fetch_head(&stream);
     let Some(database) = database else {
+        if head.as_ref().is_err_and(|error| exit::is(error, Status::NotFound))
+            && server.request(Verb::Delete, &format!("/v1/databases?expired={}", segment(&path)), None, None).is_ok()
+        {
+            if json {
+                return output::json(&json!({ "url": url, "branches": [], "data_kept": false }));
+            }
+            println!("{url} was a branch that has expired; its path is free again");
+            return Ok(());
+        }
         let advice = if head.is_ok() { "; `highwater stream delete` deletes other streams" } else { "" };
         return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {url}{advice}")));
     };
@@ -60,7 +69,9 @@ fn ask(url: &str, database: &Database) -> Result<()> {
     let size = output::bytes(database.stored_bytes);
     let last = text(&database.contents.as_ref().and_then(|contents| Some(contents.last.as_ref()?.commit)));
     eprintln!("This deletes {url} ({size} stored) with its history, up to commit {last}. It cannot be undone.");
-    eprintln!("Local files stay, but stop replicating. Jobs that are already in a queue stay there.");
+    eprintln!(
+        "Local files stay, but stop replicating. Its jobs stay in their queues: purge those before you create it again."
+    );
     if !database.branches.is_empty() {
         eprintln!("Its branches keep working. {}", kept_for(database));
     }

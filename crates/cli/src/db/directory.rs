@@ -23,7 +23,7 @@ const WORKERS: usize = 8;
 const FIRST_TURN: Duration = Duration::from_secs(10);
 
 /// The bound databases below `directory`, sorted. Symbolic links to directories are not followed.
-fn find(directory: &Path) -> Result<Vec<PathBuf>> {
+pub fn find(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let mut unread = vec![directory.canonicalize()?];
     while let Some(folder) = unread.pop() {
@@ -52,7 +52,7 @@ fn find(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn error_json(file: &Path, error: &anyhow::Error) -> Value {
+pub fn error_json(file: &Path, error: &anyhow::Error) -> Value {
     json!({ "path": file.display().to_string(), "error": format!("{error:#}") })
 }
 
@@ -66,11 +66,13 @@ pub fn status(directory: &Path, json: bool) -> Result<()> {
     } else {
         let problems = Vec::from_iter(pages.iter().map(problems));
         let row = |(page, problems): (&'_ Value, &Vec<String>)| {
-            if problems.is_empty() {
+            let writer = page["writer"].as_str().map(|host| format!("; the writer is {host}")).unwrap_or_default();
+            let state = if problems.is_empty() {
                 format!("sent up to commit {}", page["commits"]["logged"])
             } else {
                 problems.join("; ")
-            }
+            };
+            state + &writer
         };
         let paths = pages.iter().map(|page| page["path"].as_str().unwrap_or_default());
         output::table(&Vec::from_iter(paths.zip(pages.iter().zip(&problems).map(row))))?;
@@ -92,6 +94,9 @@ fn problems(page: &Value) -> Vec<String> {
     }
     if page["replication"]["condition"] == "stale" && problems.is_empty() {
         problems.push("stale: the file no longer follows its stream".to_owned());
+    }
+    if page["standby"] == true && page["owner_lives"] == true && problems.is_empty() {
+        problems.extend(page["replication"]["last_error"].as_str().map(|error| format!("cannot follow: {error}")));
     }
     if let Some(messages @ 1..) = page["outbox"]["pending"].as_u64().filter(|_| page["outbox"]["enabled"] == true) {
         problems.push(format!("{messages} outbox message(s) pending"));

@@ -145,14 +145,15 @@ fn prepare(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptio
         adopt_if_changed(file)?;
     }
     let name = file.display();
-    match prepare_file(arguments, file, client)? {
+    let (prepared, check_error) = prepare_file(arguments, file, client)?;
+    match prepared {
         Prepared::Bound(Bound::Created | Bound::Existing { .. }) => {
             eprintln!("highwater: bound {name} to {}", arguments.url)
         }
         Prepared::Unchecked(why) if arguments.adopt => {
             let text = format!("{name} may be behind its stream, so the command was not run: {why}");
-            // The cause begins with its code. Waiting does not help against a rejected key, for example.
-            let is_temporary = why.starts_with("unreachable") || why.starts_with("unavailable");
+            // Waiting does not help against a rejected key, for example.
+            let is_temporary = check_error.is_some_and(|error| matches!(error.code(), "unreachable" | "unavailable"));
             return Err(exit::with(if is_temporary { Status::Later } else { Status::Failed }, text));
         }
         Prepared::Unchecked(why) => eprintln!("highwater: starting with {name}, which may be behind its stream: {why}"),
@@ -183,7 +184,11 @@ fn prepare(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptio
 
 /// Machines that start together on an empty stream each create the database. One of them gets to send it, and all continue
 /// as standbys, so that none is fenced before the first write.
-fn prepare_file(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptions) -> Result<Prepared> {
+fn prepare_file(
+    arguments: &Arguments,
+    file: &Path,
+    client: &dyn Fn() -> ConnectOptions,
+) -> Result<(Prepared, Option<StreamError>)> {
     let timeout_s = if arguments.adopt { arguments.timeout_s } else { arguments.timeout_s.min(START_TIMEOUT_S) };
     let mut options = PrepareOptions::default();
     options.timeout = Duration::from_secs(timeout_s);
@@ -195,14 +200,14 @@ fn prepare_file(arguments: &Arguments, file: &Path, client: &dyn Fn() -> Connect
         let prepared = handover::prepare_with(&disk(), file, &arguments.url, options, client, &mut report);
         drop(progress);
         let lost_race = match &prepared {
-            Ok(Prepared::Bound(Bound::Created)) => push::send(file, Some(timeout_s), client()).is_err(),
+            Ok((Prepared::Bound(Bound::Created), _)) => push::send(file, Some(timeout_s), client()).is_err(),
             // A replica may start just before the first writer.
             Err(StreamError::NotFound { .. }) => arguments.role == Some(Role::Replica),
             // The winner has become the stream's writer, but has not sent the database yet.
             Err(error) => matches!(error.code(), "empty" | "recreated"),
             Ok(_) => false,
         };
-        if !lost_race && matches!(prepared, Ok(Prepared::Bound(Bound::Created))) {
+        if !lost_race && matches!(prepared, Ok((Prepared::Bound(Bound::Created), _))) {
             // This fails if another process has opened the file meanwhile, which is then the owner.
             drop(handover::become_standby(&*disk(), file));
         }

@@ -42,9 +42,24 @@ pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
     if json {
         return output::json(&json!({ "databases": databases }));
     }
-    let heading =
-        ["PATH", "SIZE", "STORED", "LAST COMMIT", "RESTORABLE FROM", "WINDOW", "BRANCHES", "BRANCH OF", "EXPIRES"];
+    let heading = [
+        "PATH",
+        "SIZE",
+        "STORED",
+        "LAST COMMIT",
+        "RESTORABLE FROM",
+        "WINDOW",
+        "BRANCHES",
+        "BRANCH OF",
+        "EXPIRES",
+        "WRITER",
+    ];
     columns(&heading, &Vec::from_iter(databases.iter().map(row)))?;
+    for database in databases.iter().filter(|database| database.copies.len() > 1) {
+        for copy in &database.copies {
+            eprintln!("{} on {}", text(&database.path), text(&super::status::describe_copy(copy)));
+        }
+    }
     for database in databases.iter().filter(|database| database.error.is_some()) {
         eprintln!("{}: {}", text(&database.path), text(&database.error));
     }
@@ -68,6 +83,7 @@ fn row(database: &Database) -> Vec<String> {
         Some(database.branches.len().to_string()),
         database.source.clone(),
         contents.and_then(|contents| contents.expires_at_ms).map(output::time),
+        database.copies.iter().find(|copy| copy.writer && copy.live).map(|copy| copy.host.clone()),
     ];
     cells.iter().map(text).collect()
 }

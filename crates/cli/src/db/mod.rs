@@ -15,6 +15,7 @@ mod follow;
 mod history;
 mod list;
 mod local;
+mod promote;
 mod push;
 mod repair;
 mod restore;
@@ -46,6 +47,8 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             directory::push(&file, timeout_s, client.nodes.as_ref(), json)
         }
         DbCommand::Push { file, timeout_s, json } => push::run(&absolute(&file)?, timeout_s, client, json),
+        DbCommand::Promote { file, json } if file.is_dir() => promote::run_all(&file, json),
+        DbCommand::Promote { file, json } => promote::run(&absolute(&file)?, json),
         DbCommand::Restore { url, file, detached, commit, at, json } => {
             let latest = if detached { RestoreMode::Detached } else { RestoreMode::Bound };
             restore::run(
@@ -78,8 +81,9 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Rejoin { file, server, timeout_s, json } => {
             repair::rejoin(&absolute(&file)?, server.as_deref(), timeout_s, client, json)
         }
-        DbCommand::ExportLost { file, output, json } => repair::export_lost(
+        DbCommand::ExportLost { file, output, from, json } => repair::export_lost(
             &absolute(&file)?,
+            from.as_deref(),
             &absolute(&output.unwrap_or_else(|| file.with_extension("lost.db")))?,
             json,
         ),

@@ -70,9 +70,10 @@ pub fn rejoin(
     push::run(file, timeout_s, client, json)
 }
 
-pub fn export_lost(file: &Path, target: &Path, json: bool) -> Result<()> {
-    let lost = repair::export_lost(&disk(), &captured::bound(file), target, &mut progress("exporting", file))
-        .map_err(exit::of(RepairError::code))?;
+pub fn export_lost(file: &Path, from: Option<&Path>, target: &Path, json: bool) -> Result<()> {
+    let lost =
+        repair::export_lost_file(&disk(), &captured::bound(file), from, target, &mut progress("exporting", file))
+            .map_err(exit::of(RepairError::code))?;
     let (acknowledged, count, reason) =
         (lost.acknowledged_lsn, lost.lsn - lost.acknowledged_lsn, lost.reason.code.as_str());
     if json {

@@ -17,11 +17,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
-const OWNER: &str = "A running owner is fenced: it serves its old data until it next writes or syncs, and then fails. \
-    Restart the application, and it catches up. Standbys and followers catch up by themselves.";
-const JOBS: &str = "Jobs that were sent stay in their queues, even those of undone commits, and are not sent again. \
-    Unsent jobs of undone commits are dropped, unless a running owner sends them first. \
-    What inbox handlers wrote is undone, and acked messages do not return.";
+const OWNER: &str = "An application with the role failover keeps running, and its writes wait for the rollback. Any other \
+                     owner is fenced: restart it, and it catches up. Standbys and followers catch up by themselves.";
+const JOBS: &str = "Jobs that were sent stay in their queues, and are not sent again. \
+                    What inbox handlers wrote is undone, and acked messages do not return.";
+const JOBS_CANCELLED: &str =
+    "Workers with this inbox skip the jobs of undone commits, and AUTOINCREMENT IDs are not reused.";
+const JOBS_REMAIN: &str = "warning: libsqlite3.so.0 is not installed, so the jobs of undone commits WILL run, perhaps on later \
+                           rows with the same IDs. Install it (Debian: libsqlite3-0), or purge their queues.";
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -89,7 +92,7 @@ fn explain(url: &str, rollback: &Rollback) {
     }
     eprintln!("{OWNER}");
     if rollback.has_outbox {
-        eprintln!("{JOBS}");
+        eprintln!("{JOBS}\n{}", if rollback.cancels_jobs() { JOBS_CANCELLED } else { JOBS_REMAIN });
     }
 }
 

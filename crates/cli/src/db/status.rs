@@ -5,6 +5,7 @@ use super::{captured, push};
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
+use highwater_api::copies::CopyStatus;
 use highwater_sqlite::engine::{Engine, StatusRead, inspect};
 use highwater_sqlite::push::OutboxState;
 use serde_json::Value;
@@ -74,6 +75,7 @@ fn print(Report { read, outbox_unread }: &Report) -> Result<()> {
         ("role", at("/role")),
         ("standby", if read.status["standby"] == true { "yes" } else { "no" }.into()),
         ("configured role", at("/configured_role")),
+        ("writer", if read.status["vacant"] == true { "none".into() } else { at("/writer") }),
         ("takeovers", at("/takeovers")),
         (
             "last contact",
@@ -98,11 +100,25 @@ fn print(Report { read, outbox_unread }: &Report) -> Result<()> {
         rows.push(("capture", if is_running { "running" } else { "not running" }.into()));
         rows.push(("capture condition", at("/capture/condition")));
     }
+    let copies: Vec<CopyStatus> = serde_json::from_value(read.status["copies"].clone()).unwrap_or_default();
+    rows.extend(copies.iter().map(|copy| ("copy", describe_copy(copy))));
     rows.extend(outbox_rows(&read.status["outbox"]));
     if *outbox_unread {
         rows.push(("outbox unread", "the last commits may hold messages; `highwater db push` sends them".to_owned()));
     }
     output::table(&rows)
+}
+
+/// One machine's copy: its role, and its lag or why it is stuck.
+pub fn describe_copy(copy: &CopyStatus) -> String {
+    let state = match (copy.live, copy.writer, copy.lag_bytes) {
+        (false, ..) => "not running or not connected".to_owned(),
+        (true, true, _) => "the writer".to_owned(),
+        (true, false, 0) => "current".to_owned(),
+        (true, false, lag) => format!("{} behind", output::bytes(lag)),
+    };
+    let error = copy.error.as_ref().map(|error| format!("; {error}")).unwrap_or_default();
+    format!("{} ({}): commit {}, {state}{error}", copy.host, crate::manage::text(&copy.role), copy.commit)
 }
 
 /// A summary, and a row for each queue whose messages are held. Nothing for a database without an outbox.

@@ -51,6 +51,18 @@ pub fn past_time(text: &str) -> Result<Millis, Invalid> {
     Ok(at)
 }
 
+/// Like [`time()`], with a warning for a time in the future.
+pub fn restore_time(text: &str) -> Result<Millis, Invalid> {
+    // The command line may be parsed more than once.
+    static WARNING: std::sync::Once = std::sync::Once::new();
+    let at = time(text)?;
+    if let Err(future) = past_time(text) {
+        let at = show(Some(at)).unwrap_or_default();
+        WARNING.call_once(|| eprintln!("highwater: warning: {at} selects the newest state, because {future}"));
+    }
+    Ok(at)
+}
+
 pub fn show_window(ms: Option<u64>) -> String {
     ms.map_or("forever".into(), |ms| humantime::format_duration(Duration::from_millis(ms)).to_string())
 }

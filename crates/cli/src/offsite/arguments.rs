@@ -14,7 +14,7 @@ pub struct KeyArguments {
 #[derive(Debug, Args)]
 pub struct PointArguments {
     /// Use the last off-site restore point up to this time, such as "2026-03-01 14:30" (UTC) or "10m ago"
-    #[arg(long, value_name = "TIME", value_parser = crate::db::times::time)]
+    #[arg(long, value_name = "TIME", value_parser = crate::db::times::restore_time)]
     pub at: Option<Millis>,
     /// Use this restore point of `highwater backup list`
     #[arg(long, value_name = "ID", conflicts_with = "at")]

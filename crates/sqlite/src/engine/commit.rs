@@ -3,6 +3,7 @@
 //! A record is logged before SQLite publishes its commit, and is unconfirmed until then. It is confirmed if the commit
 //! succeeds, and cut from the log otherwise. Admission rejects writes while too many bytes are unreplicated.
 
+use super::backlog::PLAIN_BACKLOG_DIVISOR;
 use super::state::CommitState;
 use super::{AppendFailed, CommitShape, Engine, LogPosition, PageNumber, Refused, StopCode, StopReason, Synchronous};
 use crate::engine::current::PageLookup;
@@ -23,9 +24,6 @@ use std::sync::atomic::Ordering;
 /// The database file's space doubles up to this size and then grows in such steps, so that commits reserve rarely.
 const RESERVE_BYTES: u64 = 256 << 10;
 
-/// Commits are compressed with their batch, outside the write lock, until this share of the backlog limit is used.
-/// Beyond it they are compressed as they are logged, so that writes go on for as long as possible during an outage.
-pub(super) const PLAIN_BACKLOG_DIVISOR: u64 = 8;
 /// A smaller chunk gains too little from compression.
 const COMPRESS_BYTES_MIN: usize = 1 << 10;
 
@@ -71,6 +69,11 @@ impl Engine {
         let max_pending_bytes = self.max_pending_bytes();
         let plain_bytes = (max_pending_bytes / PLAIN_BACKLOG_DIVISOR).saturating_sub(pending_bytes);
         self.plain_bytes.store(plain_bytes, Ordering::Relaxed);
+        if pending_bytes < max_pending_bytes {
+            return Ok(());
+        }
+        let meta = self.meta().clone();
+        let pending_bytes = pending_bytes.saturating_sub(self.compression_gain(&meta, self.confirmed_end()));
         if pending_bytes >= max_pending_bytes {
             return Err(Refused::BacklogFull { pending_bytes, max_pending_bytes });
         }

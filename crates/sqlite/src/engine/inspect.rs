@@ -3,12 +3,14 @@
 //! The *status page* is the JSON document that a running process publishes in `status.json`. In this file, "page" never
 //! means a database page.
 
+use super::backlog::{plain_range, saved_by_compression};
 use super::error::OpenError;
 use super::file_locks::{has_member, read_pid};
 use super::open::Recovery;
 use super::role::Role;
 use crate::json_file::read_json;
 use crate::layout::Layout;
+use crate::log::read_blocks;
 use crate::meta::{Meta, MetaFile};
 use crate::outbox::{self, schema::Stamp};
 use crate::types::{LogPosition, StatusParts};
@@ -82,12 +84,19 @@ pub(super) fn page(
         "" => "unclaimed",
         role => role,
     };
+    // A second read, because the file is overwritten in place.
+    let copies =
+        (0..2).find_map(|_| read_json(disk, &layout.copies()).ok()).filter(Value::is_array).unwrap_or(json!([]));
+    let writer = copies.as_array().into_iter().flatten().find(|copy| copy["writer"] == true && copy["live"] == true);
     json!({
         "path": layout.database.display().to_string(),
         "url": meta.binding.url,
         "role": role,
         "configured_role": configured_role,
         "takeovers": 0,
+        "writer": writer.map(|copy| &copy["host"]),
+        "vacant": false,
+        "copies": copies,
         "contact_age_ms": null,
         "epoch": meta.epoch,
         "commits": {
@@ -141,11 +150,21 @@ fn refresh_status(disk: &dyn Disk, layout: &Layout, published: Value, check_file
     let last = scanned.as_ref().map_or(known, |scanned| (scanned.index.last_lsn(), scanned.index.end()));
     let mut status = page(disk, layout, &meta, last, StatusParts::default());
     let kept = ["/replication", "/takeovers", "/commits/max_pending_bytes", "/log/bytes", "/log/synchronous"];
-    let live = ["/role", "/ownership", "/processes", "/log/unsynced_bytes"].into_iter().filter(|_| owner_lives);
+    let live =
+        ["/role", "/ownership", "/processes", "/vacant", "/log/unsynced_bytes"].into_iter().filter(|_| owner_lives);
     for pointer in kept.into_iter().chain(live) {
         if let Some((field, value)) = status.pointer_mut(pointer).zip(published.pointer(pointer)) {
             field.clone_from(value);
         }
+    }
+    let plain = plain_range(&meta, last.1, status["commits"]["max_pending_bytes"].as_u64().unwrap_or(0));
+    let mut records = Vec::new();
+    if let Ok(scanned) = &scanned
+        && read_blocks(disk, layout, &scanned.segments, plain, &mut |block| io::Write::write_all(&mut records, block))
+            .is_ok()
+    {
+        status["commits"]["pending_bytes"] =
+            last.1.since(meta.acknowledged).saturating_sub(saved_by_compression(&records)).into();
     }
     if owner_lives && published["disk_error"] == WRITE_FAILED {
         status["disk_error"] = WRITE_FAILED.into();
@@ -163,6 +182,8 @@ fn refresh_status(disk: &dyn Disk, layout: &Layout, published: Value, check_file
             _ if published["ownership"]["state"] == "stopped" => published["ownership"].clone(),
             _ => json!({ "state": "closed", "reason": null, "text": null }),
         };
+        status["writer"] = Value::Null;
+        status["copies"] = json!([]);
         status["replication"]["retry_in_ms"] = Value::Null;
         status["replication"]["synced_waiting"] = 0.into();
     }

@@ -1,17 +1,23 @@
 //! Database files that were set aside in `lost/`, because they hold commits that the stream never received.
 
+use super::delta;
 use crate::json_file::read_json;
 use crate::layout::Layout;
-use highwater_disk::Disk;
+use highwater_disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+/// The newest files stay plain SQLite files. Older ones are stored as their differences from one of them.
+const PLAIN_FILES_MAX: usize = 2;
+/// The file that the differences refer to.
+const BASE: &str = "base";
 
 /// A database file that was set aside. The JSON file beside it holds these fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SetAside {
-    /// The plain SQLite file.
+    /// The plain SQLite file, or an older one's `.delta`.
     #[serde(skip_deserializing, serialize_with = "as_text")]
     pub path: PathBuf,
     /// Why the database stopped replicating: a `StopCode` as text, such as `fenced`.
@@ -52,5 +58,44 @@ pub(crate) fn list(disk: &dyn Disk, layout: &Layout) -> Vec<SetAside> {
         let record: SetAside = serde_json::from_value(read_json(disk, &path.with_extension("json")).ok()?).ok()?;
         Some(SetAside { path, ..record })
     };
-    names.iter().filter(|name| name.ends_with(".db")).filter_map(read).collect()
+    // Both exist if `compact` was interrupted, and the delta may then be incomplete.
+    let is_only_delta =
+        |name: &str| name.strip_suffix(".delta").is_some_and(|stem| !names.contains(&format!("{stem}.db")));
+    names.iter().filter(|name| name.ends_with(".db") || is_only_delta(name)).filter_map(read).collect()
+}
+
+impl SetAside {
+    pub(crate) fn is_delta(&self) -> bool {
+        self.path.extension().is_some_and(|extension| extension == "delta")
+    }
+}
+
+/// Replaces all but the newest plain files by deltas.
+pub(crate) fn compact(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
+    let base = layout.lost().join(BASE);
+    let plain = list(disk, layout).into_iter().filter(|file| !file.is_delta());
+    for SetAside { path, .. } in plain.rev().skip(PLAIN_FILES_MAX) {
+        // Someone has it open, or its last commits are in that file.
+        if disk.exists(&Layout::of(&path).sidecar("-wal"))? {
+            continue;
+        }
+        let has_base = disk.exists(&base)?;
+        let base_file = disk.open(if has_base { &base } else { &path }, OpenMode::Read)?;
+        let target = disk.open(&path.with_extension("delta"), OpenMode::Create)?;
+        delta::encode(&*base_file, &*disk.open(&path, OpenMode::Read)?, &*target)?;
+        target.sync_all()?;
+        delta::decode(&*base_file, &*target, &mut |_, _| Ok(()))?;
+        disk.sync_directory(&layout.lost())?;
+        if has_base { disk.remove(&path) } else { disk.rename(&path, &base) }?;
+        disk.sync_directory(&layout.lost())?;
+    }
+    Ok(())
+}
+
+/// Rebuilds the file that a delta stands for.
+pub(crate) fn expand(disk: &dyn Disk, kept: &SetAside, output: &Path) -> io::Result<()> {
+    let base = disk.open(&kept.path.with_file_name(BASE), OpenMode::Read)?;
+    let output = disk.open(output, OpenMode::Create)?;
+    output.set_length(0)?;
+    delta::decode(&*base, &*disk.open(&kept.path, OpenMode::Read)?, &mut |bytes, at| output.write_at(bytes, at))
 }

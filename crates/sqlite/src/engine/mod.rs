@@ -8,10 +8,12 @@
 
 pub(crate) mod apply;
 mod attach;
+mod backlog;
 pub(crate) mod checked;
 mod checkpoint;
 mod commit;
 mod current;
+mod delta;
 mod dry_run;
 mod error;
 pub(crate) mod file_locks;
@@ -34,6 +36,8 @@ pub(crate) mod wal;
 
 pub use crate::layout::Layout;
 pub use crate::types::*;
+#[doc(hidden)]
+pub use delta::decode as decode_delta;
 pub use error::OpenError;
 pub use inspect::{StatusRead, has_foreign_write, inspect, read_status};
 pub use integrity::decode_checksum_cache;
@@ -117,7 +121,7 @@ impl Engine {
             shared.clone(),
             (Table::DatabaseChecksums, Word::DatabasePages),
         );
-        let plain_bytes = options.max_pending_bytes / commit::PLAIN_BACKLOG_DIVISOR;
+        let plain_bytes = options.max_pending_bytes / backlog::PLAIN_BACKLOG_DIVISOR;
         Arc::new_cyclic(|this| Self {
             disk,
             identity: attach::identity(&opened.layout),
@@ -146,6 +150,7 @@ impl Engine {
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),
             plain_bytes: AtomicU64::new(plain_bytes),
+            measured_backlog: Mutex::default(),
             this: this.clone(),
         })
     }

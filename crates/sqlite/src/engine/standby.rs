@@ -18,6 +18,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+/// The server repeats a vacancy every second.
+const VACANCY_VALID_MS: u64 = 3_000;
+
 /// A commit whose pages are being written to the `-wal`, after its last published frame.
 pub(crate) struct IncomingCommit {
     header: Header,
@@ -61,9 +64,40 @@ impl Engine {
     /// Makes a replaced owner a standby, if its role allows that and the stream has all its commits. Returns whether
     /// it did. The caller holds the replicator lock.
     ///
-    /// A write transaction may be open. Its commit then has to take the stream over, like any standby's.
+    /// A write transaction may be open. Its commit then fails, and so do the `synced()` calls that have begun.
     #[doc(hidden)]
     pub fn step_down(&self) -> bool {
+        // Twice, because a call may begin between the first change and the new state.
+        self.note_deposition();
+        let stepped_down = self.resign();
+        self.note_deposition();
+        stepped_down
+    }
+
+    /// Marks what was read as the owner as possibly outdated.
+    #[doc(hidden)]
+    pub fn note_deposition(&self) {
+        if self.role() == Role::Failover {
+            self.shared.increment(Word::Depositions);
+            self.shared.notify();
+        }
+    }
+
+    /// A `synced()` call must fail if this has changed since the reads that it covers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn depositions(&self) -> u64 {
+        self.shared.get(Word::Depositions)
+    }
+
+    /// Whether the server has just said that the database has no writer.
+    pub(crate) fn is_vacant(&self) -> bool {
+        super::wall().0.abs_diff(self.shared.get(Word::VacantAt)) < VACANCY_VALID_MS
+    }
+
+    /// Like [`Self::step_down`], on request. The caller must then check that no other writer came first.
+    #[doc(hidden)]
+    pub fn resign(&self) -> bool {
         if self.role() != Role::Failover || self.stop_reason().is_some() {
             return false;
         }

@@ -76,6 +76,8 @@ pub struct Engine {
     pub(super) commits_synced: AtomicBool,
     /// How much of a commit may be logged uncompressed, as of the last write that was admitted.
     pub(super) plain_bytes: AtomicU64,
+    /// A range of the log, and what compression saves on it.
+    pub(super) measured_backlog: Mutex<((LogPosition, LogPosition), u64)>,
     pub(super) this: Weak<Engine>,
 }
 

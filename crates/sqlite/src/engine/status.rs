@@ -53,6 +53,7 @@ impl Engine {
         if self.is_standby() && meta.stop.is_none() {
             // Also in the middle of applying commits.
             page["standby"] = true.into();
+            page["vacant"] = self.is_vacant().into();
             if let contact_at @ 1.. = self.shared.get(Word::ContactAt)
                 && self.role() != Role::Single
             {
@@ -61,6 +62,8 @@ impl Engine {
         }
         page["processes"] = self.shared.processes().into();
         page["commits"]["max_pending_bytes"] = self.max_pending_bytes().into();
+        page["commits"]["pending_bytes"] =
+            (last.position.since(meta.acknowledged) - self.compression_gain(&meta, last.position)).into();
         page["log"]["bytes"] = self.log.bytes().into();
         page["log"]["unsynced_bytes"] = last.position.since(self.log.synced()).into();
         page["log"]["synchronous"] = json!(match self.synchronous() {

@@ -72,7 +72,7 @@ pub fn follow_with(
             return Err(error);
         }
         report(Event::Retrying(error));
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(PAUSE.max(remote.requested_pause()));
     }
 }
 

@@ -101,7 +101,7 @@ pub fn bind(path: &Path, url: &str, options: Options) -> Result<String, Failure>
     result.map(str::to_owned).map_err(|error| Failure::new(code::ERROR, error.to_string()))
 }
 
-fn leave_capture(path: &Path, url: &str) -> Result<(), capture::CaptureError> {
+pub(crate) fn leave_capture(path: &Path, url: &str) -> Result<(), capture::CaptureError> {
     let report = |event| {
         if let capture::Event::Notice(path, text) = event {
             host::registry().add_notice(&path, &text);
@@ -125,7 +125,7 @@ fn describe(bound: Bound) -> &'static str {
 }
 
 /// Binds, restores or catches up, and keeps the options for the process's later connections.
-fn prepare(path: &Path, url: &str, options: Options) -> Result<&'static str, StreamError> {
+pub(crate) fn prepare(path: &Path, url: &str, options: Options) -> Result<&'static str, StreamError> {
     let registry = host::registry();
     registry.detach_if_stopped(path);
     if options.role.is_some_and(|role| !has_role(&**registry.disk(), path, role)) {
@@ -133,11 +133,15 @@ fn prepare(path: &Path, url: &str, options: Options) -> Result<&'static str, Str
     }
     let wanted = PrepareOptions { bind: options.bind(), timeout: Duration::ZERO, role: options.role };
     let client = || options.clone().client();
-    let done = match handover::prepare_with(registry.disk(), path, url, wanted, &client, &mut |_| ())? {
+    let (prepared, check_error) = handover::prepare_with(registry.disk(), path, url, wanted, &client, &mut |_| ())?;
+    let done = match prepared {
         Prepared::Bound(bound) => describe(bound),
         Prepared::Unchecked(why) => {
-            // The cause begins with its code. An outage is reported only if it lasts.
-            if matches!(why.split(':').next(), Some("unauthorized" | "forbidden" | "ca_file" | "url")) {
+            // An outage is reported only if it lasts.
+            if matches!(
+                check_error.as_ref().map(StreamError::code),
+                Some("unauthorized" | "forbidden" | "ca_file" | "url")
+            ) {
                 registry.add_notice(path, &format!("opening without the server: {why}"));
             }
             "already"

@@ -85,6 +85,7 @@ fn functions_of<const HOST: usize>() -> Vec<Function> {
         (c"highwater_synced", 1, code::UTF8_DIRECTONLY, x_synced::<HOST>),
         (c"highwater_synced", 2, code::UTF8_DIRECTONLY, x_synced::<HOST>),
         (c"highwater_sync_point", 1, code::UTF8_DIRECTONLY, x_sync_point::<HOST>),
+        (c"highwater_sync_point", 2, code::UTF8_DIRECTONLY, x_sync_point::<HOST>),
         (c"highwater_sync_wait", 3, code::UTF8_DIRECTONLY, x_sync_wait::<HOST>),
         (c"highwater_position", 1, code::UTF8_DIRECTONLY, x_position::<HOST>),
         (c"highwater_wait", 1, code::UTF8_DIRECTONLY, x_wait::<HOST>),
@@ -236,7 +237,7 @@ unsafe extern "C" fn x_sync_point<const HOST: usize>(context: *mut Context, coun
     unsafe {
         run_function::<HOST>(context, count, values, |_, arguments| {
             let path = arguments.required(0, "the path")?;
-            synced::point(Path::new(&path)).map(FunctionResult::Text)
+            synced::point(Path::new(&path), arguments.integer(1).unwrap_or(0) != 0).map(FunctionResult::Text)
         });
     }
 }

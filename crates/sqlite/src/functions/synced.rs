@@ -6,6 +6,7 @@ use crate::ffi::code;
 use crate::host;
 use crate::replicator::report::Report;
 use crate::replicator::{Replication, SyncPoint, SyncedError};
+use crate::shared::Lock;
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
 use std::path::Path;
@@ -26,8 +27,19 @@ pub fn synced(path: &Path, timeout: Duration, interrupted: Interrupted<'_>) -> R
     })
 }
 
-pub fn point(path: &Path) -> Result<String, Failure> {
-    let point = with(path, |database, replication| begin(database, replication, Duration::ZERO))?;
+/// With `if_pending`, a file whose commits are all acknowledged needs no proof that it is still the owner.
+pub fn point(path: &Path, if_pending: bool) -> Result<String, Failure> {
+    let point = with(path, |database, replication| {
+        let engine = &database.engine;
+        if if_pending
+            && engine.stop_reason().is_none()
+            && (engine.visible_lsn() <= engine.progress().acknowledged_lsn || engine.is_standby())
+        {
+            database.take_read_mark();
+            return check_not_stale(database).map(|()| None);
+        }
+        begin(database, replication, Duration::ZERO)
+    })?;
     Ok(serde_json::json!(point).to_string())
 }
 
@@ -50,7 +62,12 @@ fn with<T>(path: &Path, body: impl FnOnce(&Database, &Replication) -> Result<T, 
 /// Returns `None` if there is nothing to wait for. Everything that a standby shows is in the stream, unless the
 /// stream has lost it.
 fn begin(database: &Database, replication: &Replication, timeout: Duration) -> Result<Option<SyncPoint>, Failure> {
-    if database.engine.is_standby() && database.engine.stop_reason().is_none() {
+    let engine = &database.engine;
+    let depositions = database.take_read_mark();
+    if engine.is_standby() && engine.stop_reason().is_none() && !engine.shared.is_locked(Lock::StepDown) {
+        if engine.depositions() != depositions {
+            return Err(failure(SyncedError::deposed()));
+        }
         return check_not_stale(database).map(|()| None);
     }
     let progress = database.engine.progress();
@@ -64,7 +81,9 @@ fn begin(database: &Database, replication: &Replication, timeout: Duration) -> R
                     database for writing, or run `highwater db push`";
         return Err(Failure::new(code::ERROR, text));
     }
-    replication.begin_synced(timeout).map(Some).map_err(failure)
+    let mut point = replication.begin_synced(timeout).map_err(failure)?;
+    point.depositions = depositions;
+    Ok(Some(point))
 }
 
 pub fn check_not_stale(database: &Database) -> Result<(), Failure> {

@@ -49,6 +49,16 @@ impl<'a> CatchUp<'a> {
         self.reader.lsn()
     }
 
+    /// Where the next round would begin.
+    pub(super) fn resume_at(&self) -> Offset {
+        if self.reader.is_inside_commit() { self.reader.boundary().offset } else { self.reader.offset() }
+    }
+
+    /// Its reader, if it has stopped inside a commit.
+    pub(super) fn into_unfinished(self) -> Option<StreamReader> {
+        Some(self.reader).filter(StreamReader::is_inside_commit)
+    }
+
     /// Bytes of the pages that were written.
     pub(super) fn applied_bytes(&self) -> u64 {
         self.target.applied_bytes
@@ -68,6 +78,10 @@ impl<'a> CatchUp<'a> {
     /// # Errors
     /// Any I/O error.
     pub fn finish(self) -> io::Result<()> {
+        self.save()
+    }
+
+    pub(super) fn save(&self) -> io::Result<()> {
         let engine = self.target.engine;
         let before = engine.progress();
         if self.reader.offset() <= before.stream_end && self.reader.lsn() == before.acknowledged_lsn {

@@ -8,7 +8,7 @@ use super::stale::{continued, is_superseded};
 use crate::batch::Until;
 use crate::bind::BindError;
 use crate::engine::file_locks::{lock_attach, lock_database, lock_process};
-use crate::engine::lost::SetAside;
+use crate::engine::lost::{self, SetAside};
 use crate::engine::open::{Recovery, open_meta, remove_if_exists};
 use crate::engine::{Engine, Layout, LogPosition, OpenError, OpenOptions, Role, StopCode, StopReason};
 use crate::log::read_blocks;
@@ -201,7 +201,7 @@ impl ClosedDatabase<'_> {
         // If this is interrupted, the replicator finds the other writer again before it sends anything.
         become_standby(&**self.disk, &self.layout.database)?;
         let engine = self.open().map_err(BindError::Open)?;
-        let round = fetch::round(&engine, self.remote, head.next, None, u64::MAX, report);
+        let round = fetch::round(&engine, self.remote, head.next, None, u64::MAX, report, &mut None);
         let lsn = engine.progress().last_lsn;
         engine.close();
         self.recover()?;
@@ -273,5 +273,8 @@ pub(crate) fn keep(disk: &dyn Disk, layout: &Layout, file: &Path, record: &SetAs
         serde_json::json!({ "reason": record.reason, "acknowledged": record.acknowledged, "commit": record.commit });
     settings::replace(disk, &record.path.with_extension("json"), &fields.to_string())?;
     disk.rename(file, &record.path)?;
-    disk.sync_directory(&layout.lost())
+    disk.sync_directory(&layout.lost())?;
+    // If this fails, the older files stay as they are.
+    drop(lost::compact(disk, layout));
+    Ok(())
 }

@@ -6,11 +6,16 @@
 
 mod apply;
 mod closed;
+pub(crate) mod copies;
 pub(crate) mod fetch;
+mod partial;
+#[doc(hidden)]
+pub mod policy;
 mod position;
 pub(crate) mod roles;
 mod stale;
 pub(crate) mod standby;
+pub(crate) mod takeover;
 pub(crate) mod watch;
 
 pub use crate::engine::lost::SetAside;
@@ -73,6 +78,7 @@ pub fn prepare(
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Prepared, StreamError> {
     prepare_with(disk, path, url, PrepareOptions { bind: options, timeout, role: None }, client, progress)
+        .map(|(prepared, _)| prepared)
 }
 
 /// The options of [`prepare_with`].
@@ -88,6 +94,7 @@ pub struct PrepareOptions {
 }
 
 /// Like [`prepare`], and gives the file a role. A replica is only ever restored, so it creates no stream.
+/// With [`Prepared::Unchecked`], it also returns the error.
 /// # Errors
 /// As [`prepare`] and [`set_role`].
 pub fn prepare_with(
@@ -97,7 +104,7 @@ pub fn prepare_with(
     options: PrepareOptions,
     client: &dyn Fn() -> ConnectOptions,
     progress: &mut dyn FnMut(RestoreProgress),
-) -> Result<Prepared, StreamError> {
+) -> Result<(Prepared, Option<StreamError>), StreamError> {
     let prepared = prepare_file(disk, path, url, options, client, progress)?;
     let Some(role) = options.role else { return Ok(prepared) };
     let mut attempts = 1;
@@ -121,7 +128,7 @@ fn prepare_file(
     PrepareOptions { bind, timeout, role }: PrepareOptions,
     client: &dyn Fn() -> ConnectOptions,
     progress: &mut dyn FnMut(RestoreProgress),
-) -> Result<Prepared, StreamError> {
+) -> Result<(Prepared, Option<StreamError>), StreamError> {
     let is_replica = role.map_or_else(|| roles::has_role(&**disk, path, Role::Replica), |role| role == Role::Replica);
     let restore = |progress: &mut dyn FnMut(RestoreProgress)| {
         restore_as(disk, url, path, RestoreMode::Bound, client(), progress).map(|at| Prepared::Restored(at.lsn))
@@ -130,6 +137,7 @@ fn prepare_file(
         std::fs::create_dir_all(parent).map_err(BindError::Io)?;
     }
     loop {
+        let mut check_error = None;
         let was_bound = bound_to(&**disk, path)?.is_some();
         let bound = (was_bound || !is_replica).then(|| bind_with(disk, path, url, bind, client(), &mut |_, _| {}));
         let result = match bound {
@@ -138,7 +146,7 @@ fn prepare_file(
                 closed::catch_up(disk, path, client, timeout, progress).map(|check| match check {
                     CheckOutcome::Unchanged => Prepared::Bound(Bound::Already),
                     CheckOutcome::Replaced => Prepared::Replaced,
-                    CheckOutcome::Failed(error) => Prepared::Unchecked(error.to_string()),
+                    CheckOutcome::Failed(error) => Prepared::Unchecked(check_error.insert(error).to_string()),
                     CheckOutcome::CaughtUp(caught_up) => Prepared::CaughtUp(caught_up),
                 })
             }
@@ -151,7 +159,7 @@ fn prepare_file(
             Err(error) if error.code() == "busy" => std::thread::sleep(RETRY),
             // Another process bound the file meanwhile.
             Err(_) if !was_bound && bound_to(&**disk, path)?.is_some() => {}
-            result => return result,
+            result => return Ok((result?, check_error)),
         }
     }
 }

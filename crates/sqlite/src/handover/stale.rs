@@ -29,12 +29,12 @@ pub(crate) enum Staleness {
     Overtaken,
 }
 
-/// Whether the stream was restored or recreated, and has had a writer since. Until then, this file may be the one that
-/// `db rejoin` needs.
+/// Whether the stream was restored, and has had a writer since. Until then, this file may be the one that `db rejoin`
+/// needs. A stream that was created again is another database, and never replaces this one.
 pub(super) fn is_superseded(found: &StreamInfo, binding: &Binding) -> bool {
     let StreamInfo { identity, head } = found;
-    let restored_end = head.previous.map_or(Offset(0), |(_, end)| end);
-    identity.cluster_id == binding.cluster_id && head.incarnation != binding.incarnation && head.next > restored_end
+    let is_continued = head.previous.is_some_and(|(_, restored_end)| head.next > restored_end);
+    identity.cluster_id == binding.cluster_id && head.incarnation != binding.incarnation && is_continued
 }
 
 /// The head of the stream, if it still holds what the database has read or written up to `stream_end`.

@@ -1,26 +1,22 @@
 //! A standby: an open database that applies another machine's commits until its own first write takes the stream over.
 //!
-//! To take over, it appends a claim with a higher producer epoch, which fences the previous owner. An idle former owner
-//! finds out here that it was replaced. It then becomes a standby or is stale, depending on its role.
+//! An idle former owner finds out here that it was replaced. It then becomes a standby or is stale, depending on its role.
 
 use super::fetch::{self, Download, Round};
+use super::partial;
 use super::stale::{self, Staleness};
-use crate::batch::{CONTENT_TYPE, Claim, ClaimNote, PRODUCER_ID, encode_claim};
+use crate::batch::StreamReader;
 use crate::bind::BindError;
-use crate::engine::{ClaimWon, Engine, Role, StopCode, StopReason, wall};
+use crate::engine::{Engine, Role, StopCode, StopReason, wall};
 use crate::guard::lock;
 use crate::replicator::connect::Remote;
 use crate::replicator::machine::gap::Gap;
 use crate::replicator::report::Report;
 use crate::replicator::{ConnectOptions, StreamError};
 use crate::restore::source::READ_BYTES;
-use crate::settings;
 use crate::shared::{Lock, Word};
-use highwater_base::Offset;
-use highwater_client::{
-    Append, From as ReadFrom, Head, Key, Options, Outcome, ProducerRejection, Read, ReadResponse, Written,
-};
-use highwater_disk::SystemRandom;
+use highwater_base::{Backoff, Offset};
+use highwater_client::{From as ReadFrom, Head, Options, Read, ReadResponse};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -30,27 +26,31 @@ use std::time::{Duration, Instant};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the server holds a read at the end of the stream. It must be well below [`REQUEST_TIMEOUT`].
 const LONG_POLL_MS: u64 = 1_000;
-/// How long the first write retries, which covers a change of leader.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Stream bytes that one round applies, so that the `-wal` can be checkpointed between rounds.
-const ROUND_BYTES: u64 = 16 << 20;
+pub(super) const ROUND_BYTES: u64 = 16 << 20;
 /// How long the stream must be idle before its owner is assumed to be gone.
 const OWNER_IDLE_MS: u64 = 30_000;
-/// Claims per takeover. The first one usually only learns the current epoch.
-const CLAIMS_MAX: u32 = 4;
+/// Milliseconds between attempts after the local disk has failed, as when it is full.
+const DISK_BACKOFF: Backoff = Backoff { min: 250, max: 10_000 };
 
 type Client = Box<dyn Fn() -> Options + Send + Sync>;
 
 pub(crate) struct Standby {
-    engine: Arc<Engine>,
+    pub(super) engine: Arc<Engine>,
     client: Client,
     remote: Mutex<Option<Remote>>,
     /// The last request failed, so transactions do not wait for another one.
     failing: AtomicBool,
+    /// The last download, until it is applied.
+    unapplied: Mutex<Option<Download>>,
+    /// The reader of the last round, if that ended inside a commit.
+    unfinished: Mutex<Option<StreamReader>>,
+    /// Consecutive failures of the local disk, and when to try again.
+    disk_failures: Mutex<(u32, Instant)>,
 }
 
 /// Why the stream was not read.
-enum NotFollowing {
+pub(super) enum NotFollowing {
     /// The request may succeed later.
     Failed(StreamError),
     Stale(Staleness),
@@ -62,32 +62,78 @@ impl From<StreamError> for NotFollowing {
     }
 }
 
-/// Why the running transaction must not commit: the stream has, or probably has, commits that it did not see.
-pub(crate) struct Stale(pub &'static str);
-
-const MISSED_COMMIT: Stale =
-    Stale("stale: another machine committed during this transaction, which was rolled back; run it again");
-const OWNER_UNKNOWN: Stale = Stale(
-    "stale: the server does not respond, and another machine was writing just before; the transaction was rolled back",
-);
-
-const NOT_CLAIMED: Stale =
-    Stale("stale: this machine could not take the stream over, so the transaction was rolled back; see its status");
-
 impl Standby {
     pub fn new(engine: Arc<Engine>, client: Client) -> Self {
-        Self { engine, client, remote: Mutex::new(None), failing: AtomicBool::new(false) }
+        Self {
+            engine,
+            client,
+            remote: Mutex::new(None),
+            failing: AtomicBool::new(false),
+            unapplied: Mutex::default(),
+            unfinished: Mutex::default(),
+            disk_failures: Mutex::new((0, Instant::now())),
+        }
+    }
+
+    /// How long background work must wait, because the server has requested that or the local disk has failed.
+    pub fn pause(&self) -> Duration {
+        let requested = lock(&self.remote).as_ref().map(Remote::requested_pause).unwrap_or_default();
+        requested.max(lock(&self.disk_failures).1.saturating_duration_since(Instant::now()))
+    }
+
+    /// Its connection, and a text that is equal for the databases that can share one.
+    pub fn connection(&self) -> Option<(String, Remote)> {
+        let remote = self.remote(Duration::ZERO).ok()?;
+        let binding = self.engine.binding();
+        let options =
+            ConnectOptions::from((self.client)()).or_remembered(self.engine.disk(), self.engine.layout()).ok()?;
+        let server = crate::branch::split_url(&binding.url).0;
+        Some((format!("{server} {} {options:?} {:?}", binding.cluster_id, remote.stream.client().token()), remote))
+    }
+
+    pub fn share_connection(&self, shared: &Remote) {
+        if let Some(own) = &mut *lock(&self.remote) {
+            *own = own.through(shared);
+        }
+    }
+
+    pub fn is_failing(&self) -> bool {
+        self.failing.load(Relaxed)
+    }
+
+    /// Whether a part of a commit has been downloaded.
+    pub fn has_partial_commit(&self) -> bool {
+        !partial::range(&self.engine).is_empty()
+    }
+
+    /// The end of what this machine has of the stream.
+    pub fn downloaded_end(&self) -> Offset {
+        self.engine.progress().stream_end.max(partial::range(&self.engine).end)
+    }
+
+    fn unapplied(&self) -> Option<Download> {
+        let end = self.downloaded_end();
+        let mut unapplied = lock(&self.unapplied);
+        unapplied.take_if(|download| download.end() <= end);
+        unapplied.clone()
     }
 
     /// Checks whether the stream has commits to apply.
     pub fn is_behind(&self) -> bool {
+        if self.unapplied().is_some() {
+            return true;
+        }
         let head = self.remote(Duration::ZERO).and_then(|remote| self.head(&remote));
         self.record(head).is_some_and(|head| self.has_unread_commits(&head))
     }
 
     /// Reads what follows the file's last commit, and waits for it briefly if `waits`. `None` if the request failed.
     pub fn download(&self, waits: bool) -> Option<Download> {
-        let start = self.engine.progress().stream_end;
+        if let Some(download) = self.unapplied() {
+            return Some(download);
+        }
+        let start = self.downloaded_end();
+        let waits = waits && start == self.engine.progress().stream_end;
         let download = match self.read(ReadFrom::At(start), READ_BYTES, waits) {
             Ok(chunk) => Ok(Download { start, bytes: chunk.body, is_complete: chunk.up_to_date }),
             // Catching up finds the same, and stops the database.
@@ -98,6 +144,7 @@ impl Standby {
         };
         let download = self.record(download)?;
         self.note_contact(!download.bytes.is_empty());
+        *lock(&self.unapplied) = Some(download.clone());
         Some(download)
     }
 
@@ -192,28 +239,54 @@ impl Standby {
 
     /// Applies new commits. The caller holds the write lock. Returns whether this changed the database and reached the head.
     pub fn catch_up(&self, download: Option<&Download>) -> bool {
-        if self.failing.load(Relaxed) {
+        if download.is_none() && (self.is_failing() || !self.pause().is_zero()) {
             return false;
         }
         let before = self.engine.progress();
         // An interrupted round may have applied commits that are newer than the download.
-        let complete = download.filter(|download| download.is_complete && before.last_lsn == before.acknowledged_lsn);
-        let round = self.remote(Duration::ZERO).and_then(|remote| {
-            let end = match complete {
-                Some(download) => download.end(),
-                None => self.head(&remote)?.next,
-            };
-            if end <= before.stream_end {
-                return Ok(Round::Complete);
-            }
-            Ok(fetch::round(&self.engine, &remote, end, download, ROUND_BYTES, &mut |_| ())?)
+        let usable = download.filter(|download| {
+            (download.is_complete || !download.bytes.is_empty()) && before.last_lsn == before.acknowledged_lsn
         });
+        let result = self.remote(Duration::ZERO).and_then(|remote| match usable {
+            Some(download) if self.set_aside(download)? => Ok(false),
+            Some(download) => self.apply_up_to(&remote, download.end(), usable, ROUND_BYTES),
+            None => self.apply_up_to(&remote, self.head(&remote)?.next, download, ROUND_BYTES),
+        });
+        let mut disk_failures = lock(&self.disk_failures);
+        *disk_failures = match (&result, disk_failures.0) {
+            (Err(NotFollowing::Failed(StreamError::Files(_))), count) => {
+                (count.saturating_add(1), Instant::now() + Duration::from_millis(DISK_BACKOFF.delay(count)))
+            }
+            _ => (0, Instant::now()),
+        };
+        drop(disk_failures);
+        // This frees a download that was applied.
+        self.unapplied();
+        self.record(result) == Some(true) && self.engine.progress().last_lsn > before.last_lsn
+    }
+
+    fn set_aside(&self, download: &Download) -> Result<bool, StreamError> {
+        Ok(fetch::set_aside(&self.engine, &mut lock(&self.unfinished), download).map_err(BindError::Io)?)
+    }
+
+    /// Runs one round. Returns whether it reached `end`.
+    pub(super) fn apply_up_to(
+        &self,
+        remote: &Remote,
+        end: Offset,
+        download: Option<&Download>,
+        bytes_max: u64,
+    ) -> Result<bool, NotFollowing> {
+        if end <= self.engine.progress().stream_end {
+            return Ok(true);
+        }
+        let round =
+            fetch::round(&self.engine, remote, end, download, bytes_max, &mut |_| (), &mut lock(&self.unfinished));
         self.engine.shared.notify();
-        let round = self.record(round);
-        if let Some(Round::Diverged(why)) = &round {
+        if let Ok(Round::Diverged(why)) = &round {
             self.stop_until_restart(why);
         }
-        round == Some(Round::Complete) && self.engine.progress().last_lsn > before.last_lsn
+        Ok(round? == Round::Complete)
     }
 
     fn stop_until_restart(&self, why: &str) {
@@ -222,101 +295,8 @@ impl Standby {
         self.engine.stop(StopReason::new(StopCode::Fenced, text));
     }
 
-    /// Claims the stream before the first write.
-    ///
-    /// If the server does not respond, the write goes ahead only if the stream was idle, and the replicator claims
-    /// later. If an owner was active, this file probably lacks commits, and a local commit would get it fenced.
-    /// A file with a role never commits without the claim.
-    pub fn take_over(&self) -> Result<(), Stale> {
-        let role = self.engine.role();
-        if role == Role::Replica {
-            return Err(NOT_CLAIMED);
-        }
-        let found = self.remote(TAKEOVER_TIMEOUT).and_then(|remote| Ok((self.head(&remote)?, remote)));
-        if role == Role::Single && matches!(found, Err(NotFollowing::Stale(_))) {
-            // The replicator finds the same, and stops or keeps the commit.
-            self.engine.leave_standby();
-            return Ok(());
-        }
-        if let Some((head, remote)) = self.record(found) {
-            let progress = self.engine.progress();
-            // The old owner keeps the stream until this file is nearly current.
-            if head.next.since(progress.stream_end) > ROUND_BYTES || progress.last_lsn > progress.acknowledged_lsn {
-                return Err(MISSED_COMMIT);
-            }
-            match self.claim(&remote, &head) {
-                Some((start, claim)) if start == progress.stream_end => {
-                    self.engine.shared.increment(Word::Takeovers);
-                    self.save(claim, &remote);
-                    self.engine.leave_standby();
-                }
-                // The old owner is fenced now, so the next attempt finds no further commits.
-                Some(_) => return Err(MISSED_COMMIT),
-                None if self.has_unread_commits(&head) => return Err(MISSED_COMMIT),
-                None => {}
-            }
-        }
-        if self.engine.is_standby() && role == Role::Failover {
-            return Err(NOT_CLAIMED);
-        }
-        if self.engine.is_standby() && self.has_seen_owner() {
-            return Err(OWNER_UNKNOWN);
-        }
-        self.engine.leave_standby();
-        Ok(())
-    }
-
-    /// Returns where the claim starts in the stream.
-    fn claim(&self, remote: &Remote, head: &Head) -> Option<(Offset, ClaimWon)> {
-        let progress = self.engine.progress();
-        let window = settings::retention_ms(self.engine.disk(), &self.engine.layout().database);
-        let note = ClaimNote::new(window, remote.server_time());
-        let mut epoch = 1;
-        for _ in 0..CLAIMS_MAX {
-            let lineage = self.engine.binding().lineage;
-            let body = encode_claim(&Claim::with_random_nonce(
-                epoch,
-                lineage,
-                progress.acknowledged_lsn,
-                Some(note),
-                &mut SystemRandom,
-            ));
-            let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch, seq: 0 });
-            let incarnation = Some(head.incarnation);
-            let append = Append { body: &body, content_type: CONTENT_TYPE, incarnation, key, close: false };
-            let stream = remote.stream.with_owner_epoch(epoch);
-            match remote.with_retries(|| stream.append(&append).1).ok()?.outcome {
-                Outcome::Done(Written::Receipt(receipt)) if receipt.epoch == epoch && receipt.seq == 0 => {
-                    let (start, stream_end) = receipt.range?;
-                    return Some((start, ClaimWon { epoch, stream_end, resume: progress.acknowledged, next_seq: 1 }));
-                }
-                // The server confirms an old write of an epoch that is in use, without applying this one.
-                Outcome::Done(Written::Receipt(receipt)) => epoch = receipt.epoch + 1,
-                Outcome::Refused(rejection) => match rejection.producer? {
-                    ProducerRejection::EpochClosed { epoch: current, .. }
-                    | ProducerRejection::StaleEpoch { epoch: current }
-                    | ProducerRejection::KeyConflict { epoch: current }
-                    | ProducerRejection::Expired { epoch: current } => epoch = epoch.max(current) + 1,
-                    ProducerRejection::SeqGap { .. } | ProducerRejection::EpochNotClaimed => return None,
-                },
-                _ => return None,
-            }
-        }
-        None
-    }
-
-    /// Lets the replicator continue the epoch. If that cannot be saved, it finds the claim in the stream and claims again.
-    fn save(&self, claim: ClaimWon, remote: &Remote) {
-        let shared = &self.engine.shared;
-        if self.engine.save_epoch(claim).is_ok() {
-            shared.set(Word::ClaimTime, remote.server_time().map_or(0, |time| time.0));
-            shared.set(Word::Claimed, 1);
-            shared.increment(Word::ReplicationSteps);
-        }
-    }
-
     /// The stream's head. Notes whether an owner is writing.
-    fn head(&self, remote: &Remote) -> Result<Head, NotFollowing> {
+    pub(super) fn head(&self, remote: &Remote) -> Result<Head, NotFollowing> {
         let head = self.continued_head(remote)?;
         self.note_contact(self.has_unread_commits(&head));
         Ok(head)
@@ -345,13 +325,36 @@ impl Standby {
         if self.engine.role() != Role::Single
             && found.as_ref().is_some_and(|found| stale::is_superseded(found, &binding))
         {
-            self.stop_until_restart("the stream was restored or recreated, and another machine has written to it");
+            self.stop_until_restart("the stream was restored, and another machine has written to it");
         }
         stale::continued(found, &binding, stream_end).map_err(NotFollowing::Stale)
     }
 
-    fn has_unread_commits(&self, head: &Head) -> bool {
+    pub(super) fn has_unread_commits(&self, head: &Head) -> bool {
         head.next > self.engine.progress().stream_end
+    }
+
+    /// Shows in the status that a request on behalf of this database has failed.
+    pub fn note_failure(&self, error: &StreamError) {
+        if self.engine.is_standby()
+            && !self.failing.swap(true, Relaxed)
+            && Report::store_retrying(&self.engine.shared, error)
+        {
+            self.engine.status_changed();
+        }
+    }
+
+    /// The server has confirmed that the file is at the end of its stream.
+    pub fn note_current(&self) {
+        self.record(Ok(()));
+    }
+
+    /// Sends one report, and stores the response for the status. A failure is no news, because nothing waits for it.
+    pub fn announce(&self, identity: &highwater_api::copies::Report) {
+        if let Ok(remote) = self.remote(Duration::ZERO) {
+            let view = super::copies::send(&remote, super::copies::report(&self.engine, identity), 0);
+            super::copies::store(&self.engine, view.ok().flatten().as_ref());
+        }
     }
 
     /// Takes over a failure that another process has reported, or forgets one that it has seen end.
@@ -360,7 +363,7 @@ impl Standby {
     }
 
     /// Shows a failure in the status.
-    fn record<T>(&self, result: Result<T, NotFollowing>) -> Option<T> {
+    pub(super) fn record<T>(&self, result: Result<T, NotFollowing>) -> Option<T> {
         let was_failing = self.failing.swap(result.is_err(), Relaxed);
         let shared = &self.engine.shared;
         let is_news = match &result {
@@ -375,7 +378,7 @@ impl Standby {
     }
 
     /// A connection to the stream's current address that retries for `timeout`.
-    fn remote(&self, timeout: Duration) -> Result<Remote, NotFollowing> {
+    pub(super) fn remote(&self, timeout: Duration) -> Result<Remote, NotFollowing> {
         let url = self.engine.binding().url;
         let mut cached = lock(&self.remote);
         let remote = match cached.take().filter(|remote| remote.url() == url) {

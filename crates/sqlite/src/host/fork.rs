@@ -40,6 +40,7 @@ pub fn install() {
 
 extern "C" fn at_exit() {
     drop(std::panic::catch_unwind(|| host::registry().exit()));
+    drop(std::panic::catch_unwind(upkeep::close_watchers));
 }
 
 unsafe extern "C" fn before() {

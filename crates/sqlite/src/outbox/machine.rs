@@ -8,8 +8,10 @@
 
 use super::ages::Ages;
 use super::schema::{Row, Sequence, Stamp};
+use highwater_api::problem::Kind;
 use highwater_base::planted::{self, Bug};
-use highwater_base::{Backoff, Broken, require};
+use highwater_base::{Backoff, Broken, Incarnation, require};
+use highwater_client::{Answer, Head, Outcome};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,6 +24,8 @@ const SCAN_ROWS_MAX: usize = 5_000;
 const SCAN_PAUSE_MS: u64 = 100;
 /// With more unacknowledged commits than this, the application is busy and replication keeps its own pace.
 const HURRY_COMMITS_MAX: u64 = 2;
+/// For this long after a confirmed send began, the server cannot have been restored without a request failing.
+pub const SAME_HISTORY_MS: u64 = 500;
 const BACKOFF_MS_MIN: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 2_000;
 
@@ -85,6 +89,13 @@ pub struct Cause {
     pub text: String,
     /// The same request will fail until something is changed. An outage is not a rejection.
     pub rejected: bool,
+}
+
+pub(crate) fn cause(code: &str, text: &str, rejected: bool) -> Cause {
+    /// Characters of an error that are kept for the status.
+    const ERROR_CHARS_MAX: usize = 400;
+    let printable = |text: &str| text.chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
+    Cause { code: printable(code), text: printable(text), rejected }
 }
 
 /// Consecutive failed attempts.
@@ -180,9 +191,46 @@ pub struct Machine {
     disabled: bool,
     /// Why the table cannot be read.
     failure: Option<Failure>,
+    /// When the last send began, if it was confirmed. Another process checks the history for itself.
+    #[serde(skip)]
+    confirmed_at_ms: Option<u64>,
 }
 
 impl Machine {
+    /// Whether [`Self::check_history`] must pass before the batch that is about to be sent.
+    pub fn begin_send(&mut self, now_ms: u64) -> bool {
+        self.confirmed_at_ms.take().is_none_or(|at| now_ms.abs_diff(at) > SAME_HISTORY_MS)
+    }
+
+    /// Takes the head of the database's stream. A restored queue that got a later row first would drop the earlier ones
+    /// as duplicates, when `db rejoin` sends them again.
+    /// # Errors
+    /// The server may not have the history that acknowledged the rows. Report it with [`Self::send_failed`].
+    pub fn check_history(head: &Answer<Head>, incarnation: Incarnation) -> Result<(), Cause> {
+        const REPLACED: &str = "the database's stream was restored, recreated or deleted; see `highwater db rejoin`";
+        match (&head.outcome, head.status) {
+            (Outcome::Done(head), _) if head.incarnation == incarnation => Ok(()),
+            (Outcome::Done(_), _) | (_, 404 | 410) => Err(cause("history", REPLACED, true)),
+            // The send says what is wrong with the key.
+            (_, 401..=403) => Ok(()),
+            (_, 0) => Err(cause("unreachable", &head.describe(), false)),
+            (_, 429) => Err(cause(&Kind::RateLimited.name(), &head.describe(), false)),
+            _ => Err(cause("unavailable", &head.describe(), false)),
+        }
+    }
+
+    /// The queue has confirmed the send that began at `began_ms`. See [`Self::note_backup_lag`] for the lag.
+    pub fn confirmed(&mut self, queue: &str, batch: Batch, backup_lag_ms: Option<u64>, began_ms: u64) {
+        self.confirmed_at_ms = Some(began_ms);
+        self.note_backup_lag(backup_lag_ms, began_ms);
+        self.sent(queue, batch);
+    }
+
+    /// The queues that recent rows were sent to.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &String> {
+        self.confirmed.keys()
+    }
+
     /// Forgets what it knows of the table. What the queues have confirmed stays true.
     pub fn restart(&mut self) {
         *self = Self { confirmed: std::mem::take(&mut self.confirmed), ages: self.ages, ..Self::default() };

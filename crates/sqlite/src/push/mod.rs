@@ -5,6 +5,7 @@
 
 mod outbox;
 
+pub(crate) use outbox::system_sqlite;
 pub use outbox::{OutboxError, OutboxState, outbox_state, push_outbox};
 
 use crate::engine::{Engine, Layout, OpenError};
@@ -225,7 +226,7 @@ fn check_settings(engine: &Engine, replication: &Replication) -> Result<(), Stre
     let mistake = match condition {
         Some((Condition::Unauthorized, _)) => Some(("unauthorized", last_error)),
         // The condition also covers a proxy's 404, which can pass.
-        Some((Condition::Forbidden, _)) if last_error.starts_with("HTTP 403") => Some(("forbidden", last_error)),
+        Some((Condition::Forbidden, _)) if replication.last_status() == 403 => Some(("forbidden", last_error)),
         _ => setup::mistake(&replication.client),
     };
     mistake.map_or(Ok(()), |(code, found)| Err(StreamError::Refused { code, url: engine.binding().url, found }))

@@ -117,7 +117,7 @@ fn send(
 }
 
 /// A SQLite library that has our VFS: the program's own, or else the system's.
-fn system_sqlite() -> Option<Api> {
+pub(crate) fn system_sqlite() -> Option<Api> {
     static API: OnceLock<Option<Api>> = OnceLock::new();
     *API.get_or_init(|| {
         let host = Host::numbered(0).or_else(|| {

@@ -13,13 +13,13 @@ use crate::engine::Role;
 use crate::ffi::Api;
 use crate::ffi::api::SqlError;
 use crate::guard::lock;
-use crate::outbox::machine::{Action, Backlog, Machine, View};
+use crate::outbox::machine::{Action, Backlog, Machine, View, cause};
 use crate::replicator::threads::{Next, Pool, Schedule, Task};
 use crate::replicator::{ConnectOptions, Replication};
 use crate::shared::{Lock, Word};
 use highwater_client::Nodes;
 use highwater_disk::memory;
-use send::{ClientOptions, Sender, cause};
+use send::{ClientOptions, Sender};
 use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -280,11 +280,17 @@ impl Relay {
         let Some((batch, request)) = read.flatten() else { return Ok(()) };
         let started = Instant::now();
         let options = || ConnectOptions { client: (self.client)(), nodes: self.nodes.get().cloned() };
-        match sender.send(&self.outbox.engine, &options, queue, &request, batch.rows.len()) {
+        match sender.send(
+            &self.outbox.engine,
+            &options,
+            queue,
+            &request,
+            batch.rows.len(),
+            machine.begin_send(view.now_ms),
+        ) {
             Ok(backup_lag_ms) => {
-                machine.note_backup_lag(backup_lag_ms, view.now_ms);
                 self.sent_rows.fetch_add(batch.rows.len() as u64, SeqCst);
-                machine.sent(queue, batch);
+                machine.confirmed(queue, batch, backup_lag_ms, view.now_ms);
             }
             Err(cause) => {
                 let took_ms = started.elapsed().as_millis() as u64;

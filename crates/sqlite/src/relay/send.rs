@@ -2,22 +2,16 @@
 
 use crate::branch::split_url;
 use crate::engine::Engine;
-use crate::outbox::machine::Cause;
+use crate::outbox::machine::{Cause, Machine, cause};
 use crate::replicator::ConnectOptions;
 use highwater_api::messages::SentBatch;
 use highwater_api::problem::Kind;
 use highwater_client::queue::{self, QueueError, Queues};
-use highwater_client::{Options, Outcome, Stream, StreamUrl};
-use std::time::{Duration, Instant};
+use highwater_client::{Options, Stream, StreamUrl};
+use std::time::Duration;
 
 /// Time without progress after which a request fails. The server's own timeout for a spool is half of this.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// For this long after a confirmed send, the server cannot have been restored without a request failing.
-const SAME_HISTORY: Duration = Duration::from_millis(500);
-
-/// Characters of an error that are kept for the status.
-const ERROR_CHARS_MAX: usize = 400;
 
 /// The options for a new client.
 pub(crate) type ClientOptions = Box<dyn Fn() -> Options + Send + Sync>;
@@ -26,8 +20,6 @@ pub(crate) type ClientOptions = Box<dyn Fn() -> Options + Send + Sync>;
 pub(super) struct Sender {
     /// A connection, and the stream URL for which it was opened.
     connection: Option<(String, Queues)>,
-    /// When the last send began, if it was confirmed.
-    confirmed_at: Option<Instant>,
 }
 
 impl Sender {
@@ -44,16 +36,14 @@ impl Sender {
         queue: &str,
         request: &[u8],
         count: usize,
+        checks_history: bool,
     ) -> Result<Option<u64>, Cause> {
         let url = engine.binding().url;
         let queues = match self.connection.take() {
             Some((connected_to, queues)) if connected_to == url => queues,
             _ => connect(engine, options(), &url)?,
         };
-        let began = Instant::now();
-        if self.confirmed_at.take().is_none_or(|at| began - at > SAME_HISTORY)
-            && let Err(cause) = check_history(engine, &queues, &url)
-        {
+        if checks_history && let Err(cause) = check_history(engine, &queues, &url) {
             self.connection = Some((url, queues));
             return Err(cause);
         }
@@ -63,10 +53,7 @@ impl Sender {
             self.connection = Some((url, queues));
         }
         match response.map(serde_json::from_value::<SentBatch>) {
-            Ok(Ok(sent)) if sent.ids.len() == count => {
-                self.confirmed_at = Some(began);
-                Ok(sent.offsite_lag_ms)
-            }
+            Ok(Ok(sent)) if sent.ids.len() == count => Ok(sent.offsite_lag_ms),
             Ok(_) => Err(cause("unconfirmed", "the response is not from Highwater's queue API", false)),
             Err(QueueError::Rejected(problem)) => {
                 let rejected =
@@ -79,21 +66,10 @@ impl Sender {
     }
 }
 
-/// Fails unless the server still has the history that acknowledged the rows. A restored queue that got a later row
-/// first would drop the earlier ones as duplicates, when `db rejoin` sends them again.
 fn check_history(engine: &Engine, queues: &Queues, url: &str) -> Result<(), Cause> {
-    const REPLACED: &str = "the database's stream was restored, recreated or deleted; see `highwater db rejoin`";
     let url = StreamUrl::parse(url).map_err(|error| cause("url", &error.to_string(), true))?;
     let answer = Stream::new(queues.client().clone(), url).head().1.answer;
-    match (&answer.outcome, answer.status) {
-        (Outcome::Done(head), _) if head.incarnation == engine.binding().incarnation => Ok(()),
-        (Outcome::Done(_), _) | (_, 404 | 410) => Err(cause("history", REPLACED, true)),
-        // The send says what is wrong with the key.
-        (_, 401..=403) => Ok(()),
-        (_, 0) => Err(cause("unreachable", &answer.describe(), false)),
-        (_, 429) => Err(cause(&Kind::RateLimited.name(), &answer.describe(), false)),
-        _ => Err(cause("unavailable", &answer.describe(), false)),
-    }
+    Machine::check_history(&answer, engine.binding().incarnation)
 }
 
 fn connect(engine: &Engine, mut options: ConnectOptions, url: &str) -> Result<Queues, Cause> {
@@ -102,9 +78,4 @@ fn connect(engine: &Engine, mut options: ConnectOptions, url: &str) -> Result<Qu
     let client = client.map_err(|error| cause(error.code(), &error.to_string(), true))?;
     let (server, _) = split_url(url);
     Ok(Queues::new(client.with_cluster_id(&engine.binding().cluster_id), server))
-}
-
-pub(super) fn cause(code: &str, text: &str, rejected: bool) -> Cause {
-    let printable = |text: &str| text.chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
-    Cause { code: printable(code), text: printable(text), rejected }
 }

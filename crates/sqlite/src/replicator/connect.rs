@@ -6,6 +6,7 @@ use super::setup;
 use crate::batch::{CONTENT_TYPE, Opening, opening};
 use crate::bind::BoundStream;
 use crate::engine::Engine;
+use crate::guard::lock;
 use crate::replicator::nodes::ConnectOptions;
 use highwater_base::{Backoff, Incarnation, Millis, Offset, Random};
 use highwater_client::snapshot::Snapshots;
@@ -13,13 +14,14 @@ use highwater_client::{
     Answer, From, Head, Identity, Outcome, PROTOCOL, Read, ReadResponse, Rejection, Stream, StreamUrl,
 };
 use highwater_disk::SystemRandom;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// Attempts per request. With a backoff from 100 ms to 2 s, this outlasts a leader change and reports a dead server
 /// within half a minute.
 const ATTEMPTS_MAX: u32 = 12;
+const RETRY_AFTER_MS_MAX: u64 = 60_000;
 
 /// A client for one remote stream, with its retry limits.
 #[derive(Clone)]
@@ -30,6 +32,8 @@ pub(crate) struct Remote {
     deadline: Option<Instant>,
     /// The database whose epoch snapshot requests state.
     owner: Option<Arc<Engine>>,
+    /// The end of the last `Retry-After`. All users of the client share it.
+    retry_at: Arc<Mutex<Instant>>,
 }
 
 /// A stream's metadata, and the identity of the server.
@@ -42,7 +46,23 @@ impl Remote {
     pub(crate) fn new(url: &str, client: ConnectOptions) -> Result<Self, StreamError> {
         let url = StreamUrl::parse(url)?;
         let stream = Stream::new(Arc::new(client.connect()?), url);
-        Ok(Self { stream, attempts_max: ATTEMPTS_MAX, deadline: None, owner: None })
+        Ok(Self {
+            stream,
+            attempts_max: ATTEMPTS_MAX,
+            deadline: None,
+            owner: None,
+            retry_at: Arc::new(Mutex::new(Instant::now())),
+        })
+    }
+
+    /// The same stream, over the connections of `other`.
+    pub(crate) fn through(&self, other: &Self) -> Self {
+        Self { stream: Stream::new(other.stream.client().clone(), self.stream.url().clone()), ..other.clone() }
+    }
+
+    /// How much longer the server wants to be left alone. A caller that does its own retries must wait for this.
+    pub(crate) fn requested_pause(&self) -> Duration {
+        lock(&self.retry_at).saturating_duration_since(Instant::now())
     }
 
     /// Makes [`Self::snapshot_request`] state this database's epoch.
@@ -203,6 +223,10 @@ impl Remote {
             if !is_temporary {
                 return Ok(answer);
             }
+            let requested_delay_ms = answer.retry_after_ms.unwrap_or(0).min(RETRY_AFTER_MS_MAX);
+            if requested_delay_ms > 0 {
+                *lock(&self.retry_at) = Instant::now() + Duration::from_millis(requested_delay_ms);
+            }
             let is_past_deadline = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
             if is_past_deadline || attempts >= self.attempts_max {
                 return Err(match answer.status {
@@ -211,13 +235,14 @@ impl Remote {
                 });
             }
             let bound = Backoff { min: 100, max: 2_000 }.delay(attempts);
-            let requested_delay_ms = answer.retry_after_ms.unwrap_or(0).min(10_000);
+            // A person or a transaction waits for this attempt.
+            let requested_delay_ms = requested_delay_ms.min(10_000);
             thread::sleep(Duration::from_millis((bound / 2 + random.below(bound / 2)).max(requested_delay_ms)));
         }
         Err(StreamError::Unreachable { url: self.url(), found: String::new() })
     }
 
-    fn rejection<T>(&self, answer: &Answer<T>) -> StreamError {
+    pub(crate) fn rejection<T>(&self, answer: &Answer<T>) -> StreamError {
         let code = match (&answer.outcome, answer.status) {
             (Outcome::Redirected, _) | (Outcome::Unknown, 301..=303) => "redirected",
             _ if answer.code == "NOT_DATABASE_OWNER" => "fenced",

@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -58,6 +58,8 @@ pub(super) struct Driver {
     /// Send without lingering.
     pub urgent: AtomicBool,
     pub has_sent: AtomicBool,
+    /// The HTTP status of the last response, or 0.
+    pub last_status: AtomicU16,
     pub poll: OnceLock<Poll>,
     pub last_snapshot: Mutex<Snapshot>,
     pub closed: AtomicBool,
@@ -159,6 +161,7 @@ impl Driver {
             active,
             urgent,
             has_sent,
+            last_status: AtomicU16::new(0),
             poll: OnceLock::new(),
             last_snapshot,
             closed,
@@ -225,7 +228,8 @@ impl Driver {
 
     /// Changes when any process gets through to the stream.
     fn success_marker(&self) -> (Offset, u64) {
-        (self.engine.meta().stream_end, self.engine.shared.get(Word::SyncResolved))
+        let shared = &self.engine.shared;
+        (self.engine.meta().stream_end, shared.get(Word::SyncResolved) + shared.get(Word::Reconnects))
     }
 
     /// Sends at most one request. Returns when to run again.
@@ -284,11 +288,15 @@ impl Driver {
         self.expects_caller.store(core.resolved_at.is_some_and(|at| now < at + POLL_MS), SeqCst);
         self.scheduled.store(false, SeqCst);
         let requested = shared.get(Word::SyncRequested);
-        // Calls that began before the owner stepped down. It could do so only because the stream has their commits.
+        // Calls that began before the owner stepped down. They fail instead if it was deposed.
         if requested > shared.get(Word::SyncResolved)
             && self.engine.role() == Role::Failover
             && self.engine.is_standby()
         {
+            if shared.is_locked(Lock::Replicator) {
+                // That may not be decided yet.
+                return now + LINGER_MS;
+            }
             shared.raise(Word::SyncResolved, requested);
             shared.notify();
         }
@@ -326,7 +334,8 @@ impl Driver {
     fn acquire_lock(&self, core: &mut DriverState) -> bool {
         let shared = &self.engine.shared;
         let mut holds_lock = lock(&self.holds_lock);
-        *holds_lock = !self.closed.load(SeqCst) && shared.try_acquire(Lock::Replicator);
+        *holds_lock =
+            !self.closed.load(SeqCst) && !shared.is_locked(Lock::StepDown) && shared.try_acquire(Lock::Replicator);
         // The lock's last holder may have stepped down.
         if *holds_lock && (!self.may_send() || self.engine.refresh().is_err()) {
             *holds_lock = false;
@@ -436,6 +445,7 @@ impl Driver {
                 (TokenId::default(), Reply::Local(error.to_string()))
             }
         };
+        self.last_status.store(reply.status(), SeqCst);
         self.step(core, Event::Answered { token, reply: Box::new(reply) });
         let was_quick = self.clock.monotonic() < sent_at + DIRECT_RESPONSE_MS_MAX;
         self.responsive.store(was_quick && core.machine.deadline().is_none(), SeqCst);

@@ -2,7 +2,7 @@
 
 use super::setup::{key_advice, path_advice};
 use crate::bind::BindError;
-use crate::engine::StopReason;
+use crate::engine::{StopCode, StopReason};
 use highwater_client::{SetupError, UrlError};
 use thiserror::Error;
 
@@ -40,6 +40,12 @@ pub(crate) fn cause_suffix(trouble: &str) -> String {
 }
 
 impl SyncedError {
+    pub(crate) fn deposed() -> Self {
+        let text = "another machine took the database over, so what was read here may be outdated. The stream has \
+                    every commit of this file, which is a standby now; read again";
+        Self::Stopped(StopReason::new(StopCode::Fenced, text))
+    }
+
     /// The code an application can switch on.
     #[must_use]
     pub fn code(&self) -> &'static str {

@@ -43,6 +43,8 @@ pub struct SyncPoint {
     nonce: u32,
     request: u64,
     lsn: u64,
+    /// [`Engine::depositions`] when the caller read.
+    pub(crate) depositions: u64,
 }
 
 impl Replication {
@@ -142,6 +144,10 @@ impl Replication {
         }
     }
 
+    pub(crate) fn last_status(&self) -> u16 {
+        self.driver.last_status.load(SeqCst)
+    }
+
     pub(crate) fn has_sent(&self) -> bool {
         self.driver.has_sent.load(SeqCst)
     }
@@ -184,6 +190,7 @@ impl Replication {
     pub(crate) fn begin_synced(&self, timeout: Duration) -> Result<SyncPoint, SyncedError> {
         self.running()?;
         let shared = &self.driver.engine.shared;
+        let depositions = self.driver.engine.depositions();
         let lsn = self.driver.engine.visible_lsn();
         shared.raise(Word::SyncTarget, lsn);
         let request = shared.increment(Word::SyncRequested);
@@ -195,7 +202,7 @@ impl Replication {
         } else {
             self.driver.wake();
         }
-        Ok(SyncPoint { nonce: self.nonce, request, lsn })
+        Ok(SyncPoint { nonce: self.nonce, request, lsn, depositions })
     }
 
     /// Waits for a call that [`Self::sync_point`] started.
@@ -208,10 +215,16 @@ impl Replication {
         let engine = &self.driver.engine;
         let started = Instant::now();
         self.waiting.fetch_add(1, SeqCst);
-        let resolved = self
-            .wait_until(timeout.unwrap_or(Duration::MAX), |_| engine.shared.get(Word::SyncResolved) >= point.request);
+        let was_deposed = || engine.depositions() != point.depositions;
+        let is_over =
+            |_| engine.shared.get(Word::SyncResolved) >= point.request || (was_deposed() && engine.is_standby());
+        let resolved = self.wait_until(timeout.unwrap_or(Duration::MAX), is_over);
         self.waiting.fetch_sub(1, SeqCst);
-        if resolved? {
+        let resolved = resolved?;
+        if resolved && was_deposed() {
+            return Err(SyncedError::deposed());
+        }
+        if resolved {
             return Ok(());
         }
         let commits = point.lsn.saturating_sub(engine.progress().acknowledged_lsn);

@@ -1,5 +1,6 @@
 //! The replicator's status in shared memory, so that every process reports the latest attempt, whichever one made it.
 
+use super::errors::StreamError;
 use super::machine::{Condition, Snapshot};
 use crate::engine::{StatusParts, wall};
 use crate::shared::{Lock, Shared, Text};
@@ -59,10 +60,12 @@ impl Report {
     }
 
     /// Stores that a standby's attempt to follow the stream failed. Returns whether the report changed.
-    pub fn store_retrying(shared: &Shared, error: &dyn Display) -> bool {
+    pub fn store_retrying(shared: &Shared, error: &StreamError) -> bool {
+        let condition =
+            if error.code() == Condition::Rejected.as_str() { Condition::Rejected } else { Condition::Retrying };
         Self::update(shared, |before| {
             let attempts = before.attempts.saturating_add(1);
-            Self { attempts, ..before.with_condition(Condition::Retrying.as_str(), error) }
+            Self { attempts, ..before.with_condition(condition.as_str(), error) }
         })
     }
 
@@ -74,6 +77,11 @@ impl Report {
     /// Removes what the two functions above stored. Returns whether the report changed.
     pub fn clear_following(shared: &Shared) -> bool {
         Self::update(shared, |before| Self { state: before.state.clone(), ..Self::default() })
+    }
+
+    /// Stores that a standby has claimed the stream.
+    pub fn store_owner(shared: &Shared) {
+        Self::update(shared, |_| Self { state: Some("owner".to_owned()), ..Self::default() });
     }
 
     fn with_condition(&self, condition: &str, error: &dyn Display) -> Self {
@@ -98,6 +106,11 @@ impl Report {
     /// Why the file no longer shows its stream, if that is known. It begins with an error code.
     pub fn staleness(self) -> Option<String> {
         self.last_error.filter(|_| self.condition.as_deref() == Some(STALE))
+    }
+
+    /// How long the condition has lasted; 0 if there is none.
+    pub fn age_ms(&self) -> u64 {
+        self.since.map_or(0, |since| wall().0.saturating_sub(since))
     }
 
     pub fn retry_in_ms(&self) -> Option<u64> {

@@ -126,6 +126,12 @@ impl Pool {
         Self::of_this_process(&RELAYS, "highwater-relay")
     }
 
+    /// The pool that follows streams and hands them over.
+    pub(crate) fn followers() -> &'static Pool {
+        static FOLLOWERS: AtomicPtr<Pool> = AtomicPtr::new(std::ptr::null_mut());
+        Self::of_this_process(&FOLLOWERS, "highwater-follow")
+    }
+
     /// A child of `fork()` creates its own pool, because it inherits neither the parent's threads nor the holders of
     /// its locks.
     fn of_this_process(current: &AtomicPtr<Pool>, thread_name: &'static str) -> &'static Pool {

@@ -43,6 +43,7 @@ pub(super) const POSITIONS: usize = 64;
 const MEMBERS: usize = 128;
 pub(super) const TEXTS: usize = MEMBERS + PROCESSES_MAX;
 const _: () = assert!((Word::Takeovers as usize) < ALLOCATED && ALLOCATED + TABLES <= LOCKS);
+const _: () = assert!(POSITIONS + 3 * 9 <= Word::Depositions as usize && (Word::IncomingEnd as usize) < MEMBERS);
 
 /// A single shared value.
 #[derive(Debug, Clone, Copy)]
@@ -119,6 +120,20 @@ pub(crate) enum Word {
     ContactAt,
     /// How often the database has taken its stream over since the first process attached.
     Takeovers,
+    // These follow the positions.
+    /// Changes when the owner learns that it was replaced without its consent.
+    Depositions = 96,
+    /// When the last takeover ended, in Unix milliseconds.
+    TookOverAt,
+    /// When the server last said that the database has no writer, in Unix milliseconds; 0 if it has one.
+    VacantAt,
+    /// Changes when the server responds again after a failure.
+    Reconnects,
+    /// When the running download began, in Unix milliseconds, or 0.
+    DownloadingSince,
+    /// The range of the stream that the file `incoming` holds.
+    IncomingStart,
+    IncomingEnd,
 }
 
 /// An array of words, initially zero.

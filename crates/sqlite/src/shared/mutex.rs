@@ -31,6 +31,10 @@ pub(crate) enum Lock {
     Relay,
     /// The right to follow the stream live. It is only ever tried too.
     Follower,
+    /// Writers wait while the database takes its stream over or hands it over. It is only ever tried.
+    Handover,
+    /// Senders wait while the owner steps down on request. It is only ever tried.
+    StepDown,
 }
 
 pub(crate) struct Guard<'a>(&'a Shared, Lock);

@@ -5,9 +5,10 @@
 //! SQLite's term for copying `-wal` frames into the database file.
 
 mod incoming;
+mod switch;
 mod wal;
 
-pub(super) use incoming::Applied;
+pub(crate) use incoming::Applied;
 
 use crate::engine::role::{REPLICA_WRITE, Role};
 use crate::engine::{Engine, Refused, StopCode, StopReason, Synchronous};
@@ -75,6 +76,7 @@ pub struct Database {
     /// The connection whose last attempt to write found new commits of another machine.
     caught_up: AtomicU64,
     pub(super) refreshes: Refreshes,
+    switch: switch::SwitchState,
     pub(crate) outbox: Arc<Outbox>,
     /// Not set if replication is disabled.
     pub(crate) relay: OnceLock<Arc<Relay>>,
@@ -108,6 +110,7 @@ impl Database {
             standby: None,
             caught_up: AtomicU64::new(u64::MAX),
             refreshes: Refreshes::default(),
+            switch: switch::SwitchState::default(),
             outbox: Arc::new(Outbox::new(engine.clone())),
             relay: OnceLock::new(),
             relay_connection: AtomicU64::new(u64::MAX),
@@ -125,7 +128,7 @@ impl Database {
     }
 
     /// What reads the stream, for an owner too. `None` if replication is disabled.
-    pub(super) fn stream_reader(&self) -> Option<&Standby> {
+    pub(crate) fn stream_reader(&self) -> Option<&Standby> {
         self.standby.as_ref()
     }
 
@@ -184,6 +187,7 @@ impl Database {
         }
         self.locks.release(|locks| locks.forget(connection));
         self.names().remove(&connection);
+        lock(&self.switch.takeovers).remove(&connection);
     }
 
     /// Whether this process opened it, or only inherited it from the process that did.
@@ -437,6 +441,7 @@ impl Database {
                 return Err(Failure::new(code::READONLY, REPLICA_WRITE));
             }
             wait_until(|| !self.engine.shared.is_locked(Lock::PauseWriters));
+            self.await_handover(connection)?;
         }
         let take = |locks: &mut LockTable| {
             if is_needless(locks) { Err(Busy) } else { locks.lock_exclusive(connection, slots) }
@@ -487,7 +492,7 @@ impl Database {
         if let Some(standby) = self.standby().filter(|_| in_transaction)
             && self.caught_up.swap(u64::MAX, Ordering::Relaxed) != connection.0
         {
-            if standby.catch_up(None) {
+            if self.prepare_standby(standby, connection) {
                 self.caught_up.store(connection.0, Ordering::Relaxed);
             }
             self.usable()?;

@@ -1,13 +1,12 @@
-//! Keeps an open database current with its stream: live for a file with a role, and on request for a reader.
+//! Applies the commits of its stream to an open database, in the background or on request for a reader.
 
-use crate::engine::{Role, wall};
+use crate::engine::wall;
 use crate::ffi::api::{OwnConnection, background_uri};
 use crate::ffi::{Api, code};
-use crate::fork_generation::generation;
 use crate::handover::fetch::Download;
 use crate::handover::standby::Standby;
 use crate::relay;
-use crate::shared::{Lock, Word};
+use crate::shared::Word;
 use crate::spawn::spawn;
 use crate::vfs::database::{Applied, Database};
 use crate::vfs::registry::{Registry, Use};
@@ -23,12 +22,12 @@ use std::time::{Duration, Instant};
 /// The URI parameter that marks a background connection for our VFS.
 pub(super) const PARAMETER: &CStr = c"highwater_upkeep";
 
-/// Databases that one process follows live. Each takes a thread and a connection, so further ones are polled.
-const LIVE_MAX: usize = 32;
-/// Time without contact after which other processes stop relying on the live one, which may be suspended.
-const CONTACT_MS_MAX: u64 = 3_000;
+/// How long others leave a large download to the thread that began it, whose process may be suspended.
+const DOWNLOAD_MS_MAX: u64 = 5_000;
+/// A reader fetches a smaller gap itself, which is quicker than waiting for another thread.
+const LARGE_GAP_BYTES: u64 = 64 << 10;
 /// The pause after an attempt that failed.
-const RETRY: Duration = Duration::from_millis(250);
+pub(super) const RETRY: Duration = Duration::from_millis(250);
 /// How long an owner must be idle before it watches the stream. A busy one learns of a takeover from its appends.
 /// It is shorter than a takeover, because a commit that comes before the news stops the database.
 const OWNER_IDLE: Duration = Duration::from_millis(2);
@@ -36,8 +35,6 @@ const OWNER_IDLE: Duration = Duration::from_millis(2);
 const LOCAL_WAIT: Duration = Duration::from_millis(100);
 const LOCAL_POLL: Duration = Duration::from_millis(1);
 
-/// A permit for each live thread. One that is in use holds the fork generation plus one, so a child finds all free.
-static PERMITS: [AtomicU64; LIVE_MAX] = [const { AtomicU64::new(0) }; LIVE_MAX];
 /// The number of the last refresh request. It is not per database, so that it stays valid across a detach.
 static REFRESH_REQUESTS: AtomicU64 = AtomicU64::new(0);
 
@@ -51,26 +48,6 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Starts the live thread if the file has a role and no process runs one. Returns whether polling is needless.
-    pub fn keep_live(&self) -> bool {
-        let shared = &self.database.engine.shared;
-        if self.database.engine.role() == Role::Single {
-            return false;
-        }
-        if !shared.try_acquire(Lock::Follower) {
-            return wall().0.abs_diff(shared.get(Word::ContactAt)) < CONTACT_MS_MAX;
-        }
-        let in_use = generation() + 1;
-        let Some(permit) = PERMITS.iter().find(|permit| permit.swap(in_use, SeqCst) != in_use) else {
-            shared.unlock(Lock::Follower);
-            return false;
-        };
-        self.in_background("highwater-follow", Self::follow_live, move |database| {
-            database.engine.shared.unlock(Lock::Follower);
-            permit.store(0, SeqCst);
-        })
-    }
-
     /// Runs `body` on a new thread, and then `finish`, even if no thread starts. Returns whether one did.
     fn in_background(
         &self,
@@ -93,30 +70,42 @@ impl Follower {
         started
     }
 
-    fn follow_live(&self, reader: &Standby) {
-        let engine = &self.database.engine;
-        while engine.stop_reason().is_none() {
-            let succeeded = if engine.is_standby() { self.fetch(reader, true) } else { self.watch_as_owner(reader) };
-            if !succeeded {
-                sleep(RETRY);
-            }
+    /// Downloads and applies new commits. Returns `false` if the next attempt should wait.
+    pub fn fetch(&self, reader: &Standby, waits: bool, known_gap_bytes: u64) -> bool {
+        if !reader.pause().is_zero() {
+            return false;
         }
+        let since = self.database.engine.shared.word(Word::DownloadingSince);
+        let now = wall().0;
+        let is_first =
+            since.fetch_update(SeqCst, SeqCst, |at| (now.abs_diff(at) > DOWNLOAD_MS_MAX).then_some(now)).is_ok();
+        if !is_first && (known_gap_bytes > LARGE_GAP_BYTES || reader.has_partial_commit()) {
+            sleep(LOCAL_POLL);
+            return true;
+        }
+        let succeeded = self.download_and_apply(reader, waits);
+        if is_first {
+            let _replaced = since.compare_exchange(now, 0, SeqCst, SeqCst);
+        }
+        succeeded
     }
 
-    /// Downloads and applies new commits. Returns `false` if the next attempt should wait.
-    fn fetch(&self, reader: &Standby, waits: bool) -> bool {
+    fn download_and_apply(&self, reader: &Standby, waits: bool) -> bool {
+        let position =
+            || (self.database.engine.progress().stream_end, reader.downloaded_end(), self.database.engine.last_lsn());
+        let before = position();
         let started = Instant::now();
         let Some(download) = reader.download(waits) else { return false };
-        if download.is_complete && download.bytes.is_empty() {
+        if download.is_complete && download.end() <= before.0 {
             // A server that is stopping ends long polls at once, and so does a closed stream.
             return !waits || started.elapsed() > RETRY;
         }
         self.apply(Some(&download));
-        self.database.engine.progress().stream_end > download.start
+        position() != before
     }
 
     /// Steps down if another machine has claimed the stream. Returns `false` if the next attempt should wait.
-    fn watch_as_owner(&self, reader: &Standby) -> bool {
+    pub fn watch_as_owner(&self, reader: &Standby) -> bool {
         let engine = &self.database.engine;
         let progress = engine.shared.word(Word::Progress);
         let seen = progress.load(SeqCst);
@@ -164,7 +153,7 @@ impl Follower {
     }
 
     /// Keeps the database from being detached during `body`. Does nothing if it already is.
-    fn while_attached(&self, body: impl FnOnce()) {
+    pub fn while_attached(&self, body: impl FnOnce()) {
         let Some(joined) = self.registry.join(self.database.path()) else { return };
         if Arc::ptr_eq(&joined, &self.database) && catch_unwind(AssertUnwindSafe(body)).is_err() {
             self.database.stop("the extension panicked; see the process's standard error");
@@ -173,7 +162,7 @@ impl Follower {
     }
 
     /// Calls `body` with a connection that has read once, and so has opened the `-wal`.
-    fn with_connection(&self, body: impl FnOnce(&OwnConnection)) {
+    pub fn with_connection(&self, body: impl FnOnce(&OwnConnection)) {
         let _in_sqlite = relay::table::enter();
         if let Ok(connection) = self.api.open(&background_uri(self.database.path(), PARAMETER), self.vfs)
             && connection.run(c"PRAGMA schema_version") == code::OK
@@ -207,7 +196,7 @@ impl Follower {
 
     fn refresh(&self, reader: &Standby) {
         let request = REFRESH_REQUESTS.load(SeqCst);
-        if self.reach_end(reader) {
+        if reader.pause().is_zero() && self.reach_end(reader) {
             self.database.refreshes.completed.fetch_max(request, SeqCst);
         } else {
             sleep(RETRY);
@@ -220,9 +209,9 @@ impl Follower {
         let Some(end) = reader.confirmed_end() else { return false };
         let started = Instant::now();
         let is_behind = || engine.progress().stream_end < end;
-        while is_behind() {
+        while is_behind() && engine.stop_reason().is_none() {
             if engine.is_standby() {
-                if !self.fetch(reader, false) {
+                if !self.fetch(reader, false, end.since(engine.progress().stream_end)) {
                     break;
                 }
             } else if engine.pending_bytes() > 0 && started.elapsed() < LOCAL_WAIT {

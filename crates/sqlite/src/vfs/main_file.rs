@@ -127,6 +127,15 @@ impl MainFile {
             }
             return Ok(Some(self.database.engine.max_pending_bytes().to_string()));
         }
+        if is("highwater_takeover") {
+            self.database.check_not_forked()?;
+            if let Some(value) = value {
+                let usage = |_| Failure::new(code::ERROR, "usage: highwater_takeover takes always, vacant or never");
+                self.database
+                    .set_takeover(self.connection, serde_json::from_value(value.to_lowercase().into()).map_err(usage)?);
+            }
+            return Ok(serde_json::json!(self.database.takeover(self.connection)).as_str().map(str::to_owned));
+        }
         if is("journal_mode") && value.is_some() && !set("wal") {
             let text = "journal_mode: a bound database must stay in WAL mode; other modes bypass the commit log";
             return Err(Failure::new(code::ERROR, text));
@@ -274,7 +283,13 @@ impl VfsFile for MainFile {
                 self.after_write(slots);
                 Ok(())
             }
-            f if f & code::SHM_EXCLUSIVE == 0 => self.database.lock_shared(self.connection, slots),
+            f if f & code::SHM_EXCLUSIVE == 0 => {
+                self.database.lock_shared(self.connection, slots)?;
+                if self.usage == Some(Use::Application) {
+                    self.database.note_read();
+                }
+                Ok(())
+            }
             _ if self.usage == Some(Use::Application) => {
                 self.database.lock_exclusive(self.connection, slots, self.synchronous())
             }

@@ -18,6 +18,8 @@ pub mod registry;
 pub(crate) mod status;
 pub mod upkeep;
 pub mod wal_file;
+mod watched;
+mod watcher;
 
 pub use crate::shared::wal_index as index;
 pub use main_file::MainFile;
@@ -259,7 +261,7 @@ impl Scope {
         {
             upkeep::schedule(self.api, &self.name, &self.registry, database.path());
             let registry = self.registry.clone();
-            Follower { api: self.api, vfs: &self.name, registry, database: database.clone() }.keep_live();
+            upkeep::watch(&Follower { api: self.api, vfs: &self.name, registry, database: database.clone() });
         }
         Opened::Managed(match database {
             // SAFETY: the pointer is compared, never followed.

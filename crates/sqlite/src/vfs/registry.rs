@@ -10,7 +10,7 @@
 mod background;
 mod exit;
 
-use crate::engine::{Engine, Layout, OpenError, OpenOptions};
+use crate::engine::{Engine, Layout, OpenError, OpenOptions, Role};
 use crate::ffi::code;
 use crate::fork_generation::generation;
 use crate::guard::lock;
@@ -463,8 +463,8 @@ impl Registry {
         let slot = self.slot(path);
         let mut state = lock(&slot.state);
         let database = state.open.as_ref().map(|open| open.database.clone())?;
-        // A standby also follows its stream between connections.
-        if state.applications == 0 && database.standby().is_none() {
+        // A database also follows its stream, or hands it over, between connections.
+        if state.applications == 0 && database.standby().is_none() && database.engine.role() != Role::Failover {
             return None;
         }
         state.upkeep += 1;

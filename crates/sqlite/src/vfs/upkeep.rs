@@ -4,13 +4,17 @@
 //! keep it from finishing, the `-wal` and the log grow without limit. One thread per process, started on demand,
 //! checkpoints such databases. It also updates *standbys*: databases that follow another machine's commits.
 
-use crate::engine::Role;
+use crate::engine::{Role, wall};
 use crate::ffi::api::background_uri;
 use crate::ffi::{Api, code};
+use crate::fork_generation::generation;
+use crate::shared::{Lock, Word};
 use crate::spawn::spawn;
 use crate::vfs::database::Database;
 use crate::vfs::follower::{self, Follower};
 use crate::vfs::registry::Registry;
+use crate::vfs::watched::Watched;
+use crate::vfs::watcher::Watcher;
 use std::ffi::{CStr, CString};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -30,6 +34,13 @@ const RETRY: Duration = Duration::from_millis(500);
 const IDLE_POLL_SHARE: Duration = Duration::from_millis(40);
 /// How long the thread waits for more to do before it ends.
 const IDLE: Duration = Duration::from_secs(5);
+
+/// Time without contact after which a standby is polled, because its watcher's process may be suspended.
+const CONTACT_MS_MAX: u64 = 3_000;
+/// Each takes a thread and a connection, so the databases of further servers or keys are polled.
+const WATCHERS_MAX: usize = 32;
+/// Downloads in one poll of a standby.
+const FETCHES_MAX: usize = 4;
 
 /// A database that lags, and how to open it.
 struct Work {
@@ -51,9 +62,11 @@ struct Queue {
     work: Vec<Work>,
     /// The generation of the process in which the thread runs.
     running: Option<u64>,
+    /// Each with the generation of its process, and its server and key.
+    watchers: Vec<(u64, String, Arc<Watcher>)>,
 }
 
-static QUEUE: Mutex<Queue> = Mutex::new(Queue { work: Vec::new(), running: None });
+static QUEUE: Mutex<Queue> = Mutex::new(Queue { work: Vec::new(), running: None, watchers: Vec::new() });
 static WAKE: Condvar = Condvar::new();
 
 /// The queue's lock, held across a fork so that the child finds it free.
@@ -82,13 +95,58 @@ pub(super) fn follows(database: &Database) -> bool {
     database.standby().is_some() || database.engine.role() == Role::Failover
 }
 
+/// Gives a file with a role to a watcher, unless a process watches it. Returns whether polling is needless.
+pub(super) fn watch(follower: &Follower) -> bool {
+    let engine = &follower.database.engine;
+    if engine.role() == Role::Single || !follower.api.is_threadsafe() {
+        return false;
+    }
+    if !engine.shared.try_acquire(Lock::Follower) {
+        return wall().0.abs_diff(engine.shared.get(Word::ContactAt)) < CONTACT_MS_MAX;
+    }
+    let is_watched = add_to_watcher(follower).is_some();
+    if !is_watched {
+        engine.shared.unlock(Lock::Follower);
+    }
+    is_watched
+}
+
+fn add_to_watcher(follower: &Follower) -> Option<()> {
+    let reader = follower.database.stream_reader()?;
+    let (key, remote) = reader.connection()?;
+    let watched = Watched::new(follower.clone());
+    let mut queue = queue();
+    // A parent's watcher is never dropped, because its locks may be held.
+    queue.watchers.retain(|(of, _, watcher)| *of != generation() || watcher.is_running());
+    let own = || queue.watchers.iter().filter(|(of, ..)| *of == generation());
+    if let Some((.., watcher)) = own().find(|(_, other, watcher)| *other == key && watcher.add(&watched)) {
+        reader.share_connection(&watcher.remote);
+    } else if own().count() < WATCHERS_MAX {
+        queue.watchers.push((generation(), key, Watcher::start(remote, watched.clone())?));
+    } else {
+        return None;
+    }
+    drop(queue);
+    reader.reload_failure();
+    watched.wake();
+    Some(())
+}
+
+/// Called at exit. A signal handler may have called that while this thread holds the lock.
+pub(crate) fn close_watchers() {
+    let Ok(queue) = QUEUE.try_lock() else { return };
+    for (.., watcher) in queue.watchers.iter().filter(|(of, ..)| *of == generation()) {
+        watcher.close();
+    }
+}
+
 /// Queues a database for the thread. `vfs` is the name under which connections of `api` open it.
 pub fn schedule(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: &Path) {
     if !api.is_threadsafe() {
         return;
     }
     let mut queue = queue();
-    let generation = crate::fork_generation::generation();
+    let generation = generation();
     if queue.running != Some(generation) {
         // After a fork, the queued work belongs to the parent.
         queue.work.clear();
@@ -141,12 +199,20 @@ fn maintain(work: &mut Work, idle_until: Instant) -> bool {
     };
     let follower =
         Follower { api: work.api, vfs: work.vfs, registry: work.registry.clone(), database: database.clone() };
-    let is_live = follower.keep_live();
+    let is_live = watch(&follower);
     let Some(standby) = database.standby() else { return checkpoint(work, &database) && !follows(&database) };
-    if is_live {
+    if is_live || !standby.pause().is_zero() {
         standby.reload_failure();
     } else if standby.is_behind() {
-        follower.apply(None);
+        for _ in 0..FETCHES_MAX {
+            let before = standby.downloaded_end();
+            // A download that was not full has reached the end of the stream.
+            if !follower.fetch(standby, false, 0)
+                || standby.downloaded_end().since(before) < crate::restore::source::READ_BYTES
+            {
+                break;
+            }
+        }
     } else if !standby.has_seen_owner() {
         work.not_before = idle_until;
     }

@@ -85,6 +85,10 @@ impl Machine {
             }
             Outcome::Redirected => self.on_redirect(response, environment),
             Outcome::Unknown => self.on_unknown_outcome(response, environment),
+            // Another probe would get the same response.
+            Outcome::Refused(rejection) if !matches!(rejection.status, 401..=403 | 408 | 429 | 500..=599) => {
+                self.block_after_probe(Condition::Rejected, response, environment);
+            }
             Outcome::Refused(rejection) => self.on_rejection(rejection, token, response, environment, out),
         }
     }

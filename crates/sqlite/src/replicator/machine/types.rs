@@ -105,6 +105,18 @@ pub enum Reply {
     Local(String),
 }
 
+impl Reply {
+    /// The HTTP status, or 0 without a response.
+    pub(crate) fn status(&self) -> u16 {
+        match self {
+            Self::Head(head) => head.answer.status,
+            Self::Read(answer) => answer.status,
+            Self::Written { answer, .. } => answer.status,
+            Self::Local(_) => 0,
+        }
+    }
+}
+
 /// A batch with its producer key, identical in every attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PreparedBatch {

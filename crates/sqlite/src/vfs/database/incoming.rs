@@ -17,7 +17,7 @@ pub(crate) enum Applied {
 }
 
 /// Releases its locks when it is dropped.
-struct LockHolder<'a>(&'a Database, ConnectionId);
+pub(super) struct LockHolder<'a>(&'a Database, ConnectionId);
 
 impl Drop for LockHolder<'_> {
     fn drop(&mut self) {
@@ -26,6 +26,18 @@ impl Drop for LockHolder<'_> {
 }
 
 impl Database {
+    /// Takes a writer's locks, or fails with `SQLITE_BUSY`.
+    pub(super) fn lock_for_writing(&self) -> Result<LockHolder<'_>, Failure> {
+        let connection = ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed));
+        let holder = LockHolder(self, connection);
+        // This keeps the last connection to close from removing the -wal.
+        self.lock(connection, Level::Shared)?;
+        let write = Slots::range(SLOT_WRITE, 1).ok_or_else(|| Failure::code(code::MISUSE))?;
+        let locked = self.locks.acquire(connection, |locks| locks.lock_exclusive(connection, write));
+        locked.map_err(|_| Failure::code(code::BUSY))?;
+        Ok(holder)
+    }
+
     /// Runs one round of catching up, if the database is a standby.
     /// # Errors
     /// `SQLITE_BUSY`, or why the database has stopped.
@@ -33,13 +45,7 @@ impl Database {
         if self.standby().is_none() {
             return Ok(Applied::Done);
         }
-        let connection = ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed));
-        let _holder = LockHolder(self, connection);
-        // This keeps the last connection to close from removing the -wal.
-        self.lock(connection, Level::Shared)?;
-        let write = Slots::range(SLOT_WRITE, 1).ok_or_else(|| Failure::code(code::MISUSE))?;
-        let locked = self.locks.acquire(connection, |locks| locks.lock_exclusive(connection, write));
-        locked.map_err(|_| Failure::code(code::BUSY))?;
+        let _holder = self.lock_for_writing()?;
         if self.check_wal()?.is_none() {
             return Ok(Applied::NoIndex);
         }

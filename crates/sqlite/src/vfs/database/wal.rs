@@ -6,7 +6,7 @@ use crate::engine::{AppendFailed, CommitShape, PageNumber};
 use crate::ffi::api::version_text;
 use crate::ffi::code;
 use crate::guard::lock;
-use crate::handover::standby::Stale;
+use crate::handover::takeover::Stale;
 use crate::shared::{Table, Word};
 use crate::vfs::capture::{Capture, Commit, FRAME_HEADER_BYTES, Logged, Unexpected, WalWrite};
 use crate::vfs::failure::Failure;

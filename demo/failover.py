@@ -53,7 +53,7 @@ class Browser:
     def request(self, method: str, path: str) -> tuple[int, str]:
         """The status is 0 without a response."""
         try:
-            with closing(HTTPConnection("127.0.0.1", self.port, timeout=30)) as connection:
+            with closing(HTTPConnection("127.0.0.1", self.port, timeout=90)) as connection:
                 connection.request(method, path, headers={"Cookie": self.cookie})
                 response = connection.getresponse()
                 self.cookie = response.getheader("Set-Cookie", self.cookie).split(";")[0]
@@ -163,44 +163,63 @@ def check(customers: Customers, machines: list[Machine], copy: Path) -> None:
     if customers.stale:
         fail(f"sessions did not see their orders: {customers.stale}")
     wait_for("the machines to agree", lambda: all(counts(machine) == [len(orders)] * 2 for machine in machines))
-    restarts = sum(machine.log.read_text().count("restarting the command") for machine in machines)
+    restarts = sum(machine.restarts() for machine in machines)
     say(f"all {len(customers.confirmed)} confirmed orders are there, each with one receipt")
     say(f"  no stale read in {len(customers.readers)}, by machine: {dict(Counter(customers.readers))}")
     say(f"  {len(customers.unconfirmed)} orders got an error, and `db exec` restarted {restarts} processes")
 
 
+class Site:
+    """The server, three machines and their load balancer. `hurried` shortens the manual's timeouts."""
+
+    def __init__(self, built: Path, balancer: str, folder: Path, cleanup: ExitStack, hurried: bool) -> None:
+        self._program = built / "highwater"
+        self._folder = folder
+        server_port = reserve_port()
+        self._address = f"127.0.0.1:{server_port}"
+        self.server = Processes(folder / "server.log", {})
+        self._services = Processes(folder / "log", {"HIGHWATER_URL": f"http://{self._address}"})
+        cleanup.callback(self.server.kill)
+        cleanup.callback(self._services.kill)
+        self.start_server()
+        self.highwater("queue", "create", QUEUE, "--lease-seconds", 2 if hurried else 10)
+        roles = {"one": "failover", "two": "failover", "three": "replica"}
+        self.machines = [Machine(folder / name, role, built, server_port) for name, role in roles.items()]
+        for machine in self.machines:
+            cleanup.callback(machine.kill)
+            if hurried:
+                machine.environment["SHOP_SYNCED_TIMEOUT"] = "4"
+        if self.machines[0].run_module("django", "migrate", "--run-syncdb").wait() != 0:
+            fail(self.machines[0].log.read_text())
+        for machine in self.machines:
+            machine.boot()
+        wait_for("the machines to start", lambda: all(map(counts, self.machines)))
+        self.port = reserve_port()
+        self._services.spawn(*balancer_command(balancer, folder, self.port, self.machines, hurried))
+        wait_for("the balancer", lambda: Browser(self.port).request("GET", "/readable")[0] == 200)
+
+    def highwater(self, *arguments: object) -> None:
+        if self._services.spawn(self._program, *arguments).wait() != 0:
+            fail(self._services.log.read_text())
+
+    def start_server(self) -> None:
+        self.server.spawn(self._program, "serve", "--data", self._folder / "server", "--listen", self._address)
+        self.highwater("health", "--wait", TIMEOUT_S)
+
+    def check(self, customers: Customers) -> None:
+        wait_for("a receipt for each order", lambda: len(set(counts(self.machines[2]))) == 1)
+        self.highwater("db", "restore", "--detached", f"http://{self._address}{STREAM}", self._folder / "check.db")
+        check(customers, self.machines, self._folder / "check.db")
+
+
 def run(built: Path, balancer: str, faults: int, folder: Path, cleanup: ExitStack) -> None:
-    server_port = reserve_port()
-    server_url = f"http://127.0.0.1:{server_port}"
-    services = Processes(folder / "log", {"HIGHWATER_URL": server_url})
-    cleanup.callback(services.kill)
-
-    def highwater(*arguments: object) -> None:
-        if services.spawn(built / "highwater", *arguments).wait() != 0:
-            fail(services.log.read_text())
-
-    services.spawn(built / "highwater", "serve", "--data", folder / "server", "--listen", f"127.0.0.1:{server_port}")
-    highwater("health", "--wait", TIMEOUT_S)
-    highwater("queue", "create", QUEUE, "--lease-seconds", 2)
-    roles = {"one": "failover", "two": "failover", "three": "replica"}
-    machines = [Machine(folder / name, role, built, server_port) for name, role in roles.items()]
-    for machine in machines:
-        cleanup.callback(machine.kill)
-    if machines[0].run_module("django", "migrate", "--run-syncdb").wait() != 0:
-        fail(machines[0].log.read_text())
-    for machine in machines:
-        machine.boot()
-    wait_for("the machines to start", lambda: all(map(counts, machines)))
-    port = reserve_port()
-    services.spawn(*balancer_command(balancer, folder, port, machines))
-
-    with Customers(port) as customers:
-        wait_for("a read on each machine", lambda: set(customers.readers) == set(roles))
+    site = Site(built, balancer, folder, cleanup, hurried=True)
+    machines = site.machines
+    with Customers(site.port) as customers:
+        wait_for("a read on each machine", lambda: len(set(customers.readers)) == len(machines))
         activities = Counter(disturb(number, customers, machines) for number in range(faults))
     say(f"faults during: {dict(activities)}")
-    wait_for("a receipt for each order", lambda: len(set(counts(machines[2]))) == 1)
-    highwater("db", "restore", "--detached", server_url + STREAM, folder / "check.db")
-    check(customers, machines, folder / "check.db")
+    site.check(customers)
 
 
 def main() -> None:

@@ -115,22 +115,38 @@ class Machine(Processes):
         if self.role != "replica":
             self.run_module("django", "highwater_worker")
 
+    def terminate(self) -> None:
+        """As an orchestrator does: only `db exec` gets the signal."""
+        for process in self.running:
+            process.terminate()
+        while self.running:
+            self.running.pop().wait()
+
+    def promote(self) -> bool:
+        return self.spawn(self._highwater, "db", "promote", self.database).wait() == 0
+
+    def restarts(self) -> int:
+        return self.log.read_text().count("restarting the command")
+
     def snapshot(self) -> subprocess.Popen[bytes]:
         return self.spawn(self._highwater, "db", "snapshot", self.database)
 
 
-def balancer_command(name: str, folder: Path, port: int, machines: list[Machine]) -> list[object]:
-    """Runs the manual's configuration, with other addresses and shorter timeouts."""
+def balancer_command(name: str, folder: Path, port: int, machines: list[Machine], hurried: bool) -> list[object]:
+    """Runs the manual's configuration, with other addresses and, if `hurried`, shorter timeouts."""
     text = (ROOT / "docs/databases/replicas.md").read_text().split(f"```{name}\n")[1].split("```")[0]
-    text = text.replace("*:80", f"127.0.0.1:{port}").replace("=5s", "=1s").replace(" 5s", " 2s")
+    text = text.replace("*:80", f"127.0.0.1:{port}")
+    if hurried:
+        text = text.replace("=5s", "=1s").replace(" 30s", " 6s").replace("fall 6", "fall 2")
     for number, machine in enumerate(machines, 1):
         text = text.replace(f"10.0.0.{number}:8000", f"127.0.0.1:{machine.port}")
     if "10.0.0." in text or "*:" in text:
         sys.exit(f"the manual's {name} configuration has an address that is not replaced")
     file = folder / f"{name}.conf"
     if name == "haproxy":
-        file.write_text(f"global\n    maxconn 200\n{text}")
+        file.write_text(f"global\n    maxconn 400\n{text}")
         return ["/usr/sbin/haproxy", "-db", "-f", file]
     paths = "".join(f"{kind}_temp_path temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    file.write_text(f"daemon off; pid nginx.pid; error_log stderr; events {{}} http {{access_log off; {paths} {text}}}")
+    main = "daemon off; pid nginx.pid; error_log stderr; events {worker_connections 1000;}"
+    file.write_text(f"{main} http {{access_log off; {paths} {text}}}")
     return ["/usr/sbin/nginx", "-p", folder, "-c", file]

@@ -8,6 +8,7 @@ ROOT_URLCONF = "orders.web"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 INSTALLED_APPS = ["highwater_db.django", "orders"]
 MIDDLEWARE = ["highwater_db.django.ReadYourWritesMiddleware"]
+HIGHWATER_SYNCED_TIMEOUT = float(os.environ.get("SHOP_SYNCED_TIMEOUT", 20))
 DATABASES = {
     "default": {
         "ENGINE": "highwater_db.django",

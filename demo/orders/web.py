@@ -7,7 +7,7 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import path
 
 from .models import Order, Receipt
-from .tasks import place_order
+from .tasks import place_order, tidy
 
 MACHINE = os.environ.get("SHOP_MACHINE", "")
 
@@ -41,9 +41,23 @@ def health(request: HttpRequest) -> HttpResponse:
     return HttpResponse(f"{Order.objects.count()} {Receipt.objects.count()}")
 
 
+def readable(request: HttpRequest) -> HttpResponse:
+    return HttpResponse(f"{Order.objects.exists()} {connection.position()}")
+
+
+def backlog(request: HttpRequest, count: int) -> HttpResponse:
+    """Keeps the workers busy."""
+    with transaction.atomic():
+        for _ in range(count):
+            tidy.enqueue()
+    return HttpResponse(MACHINE)
+
+
 urlpatterns = [
     path("orders/<int:number>", order),
     path("accounts/confirm/<int:number>", confirm),
     path("migrate/<int:number>", migrate),
+    path("backlog/<int:count>", backlog),
     path("healthz", health),
+    path("readable", readable),
 ]

@@ -13,3 +13,9 @@ pub fn run(options: &[&str]) -> Result<()> {
 pub fn haproxy() -> Result<()> {
     run(&["--balancer", "haproxy", "--faults", "1"])
 }
+
+/// Runs `demo/switch.py`, on the last debug build unless `--binaries` names another directory.
+pub fn switch(options: &[&str]) -> Result<()> {
+    let built = interop::target().join("debug").display().to_string();
+    process::run(&dist::python()?, &[&["demo/switch.py", "--binaries", &built], options].concat())
+}

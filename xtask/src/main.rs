@@ -50,6 +50,7 @@ usage: cargo xtask <command>
   fuzz    [--seconds N] [TARGET...]: run each fuzz target, for 60 seconds by default
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   failover  kill, pause and disconnect the writer of a Django site; --faults N, 100 by default; --balancer haproxy
+  switch  count the failed requests of that site in switches and outages; --binaries DIRECTORY skips the build; --help
   applications  [--install] [--from DIRECTORY] [PROGRAM|SCENARIO...]: kill and wipe unchanged programs under capture
   upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
   orchestrate  [--from DIRECTORY] [--megabytes N] [--megabits N]: restart and replace the Helm chart's pods under load,
@@ -112,6 +113,12 @@ fn run() -> Result<()> {
         ["portable"] => portable::test(),
         ["chaos"] => process::chaos("20"),
         ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
+        ["switch", rest @ ..] => {
+            let is_built = rest.iter().any(|option| option.starts_with("--binaries") || *option == "--help");
+            tools::check(&["demo"])
+                .and_then(|()| if is_built { Ok(()) } else { process::build() })
+                .and_then(|()| failover::switch(rest))
+        }
         ["failover", rest @ ..] => {
             tools::check(&["demo"]).and_then(|()| process::build()).and_then(|()| failover::run(rest))
         }

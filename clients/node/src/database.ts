@@ -43,6 +43,11 @@ export interface Status {
   epoch: number;
   /** The file follows the stream, and takes it over at its first write. */
   standby: boolean;
+  /** The host name of the live writer, if it is known. */
+  writer: string | null;
+  /** Whether the database has had no live writer for several seconds. */
+  vacant: boolean;
+  copies: { id: string; host: string; role: string; writer: boolean; live: boolean; commit: number; lag_bytes: number; error: string | null }[];
   commits: { logged: number; acknowledged: number; pending: number; pending_bytes: number; max_pending_bytes: number };
   replication: { condition: string | null; attempts: number; retry_in_ms: number | null; last_error: string | null };
   ownership: { state: string; reason: string | null; text: string | null };

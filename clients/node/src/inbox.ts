@@ -80,7 +80,9 @@ export class Inbox {
 
   /** Whether a handler's write would take the database from the machine that serves requests. */
   isStandby(): boolean {
-    return this.failsOver && this.db.status().standby;
+    if (!this.failsOver) return false;
+    const { standby, vacant } = this.db.status();
+    return standby && !vacant;
   }
 
   /** Whether the database has messages that the queue does not have yet. */
@@ -127,14 +129,20 @@ export class Inbox {
     if (isReserved(this.db) || inTransaction(this.db)) return false;
     const [timeout] = Object.values(this.db.prepare("PRAGMA busy_timeout").get() as object);
     this.db.exec("PRAGMA busy_timeout = 0");
+    const [takeover] = this.failsOver ? Object.values(this.db.prepare("PRAGMA highwater_takeover").get() as object) : [];
+    if (takeover) this.db.exec("PRAGMA highwater_takeover = vacant");
     try {
       this.db.exec("BEGIN IMMEDIATE");
-      return true;
+      if (!this.failsOver || !this.db.status().standby) return true;
+      // It has just stepped down, or could not take over.
+      this.rollBack();
+      return false;
     } catch (error) {
       if (isBusy(error) || says(error, "within a transaction")) return false;
       throw error;
     } finally {
       this.db.exec(`PRAGMA busy_timeout = ${timeout}`);
+      if (takeover) this.db.exec(`PRAGMA highwater_takeover = ${takeover}`);
     }
   }
 

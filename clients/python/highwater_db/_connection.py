@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 from urllib.parse import unquote, urlsplit
@@ -146,7 +146,7 @@ class Connection(sqlite3.Connection):
     def synced(self, timeout: float | None = None) -> None:
         """Waits until the server has every earlier commit. It does not commit.
 
-        Raises `SyncedTimeout` after `timeout` seconds, and `Error` if the database has stopped.
+        Raises `SyncedTimeout` after `timeout` seconds, and `Error` if the database has stopped or was taken over.
         """
         SyncWait(self, timeout).finish()
 
@@ -213,6 +213,13 @@ class SyncWait:
         return False
 
 
+class CommitWait(SyncWait):
+    """Needs the server only if commits are pending. It does not prove that this machine is still the writer."""
+
+    def begin(self) -> Any:
+        return call("SELECT highwater_sync_point(?, 1)", self.path())
+
+
 class _ReadWait(SyncWait):
     def __init__(self, db: Connection, token: str | None, timeout: float | None) -> None:
         if token is not None and not isinstance(token, str):
@@ -226,6 +233,19 @@ class _ReadWait(SyncWait):
 
     def timed_out(self, why: str) -> Error:
         return WaitTimeout(f"wait_timeout: the database has not caught up with its stream{why}")
+
+
+@contextmanager
+def taking_over(db: sqlite3.Connection, when: Literal["vacant", "never"]) -> Iterator[None]:
+    """Limits when a transaction that begins in the block makes a standby the writer."""
+    earlier = sqlite3.Cursor(db).execute("PRAGMA highwater_takeover").fetchall()[0][0]
+    db.execute(f"PRAGMA highwater_takeover = {when}").fetchall()
+    try:
+        yield
+    finally:
+        # Django closes a connection that it cannot roll back.
+        with suppress(sqlite3.ProgrammingError):
+            db.execute(f"PRAGMA highwater_takeover = {os.fsdecode(earlier)}").fetchall()
 
 
 def uri(path: StrPath) -> str:

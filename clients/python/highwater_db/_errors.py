@@ -32,7 +32,7 @@ class ReadOnlyReplica(Error):
 
 
 class Fenced(Error):
-    """Another machine has taken the database over. Restart the process to catch up."""
+    """Another machine has taken the database over. Restart the process to catch up, unless it is a standby now."""
 
 
 class BacklogFull(Error):
@@ -52,6 +52,11 @@ _CLASSES: dict[str, type[Error]] = {
     "unauthorized": Unauthorized,
     "wait_timeout": WaitTimeout,
 }
+
+
+def sqlite_code(error: BaseException) -> int:
+    """SQLite's extended result code, or 0. Django wraps the driver's errors."""
+    return getattr(error, "sqlite_errorcode", 0) or getattr(error.__cause__, "sqlite_errorcode", 0)
 
 
 def coded(text: str) -> Error:

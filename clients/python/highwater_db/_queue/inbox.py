@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
-from .._connection import Connection, SyncWait
-from .._errors import BacklogFull, Error, coded
+from .._connection import Connection, SyncWait, taking_over
+from .._errors import BacklogFull, Error, Fenced, coded, sqlite_code
 from .messages import Message, PermanentFailure
 from .runners import reject_awaitable
 from .worker import Job, Released, Worker
@@ -71,8 +71,13 @@ class Inbox:
         role = database.replicated.status()["configured_role"]
         if role == "replica":
             raise coded("replica: an inbox must be writable; run the worker on the writer")
-        if role == "failover":
-            worker.is_standby = lambda: bool(database.replicated.status()["standby"])
+        self._fails_over = role == "failover"
+        if self._fails_over:
+            worker.is_standby = self._has_other_writer
+
+    def _has_other_writer(self) -> bool:
+        status = self._database.replicated.status()
+        return bool(status["standby"] and not status["vacant"])
 
     def _has_unsent(self) -> bool:
         with contextlib.closing(Connection(self._database.replicated.path)) as db:
@@ -113,7 +118,10 @@ class Inbox:
             ownership = self._database.replicated.status()["ownership"]
             if ownership["state"] == "stopped":
                 self._worker.abort(coded(f"{ownership['reason']}: {ownership['text']}"))
-            elif _sqlite_code(error) == sqlite3.SQLITE_FULL:
+            elif isinstance(error, Fenced):
+                # The database is a standby now. The new writer's worker gets the message, and finds any marker.
+                raise Released from None
+            elif sqlite_code(error) == sqlite3.SQLITE_FULL:
                 kind = BacklogFull if isinstance(error, BacklogFull) else Error
                 self._worker.abort(kind(f"full: the inbox cannot be written: {error}"))
             raise
@@ -129,14 +137,19 @@ class Inbox:
         if job.cancellation is not None or self._worker.stopping() or self._worker.is_standby():
             raise Released
         in_handler = False
+        takeover = taking_over(db, "vacant") if self._fails_over else contextlib.nullcontext()
         try:
-            with self._database.transaction(db):
-                if self._mark(db, job.message):
+            with takeover, self._database.transaction(db):
+                is_new = self._mark(db, job.message)
+                # It may have stepped down while this waited for the lock.
+                if self._fails_over and self._database.replicated.status()["standby"]:
+                    raise Released
+                if is_new:
                     in_handler = True
                     await self._handle(job, db, handler)
                     in_handler = False
         except Exception as error:
-            if in_handler or _sqlite_code(error) & 0xFF != sqlite3.SQLITE_BUSY:
+            if in_handler or sqlite_code(error) & 0xFF != sqlite3.SQLITE_BUSY:
                 raise
             return False
         return True
@@ -205,11 +218,6 @@ def _identity(message: Message) -> str:
         return f"{message.origin.source}/{commit}/{row}"
     # IDs are reused after the server is restored from a backup.
     return f"{message.id}@{message.sent_at}"
-
-
-def _sqlite_code(error: BaseException) -> int:
-    """Django wraps the driver's errors."""
-    return getattr(error, "sqlite_errorcode", 0) or getattr(error.__cause__, "sqlite_errorcode", 0)
 
 
 @contextlib.contextmanager

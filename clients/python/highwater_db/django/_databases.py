@@ -5,6 +5,7 @@ Django's own connections belong to one thread or task, so the middleware waits o
 
 import functools
 import os
+from contextvars import ContextVar
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
@@ -14,6 +15,16 @@ from .._connection import Connection, open
 OPTIONS = ("url", "token", "token_file", "ca_file", "nodes", "max_pending_bytes", "role")
 
 _held: dict[tuple[int, str, str], Connection] = {}
+
+
+class ReadingRequest:
+    """A request with a safe method, whose atomic blocks must not take the database over merely by beginning."""
+
+    ran_on_standby = False
+    must_repeat = False
+
+
+reading_request: ContextVar[ReadingRequest | None] = ContextVar("highwater_reading_request", default=None)
 
 
 def connect(settings: dict[str, Any]) -> Connection:
@@ -34,9 +45,9 @@ def held() -> list[Connection]:
 
 
 @functools.cache
-def is_replica(db: Connection) -> bool:
+def role(db: Connection) -> str:
     """A role cannot change while the database is open."""
-    return bool(db.status()["configured_role"] == "replica")
+    return str(db.status()["configured_role"])
 
 
 def release(settings: dict[str, Any]) -> None:

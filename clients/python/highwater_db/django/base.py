@@ -12,10 +12,10 @@ from django.db import utils
 from django.db.backends.sqlite3 import base, client, creation, operations
 
 from .. import _outbox
-from .._connection import Connection, Cursor, uri
+from .._connection import Connection, Cursor, taking_over, uri
 from .._errors import Error, with_code
 from .._extension import loadable_path
-from ._databases import OPTIONS, connect, hold, is_replica
+from ._databases import OPTIONS, connect, hold, reading_request, role
 
 # Marks the settings of a test database, which must never reach the real stream.
 _UNDER_TEST = "HIGHWATER_UNDER_TEST"
@@ -116,11 +116,25 @@ class DatabaseWrapper(base.DatabaseWrapper):
         return {**params, "database": hold(self.settings_dict).path, "factory": Connection}
 
     def _start_transaction_under_autocommit(self) -> None:
-        mode = self.settings_dict["OPTIONS"].get("transaction_mode")
-        if not self.is_test_database() and is_replica(hold(self.settings_dict)):
+        db = None if self.is_test_database() else hold(self.settings_dict)
+        request = reading_request.get()
+        if db and role(db) == "replica":
             # It has no write lock, and an atomic block that only reads must work.
             self.cursor().execute("BEGIN")
-        elif _HAS_TRANSACTION_MODE or mode is None:
+        elif db and role(db) == "failover" and request:
+            if db.status()["standby"]:
+                request.ran_on_standby = True
+                self.cursor().execute("BEGIN")
+            else:
+                with taking_over(self.connection, "never"):
+                    self._begin()
+                request.ran_on_standby |= db.status()["standby"]
+        else:
+            self._begin()
+
+    def _begin(self) -> None:
+        mode = self.settings_dict["OPTIONS"].get("transaction_mode")
+        if _HAS_TRANSACTION_MODE or mode is None:
             super()._start_transaction_under_autocommit()
         elif str(mode).upper() in ("DEFERRED", "IMMEDIATE", "EXCLUSIVE"):
             self.cursor().execute(f"BEGIN {mode}")

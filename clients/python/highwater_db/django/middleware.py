@@ -8,6 +8,7 @@ from asgiref.sync import iscoroutinefunction, markcoroutinefunction
 from django.conf import settings
 from django.http import HttpRequest, HttpResponse
 
+from .._connection import Connection, SyncWait
 from .._errors import Error, SyncedTimeout
 from ._databases import held
 
@@ -29,45 +30,48 @@ class SyncedMiddleware:
             return self._acall(request)
         response = self.get_response(request)
         try:
-            self._wait()
+            self._wait(request)
         except Error as error:
             return _failure(error)
-        return self._gate_chunks(response)
+        return self._gate_chunks(request, response)
 
     async def _acall(self, request: HttpRequest) -> HttpResponse:
         response = await self.get_response(request)
         try:
-            await self._await()
+            await self._await(request)
         except Error as error:
             return _failure(error)
-        return self._gate_chunks(response)
+        return self._gate_chunks(request, response)
 
-    def _wait(self) -> None:
+    def _begin_wait(self, request: HttpRequest, db: Connection) -> SyncWait:
+        return SyncWait(db, self.timeout)
+
+    def _wait(self, request: HttpRequest) -> None:
         for db in held():
-            db.synced(self.timeout)
+            self._begin_wait(request, db).finish()
 
-    async def _await(self) -> None:
+    async def _await(self, request: HttpRequest) -> None:
         for db in held():
-            await db.asynced(self.timeout)
+            await self._begin_wait(request, db).afinish()
 
-    def _gate_chunks(self, response: HttpResponse) -> HttpResponse:
+    def _gate_chunks(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
         """A generator can use the database after the view has returned. A file cannot."""
         if response.streaming and getattr(response, "file_to_stream", None) is None:
             gate = self._achunks if response.is_async else self._chunks
-            response.streaming_content = gate(response.streaming_content)
+            response.streaming_content = gate(request, response.streaming_content)
         return response
 
-    def _chunks(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    def _chunks(self, request: HttpRequest, chunks: Iterator[bytes]) -> Iterator[bytes]:
         for chunk in chunks:
-            self._wait()
+            self._wait(request)
             yield chunk
-        self._wait()
+        self._wait(request)
 
-    async def _achunks(self, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    async def _achunks(self, request: HttpRequest, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         async for chunk in chunks:
-            await self._await()
+            await self._await(request)
             yield chunk
-        await self._await()
+        await self._await(request)
 
 
 def _failure(error: Error) -> HttpResponse:

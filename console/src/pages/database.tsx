@@ -38,6 +38,14 @@ function ReplicaLag({ group }: { group: number }): VNode {
   return <>{error?.message ?? badges}</>;
 }
 
+function Machines({ database }: { database: Database }): VNode {
+  const badges = database.copies?.map(({ host, role, writer, live, lag_bytes, error }) => {
+    const state = error ?? (!live ? "not running" : lag_bytes ? `${bytes(lag_bytes)} behind` : "up to date");
+    return <Badge tone={error ? "bad" : !live || lag_bytes ? "warn" : "good"}>{host} ({writer ? "writer" : role}): {state}</Badge>;
+  });
+  return <>{badges}</>;
+}
+
 function BackupLag(): VNode {
   const { data, error } = useOffsite();
   return <a href="#backup">{error?.message ?? (data && describeLag(data.node.offsite))}</a>;
@@ -68,6 +76,7 @@ function Details({ database, admin }: { database: Database; admin: boolean }): V
       <Card title="Owner and lag">
         <Facts of={{
           Owner: error?.message ?? (writers ? describeOwner(database, writers) : "Loading…"),
+          Machines: Boolean(database.copies?.length) && <Machines database={database} />,
           "Owner to server": <WriterLag database={database} />,
           "Server's replicas": admin && writers && <ReplicaLag group={writers.group} />,
           "Off-site backup": admin && <BackupLag />,

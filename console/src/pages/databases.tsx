@@ -20,6 +20,7 @@ export interface Database {
   snapshot?: Commit | null;
   oldest?: Commit | null;
   retention_ms?: number | null;
+  copies?: { host: string; role: string; writer: boolean; live: boolean; lag_bytes: number; error: string | null }[];
   expires_at_ms?: number | null;
   deleted: boolean;
   error?: string | null;

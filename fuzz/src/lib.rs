@@ -31,7 +31,7 @@ use highwater_node::data_dir::cluster_file::ClusterFile;
 use highwater_node::data_dir::restore_marker::{DirectoryIdentity, Mark};
 use highwater_repo::key::{Curve, SigningKey};
 use highwater_sqlite::batch::{Sink, StreamReader};
-use highwater_sqlite::engine::decode_checksum_cache;
+use highwater_sqlite::engine::{decode_checksum_cache, decode_delta};
 use highwater_sqlite::meta::{Meta, MetaFile};
 use highwater_sqlite::record::Decoder;
 use highwater_store::{Options as StoreOptions, Store};
@@ -259,6 +259,14 @@ pub fn sqlite_chunks(data: &[u8]) {
         drop(stored.branch_start(until));
         drop(stored.branch_manifest(until.lsn));
     }
+}
+
+/// A set-aside database that is stored as a delta.
+pub fn sqlite_delta(data: &[u8]) {
+    let open = |bytes: &[u8]| {
+        disk_with("/fuzz/file", bytes).open(Path::new("/fuzz/file"), OpenMode::Read).expect("it was written")
+    };
+    drop(decode_delta(&*open(b"the base"), &*open(data), &mut |_, _| Ok(())));
 }
 
 /// A database's page checksum cache, as it is and with a correct CRC.

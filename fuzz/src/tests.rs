@@ -48,6 +48,7 @@ const TARGETS: &[Target] = &[
     ("sqlite_chunks", crate::sqlite_chunks, &["crates/sqlite/golden"]),
     ("sqlite_snapshot", crate::sqlite_snapshot, &["crates/sqlite/golden"]),
     ("sqlite_checksums", crate::sqlite_checksums, &[]),
+    ("sqlite_delta", crate::sqlite_delta, &["crates/sqlite/golden"]),
     ("sqlite_outbox", crate::sqlite_outbox, &["crates/sqlite/golden/outbox-1"]),
     ("sqlite_position", crate::sqlite_position, &[]),
     ("sqlite_capture", crate::sqlite_capture, &[]),

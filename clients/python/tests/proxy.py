@@ -1,4 +1,4 @@
-"""A TCP proxy to the test server that can hold back requests."""
+"""A TCP proxy to the test server that counts traffic and can hold back requests."""
 
 import contextlib
 import socket
@@ -13,6 +13,8 @@ class Proxy:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
         self.holding = threading.Event()
+        self.requests = 0
+        self.response_bytes = 0
         self._pattern: bytes | None = None
         self._resumed = threading.Event()
         threading.Thread(target=self._accept, daemon=True).start()
@@ -50,6 +52,10 @@ class Proxy:
         target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
+                if may_hold:
+                    self.requests += data.count(b" HTTP/1.1\r\n")
+                else:
+                    self.response_bytes += len(data)
                 pattern = self._pattern
                 if may_hold and pattern is not None and pattern in data:
                     self.holding.set()

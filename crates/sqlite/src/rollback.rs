@@ -8,6 +8,7 @@ use crate::bind::BindError;
 use crate::engine::{Engine, OpenOptions};
 use crate::handover::copies;
 use crate::handover::standby::Standby;
+use crate::handover::takeover::NotAcquired;
 use crate::outbox::detect::file_may_have_outbox;
 use crate::push::system_sqlite;
 use crate::repair::{self, RepairError, SCHEMA_COOKIE};
@@ -174,15 +175,20 @@ impl Rollback {
     /// against a busy owner.
     fn take_over(&self, engine: &Arc<Engine>) -> Result<Report, RepairError> {
         let identity = Report { role: Role::Exclusive, ..copies::identify(engine) };
-        if Standby::new(engine.clone(), Box::new(self.client)).acquire(&identity).is_ok() {
-            return Ok(copies::report(engine, &identity));
+        match Standby::new(engine.clone(), Box::new(self.client)).acquire(&identity) {
+            Ok(()) => return Ok(copies::report(engine, &identity)),
+            Err(NotAcquired::Forbidden) => {
+                let text = "the key needs the scope append, and nothing was rolled back";
+                return Err(RepairError::Refused("forbidden", text.to_owned()));
+            }
+            Err(NotAcquired::Unavailable) => {}
         }
         if let Some(reason) = engine.stop_reason() {
             let text = "the stream changed while it was read, and nothing was rolled back; run the command again";
             return Err(RepairError::Refused(reason.code.as_str(), text.to_owned()));
         }
         let text = "cannot take the database over from its owner, and nothing was rolled back. Check that the server \
-                    responds and that the key has the scope append, or stop the application first";
+                    responds, or stop the application first";
         Err(RepairError::Refused("unavailable", text.to_owned()))
     }
 

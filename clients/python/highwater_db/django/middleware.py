@@ -1,5 +1,6 @@
 """Holds each response until what it may reveal is on the server."""
 
+import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
@@ -9,7 +10,7 @@ from django.conf import settings
 from django.http import HttpRequest, HttpResponse
 
 from .._connection import Connection, SyncWait
-from .._errors import Error, SyncedTimeout
+from .._errors import Error, Fenced, SyncedTimeout
 from ._databases import held
 
 
@@ -36,12 +37,19 @@ class SyncedMiddleware:
         return self._gate_chunks(request, response)
 
     async def _acall(self, request: HttpRequest) -> HttpResponse:
+        # The extension tracks reads by thread, and concurrent requests share this one.
+        before = _depositions() if self._proves_ownership(request) else {}
         response = await self.get_response(request)
         try:
             await self._await(request)
+            if before and not before.items() <= _depositions().items():
+                raise Fenced("fenced: another machine had taken the database over during this request")
         except Error as error:
             return _failure(error)
         return self._gate_chunks(request, response)
+
+    def _proves_ownership(self, request: HttpRequest) -> bool:
+        return True
 
     def _begin_wait(self, request: HttpRequest, db: Connection) -> SyncWait:
         return SyncWait(db, self.timeout)
@@ -72,6 +80,17 @@ class SyncedMiddleware:
             await self._await(request)
             yield chunk
         await self._await(request)
+
+
+def _depositions() -> dict[str, int]:
+    """How often each database that can fail over has found itself replaced."""
+    counts = {}
+    for db in held():
+        # The wait reports the error.
+        with contextlib.suppress(Error):
+            if (status := db.status()).get("configured_role") == "failover":
+                counts[db.path] = status.get("depositions", 0)
+    return counts
 
 
 def _failure(error: Error) -> HttpResponse:

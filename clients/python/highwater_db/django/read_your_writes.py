@@ -64,9 +64,12 @@ class ReadYourWritesMiddleware(SyncedMiddleware):
             return _unavailable(error)
         return visit.finish(await super()._acall(request))
 
-    def _begin_wait(self, request: HttpRequest, db: Connection) -> SyncWait:
+    def _proves_ownership(self, request: HttpRequest) -> bool:
         """The cookie orders a session's reads, so the writer serves them as a replica does."""
-        if request.method in _SAFE_METHODS:
+        return request.method not in _SAFE_METHODS
+
+    def _begin_wait(self, request: HttpRequest, db: Connection) -> SyncWait:
+        if not self._proves_ownership(request):
             return CommitWait(db, self._time_left(db))
         return SyncWait(db, self.timeout)
 

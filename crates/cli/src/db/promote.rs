@@ -8,6 +8,10 @@ use highwater_sqlite::promote::Promoted;
 use highwater_sqlite::repair::RepairError;
 use serde_json::{Value, json};
 use std::path::Path;
+use std::thread;
+
+/// A promotion mostly waits for round trips.
+const THREADS: usize = 16;
 
 pub fn run(file: &Path, json: bool) -> Result<()> {
     let result = promote(file, json)?;
@@ -18,8 +22,16 @@ pub fn run(file: &Path, json: bool) -> Result<()> {
 pub fn run_all(folder: &Path, json: bool) -> Result<()> {
     let mut results = Vec::new();
     let mut failed = 0;
-    for file in directory::find(folder)? {
-        results.push(promote(&file, json).unwrap_or_else(|error| {
+    let files = directory::find(folder)?;
+    let outcomes: Vec<_> = thread::scope(|scope| {
+        let parts = files.chunks(files.len().div_ceil(THREADS).max(1));
+        let threads = Vec::from_iter(
+            parts.map(|part| scope.spawn(move || Vec::from_iter(part.iter().map(|file| promote(file, json))))),
+        );
+        threads.into_iter().flat_map(|thread| thread.join().expect("a promotion does not panic")).collect()
+    });
+    for (file, outcome) in files.into_iter().zip(outcomes) {
+        results.push(outcome.unwrap_or_else(|error| {
             eprintln!("highwater: {}: {error:#}", file.display());
             failed += 1;
             directory::error_json(&file, &error)

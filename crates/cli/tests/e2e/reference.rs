@@ -226,6 +226,7 @@ fn databases(check: &mut Check, folder: &Path, server: &mut Server) {
     for command in ["db retention", "db snapshot"] {
         check.run(command, &[text(old)], b"").ok();
     }
+    check.run("db promote", &[text(old)], b"").ok();
     check.run("db branch", &[url, "json/branch"], b"").ok();
     check.run("db list", &[&server.url("json")], b"").ok();
     check.run("db rollback", &[&server.url("json/branch"), "--commit", "1", "--yes"], b"").ok();

@@ -203,7 +203,7 @@ fn machines_that_take_turns_need_no_restart_and_are_reported() {
     let mut other_process = site.open("writer.db", "failover");
     for n in [10, 20, 30] {
         second.set(n);
-        // Either this or the watcher finds the claim.
+        // It stepped down on request, so its reads were current.
         other_process.session.synced(&first.file);
         first.follows_to(n);
         other_process.set(n + 1);
@@ -265,4 +265,31 @@ fn exec_restarts_a_replaced_writer_and_keeps_its_unsent_commit() {
     let status = published(&writer.file).expect("a status");
     let lost = PathBuf::from(status["lost"][0]["path"].as_str().expect("a file in lost/"));
     assert_eq!(stock(&lost, "SELECT n FROM t"), "99\n");
+}
+
+/// A cluster counted claims on the node that received them, and took each skipped epoch for another machine.
+#[test]
+fn any_node_lists_the_writer_and_none_calls_it_contested() {
+    let folder = folder();
+    let lab = crate::lab::Lab::start(folder.path());
+    lab.healthy();
+    let url = |node: u64| format!("{}/v1/stream/apps/shop", lab.url(node));
+    let file = crate::session::bound(folder.path(), &url(1));
+    for turn in 0..14 {
+        highwater(["db", "set-url", text(&file), &url(1 + turn % 2)]).ok();
+        let mut session = Session::on(&file);
+        session.all(&[&format!("CREATE TABLE t{turn} (n)")]);
+        session.synced(&file);
+        session.finish();
+    }
+    highwater(["db", "exec", "--role", "failover", &url(2), text(&file), "--", "true"]).ok();
+    let _writer = Session::on(&file);
+    for node in 1..=3 {
+        let writes =
+            || highwater(["db", "list", "--json", &url(node)]).json()["databases"][0]["copies"][0]["writer"] == true;
+        wait_for("the writer", || writes().then_some(()));
+        let status = highwater(["status", "--json", "--url", lab.url(node)]).stdout;
+        assert!(!String::from_utf8_lossy(&status).contains("database_contested"));
+        highwater(["db", "branch", &url(node), &format!("apps/branch{node}"), "--commit", "3"]).ok();
+    }
 }

@@ -65,7 +65,10 @@ impl Engine {
     }
 
     /// Reads a page as of the last confirmed commit. The caller keeps other writers out.
-    pub(crate) fn read_current_page(&self, number: PageNumber, page: &mut [u8]) -> io::Result<()> {
+    /// # Errors
+    /// Any I/O error.
+    #[doc(hidden)]
+    pub fn read_current_page(&self, number: PageNumber, page: &mut [u8]) -> io::Result<()> {
         let find = |page: &mut [u8]| {
             let _committing = self.shared.lock(Lock::Commit);
             self.find_page(&lock(&self.recent), number, page)

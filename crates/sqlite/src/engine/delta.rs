@@ -60,3 +60,34 @@ pub fn decode(
     }
     if hasher.finalize() == *digest { Ok(()) } else { Err(invalid()) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use highwater_disk::{Disk as _, OpenMode, SimDisk};
+    use std::path::Path;
+
+    #[test]
+    fn version_1_decodes_only_with_its_base() {
+        let disk = SimDisk::new(0);
+        let file = |path: &str, bytes: &[u8]| {
+            let file = disk.open(Path::new(path), OpenMode::Create).expect("a file");
+            file.write_at(bytes, 0).expect("a write");
+            file
+        };
+        let (base, original) = (file("/base", b"the base"), b"the base, extended");
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/lost-1.delta");
+        if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !fixture.exists() {
+            let delta = file("/new", b"");
+            encode(&*base, &*file("/original", original), &*delta).expect("it encodes");
+            let mut bytes = vec![0; delta.length().expect("a length") as usize];
+            delta.read_exact_at(&mut bytes, 0).expect("a read");
+            std::fs::write(&fixture, bytes).expect("a write");
+        }
+        let delta = file("/delta", &std::fs::read(fixture).expect("the fixture exists"));
+        let mut decoded = Vec::new();
+        decode(&*base, &*delta, &mut |block, _| io::Write::write_all(&mut decoded, block)).expect("it decodes");
+        assert_eq!(decoded, original);
+        assert!(decode(&*file("/other", b"another"), &*delta, &mut |_, _| Ok(())).is_err());
+    }
+}

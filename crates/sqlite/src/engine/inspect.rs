@@ -94,6 +94,7 @@ pub(super) fn page(
         "role": role,
         "configured_role": configured_role,
         "takeovers": 0,
+        "depositions": 0,
         "writer": writer.map(|copy| &copy["host"]),
         "vacant": false,
         "copies": copies,
@@ -149,7 +150,8 @@ fn refresh_status(disk: &dyn Disk, layout: &Layout, published: Value, check_file
     let known = (meta.checkpoint.lsn, meta.checkpoint.position).max((meta.acknowledged_lsn, meta.acknowledged));
     let last = scanned.as_ref().map_or(known, |scanned| (scanned.index.last_lsn(), scanned.index.end()));
     let mut status = page(disk, layout, &meta, last, StatusParts::default());
-    let kept = ["/replication", "/takeovers", "/commits/max_pending_bytes", "/log/bytes", "/log/synchronous"];
+    let kept =
+        ["/replication", "/takeovers", "/depositions", "/commits/max_pending_bytes", "/log/bytes", "/log/synchronous"];
     let live =
         ["/role", "/ownership", "/processes", "/vacant", "/log/unsynced_bytes"].into_iter().filter(|_| owner_lives);
     for pointer in kept.into_iter().chain(live) {

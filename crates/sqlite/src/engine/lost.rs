@@ -99,3 +99,53 @@ pub(crate) fn expand(disk: &dyn Disk, kept: &SetAside, output: &Path) -> io::Res
     output.set_length(0)?;
     delta::decode(&*base, &*disk.open(&kept.path, OpenMode::Read)?, &mut |bytes, at| output.write_at(bytes, at))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use highwater_disk::SimDisk;
+
+    fn contents(number: usize) -> Vec<u8> {
+        let mut bytes = vec![0; 20_000 + 100 * number];
+        blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+        bytes[number] ^= 1;
+        bytes
+    }
+
+    #[test]
+    fn compaction_loses_no_file_at_any_power_cut() {
+        let layout = Layout::of(Path::new("/app.db"));
+        for operations in 0.. {
+            let disk = SimDisk::new(operations);
+            for folder in [layout.folder.clone(), layout.lost()] {
+                disk.create_directory(&folder).expect("a directory");
+                disk.sync_directory(folder.parent().expect("a parent")).expect("a sync");
+            }
+            for number in 0..5 {
+                let path = layout.lost().join(format!("{number}.db"));
+                let file = disk.open(&path, OpenMode::Create).expect("a file");
+                file.write_at(&contents(number), 0).and_then(|()| file.sync_all()).expect("a write");
+                let record = r#"{"reason": "fenced", "acknowledged": 1, "commit": 2}"#;
+                crate::settings::replace(&disk, &path.with_extension("json"), record).expect("a write");
+            }
+            disk.stop_at(disk.operations() + operations);
+            let is_complete = compact(&disk, &layout).is_ok() && !disk.stopped();
+            disk.power_loss();
+            disk.clear_faults();
+            compact(&disk, &layout).expect("it resumes");
+            let files = list(&disk, &layout);
+            assert_eq!(Vec::from_iter(files.iter().map(SetAside::is_delta)), [true, true, true, false, false]);
+            for (number, kept) in files[..3].iter().enumerate() {
+                let open = |path: &Path| disk.open(path, OpenMode::Read).expect("it exists");
+                assert!(open(&kept.path).length().expect("a length") < 1_000);
+                expand(&disk, kept, Path::new("/out")).expect("it expands");
+                let mut bytes = vec![0; contents(number).len()];
+                open(Path::new("/out")).read_exact_at(&mut bytes, 0).expect("a read");
+                assert!(bytes == contents(number));
+            }
+            if is_complete {
+                break;
+            }
+        }
+    }
+}

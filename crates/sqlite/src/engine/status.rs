@@ -50,6 +50,7 @@ impl Engine {
             page["disk_error"] = WRITE_FAILED.into();
         }
         page["takeovers"] = self.shared.get(Word::Takeovers).into();
+        page["depositions"] = self.depositions().into();
         if self.is_standby() && meta.stop.is_none() {
             // Also in the middle of applying commits.
             page["standby"] = true.into();

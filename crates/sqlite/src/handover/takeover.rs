@@ -39,11 +39,18 @@ const OWNER_UNKNOWN: Stale = Stale(
 const NOT_CLAIMED: Stale =
     Stale("stale: this machine is not the writer, so the transaction was rolled back; see its status");
 
+/// Why a standby has not become the owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NotAcquired {
+    Forbidden,
+    Unavailable,
+}
+
 const HELD: Stale = Stale("stale: a rollback holds the database, so the transaction was rolled back; run it again");
 
 impl Standby {
     /// Catches up and becomes the owner, before a transaction has read anything. The caller holds the write lock.
-    pub fn acquire(&self, identity: &Report) -> Result<(), Stale> {
+    pub fn acquire(&self, identity: &Report) -> Result<(), NotAcquired> {
         let _writers_wait = self.engine.shared.try_lock(Lock::Handover);
         let started = Instant::now();
         let mut turn = Turn::new(0);
@@ -51,9 +58,11 @@ impl Standby {
         while self.engine.stop_reason().is_none() && started.elapsed() < Duration::from_millis(2 * WAIT_MS_MAX) {
             let result = self.acquire_once(identity, &mut turn, started);
             let is_temporary = matches!(&result, Err(NotFollowing::Failed(error)) if matches!(error.code(), "unreachable" | "unavailable"));
+            let is_forbidden = matches!(&result, Err(NotFollowing::Failed(error)) if error.code() == "forbidden");
             match self.record(result) {
                 Some(Step::Claim) => return Ok(()),
-                Some(Step::GiveUp) => return Err(HELD),
+                Some(Step::GiveUp) => break,
+                None if is_forbidden => return Err(NotAcquired::Forbidden),
                 Some(Step::Wait) => {}
                 None => {
                     failures += 1;
@@ -67,7 +76,7 @@ impl Standby {
                 }
             }
         }
-        Err(NOT_CLAIMED)
+        Err(NotAcquired::Unavailable)
     }
 
     /// For an owner: whether it still is. A busy one shows that by an acknowledgement, and an idle one by a read.

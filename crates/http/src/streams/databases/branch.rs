@@ -114,8 +114,9 @@ pub(super) async fn branch(
         }
         // A fork without an expiry of its own takes its source's.
         let expires_at_ms = expires_at_ms(expiry.or(opened.head.expiry));
-        if let Some(at) = expires_at_ms {
-            expired_branch::mark(node, &path, Millis(at)).await?;
+        if expiry.or(opened.head.expiry).is_some() {
+            // An inherited TTL has no date.
+            expired_branch::mark(node, &path, expires_at_ms.map_or(node.wall(), Millis)).await?;
         }
         match node.fork_with(path.clone(), fork, Some(snapshot), start.body.clone(), admission).await?.result {
             Ok(Outcome::Created(_)) => {

@@ -15,10 +15,11 @@ use crate::vfs::locks::ConnectionId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
-/// Threads whose last read is remembered. Only threads that end without a `synced()` call add up.
+/// Threads whose reads are remembered. Only threads that end without a `synced()` call add up.
 const READERS_MAX: usize = 4_096;
 
 /// `PRAGMA highwater_takeover`: when a connection's write transaction makes a standby the writer.
@@ -35,8 +36,10 @@ pub(crate) enum Takeover {
 #[derive(Default)]
 pub(super) struct SwitchState {
     pub takeovers: Mutex<BTreeMap<ConnectionId, Takeover>>,
-    /// `Engine::depositions` for each thread whose last read was as the owner.
+    /// `Engine::depositions` at each thread's first read as the owner since its last `synced()` call.
     readers: Mutex<HashMap<ThreadId, u64>>,
+    /// `Engine::depositions` at the last `synced()` call that covered the reads of other threads.
+    reported: AtomicU64,
 }
 
 impl Database {
@@ -54,16 +57,17 @@ impl Database {
             return;
         }
         let depositions = self.engine.depositions();
-        let is_standby = self.engine.is_standby();
+        if self.engine.is_standby() {
+            return;
+        }
         let mut readers = lock(&self.switch.readers);
         if readers.len() >= READERS_MAX {
-            readers.clear();
+            // One stays, for the calls of the forgotten threads.
+            let reported = self.switch.reported.load(SeqCst);
+            let oldest = readers.drain().filter(|(_, mark)| *mark >= reported).min_by_key(|(_, mark)| *mark);
+            readers.extend(oldest);
         }
-        if is_standby {
-            readers.remove(&thread::current().id());
-        } else {
-            readers.insert(thread::current().id(), depositions);
-        }
+        readers.entry(thread::current().id()).or_insert(depositions);
     }
 
     /// `Engine::depositions` as of the reads that this thread's `synced()` call covers.
@@ -71,7 +75,16 @@ impl Database {
         if self.engine.role() != Role::Failover {
             return self.engine.depositions();
         }
-        lock(&self.switch.readers).remove(&thread::current().id()).unwrap_or_else(|| self.engine.depositions())
+        let mut readers = lock(&self.switch.readers);
+        readers.remove(&thread::current().id()).unwrap_or_else(|| {
+            // An async program reads on one thread and waits on another.
+            let now = self.engine.depositions();
+            let reported = self.switch.reported.swap(now, SeqCst);
+            if reported == now {
+                return now;
+            }
+            readers.values().copied().filter(|mark| *mark >= reported).min().unwrap_or(now)
+        })
     }
 
     /// Holds a write transaction back during a change of writer, which does not count toward its busy timeout.

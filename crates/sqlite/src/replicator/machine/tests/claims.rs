@@ -506,3 +506,14 @@ fn invalid_head_response_is_retried() {
     owner.wait(200);
     assert_eq!((owner.condition(), owner.machine.snapshot().acknowledged_lsn), (None, 1));
 }
+
+/// Each rejection led to a probe, whose own rejection led to another, so the condition stayed `retrying`.
+#[test]
+fn bad_request_for_every_request_is_rejected() {
+    let mut owner = Owner::caught_up().restarted();
+    let answer = highwater_client::classify(highwater_client::WriteKind::Delete, 400, &Default::default(), b"");
+    owner.inject_head_responses(vec![HeadAnswer { identity: None, answer: answer.map(|_| unreachable!()) }; 100]);
+    owner.commit(1);
+    owner.wait(10_000);
+    assert_eq!(owner.condition(), Some("rejected"));
+}

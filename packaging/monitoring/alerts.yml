@@ -233,6 +233,11 @@ groups:
         expr: max by (job, code) (highwater_problems{code="database_contested"}) > 0
         labels: {severity: warning}
         annotations: {summary: "Machines keep taking a database from each other."}
+      - alert: HighwaterDatabaseWithoutWriter
+        expr: max by (job, code) (highwater_problems{code="database_without_writer"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "A database has pending work and no writer."}
       - alert: HighwaterPdsUnannounced
         expr: max by (job, code) (highwater_problems{code="pds_unannounced"}) > 0
         for: 5m

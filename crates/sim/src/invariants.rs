@@ -153,6 +153,10 @@ pub enum Invariant {
     AttachedAreLimited,
     /// An inbox worker acks a message only after the commit that marks it as done is in the stream.
     AckFollowsMarker,
+    /// What `synced()` confirmed, reads included, fits one serial history. A writer's confirmed read is current.
+    SyncedIsSerial,
+    /// A change of writer between healthy machines stops neither, and fails no `synced()` call.
+    SwitchIsClean,
     /// Every off-site restore point restores, with all writes acknowledged before its round.
     BackupRestores,
     /// No server's newest complete restore point is deleted, nor what a running restore reads.
@@ -187,6 +191,8 @@ impl Invariant {
             Self::JobsArrive => "every outbox row of the stream reaches its queue",
             Self::NothingStaysPending => "when the faults stop, nothing stays pending",
             Self::AttachedAreLimited => "a limited number of closed databases are attached",
+            Self::SyncedIsSerial => "what synced() confirmed fits one serial history",
+            Self::SwitchIsClean => "a switch between healthy machines fences neither",
             Self::AckFollowsMarker => "a worker acks a message only after the stream holds its marker",
             Self::BackupRestores => "every restore point has the writes acknowledged before its round",
             Self::BackupIsKept => "cleanup deletes no backup that is still needed",

@@ -16,9 +16,7 @@
 //! - [`network`], [`message`], [`wire`], [`exchange`], [`objects`]: their communication
 //! - [`oracle`]: a model of the expected state; [`invariants`]: the properties that are checked
 //! - [`trace`]: what happened, and its hash
-//! - [`cluster`]: a separate simulation of one to nine nodes, which also runs the PDS
-//! - [`outbox`]: a separate simulation of the relay that sends a database's outbox rows to queues
-//! - [`tenants`]: a separate simulation of one process with many databases
+//! - [`cluster`]: a separate simulation of one to nine nodes, which also runs the PDS, and databases with their outboxes
 //! - [`pds`]: the PDS workload, its firehose consumers and its oracles
 //!
 //! # Invariants
@@ -45,13 +43,11 @@ pub mod network;
 pub mod objects;
 pub mod ops;
 pub mod oracle;
-pub mod outbox;
 pub mod pds;
 pub mod run;
 pub mod schedule;
 pub mod server;
 pub mod swarm;
-pub mod tenants;
 pub mod trace;
 pub mod wire;
 pub mod world;

@@ -4,6 +4,7 @@
 //! [`Workload`] runs. At the end the power fails everywhere, and the workload checks its acknowledged writes.
 
 mod capture;
+mod databases;
 mod dismissal;
 mod downtime;
 mod draws;
@@ -41,6 +42,7 @@ mod streams;
 mod world;
 
 pub use capture::{Captured, check_capture_locks};
+pub use databases::{Databases, Tenants};
 pub use forks::{Branches, Forks};
 pub use offsite::{offsite_scenario, run_offsite};
 pub use pds_workload::Pds;
@@ -59,6 +61,18 @@ const FAULT_ROUNDS: u32 = 4;
 /// The first invariant that broke.
 pub fn run<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<W>(seed, print, random_faults, "random")
+}
+
+/// Like [`run`], for the workloads whose tests are in `databases`.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_databases<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_workload(
+        seed,
+        print,
+        |cluster, workload: &mut W| random_faults(cluster, workload),
+        replay(seed, "databases::random"),
+    )
 }
 
 /// Runs one seed in which nodes stay up but are impaired: wrong clocks, stalled and full disks, and one-way links.

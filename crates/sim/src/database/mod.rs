@@ -13,7 +13,6 @@ pub mod restore;
 pub mod retention;
 mod roles;
 pub mod standby;
-mod tenant;
 
 use crate::invariants::{Checked, Invariant, hold};
 use crate::message::ClientRequest;
@@ -286,17 +285,7 @@ impl Database {
     }
 
     fn start_replicator(&mut self, engine: &Engine) {
-        let (binding, progress) = (engine.binding(), engine.progress());
-        let machine = Machine::new(Start {
-            incarnation: binding.incarnation,
-            cluster_id: binding.cluster_id,
-            lineage: binding.lineage,
-            acknowledged: progress.acknowledged,
-            acknowledged_lsn: progress.acknowledged_lsn,
-            stream_end: progress.stream_end,
-            epoch: progress.epoch,
-            in_flight: progress.in_flight,
-        });
+        let machine = Machine::new(start_of(engine));
         self.replicator = Some(Replicator::new(machine.without_idle_claims(), self.random.next_u64()));
     }
 
@@ -388,15 +377,30 @@ impl Database {
     }
 }
 
+/// What a replicator starts from.
+pub(crate) fn start_of(engine: &Engine) -> Start {
+    let (binding, progress) = (engine.binding(), engine.progress());
+    Start {
+        incarnation: binding.incarnation,
+        cluster_id: binding.cluster_id,
+        lineage: binding.lineage,
+        acknowledged: progress.acknowledged,
+        acknowledged_lsn: progress.acknowledged_lsn,
+        stream_end: progress.stream_end,
+        epoch: progress.epoch,
+        in_flight: progress.in_flight,
+    }
+}
+
 /// A random lineage ID for a new log.
-fn lineage(random: &mut SplitMix) -> Lineage {
+pub(crate) fn lineage(random: &mut SplitMix) -> Lineage {
     let mut lineage = Lineage::default();
     lineage.chunks_mut(8).for_each(|half| half.copy_from_slice(&random.next_u64().to_le_bytes()));
     lineage
 }
 
 /// Durably creates the database's directory, which is the application's job.
-fn create_directory(disk: &dyn Disk) -> std::io::Result<()> {
+pub(crate) fn create_directory(disk: &dyn Disk) -> std::io::Result<()> {
     disk.create_directory(Path::new("/db"))?;
     disk.sync_directory(Path::new("/"))
 }

@@ -84,10 +84,6 @@ impl Replicator {
         self.sync_waiters.len()
     }
 
-    pub(super) fn snapshot(&self) -> highwater_sqlite::replicator::machine::Snapshot {
-        self.machine.snapshot()
-    }
-
     /// Its next timer, in virtual milliseconds.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<u64> {

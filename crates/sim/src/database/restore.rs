@@ -5,13 +5,16 @@ use super::model::{Model, difference};
 use super::{Context, Database, FILE, RestoredFrom, create_directory, lineage, read_image};
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::server::Server;
+use highwater_base::random::SplitMix;
 use highwater_base::{Incarnation, Offset};
+use highwater_disk::Disk;
 use highwater_sqlite::batch::{Sink, StreamReader};
 use highwater_sqlite::bind::{BoundStream, Restoring};
 use highwater_sqlite::engine::{Engine, Layout, Role};
 use highwater_sqlite::restore::resume;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 struct Target(Restoring);
 
@@ -49,7 +52,7 @@ impl Database {
         let mut this = Self::new(index, &path, page_size, seed);
         this.restored_from = RestoredFrom { claims, end: bytes.len() as u64 };
         let broken = |what: String| violated(Invariant::RestoreEqualsDatabase, format!("{path}: {what}"));
-        match this.install(&bytes, stream) {
+        match install(this.handle(), &bytes, stream, &mut this.random) {
             Ok(restored) if restored == lsn => {}
             Ok(restored) => return broken(format!("{restored} commits were restored, the stream has {lsn}")),
             Err(what) => return broken(what),
@@ -74,22 +77,27 @@ impl Database {
         this.choose_role(&[Role::Single, Role::Single, Role::Failover, Role::Failover, Role::Replica], seed);
         Ok(Some(this))
     }
+}
 
-    fn install(&mut self, bytes: &[u8], stream: &BoundStream) -> Result<u64, String> {
-        let disk = self.handle();
-        create_directory(&*disk).map_err(|error| error.to_string())?;
-        let restoring = Restoring::begin(&disk, Path::new(FILE)).map_err(|error| error.to_string())?;
-        let (mut reader, mut target) = (StreamReader::new(), Target(restoring));
-        // In chunks, as from a network.
-        for chunk in bytes.chunks(5_000) {
-            reader.push(chunk, &mut target).map_err(|error| format!("at {}: {error}", reader.offset()))?;
-        }
-        let lsn = reader.lsn();
-        resume::save(&*disk, &Layout::of(Path::new(FILE)), &reader).map_err(|error| error.to_string())?;
-        let bound = BoundStream { end: reader.offset(), ..stream.clone() };
-        target.0.finish_as(&bound, lineage(&mut self.random)).map_err(|error| error.to_string())?;
-        Ok(lsn)
+/// Restores a database from all bytes of its stream, and returns its last commit.
+pub(crate) fn install(
+    disk: Arc<dyn Disk>,
+    bytes: &[u8],
+    stream: &BoundStream,
+    random: &mut SplitMix,
+) -> Result<u64, String> {
+    create_directory(&*disk).map_err(|error| error.to_string())?;
+    let restoring = Restoring::begin(&disk, Path::new(FILE)).map_err(|error| error.to_string())?;
+    let (mut reader, mut target) = (StreamReader::new(), Target(restoring));
+    // In chunks, as from a network.
+    for chunk in bytes.chunks(5_000) {
+        reader.push(chunk, &mut target).map_err(|error| format!("at {}: {error}", reader.offset()))?;
     }
+    let lsn = reader.lsn();
+    resume::save(&*disk, &Layout::of(Path::new(FILE)), &reader).map_err(|error| error.to_string())?;
+    let bound = BoundStream { end: reader.offset(), ..stream.clone() };
+    target.0.finish_as(&bound, lineage(random)).map_err(|error| error.to_string())?;
+    Ok(lsn)
 }
 
 /// All bytes of a stream, as the server has them.

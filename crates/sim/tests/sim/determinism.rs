@@ -1,7 +1,7 @@
 //! Tests that a seed gives the same trace in two processes. They differ in their IDs, addresses and hash keys, and in
 //! what they ran before.
 
-use crate::scenarios::{ALL, OUTBOX, PDS, STREAMS, Scenario, TENANTS};
+use crate::scenarios::{ALL, PDS, STREAMS, Scenario};
 use highwater_sim::Report;
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -27,7 +27,7 @@ fn a_second_process_gives_the_same_trace() {
         let scenario = ALL.iter().find(|scenario| scenario.name == name).expect("a scenario's name");
         return println!("{:?}", scenario.run_checked(seed.parse().expect("a seed"), false));
     }
-    for (scenario, count) in [(STREAMS, 12), (PDS, 3), (OUTBOX, 4), (TENANTS, 1)] {
+    for (scenario, count) in [(STREAMS, 12), (PDS, 3)] {
         let mut hashes = BTreeSet::new();
         for seed in scenario.seeds().take(count) {
             let report = scenario.run_checked(seed, false);

@@ -4,14 +4,13 @@
 mod cluster;
 mod corpus;
 mod crash_points;
+mod databases;
 mod determinism;
 mod offsite;
 mod orchestration;
-mod outbox;
 mod pds;
 mod planted;
 mod random;
 mod relay;
 mod scenarios;
-mod tenants;
 mod worlds;

@@ -48,8 +48,8 @@ macro_rules! scenarios {
 scenarios! {
     STREAMS: highwater_sim::run, scaled(100);
     PDS: highwater_sim::pds::run, scaled(30);
-    OUTBOX: highwater_sim::outbox::run, scaled(200);
-    TENANTS: highwater_sim::tenants::run, scaled(8);
+    DATABASES: cluster::run_databases::<cluster::Databases>, cluster_seeds(8);
+    TENANTS: cluster::run_databases::<cluster::Tenants>, cluster_seeds(3);
     DOWNTIME: cluster::run_downtime, cluster_seeds(3);
     CORRECTED_CLOCKS: cluster::run_corrected_clocks, cluster_seeds(2);
     OFFLOADING: cluster::run_offloading, cluster_seeds(3);

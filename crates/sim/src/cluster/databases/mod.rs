@@ -1,0 +1,16 @@
+//! Databases as a workload of the cluster: the production engine, replicator and outbox relay, on limited links.
+//!
+//! [`Databases`] is one database on several machines, and [`Tenants`] many databases in one process.
+
+mod failover;
+mod ledger;
+mod link;
+mod process;
+mod relay;
+mod requests;
+mod site;
+mod switch;
+mod tenants;
+
+pub use failover::Databases;
+pub use tenants::Tenants;

@@ -241,7 +241,8 @@ fn full_backlog_rejects_only_new_writes() {
     let pending = host.engine.pending_bytes();
     assert!(pending >= 4_000);
     let refused = host.engine.admit_write().expect_err("full");
-    assert_eq!(refused, Refused::BacklogFull { pending_bytes: pending, max_pending_bytes: 4_000 });
+    let Refused::BacklogFull { pending_bytes, max_pending_bytes: 4_000 } = refused else { panic!("{refused:?}") };
+    assert!((4_000..pending).contains(&pending_bytes), "it is the compressed size");
     assert_eq!(refused.code(), "backlog_full");
     let mut log = Vec::new();
     host.engine.read_log(LogPosition(0), pending as usize, &mut log).expect("reads go on");
@@ -464,7 +465,8 @@ fn the_status_page_is_published_by_rename_and_read_from_outside() {
     assert!(read.owner_lives && read.age_ms > 1_000 && read.pid == std::process::id());
     assert_eq!(read.status["commits"]["logged"], 2);
     assert_eq!(read.status["commits"]["pending"], 2);
-    assert_eq!(read.status["commits"]["pending_bytes"], host.engine.pending_bytes());
+    let compressed = read.status["commits"]["pending_bytes"].as_u64().expect("a size");
+    assert!((1..host.engine.pending_bytes()).contains(&compressed));
     for key in ["path", "url", "role", "epoch", "commits", "replication", "stream", "ownership"] {
         assert!(read.status.get(key).is_some(), "{key}");
     }

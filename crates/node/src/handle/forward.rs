@@ -98,6 +98,10 @@ pub(crate) enum Request {
     OffsiteStatus,
     /// Since version 8: runs an off-site round. Responds whether it was complete, if the node uploads.
     OffsiteFlush,
+    /// Since version 8: the reports of database copies in one group.
+    Copies(u32, highwater_api::copies::Exchange),
+    /// Since version 8: a query about a database, for the front end on the leader of its stream.
+    Database(String, Chunk),
 }
 
 impl Encode for Request {

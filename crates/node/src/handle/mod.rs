@@ -3,6 +3,7 @@
 mod chunks;
 pub mod cluster;
 mod export;
+mod databases;
 pub(crate) mod fork;
 pub(crate) mod forward;
 mod inherited;

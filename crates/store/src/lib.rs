@@ -59,6 +59,7 @@ pub mod residence;
 mod residents;
 mod runs;
 pub mod scrub;
+mod state;
 pub mod store;
 mod usage;
 pub mod verify;

@@ -17,8 +17,8 @@ use crate::plan::{FRAGMENTS_MAX, Fragment, ReadPlan};
 use crate::reader::StoreReader;
 use crate::residents::{KnownAbsent, Residents};
 use crate::runs::Active;
+use crate::state::State;
 use crate::usage::{FileSurvey, Usage};
-use bytes::Bytes;
 use highwater_base::limits::READ_BYTES_MAX;
 use highwater_wal::Location;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,8 +43,8 @@ pub struct Store {
     start_offsets: BTreeMap<u64, u64>,
     /// The ranges in which objects have lost extents since then.
     holes: BTreeMap<u64, Vec<Range<u64>>>,
-    /// States that a failed checkpoint did not store.
-    unsaved_states: BTreeMap<u64, Option<Bytes>>,
+    /// States that were deferred, or that a failed checkpoint did not store.
+    unsaved_states: BTreeMap<u64, Option<State>>,
     /// New objects that have no record in the index yet.
     pub(crate) created: BTreeSet<u64>,
     /// Keys that passed the index's Bloom filters but are not in the index.
@@ -71,7 +71,7 @@ struct InFlight {
     moving: Arc<LogExtents>,
     moving_bytes: u64,
     /// The states of changed objects. With `removed` and `start_offsets`, this is what it stores.
-    changed: BTreeMap<u64, Option<Bytes>>,
+    changed: BTreeMap<u64, Option<State>>,
     removed: BTreeSet<u64>,
     start_offsets: BTreeMap<u64, u64>,
     holes: BTreeSet<u64>,

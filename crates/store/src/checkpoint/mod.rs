@@ -14,6 +14,7 @@ use crate::index::{self, AppendFault, Head, Position, Record, ScanError};
 use crate::log::{LogError, LogSource};
 use crate::options::Options;
 use crate::runs::{Active, RunWriter, WriteFault};
+use crate::state::State;
 use bytes::Bytes;
 use payload::WrittenPayload;
 use std::collections::BTreeMap;
@@ -147,7 +148,7 @@ pub(crate) enum Work {
     /// with the data from the WAL into one run.
     Store {
         key: u64,
-        state: Option<Bytes>,
+        state: Option<State>,
         start_offset: u64,
         relocations: Vec<Relocation>,
         absorbed: Vec<FileExtent>,

@@ -11,6 +11,7 @@ use crate::files::FileError;
 use crate::index::Record;
 use crate::log::{LogError, LogSource};
 use crate::runs::RunWriter;
+use crate::state::State;
 
 /// Bytes of payload that are copied at a time: whole blocks, about a mebibyte.
 const COPY_BYTES: u64 = 16 * BLOCK_PAYLOAD_BYTES as u64;
@@ -62,7 +63,7 @@ impl Checkpoint {
                     }
                     moved.records.push(Record::Object {
                         key: *key,
-                        state: state.clone(),
+                        state: state.as_ref().map(State::to_bytes),
                         start_offset: *start_offset,
                         added,
                     });

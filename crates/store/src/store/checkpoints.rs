@@ -10,13 +10,14 @@ use crate::checkpoint::sweep::Sweep;
 use crate::checkpoint::{Checkpoint, CheckpointDone, CheckpointError, FileState, LogExtents, Work};
 use crate::compaction::{Plan, Relocation};
 use crate::extent::{self, LogExtent};
+use crate::state::State;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// What changed since the last checkpoint was begun.
 struct Changes<'a> {
-    states: &'a BTreeMap<u64, Option<Bytes>>,
+    states: &'a BTreeMap<u64, Option<State>>,
     removed: &'a BTreeSet<u64>,
     start_offsets: &'a BTreeMap<u64, u64>,
     /// The objects that have new holes.
@@ -42,6 +43,11 @@ fn recorded(work: &[Work]) -> Vec<(u64, bool)> {
 }
 
 impl Store {
+    /// Adds an object's state to the next checkpoint, which calls `encode` on its own thread.
+    pub fn defer_state(&mut self, object: u64, encode: impl Fn() -> Bytes + Send + Sync + 'static) {
+        self.unsaved_states.insert(object, Some(State::Deferred(Arc::new(encode))));
+    }
+
     /// Begins a checkpoint of everything up to `applied`: the appended payload, `meta`, and the states that changed
     /// since the last checkpoint began (`None` for a removed object). Does no I/O.
     ///
@@ -71,7 +77,7 @@ impl Store {
             if state.is_none() && self.end(key).is_some() {
                 self.remove(key);
             }
-            all.insert(key, state);
+            all.insert(key, state.map(State::Encoded));
         }
         for (key, _) in all.iter().filter(|(_, state)| state.is_some()) {
             self.residents.ensure(*key);

@@ -216,6 +216,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "The node can hold no more spools."}
+      - alert: HighwaterSendLimitReached
+        expr: max by (job, code) (highwater_problems{code="send_limit_reached"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "A queue or an account is at a limit, and rejects sends."}
+      - alert: HighwaterSendLimitNear
+        expr: max by (job, code) (highwater_problems{code="send_limit_near"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "A queue or an account has used 80% of a limit on sends."}
       - alert: HighwaterMessagesOverdue
         expr: max by (job, code) (highwater_problems{code="messages_overdue"}) > 0
         labels: {severity: warning}

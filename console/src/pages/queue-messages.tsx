@@ -52,7 +52,7 @@ function parseAttributes(text: string): Record<string, string> {
 
 export function SendForm({ path }: { path: string }): VNode {
   const send = async (field: (name: string) => string, all: FormData): Promise<string> => {
-    const message = { body: all.get("body"), key: field("key") || undefined, group: field("group") || undefined, attributes: parseAttributes(field("attributes")) };
+    const message = { body: all.get("body"), key: field("key") || undefined, uniqueKey: field("uniqueKey") || undefined, group: field("group") || undefined, attributes: parseAttributes(field("attributes")) };
     const sent = await api<{ id: string; duplicate?: boolean }>("POST", `${path}/messages`, message);
     return `${sent.duplicate ? "Duplicate of" : "Sent"} message ${sent.id}.`;
   };
@@ -62,6 +62,7 @@ export function SendForm({ path }: { path: string }): VNode {
         <label class="wide">Body <textarea name="body" rows={2} /></label>
         <label>Attributes <textarea name="attributes" rows={2} placeholder="NAME=VALUE" /></label>
         <label>Dedup key <input name="key" placeholder="none" /></label>
+        <label>Unique key <input name="uniqueKey" placeholder="none" /></label>
         <label>Group <input name="group" placeholder="none" /></label>
       </Form>
     </Card>

@@ -15,12 +15,21 @@ export interface Settings {
   retryDelay: { min: number; max: number } | null;
   maxMessages: number | null;
   maxBytes: number | null;
+  maxInFlight: number | null;
+  maxInFlightPerGroup: number | null;
+  maxDeliveriesPerSecond: number | null;
   deadLetterExpired: boolean;
   receiveWithoutMajority: boolean;
 }
 
 const NUMBERS = { leaseSeconds: "Lease (s)", retentionSeconds: "Retention (s)", delaySeconds: "Delay (s)", maxAttempts: "Max attempts", dedupWindowSeconds: "Dedup window (s)" } as const;
-const LIMITS = { maxMessages: "Max messages", maxBytes: "Max bytes" } as const;
+const LIMITS = {
+  maxMessages: "Max messages",
+  maxBytes: "Max bytes",
+  maxInFlight: "Max in flight",
+  maxInFlightPerGroup: "Max in flight per group",
+  maxDeliveriesPerSecond: "Max deliveries per second",
+} as const;
 const SWITCHES = { deadLetterExpired: "Keep expired messages as dead", receiveWithoutMajority: "Deliver without a majority" } as const;
 const entries = <T extends object>(labels: T): [keyof T & string, string][] => Object.entries(labels) as [keyof T & string, string][];
 
@@ -39,7 +48,7 @@ export function QueueSettings({ path, settings }: { path: string; settings: Sett
     return "Saved.";
   };
   const number = (name: string, label: string, value: number | null | undefined, required: boolean): VNode => (
-    <label>{label} <input name={name} type="number" min={0} required={required} placeholder="none" defaultValue={value?.toString() ?? ""} /></label>
+    <label>{label} <input name={name} type="number" min={0} step={name === "maxDeliveriesPerSecond" ? "any" : 1} required={required} placeholder="none" defaultValue={value?.toString() ?? ""} /></label>
   );
   return (
     <Card title="Settings">

@@ -22,6 +22,9 @@ function Activity({ stats }: { stats: Stats }): VNode {
       <div class="row figures">
         {STATES.map((state) => <div><b>{count(stats[state])}</b> {state}</div>)}
         <div><b>{count(stats.waitingWrites)}</b> waiting writes</div>
+        {stats.limits?.map(({ name, used, limit, reached }) => (
+          <div><b>{count(used)}</b> of {count(limit)} {name} {reached && <Badge tone="warn">sends are rejected</Badge>}</div>
+        ))}
       </div>
       <div class="charts">
         <Chart title="Depth" labels={[...STATES]} samples={history.map((now) => [now.at, ...STATES.map((state) => now[state])])} />

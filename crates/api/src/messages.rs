@@ -4,6 +4,9 @@ use crate::problem::Kind;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The attribute that stands for `uniqueKey` in a row of an outbox, whose columns are fixed.
+pub const UNIQUE_KEY_ATTRIBUTE: &str = "highwater.unique_key";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -71,6 +74,8 @@ pub struct Message {
     pub attributes: BTreeMap<String, String>,
     pub key: Option<String>,
     pub group: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unique_key: Option<String>,
     pub priority: u8,
     /// A lower bound on the deliveries so far.
     pub attempts: u64,
@@ -147,6 +152,8 @@ pub struct Schedule {
     pub encoding: Encoding,
     pub priority: u8,
     pub group: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unique_key: Option<String>,
     pub attributes: BTreeMap<String, String>,
     pub ttl_seconds: Option<u64>,
     /// The next tick. It is in the past while the queue, the plan's storage or the disk is full.

@@ -29,6 +29,9 @@ pub struct Queue {
     pub retry_delay: Option<RetryDelay>,
     pub max_messages: Option<u64>,
     pub max_bytes: Option<u64>,
+    pub max_in_flight: Option<u64>,
+    pub max_in_flight_per_group: Option<u64>,
+    pub max_deliveries_per_second: Option<f64>,
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required = true))]
     pub dead_letter_expired: bool,
@@ -67,6 +70,20 @@ pub struct Stats {
     pub overdue: u64,
     /// Writes of the whole spool that wait for a sync or for confirmations.
     pub waiting_writes: u64,
+    /// The queue's limits that can reject a send. Absent if it has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<LimitUse>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct LimitUse {
+    /// `maxMessages`, `maxBytes` or `dedupKeys`.
+    pub name: String,
+    pub used: u64,
+    pub limit: u64,
+    /// Whether it rejects sends now.
+    pub reached: bool,
 }
 
 /// A queue whose spool has no primary.

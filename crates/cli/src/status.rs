@@ -17,6 +17,8 @@ struct Node {
     wal_bytes: u64,
     disk_free_bytes: Option<u64>,
     groups: Vec<Group>,
+    #[serde(default)]
+    spools: Vec<Group>,
     offsite: Option<OffsiteStatus>,
     #[serde(flatten)]
     health: Option<NodeHealth>,
@@ -42,7 +44,7 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
     let problems = problems::node::messages(&details);
     let health = cluster::status::headline(problems.is_empty(), &details);
     let streams: u64 = node.groups.iter().map(|group| group.streams).sum();
-    let store_bytes: u64 = node.groups.iter().map(|group| group.store_bytes).sum();
+    let store_bytes: u64 = node.groups.iter().chain(&node.spools).map(|group| group.store_bytes).sum();
     let serving = node.groups.iter().filter(|group| group.state == "serving").count();
     if target.json {
         output::json(&json!({

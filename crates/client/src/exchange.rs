@@ -66,7 +66,7 @@ enum Setup {
 #[derive(Debug)]
 pub struct Client {
     agent: Mutex<Option<Agents>>,
-    failover: Failover,
+    pub(crate) failover: Failover,
     connect: Connect,
     token: TokenSource,
     /// The `Date` of the last response, and when that response arrived.

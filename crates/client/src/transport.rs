@@ -58,6 +58,11 @@ pub(crate) fn has_deadline() -> bool {
     DEADLINE.get().is_some()
 }
 
+/// Whether this thread's deadline comes within this time.
+pub(crate) fn deadline_is_within(time: Duration) -> bool {
+    DEADLINE.get().is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) <= time)
+}
+
 /// Shortens `timeout` to this thread's deadline, and fails once that has passed.
 fn until_deadline(timeout: Duration) -> Result<Duration, Error> {
     let Some(deadline) = DEADLINE.get() else { return Ok(timeout) };

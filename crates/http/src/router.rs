@@ -239,7 +239,7 @@ fn rejection(head: &Parts, error: Error) -> Response {
     } else if is_queue_api(head.uri.path()) {
         queues::rejection(head, error)
     } else if is_sqs(head) {
-        sqs::rejection(error)
+        sqs::rejection(head, error)
     } else {
         error.into_response()
     }

@@ -138,7 +138,21 @@ impl Network {
         node: u64,
         request: &impl Encode,
     ) -> Result<Result<R, Unavailable>, CallError> {
-        let (call, (sender, receiver)) = ((node, self.next_id.fetch_add(1, Ordering::Relaxed)), oneshot::channel());
+        self.call_as(self.new_call(node), request).await
+    }
+
+    pub fn new_call(&self, node: u64) -> CallId {
+        (node, self.next_id.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// As [`Self::call`], for a caller that needs the ID to cancel it.
+    pub async fn call_as<R: DeserializeOwned>(
+        &self,
+        call: CallId,
+        request: &impl Encode,
+    ) -> Result<Result<R, Unavailable>, CallError> {
+        let (node, _) = call;
+        let (sender, receiver) = oneshot::channel();
         let busy = {
             let waiting = &mut self.calls().waiting;
             waiting.insert(call, sender);

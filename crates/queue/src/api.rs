@@ -4,16 +4,17 @@
 //! *leases* a message, and *settling* the lease acks, nacks or otherwise updates it. *Log time* is the spool's clock,
 //! in milliseconds, which never goes back. Versions are those of the log format.
 
-pub use crate::chunk::Failure;
+pub use crate::compaction::Compaction;
 pub use crate::dedup::DedupKey;
+pub use crate::details::Failure;
 pub use crate::message::State;
 pub use crate::task::{Caller, Task, TaskKind, TaskState};
 
 use crate::error::{Error, check_count, check_name, check_range, check_text};
-use crate::format::{since_2, since_4, without_version_2_fields};
+use crate::format::{since_2, since_4, since_5, without_version_2_fields};
 use crate::limits::{
-    BATCH_MAX, LABEL_CHARS_MAX, LEASE_SECONDS_MAX, REASON_CHARS_MAX, RETENTION_SECONDS_MAX, TAG_CHARS_MAX, TAGS_MAX,
-    WAIT_SECONDS_MAX,
+    BATCH_MAX, DEDUP_KEYS_MAX, LABEL_CHARS_MAX, LEASE_SECONDS_MAX, REASON_CHARS_MAX, RETENTION_SECONDS_MAX,
+    TAG_CHARS_MAX, TAGS_MAX, WAIT_SECONDS_MAX,
 };
 use crate::message::{Batch, Content};
 use crate::schedule::{Definition, Schedule};
@@ -82,6 +83,11 @@ pub enum Request {
     // Since version 4.
     /// `Location`: where the message with this ID is now, since it may have been dead-lettered or redriven.
     Locate(u64),
+    // Since version 5.
+    /// `Compaction`, for some of the spool's mostly empty chunks; `Done` if none is left to examine.
+    PlanCompaction,
+    /// Logs a compaction. `Done`.
+    Compact(Box<Compaction>),
 }
 
 /// A logged change. The order of the variants is part of the log format.
@@ -224,6 +230,8 @@ pub enum Settle {
     /// Since version 4: SQS's change of visibility, which is `Extend`, or `Lapse` for 0 seconds. In a standard queue,
     /// the token of an earlier delivery changes the current lease.
     SetVisibility(u64),
+    /// Since version 5: delivers the message again after this many seconds, without counting an attempt.
+    Snooze(u64),
 }
 
 /// A response.
@@ -269,6 +277,9 @@ pub enum Response {
         /// Its ID there.
         id: u64,
     },
+    // Since version 5.
+    /// A planned compaction.
+    Compaction(Box<Compaction>),
 }
 
 /// A message in a response.
@@ -351,6 +362,37 @@ pub struct Description {
     /// Messages that are older than the retention, and stay because an outage does not count toward it.
     #[serde(with = "since_4")]
     pub overdue: u64,
+    /// Whether `maxBytes` has just rejected a send, which it can do before it is used up.
+    #[serde(with = "since_5")]
+    pub rejects_for_bytes: bool,
+}
+
+/// A limit of a queue that can reject a send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LimitUse {
+    /// Its name in the HTTP API.
+    pub name: &'static str,
+    /// How much of it is used.
+    pub used: u64,
+    /// The limit.
+    pub limit: u64,
+    /// Whether it rejects sends now.
+    pub reached: bool,
+}
+
+impl Description {
+    /// The limits that apply to its sends.
+    pub fn limits(&self) -> impl Iterator<Item = LimitUse> {
+        let keys_max = (self.settings.dedup_window_seconds > 0).then_some(DEDUP_KEYS_MAX as u64);
+        let limits = [
+            ("maxMessages", self.ready + self.delayed + self.leased, self.settings.max_messages, false),
+            ("maxBytes", self.bytes, self.settings.max_bytes, self.rejects_for_bytes),
+            ("dedupKeys", self.dedup_keys, keys_max, false),
+        ];
+        limits.into_iter().filter_map(|(name, used, limit, rejects)| {
+            limit.map(|limit| LimitUse { name, used, limit, reached: rejects || used >= limit })
+        })
+    }
 }
 
 impl Delivery {
@@ -364,7 +406,7 @@ impl Delivery {
 
 impl Settle {
     pub(crate) fn is_logged(&self) -> bool {
-        matches!(self, Self::Ack | Self::Nack { .. } | Self::DeadLetter(_))
+        matches!(self, Self::Ack | Self::Nack { .. } | Self::DeadLetter(_) | Self::Snooze(_))
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -376,6 +418,7 @@ impl Settle {
             Self::DeadLetter(reason) => check_text("reason", reason.as_ref(), 0..=REASON_CHARS_MAX),
             Self::Extend(seconds) => check_range("leaseSeconds", *seconds, 1..=LEASE_SECONDS_MAX),
             Self::SetVisibility(seconds) => check_range("VisibilityTimeout", *seconds, 0..=LEASE_SECONDS_MAX),
+            Self::Snooze(seconds) => check_range("delaySeconds", *seconds, 1..=RETENTION_SECONDS_MAX),
             Self::Ack | Self::Release | Self::Lapse => Ok(()),
         }
     }
@@ -433,6 +476,7 @@ impl Request {
     pub fn is_write(&self) -> bool {
         match self {
             Self::Settle(operations) => operations.iter().any(|(_, operation)| operation.is_logged()),
+            Self::Compact(_) => true,
             Self::Export(export) => export.is_logged(),
             Self::Send(_) | Self::Manage(_) | Self::AckById { .. } | Self::PutSchedule(..) | Self::Import(_) => true,
             _ => false,
@@ -444,8 +488,26 @@ impl Request {
     pub fn stored_bytes(&self) -> Option<u64> {
         match self {
             Self::Send(batch) => Some(batch.bytes()),
+            Self::Compact(compaction) => Some(compaction.payload.len() as u64),
             Self::Import(import) => import.stored_bytes(),
             _ => None,
+        }
+    }
+
+    /// Whether only format version 5 can express it.
+    #[must_use]
+    pub fn needs_version_5(&self) -> bool {
+        match self {
+            Self::Send(batch) => batch.items.iter().any(|item| item.unique_key.is_some()),
+            Self::Settle(operations) => operations.iter().any(|(_, how)| matches!(how, Settle::Snooze(_))),
+            Self::Manage(Manage::Patch(changes)) => changes.iter().any(Setting::needs_version_5),
+            Self::Manage(
+                Manage::Put { settings, .. }
+                | Manage::Ownership(Ownership::Reserve(settings) | Ownership::Create { settings, .. }),
+            ) => settings.needs_version_5(),
+            Self::PutSchedule(_, definition) => definition.content.unique_key.is_some(),
+            Self::PlanCompaction | Self::Compact(_) => true,
+            _ => false,
         }
     }
 
@@ -462,7 +524,7 @@ impl Request {
             Self::HoldSchedules(_) | Self::NewSources(_) | Self::Export(_) | Self::Import(_) => false,
             _ => true,
         };
-        variant_exists && without_version_2_fields(self) == *self
+        variant_exists && !self.needs_version_5() && without_version_2_fields(self) == *self
     }
 
     /// Checks the ranges.
@@ -501,6 +563,7 @@ impl Response {
                 }
                 ranges
             }
+            Self::Compaction(compaction) => compaction.stored.clone(),
             Self::Transfer(reply) => reply.stored_ranges(),
             _ => Vec::new(),
         }
@@ -522,6 +585,7 @@ impl Response {
                     message.content = Content::decode(&bytes).map_err(|_| message.id)?;
                 }
             }
+            Self::Compaction(compaction) => compaction.payload = ranges.concat().into(),
             Self::Transfer(reply) => reply.fill(&ranges),
             _ => {}
         }

@@ -1,210 +1,22 @@
 //! Chunks: consecutive messages of one queue, stored together as one store object, and their in-memory states.
 //!
-//! A chunk is deleted once all its messages are gone, so an old message keeps about 64 KiB on disk beside its own
-//! bytes. To save memory, a message's state has one of three forms (`Slot`): *plain* (one bit), *delayed* (a due time),
-//! or a full `Detail`. A `Detail` that has only a group is packed in memory.
+//! A chunk is deleted once all its messages are gone, and compacted once most are. To save memory, a message's state
+//! has one of three forms (`Slot`): *plain* (one bit), *delayed* (a due time), or a full `Detail`.
 
-use crate::format::since_2;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use crate::details::{Detail, Details};
+use crate::format::{Version, since_2, since_5};
+use crate::group_names::Interner;
+use crate::message::Hash;
+use highwater_base::codec::DecodeError;
+use highwater_base::wire;
+use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 /// The most messages in one chunk.
 pub(crate) const MESSAGES_MAX: usize = 1_024;
-
-/// The full state of a message.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Detail {
-    /// The queue it is in now. Dead-lettering moves no bytes.
-    pub queue: u64,
-    /// The queue in which it failed, while it can be redriven; 0 if that queue is not in this spool.
-    pub failed_in: Option<u64>,
-    /// When it was first due, or was dead-lettered or redriven.
-    pub since: u64,
-    /// When it, or its retry, is due.
-    pub not_before: u64,
-    /// `since` plus its time to live.
-    pub expires: Option<u64>,
-    pub priority: u8,
-    pub group: Option<Box<str>>,
-    pub attempts: u64,
-    pub reason: Option<Box<str>>,
-    /// When it became the first of its ordered group, if it had to wait for that.
-    #[serde(with = "since_2")]
-    pub unblocked_at: u64,
-    #[serde(with = "since_2")]
-    pub failure: Option<Box<Failure>>,
-}
-
-/// The queue in which a dead letter failed.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
-    /// The name of the queue, which outlasts its deletion and a move.
-    pub queue: String,
-    /// Its attempts there; unknown for a dead letter of format version 1.
-    pub attempts: Option<u64>,
-}
-
-impl Detail {
-    pub fn is_dead(&self) -> bool {
-        self.failed_in == Some(self.queue)
-    }
-
-    /// When its retention began: the time that it spent unable to be delivered does not count.
-    pub fn retained_from(&self) -> u64 {
-        self.since.max(self.not_before).max(self.unblocked_at)
-    }
-
-    /// The end of its time to live, which counts again from a retry.
-    pub fn ttl_end(&self) -> Option<u64> {
-        Some(self.expires? + self.not_before.saturating_sub(self.since))
-    }
-}
-
-/// How many of a chunk's latest group names are searched before a name is stored again.
-const GROUPS_SEARCHED: usize = 32;
-
-/// The details of a chunk's messages, by index. It is encoded as a map, however it holds them in memory.
-#[derive(Debug, Clone, Default)]
-struct Details {
-    full: BTreeMap<u16, Box<Detail>>,
-    packed: Option<Box<Packed>>,
-}
-
-/// Details that have only a group and a due time, in eight bytes each, so that a tenant's backlog takes little memory.
-#[derive(Debug, Clone, Default)]
-struct Packed {
-    queue: u64,
-    first_due: u64,
-    groups: Vec<Box<str>>,
-    /// By index.
-    entries: Vec<Option<PackedEntry>>,
-    count: usize,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct PackedEntry {
-    group: u16,
-    after_first_due: u32,
-}
-
-impl Packed {
-    fn get(&self, index: usize) -> Option<Detail> {
-        let entry = (*self.entries.get(index)?)?;
-        let due = self.first_due + u64::from(entry.after_first_due);
-        let group = Some(self.groups[usize::from(entry.group)].clone());
-        Some(Detail { queue: self.queue, since: due, not_before: due, group, ..Detail::default() })
-    }
-
-    /// Returns whether the message fits.
-    fn insert(&mut self, index: usize, queue: u64, due: u64, group: &str) -> bool {
-        let Some(after_first_due) = due.checked_sub(self.first_due).and_then(|after| u32::try_from(after).ok()) else {
-            return false;
-        };
-        if queue != self.queue || self.groups.len() >= MESSAGES_MAX {
-            return false;
-        }
-        let known = self.groups.iter().enumerate().rev().take(GROUPS_SEARCHED).find(|(_, name)| ***name == *group);
-        let position = known.map_or(self.groups.len(), |(position, _)| position);
-        if position == self.groups.len() {
-            self.groups.push(group.into());
-        }
-        if self.entries.len() <= index {
-            self.entries.resize(index + 1, None);
-        }
-        self.entries[index] = Some(PackedEntry { group: position as u16, after_first_due });
-        self.count += 1;
-        true
-    }
-}
-
-impl Details {
-    fn is_empty(&self) -> bool {
-        self.full.is_empty() && self.packed.is_none()
-    }
-
-    fn get(&self, index: usize) -> Option<Detail> {
-        match self.full.get(&(index as u16)) {
-            Some(detail) => Some(Detail::clone(detail)),
-            None => self.packed.as_ref()?.get(index),
-        }
-    }
-
-    /// The index must have no detail.
-    fn insert(&mut self, index: usize, mut detail: Detail) {
-        let Detail { queue, since, .. } = detail;
-        let group = detail.group.take();
-        if let Some(group) = &group
-            && detail == (Detail { queue, since, not_before: since, ..Detail::default() })
-        {
-            let first = || Box::new(Packed { queue, first_due: since, ..Packed::default() });
-            if self.packed.get_or_insert_with(first).insert(index, queue, since, group) {
-                return;
-            }
-        }
-        self.full.insert(index as u16, Box::new(Detail { group, ..detail }));
-    }
-
-    fn remove(&mut self, index: usize) {
-        self.full.remove(&(index as u16));
-        let Some(packed) = &mut self.packed else { return };
-        if packed.entries.get_mut(index).and_then(Option::take).is_some() {
-            packed.count -= 1;
-        }
-        if packed.count == 0 {
-            self.packed = None;
-        }
-    }
-
-    /// In the order of their indexes.
-    fn iter(&self) -> impl Iterator<Item = (usize, Cow<'_, Detail>)> {
-        let mut full =
-            self.full.iter().map(|(index, detail)| (usize::from(*index), Cow::Borrowed(&**detail))).peekable();
-        let unpacked = self.packed.iter().flat_map(|packed| {
-            (0..packed.entries.len()).filter_map(|index| Some((index, Cow::Owned(packed.get(index)?))))
-        });
-        let mut unpacked = unpacked.peekable();
-        std::iter::from_fn(move || match (full.peek(), unpacked.peek()) {
-            (Some((full_index, _)), Some((packed_index, _))) if packed_index < full_index => unpacked.next(),
-            (Some(_), _) => full.next(),
-            (None, _) => unpacked.next(),
-        })
-    }
-
-    fn values_mut(&mut self) -> impl Iterator<Item = &mut Detail> {
-        if let Some(packed) = self.packed.take() {
-            let indexes = 0..packed.entries.len();
-            self.full.extend(indexes.filter_map(|index| Some((index as u16, Box::new(packed.get(index)?)))));
-        }
-        self.full.values_mut().map(|detail| &mut **detail)
-    }
-}
-
-impl PartialEq for Details {
-    fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
-    }
-}
-
-impl Eq for Details {}
-
-impl Serialize for Details {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let entries = Vec::from_iter(self.iter().map(|(index, detail)| (index as u16, detail)));
-        serializer.collect_map(entries)
-    }
-}
-
-impl<'de> Deserialize<'de> for Details {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut details = Self::default();
-        for (index, detail) in BTreeMap::<u16, Detail>::deserialize(deserializer)? {
-            details.insert(index.into(), detail);
-        }
-        Ok(details)
-    }
-}
 
 /// How a chunk stores the state of a message. The first two forms are for messages in the queue they were sent to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -219,7 +31,7 @@ pub(crate) enum Slot {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Chunk {
     pub queue: u64,
-    /// Where each message begins in the object.
+    /// Where each message begins in the contents.
     starts: Vec<u16>,
     pub bytes: u64,
     /// One bit for each plain message.
@@ -231,11 +43,78 @@ pub(crate) struct Chunk {
     /// the last delayed message.
     #[serde(with = "since_2")]
     delays: Vec<u32>,
+    /// The hashed unique keys of those messages that are still pending in `queue`, by index.
+    #[serde(with = "since_5")]
+    pub unique_keys: BTreeMap<u16, Hash>,
+    /// Where its contents begin in the object. A compaction appends them again, because backups rely on an offset always
+    /// holding the same bytes.
+    #[serde(with = "since_5")]
+    base: u64,
 }
 
 impl Chunk {
     pub fn new(queue: u64) -> Self {
         Self { queue, ..Self::default() }
+    }
+
+    /// Its state in a checkpoint. The fields of version 5 are left out unless one is set, so its upgrade rewrites no chunk.
+    pub fn encode(&self, version: Version) -> Vec<u8> {
+        let version = if self.unique_keys.is_empty() && self.base == 0 { version.min(Version::Four) } else { version };
+        version.encode(&[], self)
+    }
+
+    pub fn decode(version: Version, bytes: &[u8]) -> Result<Self, DecodeError> {
+        if version < Version::Five {
+            return version.decode(bytes);
+        }
+        let (mut chunk, rest): (Self, _) = Version::Four.scope(|| wire::decode_prefix(bytes))?;
+        if !rest.is_empty() {
+            let (unique_keys, base) = wire::decode(rest)?;
+            chunk.unique_keys = unique_keys;
+            chunk.base = base;
+        }
+        Ok(chunk)
+    }
+
+    /// Frees the memory that was kept for further messages.
+    pub fn shrink(&mut self, interner: &mut Interner) {
+        self.starts.shrink_to_fit();
+        self.details.shrink(interner);
+    }
+
+    fn is_live(&self, index: usize) -> bool {
+        self.is_plain(index) || self.delays.get(index).is_some_and(|delay| *delay != 0) || self.details.contains(index)
+    }
+
+    fn is_plain(&self, index: usize) -> bool {
+        self.plain.get(index / 64).is_some_and(|word| word >> (index % 64) & 1 == 1)
+    }
+
+    /// The indexes of the messages that are not gone.
+    pub fn live(&self) -> impl Iterator<Item = u16> {
+        (0..self.len()).filter(|index| self.is_live(*index)).map(|index| index as u16)
+    }
+
+    /// The queue that its messages were sent to and those that they are in, with repeats.
+    pub fn queues(&self) -> impl Iterator<Item = u64> {
+        self.details.queues().chain([self.queue])
+    }
+
+    pub fn message_bytes(&self, index: u16) -> u64 {
+        let range = self.range(index.into());
+        range.end - range.start
+    }
+
+    /// Gives every message a length of 0, except for these, which are sorted.
+    pub fn compact(&mut self, kept: &[u16]) {
+        let mut bytes = 0;
+        for index in 0..self.len() as u16 {
+            let length = if kept.binary_search(&index).is_ok() { self.message_bytes(index) } else { 0 };
+            self.starts[usize::from(index)] = bytes as u16;
+            bytes += length;
+        }
+        self.base += self.bytes;
+        self.bytes = bytes;
     }
 
     /// How many messages were ever added.
@@ -262,11 +141,12 @@ impl Chunk {
     pub fn is_valid(&self) -> bool {
         let states_fit = self.plain.len() == self.len().div_ceil(64)
             && self.next_plain(self.len()).is_none()
+            && self.unique_keys.keys().all(|index| self.is_live(usize::from(*index)))
             && self.delays.len() <= self.len()
             && self.details().all(|(index, _)| index < self.len());
         let offsets_fit =
             self.starts.is_sorted() && self.starts.last().is_some_and(|last| u64::from(*last) <= self.bytes);
-        states_fit && offsets_fit
+        states_fit && offsets_fit && self.base.checked_add(self.bytes).is_some()
     }
 
     /// Adds a message without a state, and returns its index.
@@ -278,9 +158,6 @@ impl Chunk {
         self.plain.resize(index / 64 + 1, 0);
         if self.times.last().is_none_or(|(_, time)| now >= time + 1_000) {
             self.times.push((index as u16, now));
-        }
-        if self.is_full() {
-            self.starts.shrink_to_fit();
         }
         index
     }
@@ -301,9 +178,15 @@ impl Chunk {
         }
     }
 
+    /// The bytes of the object that hold its contents from an offset on.
+    pub fn range_from(&self, offset: u64) -> Range<u64> {
+        self.base + offset..self.base + self.bytes
+    }
+
+    /// The bytes of the object that hold a message.
     pub fn range(&self, index: usize) -> Range<u64> {
         let end = self.starts.get(index + 1).map_or(self.bytes, |next| (*next).into());
-        self.starts[index].into()..end
+        self.base + u64::from(self.starts[index])..self.base + end
     }
 
     /// When a message was sent, or up to a second earlier.
@@ -323,7 +206,7 @@ impl Chunk {
 
     /// The state of a message, unless it is gone.
     pub fn slot(&self, index: usize) -> Option<Slot> {
-        if self.plain.get(index / 64).is_some_and(|word| word >> (index % 64) & 1 == 1) {
+        if self.is_plain(index) {
             return Some(Slot::Plain);
         }
         if let Some(delay) = self.delays.get(index).filter(|delay| **delay != 0) {
@@ -376,9 +259,9 @@ impl Chunk {
         if !keep(self.queue) {
             self.plain.fill(0);
             self.delays.clear();
+            self.unique_keys.clear();
         }
-        self.details.full.retain(|_, detail| keep(detail.queue));
-        self.details.packed.take_if(|packed| !keep(packed.queue));
+        self.details.retain_queues(keep);
     }
 
     pub fn details(&self) -> impl Iterator<Item = (usize, Cow<'_, Detail>)> {
@@ -400,7 +283,10 @@ impl Chunk {
     pub fn count_plain(&self, from: usize, time: u64) -> usize {
         let later = self.times.iter().find(|(_, sent)| *sent > time);
         let end = later.map_or(self.len(), |(first, _)| usize::from(*first));
-        (from..end).filter(|index| self.plain[index / 64] >> (index % 64) & 1 == 1).count()
+        if from == 0 && end == self.len() {
+            return self.plain.iter().map(|word| word.count_ones() as usize).sum();
+        }
+        (from..end).filter(|index| self.is_plain(*index)).count()
     }
 
     pub fn next_plain(&self, from: usize) -> Option<usize> {
@@ -411,57 +297,55 @@ impl Chunk {
     }
 }
 
+/// The chunks that may still hold purged messages of one queue.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Unswept {
+    pub keys: Range<u64>,
+    /// Chunks that were swept early, because a message of theirs has entered the queue since.
+    pub except: BTreeSet<u64>,
+}
+
+/// The purges that are not swept yet, by queue. Their messages count as gone.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Purges(#[serde(with = "since_5")] pub BTreeMap<u64, Unswept>);
+
+impl Purges {
+    pub fn hide(&self, queue: u64, chunk: u64) -> bool {
+        self.0.get(&queue).is_some_and(|unswept| unswept.keys.contains(&chunk) && !unswept.except.contains(&chunk))
+    }
+
+    /// A chunk without its purged messages.
+    pub fn visible<'a>(&self, key: u64, chunk: &'a Chunk) -> Cow<'a, Chunk> {
+        let mut chunk = Cow::Borrowed(chunk);
+        if !self.0.is_empty() {
+            chunk.to_mut().retain_queues(|queue| !self.hide(queue, key));
+        }
+        chunk
+    }
+}
+
 /// All chunks of a spool, by the ID of their first message.
 #[derive(Debug, Default)]
 pub(crate) struct Chunks {
-    pub by_key: BTreeMap<u64, Chunk>,
+    /// Shared with a running checkpoint, and copied on write.
+    pub by_key: BTreeMap<u64, Arc<Chunk>>,
+    pub purges: Purges,
 }
 
 impl Chunks {
+    pub fn get_mut(&mut self, key: u64) -> &mut Chunk {
+        Arc::make_mut(self.by_key.get_mut(&key).expect("a chunk outlives its messages"))
+    }
+
     /// The chunk of a message: its key, itself, and the message's index.
     pub fn find(&self, id: u64) -> Option<(u64, &Chunk, usize)> {
         let (key, chunk) = self.by_key.range(..=id).next_back()?;
-        (id - key < chunk.len() as u64).then(|| (*key, chunk, (id - key) as usize))
+        (id - key < chunk.len() as u64).then(|| (*key, &**chunk, (id - key) as usize))
     }
 
     /// The state of a message, unless it is gone.
     pub fn detail(&self, id: u64) -> Option<Detail> {
-        let (_, chunk, index) = self.find(id)?;
-        Some(chunk.expand(index, chunk.slot(index)?))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use highwater_base::wire;
-
-    #[test]
-    fn details_with_only_a_group_are_packed_and_keep_their_encoding() {
-        let mut details = Details::default();
-        let mut expected = BTreeMap::new();
-        for index in 0..200u16 {
-            let due = 5_000 + u64::from(index);
-            let group = Some(format!("tenant {}", index % 50).into());
-            let simple = Detail { queue: 1, since: due, not_before: due, group, ..Detail::default() };
-            let detail = match index {
-                10 => Detail { priority: 1, ..simple },
-                20 => Detail { queue: 2, ..simple },
-                30 => Detail { since: 1, not_before: 1, ..simple },
-                40 => Detail { since: u64::MAX, not_before: u64::MAX, ..simple },
-                _ => simple,
-            };
-            details.insert(index.into(), detail.clone());
-            expected.insert(index, detail);
-        }
-        assert_eq!(details.full.len(), 4);
-        let bytes = wire::encode(&[], &details);
-        assert_eq!(bytes, wire::encode(&[], &expected));
-        assert_eq!(wire::decode::<Details>(&bytes).expect("its own"), details);
-        for (index, detail) in expected {
-            assert_eq!(details.get(index.into()), Some(detail));
-            details.remove(index.into());
-        }
-        assert!(details.is_empty());
+        let (key, chunk, index) = self.find(id)?;
+        Some(chunk.expand(index, chunk.slot(index)?)).filter(|detail| !self.purges.hide(detail.queue, key))
     }
 }

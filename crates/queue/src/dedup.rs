@@ -1,5 +1,6 @@
 //! The deduplication keys and retired outbox sources of one queue, in pages that are stored and dropped as a whole.
 
+use crate::garbage::Garbage;
 use crate::message::{Hash, Sequence};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -89,6 +90,14 @@ impl<T: Entry> Pages<T> {
             }
         }
         removed
+    }
+
+    pub fn discard(self, garbage: &mut Garbage)
+    where
+        T: Send + Sync + 'static,
+    {
+        garbage.add(self.pages);
+        garbage.add(self.latest);
     }
 
     /// The keys from a position on, each with its position.

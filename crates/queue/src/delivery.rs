@@ -1,10 +1,13 @@
 //! The leases of one queue, and the indexes that say what is delivered or expires next.
 //!
-//! A lease hides a received message from other receivers. None of this is replicated: it is rebuilt when a replica
-//! becomes the primary.
+//! A lease hides a received message from other receivers. Only the primary has leases. Every replica
+//! keeps the indexes current, so that it can take over without reading its backlog.
 
-use crate::chunk::Detail;
-use crate::ready::Ready;
+use crate::details::Detail;
+use crate::garbage::Garbage;
+use crate::packed_set::PackedSet;
+use crate::ready::{Ready, Tenant};
+use crate::timers::Timers;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether a message is withheld from receivers, and why.
@@ -52,10 +55,14 @@ impl Lease {
 }
 
 /// A time and a message ID.
-type IdsByTime = BTreeSet<(u64, u64)>;
+type IdsByTime = PackedSet<2>;
 
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryIndex {
+    /// The queue's setting.
+    pub ordered: bool,
+    /// Set while leases of an earlier epoch are left. Nothing is delivered until they are dropped.
+    pub has_stale_leases: bool,
     /// Plain messages (those without options) from this ID on were not delivered yet, and are in no other index.
     pub cursor: u64,
     /// Deliverable messages: in the order of delivery, and by the start of their retention.
@@ -73,8 +80,8 @@ pub(crate) struct DeliveryIndex {
     pub leases: BTreeMap<u64, Lease>,
     /// The number of leases for which `Hold::counts_as_leased` is true.
     pub leased: usize,
-    /// The unexpired leases, by their monotonic end.
-    pub deadlines: IdsByTime,
+    /// The unexpired leases, by their monotonic end. Their messages are *in flight*.
+    pub deadlines: BTreeSet<(u64, u64)>,
     /// How many messages of each ordered group are leased.
     pub leased_by_group: BTreeMap<Box<str>, usize>,
     /// Attempts that are not yet in the log, by message.
@@ -91,30 +98,45 @@ impl DeliveryIndex {
         self.leases.get(&id).map_or(0, |lease| lease.attempts.max(lease.deliveries.into())).max(detail.attempts)
     }
 
-    pub fn add_ready(&mut self, id: u64, detail: &Detail, ordered: bool) {
-        self.ready_by_age.insert((detail.retained_from(), id));
-        self.ready.insert(id, detail, ordered, self.deliveries(id, detail));
+    pub fn tenant(&self, detail: &Detail) -> Tenant {
+        detail.group.as_deref().filter(|_| !self.ordered).map_or(Tenant::UNGROUPED, Tenant::named)
+    }
+
+    pub fn add_ready(&mut self, id: u64, detail: &Detail) {
+        // A snoozed message has no attempt to show that it came back.
+        let returns = self.deliveries(id, detail).max((detail.not_before > detail.since).into());
+        self.ready_by_age.insert([detail.retained_from(), id]);
+        self.ready.insert(id, self.tenant(detail), detail.priority, self.ordered, returns);
     }
 
     pub fn remove_ready(&mut self, id: u64, detail: &Detail) {
-        if self.ready_by_age.remove(&(detail.retained_from(), id)) {
-            self.ready.remove(id, detail);
+        if self.ready_by_age.remove([detail.retained_from(), id]) {
+            self.ready.remove(id, self.tenant(detail));
         }
     }
 
     /// Removes a message from every index but the leases.
     pub fn remove(&mut self, id: u64, detail: &Detail) {
         self.remove_ready(id, detail);
-        self.blocked.remove(&(detail.since, id));
-        self.dead_by_age.remove(&(detail.retained_from(), id));
-        self.delayed.remove(&(detail.not_before, id));
+        self.blocked.remove([detail.since, id]);
+        self.dead_by_age.remove([detail.retained_from(), id]);
+        self.delayed.remove([detail.not_before, id]);
         if let Some(end) = detail.ttl_end() {
-            self.by_ttl.remove(&(end, id));
+            self.by_ttl.remove([end, id]);
         }
     }
 
-    /// Replaces a message's lease, and returns the old one. `group` is its group in an ordered queue.
-    pub fn set_lease(&mut self, id: u64, group: Option<&str>, lease: Option<Lease>) -> Option<Lease> {
+    pub fn discard(self, garbage: &mut Garbage) {
+        self.ready.discard(garbage);
+        for index in [self.ready_by_age, self.blocked, self.dead_by_age, self.by_ttl, self.delayed] {
+            index.discard(garbage);
+        }
+        garbage.add(self.leases);
+    }
+
+    /// Replaces a message's lease, and returns the old one.
+    pub fn set_lease(&mut self, id: u64, detail: &Detail, lease: Option<Lease>) -> Option<Lease> {
+        let group = self.ordered.then(|| detail.group.as_deref().unwrap_or_default());
         let old = match lease {
             Some(lease) => self.leases.insert(id, lease),
             None => self.leases.remove(&id),
@@ -126,6 +148,12 @@ impl DeliveryIndex {
         }
         if let Hold::Until(end) = new_hold {
             self.deadlines.insert((end, id));
+        }
+        match (old_hold, new_hold) {
+            (Hold::Until(_), Hold::Until(_)) => {}
+            (Hold::Until(_), _) => self.ready.add_in_flight(self.tenant(detail), -1),
+            (_, Hold::Until(_)) => self.ready.add_in_flight(self.tenant(detail), 1),
+            _ => {}
         }
         match (old_hold.counts_as_leased(), new_hold.counts_as_leased()) {
             (false, true) => self.count_lease(group),
@@ -157,29 +185,13 @@ impl DeliveryIndex {
 #[derive(Debug, Default)]
 pub(crate) struct DelayedChunks {
     /// For each chunk, the earliest due time of a waiting message. Messages that were due earlier are indexed as ready.
-    next_due: BTreeMap<u64, u64>,
-    by_due: BTreeSet<(u64, u64)>,
+    pub next_due: Timers,
     /// How many messages wait.
     pub waiting: u64,
 }
 
 impl DelayedChunks {
     pub fn is_waiting(&self, chunk: u64, due: u64) -> bool {
-        self.next_due.get(&chunk).is_some_and(|next| *next <= due)
-    }
-
-    /// The due time and the chunk of the earliest timer.
-    pub fn first(&self) -> Option<(u64, u64)> {
-        self.by_due.first().copied()
-    }
-
-    pub fn set_timer(&mut self, chunk: u64, due: Option<u64>) {
-        if let Some(old) = self.next_due.remove(&chunk) {
-            self.by_due.remove(&(old, chunk));
-        }
-        if let Some(due) = due {
-            self.next_due.insert(chunk, due);
-            self.by_due.insert((due, chunk));
-        }
+        self.next_due.get(chunk).is_some_and(|next| next <= due)
     }
 }

@@ -67,7 +67,7 @@ pub enum Error {
     /// There is no such schedule.
     #[error("the queue has no schedule with this name")]
     ScheduleNotFound,
-    /// The request needs format version 2.
+    /// The request needs a later format version.
     #[error("this needs a newer release on every node of the cluster. Finish the upgrade first")]
     UpgradeNeeded,
 }

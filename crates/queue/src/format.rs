@@ -1,8 +1,8 @@
 //! The versions of records, checkpoints and forwarded requests (`docs/formats/queue.md`).
 //!
 //! All use the same types. Version 2 adds enum variants at the end, and the fields marked `since_2`. [`Version1`]
-//! leaves those fields out, at any depth. Version 3 changes only how a send is applied. Version 4 adds more variants,
-//! and the fields marked `since_4`.
+//! leaves those fields out, at any depth. Version 3 changes only how a send is applied. Versions 4 and 5 add more
+//! variants, and the fields marked `since_4` and `since_5`.
 
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
@@ -23,6 +23,8 @@ pub enum Version {
     Three = 3,
     /// Needs peer protocol 7 on every node.
     Four = 4,
+    /// Needs peer protocol 8 on every node.
+    Five = 5,
 }
 
 impl Version {
@@ -32,6 +34,7 @@ impl Version {
             2 => Ok(Self::Two),
             3 => Ok(Self::Three),
             4 => Ok(Self::Four),
+            5 => Ok(Self::Five),
             other => Err(DecodeError::Version(other)),
         }
     }
@@ -71,36 +74,40 @@ pub(crate) fn with_version_1<R>(run: impl FnOnce() -> R) -> R {
     Version::One.scope(run)
 }
 
-/// A value that is encoded without the fields of version 2. They decode as their defaults.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Version1<T>(pub T);
+/// Defines a wrapper whose value is encoded in one version. The fields of later versions decode as their defaults.
+macro_rules! encoded_in {
+    (#[$doc:meta] $wrapper:ident, $version:ident) => {
+        #[$doc]
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub struct $wrapper<T>(pub T);
 
-impl<T: Serialize> Serialize for Version1<T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        with_version_1(|| self.0.serialize(serializer))
-    }
+        impl<T: Serialize> Serialize for $wrapper<T> {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                Version::$version.scope(|| self.0.serialize(serializer))
+            }
+        }
+
+        impl<'de, T: Deserialize<'de>> Deserialize<'de> for $wrapper<T> {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                Version::$version.scope(|| T::deserialize(deserializer)).map(Self)
+            }
+        }
+    };
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Version1<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        with_version_1(|| T::deserialize(deserializer)).map(Self)
-    }
+encoded_in! {
+    /// A value that is encoded without the fields of version 2.
+    Version1, One
 }
 
-/// A value that is encoded with the fields of version 4, for a peer of protocol 7 or later.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Version4<T>(pub T);
-
-impl<T: Serialize> Serialize for Version4<T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Version::Four.scope(|| self.0.serialize(serializer))
-    }
+encoded_in! {
+    /// A value that is encoded with the fields of version 4, for a peer of protocol 7.
+    Version4, Four
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Version4<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Version::Four.scope(|| T::deserialize(deserializer)).map(Self)
-    }
+encoded_in! {
+    /// A value that is encoded with the fields of version 5, for a peer of protocol 8 or later.
+    Version5, Five
 }
 
 /// A copy of `value` whose fields of version 2 have their defaults.
@@ -133,3 +140,4 @@ macro_rules! since {
 
 since!(since_2, Two);
 since!(since_4, Four);
+since!(since_5, Five);

@@ -11,6 +11,8 @@
 //! - [`limits`]: sizes, counts and name syntax; [`mod@format`]: format versions
 //! - `record`: log records; `chunk`: messages stored together; `dedup`: deduplication keys
 //! - `queue`: one queue's replicated state; `delivery`: its leases and timers; `ready`: the order of delivery
+//! - `details`, `group_names`, `packed_set`: compact states and indexes; `garbage`: frees them in steps
+//! - `rate`: the delivery rate; `timers`: due times; [`cost`]: counts work
 //! - `machine`: the operations on all of these, and checkpoints
 //!
 //! # Invariants
@@ -23,25 +25,34 @@
 
 pub mod api;
 mod chunk;
+mod compaction;
+pub mod cost;
 mod dedup;
 mod delivery;
+mod details;
 mod error;
 pub mod format;
+mod garbage;
+mod group_names;
 pub mod limits;
 mod machine;
 pub mod message;
 mod outages;
+mod packed_set;
 mod queue;
+mod rate;
 mod ready;
 mod record;
 pub mod schedule;
 pub mod settings;
 pub mod task;
+mod timers;
 pub mod transfer;
 
 pub use api::{Request, Response};
 pub use error::{Error, ItemError, check_name};
-pub use machine::{Effect, Handled, Machine};
+pub use machine::{DeferredState, Effect, Handled, Machine};
 pub use message::{Batch, Content, Message};
+pub use rate::Rate;
 pub use record::Record;
 pub use settings::{Setting, Settings};

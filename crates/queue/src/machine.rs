@@ -8,6 +8,7 @@
 
 mod apply;
 mod checkpoint;
+mod compact;
 mod expire;
 mod export;
 mod import;
@@ -16,6 +17,7 @@ mod lookup;
 mod manage;
 mod messages;
 mod ownership;
+mod purge;
 mod receive;
 mod schedules;
 mod send;
@@ -27,14 +29,20 @@ mod tests;
 mod tokens;
 mod upkeep;
 
+pub use checkpoint::DeferredState;
+
 use crate::api::{Manage, Request, Response};
 use crate::chunk::{Chunk, Chunks};
+use crate::cost;
 use crate::error::Error;
 use crate::format::{Version, since_4};
+use crate::garbage::Garbage;
+use crate::group_names::Interner;
 use crate::queue::Queue;
 use crate::record::{Operation, Record};
 use crate::settings::Settings;
 use crate::task::Task;
+use crate::timers::Timers;
 use bytes::Bytes;
 use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
@@ -65,6 +73,8 @@ pub enum Effect {
     },
     /// Delete an object.
     Remove(u64),
+    /// Free the bytes of an object below this offset.
+    ReleasePrefix(u64, u64),
 }
 
 /// How the primary handles a request.
@@ -102,6 +112,13 @@ pub struct Machine {
     /// Objects that changed since the last checkpoint. For a page, the value is its queue's number.
     changed: BTreeMap<u64, u64>,
     effects: Vec<Effect>,
+
+    // Every replica keeps these for itself.
+    interner: Interner,
+    garbage: Garbage,
+    visits: upkeep::Visits,
+    /// For each chunk that has lost messages, when to see whether it is worth compacting.
+    compaction_timers: Timers,
 
     // The rest is not replicated, and matters only on the primary.
     /// The version that every node can apply.
@@ -151,15 +168,17 @@ impl Machine {
     /// Becomes the primary: no message is leased, and only tokens signed with `key` are valid.
     pub fn lead(&mut self, epoch: u64, key: [u8; 32], monotonic: u64, wall: Millis) {
         self.epoch = epoch;
-        self.tokens = tokens::Tokens::new(key);
+        self.tokens.reset(key);
         self.exports.clear();
         self.export_failures.clear();
         self.monotonic = monotonic;
         self.wall = wall;
         self.now = self.now.max(self.meta.time).max(wall.0);
-        for queue in self.queues.values_mut() {
-            queue.rebuild_delivery(&self.chunks, self.now);
+        for (number, queue) in &mut self.queues {
+            queue.delivery.has_stale_leases = !queue.delivery.leases.is_empty();
+            self.visits.touch(*number);
         }
+        self.tick();
     }
 
     /// Sets the primary's clocks.
@@ -235,6 +254,8 @@ impl Machine {
                 self.schedules_held = held;
                 Response::Done
             }
+            Request::PlanCompaction => self.plan_compaction(),
+            Request::Compact(compaction) => return self.propose_compaction(*compaction),
             Request::ExportKeys(cursor) => self.export_keys(queue?, cursor),
         };
         Ok(Handled::Respond(response))
@@ -246,6 +267,9 @@ impl Machine {
     pub fn check(&self, request: &Request) -> Result<(), Error> {
         request.check()?;
         if self.write_version() == Version::One && !request.is_in_version_1() {
+            return Err(Error::UpgradeNeeded);
+        }
+        if self.write_version() < Version::Five && request.needs_version_5() {
             return Err(Error::UpgradeNeeded);
         }
         if matches!(request, Request::Manage(Manage::StartMessageMove { .. })) && self.write_version() < Version::Four {
@@ -287,6 +311,7 @@ impl Machine {
 
     /// Borrows a queue and the chunks without marking the queue for the next checkpoint, as for a lease change.
     fn volatile(&mut self, queue: u64) -> (&mut Queue, &Chunks) {
+        self.visits.touch(queue);
         (self.queues.get_mut(&queue).expect("a queue outlives its messages"), &self.chunks)
     }
 
@@ -299,10 +324,11 @@ impl Machine {
 
     fn edit_chunk(&mut self, key: u64) -> &mut Chunk {
         self.mark_chunk_changed(key);
-        self.chunks.by_key.get_mut(&key).expect("a chunk outlives its messages")
+        self.chunks.get_mut(key)
     }
 
     fn mark_chunk_changed(&mut self, key: u64) {
+        cost::count_unit();
         self.changed.insert(CHUNK + key, 0);
         for session in self.exports.values_mut() {
             session.mark_changed(key);

@@ -1,7 +1,7 @@
 //! Messages as they are sent and stored.
 
 use crate::error::{Error, ItemError, check_count, check_range, check_text, invalid};
-use crate::format::{Version, since_2, with_version_1};
+use crate::format::{Version, since_2, since_5, with_version_1};
 use crate::limits::{
     ATTRIBUTES_MAX, BATCH_MAX, LABEL_CHARS_MAX, MESSAGE_BYTES_MAX, PRIORITY_MAX, RETENTION_SECONDS_MAX,
 };
@@ -35,6 +35,9 @@ pub struct Content {
     /// Present if it was sent through the SQS endpoint.
     #[serde(with = "since_2")]
     pub sqs: Option<Box<SqsContent>>,
+    /// While a message with this key is ready, delayed or leased, its queue stores no other with it.
+    #[serde(with = "since_5")]
+    pub unique_key: Option<String>,
 }
 
 /// A position in a source: for an outbox, the commit and the row.
@@ -103,6 +106,12 @@ pub(crate) fn hash(bytes: &[u8]) -> Hash {
     blake3::hash(bytes).as_bytes().as_chunks().0[0]
 }
 
+/// A hash as columns of an index.
+pub(crate) fn hash_words(hash: &Hash) -> [u64; 2] {
+    let number = u128::from_le_bytes(*hash);
+    [number as u64, (number >> 64) as u64]
+}
+
 /// The metadata of one message in a send, as the state machine needs it. The content is in the batch's payload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Item {
@@ -117,6 +126,8 @@ pub(crate) struct Item {
     pub origin: Option<Box<Origin>>,
     #[serde(with = "since_2")]
     pub sqs: Option<SqsItem>,
+    #[serde(with = "since_5")]
+    pub unique_key: Option<Hash>,
 }
 
 /// What the SQS settings of a queue are checked against.
@@ -149,9 +160,15 @@ impl Content {
         size
     }
 
-    /// The stored form. It has no version number: the fields of version 2 come last, and only if one is set.
+    /// The stored form. It has no version number: the fields of later versions come last, and only if one is set.
     fn encode_into(&self, payload: &mut Vec<u8>) {
-        let version = if self.origin.is_none() && self.sqs.is_none() { Version::One } else { Version::Two };
+        let version = if self.unique_key.is_some() {
+            Version::Five
+        } else if self.origin.is_none() && self.sqs.is_none() {
+            Version::One
+        } else {
+            Version::Two
+        };
         version.scope(|| wire::encode_into(payload, self));
     }
 
@@ -161,9 +178,12 @@ impl Content {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (mut content, rest): (Self, _) = with_version_1(|| wire::decode_prefix(bytes))?;
         if !rest.is_empty() {
-            let (origin, sqs) = wire::decode(rest)?;
+            let ((origin, sqs), rest) = wire::decode_prefix(rest)?;
             content.origin = origin;
             content.sqs = sqs;
+            if !rest.is_empty() {
+                content.unique_key = wire::decode(rest)?;
+            }
         }
         Ok(content)
     }
@@ -176,6 +196,7 @@ impl Message {
         check_range("delaySeconds", self.delay_ms.map(|ms| ms.div_ceil(1_000)), 0..=RETENTION_SECONDS_MAX)?;
         check_range("ttlSeconds", self.ttl_seconds, 1..=RETENTION_SECONDS_MAX)?;
         check_text("key", content.key.as_ref(), 1..=LABEL_CHARS_MAX)?;
+        check_text("uniqueKey", content.unique_key.as_ref(), 1..=LABEL_CHARS_MAX)?;
         check_text("group", content.group.as_ref(), 1..=LABEL_CHARS_MAX)?;
         check_text("source", content.origin.as_ref().map(|origin| &origin.source), 1..=LABEL_CHARS_MAX)?;
         let is_label = |name: &String| (1..=LABEL_CHARS_MAX).contains(&name.chars().count());
@@ -194,8 +215,10 @@ impl Message {
         let dedup = content.key.as_ref().map(|key| (hash(key.as_bytes()), hash(&content.body)));
         let sqs =
             content.sqs.as_ref().map(|sqs| SqsItem { size: content.size() as u32, key_from_body: sqs.key_from_body });
+        let unique_key = content.unique_key.as_ref().map(|key| hash(key.as_bytes()));
+        let length = (payload.len() - start) as u32;
         let Content { priority, group, origin, .. } = content;
-        Item { length: (payload.len() - start) as u32, dedup, delay_ms, ttl_seconds, priority, group, origin, sqs }
+        Item { length, dedup, delay_ms, ttl_seconds, priority, group, origin, sqs, unique_key }
     }
 }
 

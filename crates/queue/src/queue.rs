@@ -3,12 +3,17 @@
 //! The states of its messages are in chunks (see `chunk`), each as a *plain* bit, a due time or a full `Detail`. A
 //! *move* transfers a queue between spools, which are sets of queues that share a replicated log.
 
-use crate::chunk::{Chunk, Chunks, Detail, Slot};
+use crate::chunk::{Chunk, Chunks};
 use crate::dedup::{DedupKey, Pages, RetiredSource};
-use crate::delivery::{DeliveryIndex, Hold, Lease};
+use crate::delivery::{DeliveryIndex, Hold};
+use crate::details::Detail;
 use crate::format::{since_2, since_4};
-use crate::message::{Hash, Sequence, State, hash};
+use crate::garbage::Garbage;
+use crate::message::{Hash, Sequence, State, hash, hash_words};
 use crate::outages::Outages;
+use crate::packed_set::PackedSet;
+use crate::rate::RateLimiter;
+use crate::ready::Tenant;
 use crate::schedule::Schedule;
 use crate::settings::Settings;
 use crate::task::Attempt;
@@ -96,15 +101,50 @@ pub(crate) struct Queue {
     pub plain_chunks: BTreeSet<u64>,
     pub delayed_chunks: BTreeSet<u64>,
     /// The messages that are stored as a full `Detail`.
-    pub detailed: BTreeSet<u64>,
+    pub detailed: PackedSet<1>,
     /// The dead letters among `detailed`, which can be redriven.
-    pub failed: BTreeSet<u64>,
+    pub failed: PackedSet<1>,
     pub dead: u64,
     /// In an ordered queue: the messages of each group that are not dead.
-    members: BTreeSet<(Box<str>, u64)>,
+    members: IdsByHash,
+    /// The pending message of each unique key.
+    pub unique: IdsByHash,
     pub keys: Pages<DedupKey>,
     pub retired: Pages<RetiredSource>,
     pub delivery: DeliveryIndex,
+    pub rate_limiter: RateLimiter,
+    /// Set while a receiver may be waiting for the delivery rate.
+    pub is_throttled: bool,
+    /// The log time and the size of the last send, if a limit rejected it.
+    pub rejected_send: Option<(u64, u64)>,
+}
+
+/// Message IDs by the hash of a name.
+#[derive(Debug, Default)]
+pub(crate) struct IdsByHash(PackedSet<3>);
+
+impl IdsByHash {
+    fn row(name: &Hash, id: u64) -> [u64; 3] {
+        let [low, high] = hash_words(name);
+        [low, high, id]
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn insert(&mut self, name: &Hash, id: u64) {
+        self.0.insert(Self::row(name, id));
+    }
+
+    pub fn remove(&mut self, name: &Hash, id: u64) {
+        self.0.remove(Self::row(name, id));
+    }
+
+    pub fn ids_from(&self, name: &Hash, from: u64) -> impl Iterator<Item = u64> + use<'_> {
+        let first = Self::row(name, from);
+        self.0.iter_from(first).take_while(move |row| row[..2] == first[..2]).map(|[.., id]| id)
+    }
 }
 
 /// The first message from `from` on that `next` finds in these chunks.
@@ -118,7 +158,18 @@ fn next_in(keys: &BTreeSet<u64>, chunks: &Chunks, from: u64, next: fn(&Chunk, us
 
 impl Queue {
     pub fn new(stored: Stored) -> Self {
-        Self { stored, ..Self::default() }
+        let delivery = DeliveryIndex { ordered: stored.settings.ordered, ..DeliveryIndex::default() };
+        Self { stored, delivery, ..Self::default() }
+    }
+
+    pub fn discard(self, garbage: &mut Garbage) {
+        self.detailed.discard(garbage);
+        self.failed.discard(garbage);
+        self.members.0.discard(garbage);
+        self.unique.0.discard(garbage);
+        self.keys.discard(garbage);
+        self.retired.discard(garbage);
+        self.delivery.discard(garbage);
     }
 
     /// Whether it is the copy of a queue that still lives in another spool.
@@ -148,28 +199,28 @@ impl Queue {
 
     /// The messages of an ordered group, from this ID on.
     pub fn members(&self, group: &str, from: u64) -> impl Iterator<Item = u64> + use<'_> {
-        self.members.range((group.into(), from)..=(group.into(), u64::MAX)).map(|(_, id)| *id)
+        self.members.ids_from(&hash(group.as_bytes()), from)
     }
 
     pub fn index_detail(&mut self, id: u64, detail: &Detail) {
-        self.detailed.insert(id);
+        self.detailed.insert([id]);
         if detail.failed_in.is_some() {
-            self.failed.insert(id);
+            self.failed.insert([id]);
         }
         if detail.is_dead() {
             self.dead += 1;
         } else if let Some(group) = self.ordered_group(detail) {
-            self.members.insert((group.into(), id));
+            self.members.insert(&hash(group.as_bytes()), id);
         }
     }
 
     pub fn unindex_detail(&mut self, id: u64, detail: &Detail) {
-        self.detailed.remove(&id);
-        self.failed.remove(&id);
+        self.detailed.remove([id]);
+        self.failed.remove([id]);
         if detail.is_dead() {
             self.dead -= 1;
         } else if let Some(group) = self.ordered_group(detail) {
-            self.members.remove(&(group.into(), id));
+            self.members.remove(&hash(group.as_bytes()), id);
         }
     }
 
@@ -186,8 +237,8 @@ impl Queue {
     pub fn chunk_keys(&self, chunks: &Chunks) -> BTreeSet<u64> {
         let mut keys = &self.plain_chunks | &self.delayed_chunks;
         let mut from = 0;
-        while let Some(id) = self.detailed.range(from..).next() {
-            let (key, chunk, _) = chunks.find(*id).expect("a chunk outlives its messages");
+        while let Some(id) = self.detailed.ids_from(from).next() {
+            let (key, chunk, _) = chunks.find(id).expect("a chunk outlives its messages");
             keys.insert(key);
             from = key + chunk.len() as u64;
         }
@@ -220,24 +271,29 @@ impl Queue {
     /// expire.
     pub fn reindex(&mut self, id: u64, detail: &Detail, now: u64) {
         self.delivery.remove(id, detail);
+        self.index(id, detail, now);
+    }
+
+    /// As [`Self::reindex`], for a message that is in no delivery index.
+    pub fn index(&mut self, id: u64, detail: &Detail, now: u64) {
         if self.delivery.hold(id) != Hold::Lapsed {
             return;
         }
         if detail.is_dead() {
-            self.delivery.dead_by_age.insert((detail.retained_from(), id));
+            self.delivery.dead_by_age.insert([detail.retained_from(), id]);
             return;
         }
         if detail.not_before > now {
-            self.delivery.delayed.insert((detail.not_before, id));
+            self.delivery.delayed.insert([detail.not_before, id]);
             return;
         }
         if let Some(end) = detail.ttl_end() {
-            self.delivery.by_ttl.insert((end, id));
+            self.delivery.by_ttl.insert([end, id]);
         }
         if self.is_blocked(id, detail) {
-            self.delivery.blocked.insert((detail.since, id));
+            self.delivery.blocked.insert([detail.since, id]);
         } else {
-            self.delivery.add_ready(id, detail, self.stored.settings.ordered);
+            self.delivery.add_ready(id, detail);
         }
     }
 
@@ -248,7 +304,7 @@ impl Queue {
         if timers.is_waiting(chunk, due) {
             timers.waiting += 1;
         } else if due > now {
-            timers.set_timer(chunk, Some(due));
+            timers.next_due.set(chunk, Some(due));
             timers.waiting += 1;
         } else {
             self.reindex(id, detail, now);
@@ -263,29 +319,38 @@ impl Queue {
         self.reindex(id, &detail, now);
     }
 
-    /// Forgets all leases, and indexes every message as a new primary sees it.
-    pub fn rebuild_delivery(&mut self, chunks: &Chunks, now: u64) {
-        self.delivery = DeliveryIndex::default();
-        for key in self.chunk_keys(chunks) {
-            let chunk = &chunks.by_key[&key];
-            for (index, detail) in chunk.details() {
-                if self.detailed.contains(&(key + index as u64)) {
-                    self.reindex(key + index as u64, &detail, now);
-                }
-            }
-            if self.delayed_chunks.contains(&key) {
-                for (index, due) in chunk.delayed(0) {
-                    let detail = chunk.expand(index, Slot::Delayed(due));
-                    self.index_delayed(key, key + index as u64, &detail, now);
-                }
-            }
-        }
+    /// Whether the queue has reached its `maxInFlight`.
+    pub fn is_saturated(&self) -> bool {
+        self.stored.settings.delivery.max_in_flight.is_some_and(|limit| self.delivery.deadlines.len() as u64 >= limit)
     }
 
-    /// Replaces a message's lease, and returns the old one.
-    pub fn set_lease(&mut self, id: u64, detail: &Detail, lease: Option<Lease>) -> Option<Lease> {
-        let group = self.ordered_group(detail);
-        self.delivery.set_lease(id, group, lease)
+    /// Whether a message's group has reached `maxInFlightPerGroup`.
+    pub fn is_group_saturated(&self, detail: &Detail) -> bool {
+        let (Some(limit), Some(group)) = (self.stored.settings.delivery.max_in_flight_per_group, &detail.group) else {
+            return false;
+        };
+        if self.stored.settings.ordered {
+            return self.delivery.leased_by_group.get(group).is_some_and(|leased| *leased as u64 >= limit);
+        }
+        self.delivery.ready.in_flight(Tenant::named(group)) >= limit
+    }
+
+    /// The monotonic time from which its rate allows the next delivery.
+    pub fn rate_allows_from(&self) -> u64 {
+        self.stored.settings.delivery.max_deliveries_per_second.map_or(0, |rate| self.rate_limiter.allows_from(rate))
+    }
+
+    /// Chooses the next message of these groups, or of any if there are none. See `Ready::choose`.
+    pub fn choose(&mut self, plain: Option<u64>, groups: &[String]) -> Option<u64> {
+        let group_limit = self.stored.settings.delivery.max_in_flight_per_group.unwrap_or(u64::MAX);
+        if groups.is_empty() {
+            self.delivery.ready.choose(plain, group_limit)
+        } else if self.stored.settings.ordered {
+            let heads = Vec::from_iter(groups.iter().filter_map(|group| self.members(group, 0).next()));
+            self.delivery.ready.choose_among(&heads)
+        } else {
+            self.delivery.ready.choose_in(groups, group_limit)
+        }
     }
 
     /// Deliveries of a message so far, including those that are not yet logged.

@@ -1,216 +1,262 @@
 //! The deliverable messages of one queue, and the order in which they are delivered.
 //!
 //! Messages wait in *subqueues*: one for each tenant and priority, and another for those that came back from a
-//! receiver. In a standard queue each group is a tenant; an ordered queue has one tenant. The subqueues of the highest
-//! priority are served round-robin, so neither a backlog nor a failing message starves the rest.
+//! receiver. In a standard queue each group is a tenant; an ordered queue has one tenant. Within the highest priority,
+//! the tenant with the fewest messages in flight goes first, and subqueues that tie are served round-robin. So neither
+//! a backlog, nor slow jobs, nor a failing message starves the rest.
 
-use crate::chunk::Detail;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::garbage::Garbage;
+use crate::limits::PRIORITY_MAX;
+use crate::message::{hash, hash_words};
+use crate::packed_set::PackedSet;
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 
-/// The number of the subqueue for new messages without a tenant or a priority. It also stands for the plain messages,
-/// which are in no index.
+/// A subqueue's number is its tenant's, plus twice its priority, plus 1 for returned messages.
+const SUBQUEUES_PER_TENANT: u64 = 32;
+
+/// The subqueue for new messages without a group or a priority. It also stands for the plain messages, which are in no
+/// index.
 const MAIN: u64 = 0;
 
 /// How often a message can come back before it loses one level of priority each time.
 const RETURNS_AT_FULL_PRIORITY: u64 = 2;
 
-/// When a subqueue is served. The lowest goes first.
+/// The number of a tenant's first subqueue: 59 bits of the hash of its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
-    priority: Reverse<u8>,
+pub(crate) struct Tenant(u64);
+
+impl Tenant {
+    pub const UNGROUPED: Self = Self(0);
+
+    pub fn named(group: &str) -> Self {
+        let [word, _] = hash_words(&hash(group.as_bytes()));
+        Self::of_subqueue(word)
+    }
+
+    fn of_subqueue(number: u64) -> Self {
+        Self(number - number % SUBQUEUES_PER_TENANT)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Subqueue {
+    number: u64,
     round: u64,
     /// Its first message when it joined the round, so that older messages go first within a round.
     id: u64,
-    subqueue: u64,
 }
 
-#[derive(Debug)]
-struct Subqueue {
-    turn: Turn,
-    returned: bool,
-    /// The IDs that are left of the current pass over returned messages. Each is served once in a pass.
-    pass: Range<u64>,
+impl Subqueue {
+    fn tenant(self) -> Tenant {
+        Tenant::of_subqueue(self.number)
+    }
+
+    /// 0 for the highest priority.
+    fn rank(self) -> u64 {
+        u64::from(PRIORITY_MAX) - self.number % SUBQUEUES_PER_TENANT / 2
+    }
+
+    fn is_for_returned(self) -> bool {
+        self.number % 2 == 1
+    }
+
+    /// When it is served. The lowest goes first.
+    fn turn(self, in_flight: u64) -> [u64; 5] {
+        [self.rank(), in_flight, self.round, self.id, self.number]
+    }
 }
 
-/// A message that could be delivered next. The lowest is chosen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Candidate {
-    priority: Reverse<u8>,
-    round: u64,
-    in_next_pass: bool,
-    id: u64,
-    subqueue: u64,
-}
+/// A message that could be delivered next.
+type Candidate = (Subqueue, u64);
 
 #[derive(Debug, Default)]
 pub(crate) struct Ready {
-    ordered: bool,
     /// The round of the latest delivery.
     round: u64,
     /// The round of the main subqueue; `None` while it is empty.
     main_round: Option<u64>,
-    last_subqueue: u64,
-    /// The other subqueues that have messages, by tenant. Messages without a group have the empty name.
-    tenants: BTreeMap<Arc<str>, Vec<Subqueue>>,
-    turns: BTreeMap<Turn, Arc<str>>,
+    /// The fields of each other subqueue that has messages.
+    subqueues: PackedSet<3>,
+    /// The turns of those that belong to a group.
+    turns: PackedSet<5>,
     /// Pairs of a subqueue and a message ID.
-    messages: BTreeSet<(u64, u64)>,
-    returned: BTreeSet<u64>,
-    /// In an ordered queue: the deliverable message of each group.
-    heads: BTreeSet<(Box<str>, u64)>,
+    messages: PackedSet<2>,
+    returned: PackedSet<1>,
+    /// For a subqueue of returned messages, the IDs that are left of its current pass. Each is served once in a pass.
+    passes: BTreeMap<u64, Range<u64>>,
+    in_flight: BTreeMap<Tenant, u64>,
 }
 
 impl Ready {
-    fn tenant<'a>(&self, group: Option<&'a str>) -> &'a str {
-        group.filter(|_| !self.ordered).unwrap_or_default()
+    fn subqueues(&self, tenant: Tenant) -> impl Iterator<Item = Subqueue> {
+        let rows = self.subqueues.iter_from([tenant.0, 0, 0]);
+        rows.map(|[number, round, id]| Subqueue { number, round, id }).take_while(move |one| one.tenant() == tenant)
     }
 
-    fn subqueues(&self, tenant: &str) -> &[Subqueue] {
-        self.tenants.get(tenant).map_or(&[], Vec::as_slice)
+    fn main(&self) -> Subqueue {
+        Subqueue { number: MAIN, round: self.main_round.unwrap_or(self.round + 1), id: 0 }
     }
 
-    fn ids(&self, subqueue: u64, ids: Range<u64>) -> impl DoubleEndedIterator<Item = u64> {
-        self.messages.range((subqueue, ids.start)..(subqueue, ids.end)).map(|(_, id)| *id)
+    fn subqueue_of(&self, tenant: Tenant, id: u64) -> Option<Subqueue> {
+        self.subqueues(tenant).chain([self.main()]).find(|subqueue| self.messages.contains([subqueue.number, id]))
     }
 
-    fn first(&self, subqueue: u64) -> Option<u64> {
-        self.ids(subqueue, 0..u64::MAX).next()
+    fn first_from(&self, subqueue: u64, from: u64) -> Option<u64> {
+        let [number, id] = self.messages.first_from([subqueue, from])?;
+        (number == subqueue).then_some(id)
+    }
+
+    fn schedule(&mut self, subqueue: Subqueue) {
+        self.subqueues.insert([subqueue.number, subqueue.round, subqueue.id]);
+        if subqueue.tenant() != Tenant::UNGROUPED {
+            self.turns.insert(subqueue.turn(self.in_flight(subqueue.tenant())));
+        }
+    }
+
+    fn unschedule(&mut self, subqueue: Subqueue) {
+        self.subqueues.remove([subqueue.number, subqueue.round, subqueue.id]);
+        self.turns.remove(subqueue.turn(self.in_flight(subqueue.tenant())));
+    }
+
+    pub fn in_flight(&self, tenant: Tenant) -> u64 {
+        self.in_flight.get(&tenant).copied().unwrap_or(0)
+    }
+
+    pub fn add_in_flight(&mut self, tenant: Tenant, change: i64) {
+        let old = self.in_flight(tenant);
+        let new = old.checked_add_signed(change).expect("every running lease is counted");
+        if new == 0 {
+            self.in_flight.remove(&tenant);
+        } else {
+            self.in_flight.insert(tenant, new);
+        }
+        if tenant != Tenant::UNGROUPED {
+            for subqueue in Vec::from_iter(self.subqueues(tenant)) {
+                self.turns.insert(subqueue.turn(new));
+                self.turns.remove(subqueue.turn(old));
+            }
+        }
     }
 
     /// Adds a message that has come back from a receiver `returns` times. `ordered` is the queue's setting.
-    pub fn insert(&mut self, id: u64, detail: &Detail, ordered: bool, returns: u64) {
-        self.ordered = ordered;
-        if let Some(group) = detail.group.as_ref().filter(|_| ordered) {
-            self.heads.insert((group.clone(), id));
-        }
+    pub fn insert(&mut self, id: u64, tenant: Tenant, priority: u8, ordered: bool, returns: u64) {
         let returned = returns > 0;
         if returned {
-            self.returned.insert(id);
+            self.returned.insert([id]);
         }
-        let levels_lost = u8::try_from(returns.saturating_sub(RETURNS_AT_FULL_PRIORITY)).unwrap_or(u8::MAX);
-        let priority = Reverse(detail.priority.saturating_sub(levels_lost));
-        let subqueue = self.find_or_create(self.tenant(detail.group.as_deref()), priority, returned, id);
-        self.messages.insert((subqueue, id));
+        let levels_lost = returns.saturating_sub(RETURNS_AT_FULL_PRIORITY);
+        let priority = u64::from(priority.min(PRIORITY_MAX)).saturating_sub(levels_lost);
+        let number = tenant.0 + 2 * priority + u64::from(returned);
+        if number != MAIN && self.subqueues.first_from([number, 0, 0]).is_none_or(|[found, ..]| found != number) {
+            // As in SQS, an ordered group that comes back lets a waiting group go first.
+            let round = self.round + if returned && ordered { 2 } else { 1 };
+            self.schedule(Subqueue { number, round, id });
+        }
+        self.messages.insert([number, id]);
     }
 
-    fn find_or_create(&mut self, tenant: &str, priority: Reverse<u8>, returned: bool, id: u64) -> u64 {
-        if tenant.is_empty() && priority == Reverse(0) && !returned {
-            return MAIN;
+    pub fn remove(&mut self, id: u64, tenant: Tenant) {
+        let Some(subqueue) = self.subqueue_of(tenant, id) else { return };
+        self.returned.remove([id]);
+        self.messages.remove([subqueue.number, id]);
+        if subqueue.number != MAIN && self.first_from(subqueue.number, 0).is_none() {
+            self.unschedule(subqueue);
+            self.passes.remove(&subqueue.number);
         }
-        let is_match = |subqueue: &&Subqueue| subqueue.turn.priority == priority && subqueue.returned == returned;
-        if let Some(found) = self.subqueues(tenant).iter().find(is_match) {
-            return found.turn.subqueue;
-        }
-        self.last_subqueue += 1;
-        // As in SQS, an ordered group that comes back lets a waiting group go first.
-        let round = self.round + if returned && self.ordered { 2 } else { 1 };
-        let turn = Turn { priority, round, id, subqueue: self.last_subqueue };
-        let tenant = Arc::<str>::from(tenant);
-        self.turns.insert(turn, Arc::clone(&tenant));
-        let subqueues = self.tenants.entry(tenant).or_default();
-        subqueues.reserve_exact(1);
-        subqueues.push(Subqueue { turn, returned, pass: 0..0 });
-        turn.subqueue
-    }
-
-    pub fn remove(&mut self, id: u64, detail: &Detail) {
-        if let Some(group) = detail.group.as_ref().filter(|_| self.ordered) {
-            self.heads.remove(&(group.clone(), id));
-        }
-        self.returned.remove(&id);
-        if self.messages.remove(&(MAIN, id)) {
-            return;
-        }
-        let tenant = self.tenant(detail.group.as_deref());
-        let Some(turn) = self.subqueue_of(tenant, id).map(|subqueue| subqueue.turn) else { return };
-        self.messages.remove(&(turn.subqueue, id));
-        if self.first(turn.subqueue).is_some() {
-            return;
-        }
-        self.turns.remove(&turn);
-        let subqueues = self.tenants.get_mut(tenant).expect("found above");
-        subqueues.retain(|subqueue| subqueue.turn != turn);
-        if subqueues.is_empty() {
-            self.tenants.remove(tenant);
-        }
-    }
-
-    /// `None` for a message of the main subqueue.
-    fn subqueue_of(&self, tenant: &str, id: u64) -> Option<&Subqueue> {
-        self.subqueues(tenant).iter().find(|subqueue| self.messages.contains(&(subqueue.turn.subqueue, id)))
     }
 
     /// The messages that may have been due for longer than their retention has run.
     pub fn oldest_retried_or_unblocked(&self) -> impl Iterator<Item = u64> {
-        let subqueues = self.subqueues("").iter().map(|subqueue| subqueue.turn.subqueue).chain([MAIN]);
-        subqueues.filter_map(|subqueue| self.first(subqueue)).chain(self.returned.first().copied())
+        let subqueues = self.subqueues(Tenant::UNGROUPED).chain([self.main()]);
+        subqueues.filter_map(|subqueue| self.first_from(subqueue.number, 0)).chain(self.returned.ids_from(0).next())
     }
 
     /// Chooses the next message, and ends its subqueue's turn. `plain` is the first plain message that was not
-    /// delivered yet. The caller removes the message.
-    pub fn choose(&mut self, plain: Option<u64>) -> Option<u64> {
-        let first_of_main = self.first(MAIN).into_iter().chain(plain).min();
-        self.main_round = first_of_main.map(|_| self.main_round.unwrap_or(self.round + 1));
-        let main = first_of_main.map(|id| self.main_candidate(id));
-        let Some((turn, tenant)) = self.turns.first_key_value() else { return Some(self.serve("", main?)) };
-        let tenant = Arc::clone(tenant);
-        let subqueue = self.subqueues(&tenant).iter().find(|subqueue| subqueue.turn == *turn);
-        let other = self.next_candidate(subqueue.expect("every turn has a subqueue"));
-        Some(self.serve(&tenant, main.map_or(other, |main| main.min(other))))
-    }
-
-    /// As [`Self::choose`], among the messages of these groups.
-    pub fn choose_in(&mut self, groups: &[String]) -> Option<u64> {
-        self.main_round.get_or_insert(self.round + 1);
-        let candidates = groups.iter().filter_map(|group| Some((self.group_candidate(group)?, group.as_str())));
-        let (chosen, group) = candidates.min()?;
-        Some(self.serve(self.tenant(Some(group)), chosen))
-    }
-
-    fn group_candidate(&self, group: &str) -> Option<Candidate> {
-        if !self.ordered {
-            return self.subqueues(group).iter().map(|subqueue| self.next_candidate(subqueue)).min();
+    /// delivered yet. A group with `group_limit` messages in flight is passed over. The caller removes the message.
+    pub fn choose(&mut self, plain: Option<u64>, group_limit: u64) -> Option<u64> {
+        let first_of_main = self.first_from(MAIN, 0).into_iter().chain(plain).min();
+        self.main_round = first_of_main.map(|_| self.main().round);
+        let main = first_of_main.map(|id| (self.main(), id));
+        if self.subqueues.is_empty() {
+            return Some(self.serve(main?));
         }
-        let &(_, id) = self.heads.range((group.into(), 0)..=(group.into(), u64::MAX)).next()?;
-        let Some(subqueue) = self.subqueue_of("", id) else { return Some(self.main_candidate(id)) };
-        Some(Candidate { id, in_next_pass: !subqueue.pass.contains(&id), ..self.next_candidate(subqueue) })
+        let others = self.subqueues(Tenant::UNGROUPED).chain(self.next_grouped(group_limit));
+        let candidates = others.map(|subqueue| self.candidate(subqueue)).chain(main);
+        let chosen = candidates.min_by_key(|candidate| self.order(*candidate))?;
+        Some(self.serve(chosen))
     }
 
-    fn main_candidate(&self, id: u64) -> Candidate {
-        let round = self.main_round.unwrap_or(self.round + 1);
-        Candidate { priority: Reverse(0), round, in_next_pass: false, id, subqueue: MAIN }
+    /// As [`Self::choose`], among these groups of a standard queue.
+    pub fn choose_in(&mut self, groups: &[String], group_limit: u64) -> Option<u64> {
+        let tenants = groups.iter().map(|group| Tenant::named(group));
+        let subqueues =
+            tenants.filter(|tenant| self.in_flight(*tenant) < group_limit).flat_map(|one| self.subqueues(one));
+        let chosen =
+            subqueues.map(|subqueue| self.candidate(subqueue)).min_by_key(|candidate| self.order(*candidate))?;
+        Some(self.serve(chosen))
     }
 
-    fn next_candidate(&self, subqueue: &Subqueue) -> Candidate {
-        let Turn { priority, round, subqueue: number, .. } = subqueue.turn;
-        let id = self.ids(number, subqueue.pass.clone()).next().or_else(|| self.first(number));
-        let id = id.expect("an empty subqueue is removed");
-        Candidate { priority, round, in_next_pass: false, id, subqueue: number }
+    /// As [`Self::choose`], among these messages of an ordered queue.
+    pub fn choose_among(&mut self, ids: &[u64]) -> Option<u64> {
+        self.main_round = Some(self.main().round);
+        let candidates = ids.iter().filter_map(|id| Some((self.subqueue_of(Tenant::UNGROUPED, *id)?, *id)));
+        let chosen = candidates.min_by_key(|(subqueue, id)| {
+            let is_in_next_pass = subqueue.number != MAIN && !self.pass(*subqueue).contains(id);
+            (subqueue.rank(), subqueue.round, is_in_next_pass, *id)
+        })?;
+        Some(self.serve(chosen))
+    }
+
+    fn next_grouped(&self, group_limit: u64) -> Option<Subqueue> {
+        let mut lowest_rank = 0;
+        loop {
+            let [rank, in_flight, round, id, number] = self.turns.first_from([lowest_rank, 0, 0, 0, 0])?;
+            if in_flight < group_limit {
+                return Some(Subqueue { number, round, id });
+            }
+            lowest_rank = rank + 1;
+        }
+    }
+
+    fn order(&self, (subqueue, id): Candidate) -> [u64; 5] {
+        Subqueue { id, ..subqueue }.turn(self.in_flight(subqueue.tenant()))
+    }
+
+    fn pass(&self, subqueue: Subqueue) -> Range<u64> {
+        self.passes.get(&subqueue.number).cloned().unwrap_or_default()
+    }
+
+    fn candidate(&self, subqueue: Subqueue) -> Candidate {
+        let pass = self.passes.get(&subqueue.number);
+        let in_pass = pass.and_then(|pass| self.first_from(subqueue.number, pass.start).filter(|id| *id < pass.end));
+        (subqueue, in_pass.or_else(|| self.first_from(subqueue.number, 0)).expect("an empty subqueue is removed"))
     }
 
     /// Moves the chosen message's subqueue to the next round, and returns the message.
-    fn serve(&mut self, tenant: &str, chosen: Candidate) -> u64 {
-        let Candidate { id, subqueue: number, .. } = chosen;
-        self.round = self.round.max(chosen.round);
+    fn serve(&mut self, (subqueue, id): Candidate) -> u64 {
+        let number = subqueue.number;
+        self.round = self.round.max(subqueue.round);
         let round = self.round + 1;
         if number == MAIN {
             self.main_round = Some(round);
             return id;
         }
-        let following = self.ids(number, id + 1..u64::MAX).next().unwrap_or(id);
-        let last = self.ids(number, id..u64::MAX).next_back().unwrap_or(id);
-        let mut subqueues = self.tenants.get_mut(tenant).into_iter().flatten();
-        let subqueue = subqueues.find(|subqueue| subqueue.turn.subqueue == number).expect("it was chosen");
-        if subqueue.returned {
-            let end = if subqueue.pass.contains(&id) { subqueue.pass.end } else { last + 1 };
-            subqueue.pass = id + 1..end;
+        if subqueue.is_for_returned() {
+            let pass = self.pass(subqueue);
+            let [_, last] = self.messages.last_before([number, u64::MAX]).expect("it holds the chosen message");
+            self.passes.insert(number, id + 1..if pass.contains(&id) { pass.end } else { last + 1 });
         }
-        let tenant = self.turns.remove(&subqueue.turn).expect("every subqueue has a turn");
-        subqueue.turn = Turn { round, id: following, ..subqueue.turn };
-        self.turns.insert(subqueue.turn, tenant);
+        self.schedule(Subqueue { number, round, id: self.first_from(number, id + 1).unwrap_or(id) });
+        self.unschedule(subqueue);
         id
+    }
+
+    pub fn discard(self, garbage: &mut Garbage) {
+        self.subqueues.discard(garbage);
+        self.turns.discard(garbage);
+        self.messages.discard(garbage);
+        self.returned.discard(garbage);
+        garbage.add(self.passes);
     }
 }

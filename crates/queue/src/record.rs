@@ -1,6 +1,7 @@
 //! The records of the replicated log that a spool's queues share, and their encoding (`docs/formats/queue.md`).
 
 use crate::api::{Manage, Settle};
+use crate::compaction::CompactedChunk;
 use crate::format::Version;
 use crate::message::Item;
 use crate::schedule::Schedule;
@@ -46,6 +47,11 @@ pub(crate) enum Operation {
     /// The target holds a complete copy from this attempt, so its move can no longer be cancelled.
     Switch(Attempt),
     Import(Attempt, Box<ImportStep>),
+    // Since version 5.
+    /// Removes purged messages from the next chunks that may hold some.
+    Sweep,
+    /// Replaces the contents of these chunks.
+    Compact(Vec<CompactedChunk>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,11 +78,12 @@ pub(crate) struct Tick {
 }
 
 impl Operation {
-    fn payload_bytes(&self) -> u64 {
+    pub fn payload_bytes(&self) -> u64 {
         match self {
             Self::Send(items) => items.iter().map(|item| u64::from(item.length)).sum(),
             Self::Tick(tick) => tick.message.as_ref().map_or(0, |item| item.length.into()),
             Self::Import(_, step) => step.payload_bytes(),
+            Self::Compact(chunks) => chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum(),
             _ => 0,
         }
     }

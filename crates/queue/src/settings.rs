@@ -1,10 +1,12 @@
 //! A queue's settings.
 
-use crate::error::{Error, check_range};
-use crate::format::since_2;
+use crate::error::{Error, check_range, invalid};
+use crate::format::{since_2, since_5};
 use crate::limits::{
-    ATTEMPTS_MAX, DEDUP_SECONDS_MAX, LEASE_SECONDS_MAX, MESSAGE_BYTES_MAX, RETENTION_SECONDS_MAX, WAIT_SECONDS_MAX,
+    ATTEMPTS_MAX, DEDUP_SECONDS_MAX, LEASE_SECONDS_MAX, LEASES_MAX, MESSAGE_BYTES_MAX, RETENTION_SECONDS_MAX,
+    WAIT_SECONDS_MAX,
 };
+use crate::rate::Rate;
 use highwater_base::Backoff;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +43,20 @@ pub struct Settings {
     /// What only SQS requests use.
     #[serde(with = "since_2")]
     pub sqs: Box<SqsSettings>,
+    /// What limits deliveries.
+    #[serde(with = "since_5")]
+    pub delivery: Box<DeliveryLimits>,
+}
+
+/// Limits on a queue's deliveries. A message is *in flight* while its lease runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryLimits {
+    /// Messages in flight.
+    pub max_in_flight: Option<u64>,
+    /// Messages of one group in flight. It does not limit messages without a group.
+    pub max_in_flight_per_group: Option<u64>,
+    /// The rate of deliveries, including retries.
+    pub max_deliveries_per_second: Option<Rate>,
 }
 
 /// The attributes of an SQS queue that have no native setting.
@@ -58,9 +74,15 @@ pub struct SqsSettings {
     pub dedup_per_group: bool,
     /// `FifoThroughputLimit` is `perMessageGroupId`. It has no effect.
     pub throughput_per_group: bool,
+    /// `RedriveAllowPolicy` is set, to `allowAll`. It has no effect.
+    #[serde(with = "since_5")]
+    pub allows_all_redrives: bool,
+    /// `KmsDataKeyReusePeriodSeconds`. It has no effect.
+    #[serde(with = "since_5")]
+    pub key_reuse_seconds: Option<u64>,
 }
 
-/// A new value for the field of [`Settings`] or [`SqsSettings`] with the same name.
+/// A new value for the field of [`Settings`], [`DeliveryLimits`] or [`SqsSettings`] with the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields document the variants")]
 pub enum Setting {
@@ -83,6 +105,12 @@ pub enum Setting {
     ContentBasedDedup(bool),
     DedupPerGroup(bool),
     ThroughputPerGroup(bool),
+    // Since version 5.
+    MaxInFlight(Option<u64>),
+    MaxInFlightPerGroup(Option<u64>),
+    MaxDeliveriesPerSecond(Option<Rate>),
+    AllowsAllRedrives(bool),
+    KeyReuseSeconds(Option<u64>),
 }
 
 impl Default for Settings {
@@ -101,11 +129,25 @@ impl Default for Settings {
             dead_letter_expired: false,
             receive_without_majority: false,
             sqs: Box::default(),
+            delivery: Box::default(),
         }
     }
 }
 
 impl Setting {
+    /// Whether format version 5 added it.
+    #[must_use]
+    pub fn needs_version_5(&self) -> bool {
+        matches!(
+            self,
+            Self::MaxInFlight(_)
+                | Self::MaxInFlightPerGroup(_)
+                | Self::MaxDeliveriesPerSecond(_)
+                | Self::AllowsAllRedrives(_)
+                | Self::KeyReuseSeconds(_)
+        )
+    }
+
     pub(crate) fn is_in_version_1(&self) -> bool {
         matches!(
             self,
@@ -149,6 +191,11 @@ impl Settings {
             Setting::ContentBasedDedup(value) => self.sqs.content_based_dedup = value,
             Setting::DedupPerGroup(value) => self.sqs.dedup_per_group = value,
             Setting::ThroughputPerGroup(value) => self.sqs.throughput_per_group = value,
+            Setting::MaxInFlight(value) => self.delivery.max_in_flight = value,
+            Setting::MaxInFlightPerGroup(value) => self.delivery.max_in_flight_per_group = value,
+            Setting::MaxDeliveriesPerSecond(value) => self.delivery.max_deliveries_per_second = value,
+            Setting::AllowsAllRedrives(value) => self.sqs.allows_all_redrives = value,
+            Setting::KeyReuseSeconds(value) => self.sqs.key_reuse_seconds = value,
         }
     }
 
@@ -163,11 +210,23 @@ impl Settings {
         check_range("dedupWindowSeconds", self.dedup_window_seconds, 0..=DEDUP_SECONDS_MAX)?;
         check_range("maxMessages", self.max_messages, 1..=1 << 53)?;
         check_range("maxBytes", self.max_bytes, 1..=1 << 53)?;
+        check_range("maxInFlight", self.delivery.max_in_flight, 1..=LEASES_MAX as u64)?;
+        check_range("maxInFlightPerGroup", self.delivery.max_in_flight_per_group, 1..=LEASES_MAX as u64)?;
+        if self.delivery.max_deliveries_per_second.is_some_and(|rate| !Rate::RANGE.contains(&rate.per_second())) {
+            let problem = format!("must be between {} and {}", Rate::RANGE.start(), Rate::RANGE.end());
+            return Err(invalid("maxDeliveriesPerSecond", problem));
+        }
         let (min, max) = self.retry_delay.unwrap_or_default();
         check_range("retryDelay.min", min, 0..=RETENTION_SECONDS_MAX)?;
         check_range("retryDelay.max", max, min..=RETENTION_SECONDS_MAX)?;
         check_range("ReceiveMessageWaitTimeSeconds", self.sqs.wait_seconds, 0..=WAIT_SECONDS_MAX)?;
         check_range("MaximumMessageSize", self.sqs.message_bytes_max, 1_024..=MESSAGE_BYTES_MAX as u64)
+    }
+
+    pub(crate) fn needs_version_5(&self) -> bool {
+        *self.delivery != DeliveryLimits::default()
+            || self.sqs.allows_all_redrives
+            || self.sqs.key_reuse_seconds.is_some()
     }
 
     /// Whether the two agree in everything that the native API can set.

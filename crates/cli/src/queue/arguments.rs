@@ -79,6 +79,8 @@ pub enum QueueCommand {
     },
     /// Return a leased message without counting an attempt
     Release { name: String, lease: String },
+    /// Deliver a leased message again after this many seconds, without counting an attempt
+    Snooze { name: String, lease: String, seconds: u64 },
     /// Let a lease end this many seconds from now
     Extend { name: String, lease: String, seconds: u64 },
     /// Give up on a leased message
@@ -189,6 +191,18 @@ pub struct Settings {
     #[arg(long, value_parser = |text: &str| clearable(text, |text| number("bytes", text)))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_bytes: Option<Value>,
+    /// Lease at most this many messages at once, or none
+    #[arg(long, value_parser = |text: &str| clearable(text, |text| number("messages", text)))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_in_flight: Option<Value>,
+    /// Lease at most this many messages of one group at once, or none
+    #[arg(long, value_parser = |text: &str| clearable(text, |text| number("messages", text)))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_in_flight_per_group: Option<Value>,
+    /// Deliver at most this many messages a second, such as 20 or 0.5, or none
+    #[arg(long, value_parser = rate)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_deliveries_per_second: Option<Value>,
     /// Turn expired messages into dead letters instead of deleting them
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -212,6 +226,9 @@ pub struct Schedule {
     /// An IANA time zone
     #[arg(long, default_value = "UTC")]
     pub time_zone: String,
+    /// Skip a tick while a message with this key is ready, delayed or leased
+    #[arg(long)]
+    pub unique_key: Option<String>,
     /// The messages' group
     #[arg(long)]
     pub group: Option<String>,
@@ -238,6 +255,11 @@ fn number(unit: &str, text: &str) -> Option<Value> {
     crate::values::number(unit, text).ok().map(Value::from)
 }
 
+fn rate(text: &str) -> Result<Value, &'static str> {
+    let parse = |text: &str| text.trim().parse().ok().and_then(serde_json::Number::from_f64).map(Value::Number);
+    clearable(text, parse).map_err(|_| "use a number, such as 20 or 0.5, or none")
+}
+
 fn range(text: &str) -> Option<Value> {
     let (min, max) = text.split_once(',').unwrap_or((text, text));
     Some(json!({"min": number("seconds", min)?, "max": number("seconds", max)?}))
@@ -258,6 +280,9 @@ pub struct Send {
     /// Makes retries safe; the queue needs a dedup window
     #[arg(long)]
     pub dedup_key: Option<String>,
+    /// Store nothing while a message with this key is ready, delayed or leased
+    #[arg(long, conflicts_with = "lines")]
+    pub unique_key: Option<String>,
     /// The message's group
     #[arg(long)]
     pub group: Option<String>,
@@ -297,6 +322,9 @@ pub struct Work {
     /// Stop a command that runs longer, and count a failed attempt
     #[arg(long)]
     pub timeout_seconds: Option<u64>,
+    /// After exit status 75, deliver the message again this much later, without counting an attempt
+    #[arg(long)]
+    pub snooze_seconds: Option<u64>,
     #[command(flatten)]
     pub lease: Lease,
     /// The program and its arguments; no shell is involved

@@ -91,6 +91,11 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
             settle(&name, lease, Settle::Nack { delay_seconds, reason })?
         }
         Command::Release { name, lease } => settle(&name, lease, Settle::Release)?,
+        Command::Snooze { name, lease, seconds } => {
+            mistakes::check_lease(&name, &lease)?;
+            ensure!(queues.snooze(&name, &[lease], seconds)? == [true], "stale_token: the lease has ended");
+            Value::Null
+        }
         Command::Extend { name, lease, seconds } => settle(&name, lease, Settle::Extend { lease_seconds: seconds })?,
         Command::DeadLetter { name, lease, reason } => settle(&name, lease, Settle::DeadLetter { reason })?,
         Command::Browse { name, state, limit } => {
@@ -105,10 +110,13 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         Command::Pause { name } => request(Method::POST, &name, "/pause", json!({}))?,
         Command::Resume { name } => request(Method::POST, &name, "/resume", json!({}))?,
         Command::Schedule(given) => {
-            let body = json!({
+            let mut body = json!({
                 "cron": given.cron, "timeZone": given.time_zone, "body": given.body, "group": given.group,
                 "priority": given.priority, "ttlSeconds": given.ttl_seconds, "attributes": BTreeMap::from_iter(given.attribute),
             });
+            if let Some(key) = given.unique_key {
+                body["uniqueKey"] = key.into();
+            }
             request(Method::PUT, &given.name, &format!("/schedules/{}", segment(&given.schedule)), body)?
         }
         Command::Schedules { name } => {

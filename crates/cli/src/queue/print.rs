@@ -3,10 +3,10 @@
 use crate::{manage, output};
 use anyhow::Result;
 use highwater_api::messages::{Encoding, Message, Schedule, Schedules};
-use highwater_api::queues::{ListedQueue, Tasks};
+use highwater_api::queues::{LimitUse, ListedQueue, Tasks};
 use highwater_api::spools::{Spool, Spools};
 use highwater_client::queue::{self, Body};
-use serde::Serialize;
+use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
 const CELL_CHARS_MAX: usize = 200;
@@ -19,14 +19,18 @@ fn cell(value: &impl Serialize) -> String {
     }
 }
 
-/// The fields of an object, then those of its `stats`. Lists are left out.
+/// The fields of an object, then those of its `stats` and the use of its limits. Other lists are left out.
 pub fn fields(value: &Value, json: bool) -> Result<()> {
     if json {
         return output::json(value);
     }
     let all = [value, &value["stats"]].into_iter().filter_map(Value::as_object).flatten();
     let shown = all.filter(|(name, value)| *name != "stats" && !value.is_array());
-    output::table(&Vec::from_iter(shown.map(|(name, value)| (name.as_str(), cell(value)))))
+    let mut rows = Vec::from_iter(shown.map(|(name, value)| (name.as_str(), cell(value))));
+    for LimitUse { name, used, limit, reached } in Vec::deserialize(&value["stats"]["limits"]).unwrap_or_default() {
+        rows.push(("limit", format!("{name}: {used} of {limit}{}", if reached { ", reached" } else { "" })));
+    }
+    output::table(&rows)
 }
 
 /// A heading, and the function that gives each row's cell.

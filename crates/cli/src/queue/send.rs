@@ -12,7 +12,7 @@ use std::io::{BufRead as _, BufReader, Read, Write as _, stdin, stdout};
 const READ_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 + 8;
 
 pub fn run(send: Send, queues: &Queues, json: bool) -> Result<()> {
-    let message = |body: Vec<u8>| NewMessage {
+    let plain = |body: Vec<u8>| NewMessage {
         body: Body::new(body),
         key: send.dedup_key.clone(),
         group: send.group.clone(),
@@ -20,6 +20,10 @@ pub fn run(send: Send, queues: &Queues, json: bool) -> Result<()> {
         delay_seconds: send.delay_seconds,
         ttl_seconds: send.ttl_seconds,
         attributes: send.attribute.iter().cloned().collect(),
+    };
+    let message = |body| match &send.unique_key {
+        Some(key) => plain(body).with_unique_key(key),
+        None => plain(body),
     };
     let mut count = 0;
     let mut flush = |bodies: Vec<Vec<u8>>| {

@@ -60,9 +60,13 @@ fn export(directory: &Path) -> Result<()> {
     let mut copy = DivergedCopy::open(Arc::new(OsDisk::new()), &directory.canonicalize()?)?;
     while let Some((queue, page)) = copy.next_page()? {
         for one in page {
-            let Content { sent_at, priority, key, group, attributes, body, binary, .. } = one.content;
+            let Content { sent_at, priority, key, unique_key, group, attributes, body, binary, .. } = one.content;
             let body = if binary { Body::binary(&body) } else { Body::new(body) };
-            let message = NewMessage { body, key, group, priority, attributes, delay_seconds: None, ttl_seconds: None };
+            let mut message =
+                NewMessage { body, key, group, priority, attributes, delay_seconds: None, ttl_seconds: None };
+            if let Some(key) = unique_key {
+                message = message.with_unique_key(key);
+            }
             output::json(
                 &json!({"queue": queue, "id": one.id.to_string(), "sentAt": output::time(sent_at.0), "message": message}),
             )?;

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 use highwater_api::queues::Queue;
 use highwater_base::Backoff;
 use highwater_client::queue::{Message, Queues, Receive, Settle, path};
+use highwater_queue::limits::RETENTION_SECONDS_MAX;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -25,6 +26,17 @@ static KILL: AtomicBool = AtomicBool::new(false);
 const POLL_SECONDS: u64 = 2;
 
 const BACKOFF_SECONDS_MAX: u64 = 600;
+
+/// `EX_TEMPFAIL` of sysexits.h.
+const SNOOZE_STATUS: i32 = 75;
+
+/// How a job ends.
+enum Outcome {
+    Settle(Settle),
+    Snooze(u64),
+}
+
+const RELEASE: Outcome = Outcome::Settle(Settle::Release);
 
 /// A message whose command runs.
 struct Job<'a> {
@@ -51,6 +63,12 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
         return Err(exit::with(
             Status::Wrong,
             "--timeout-seconds must be at least 1; omit it for no timeout".to_owned(),
+        ));
+    }
+    if work.snooze_seconds.is_some_and(|seconds| !(1..=RETENTION_SECONDS_MAX).contains(&seconds)) {
+        return Err(exit::with(
+            Status::Wrong,
+            format!("--snooze-seconds must be between 1 and {RETENTION_SECONDS_MAX}"),
         ));
     }
     let default = settings(queues, &work.name)?.lease_seconds;
@@ -103,13 +121,25 @@ impl Worker<'_> {
         while !STOP.load(Relaxed) {
             match self.queues.receive(name, &receive).map(|mut messages| messages.pop()) {
                 Ok(Some(message)) => self.handle(&message)?,
+                Ok(None) if *until_empty && self.is_rate_limited() => thread::sleep(Duration::from_millis(100)),
                 Ok(None) if *until_empty => break,
                 Ok(None) => {}
-                Err(error) if error.is_transient() => eprintln!("highwater: cannot receive: {error}; retrying"),
+                Err(error) if error.is_transient() => {
+                    eprintln!("highwater: cannot receive: {error}; retrying");
+                    thread::sleep(Duration::from_secs(1));
+                }
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(())
+    }
+
+    /// Whether ready messages wait only for the queue's delivery rate. The statistics do not say so for single groups.
+    fn is_rate_limited(&self) -> bool {
+        let is_limited = |queue: Queue| {
+            queue.max_deliveries_per_second.is_some() && !queue.paused && queue.stats.ready > queue.stats.blocked
+        };
+        self.work.lease.group.is_empty() && settings(self.queues, &self.work.name).is_ok_and(is_limited)
     }
 
     fn handle(&self, message: &Message) -> Result<()> {
@@ -117,13 +147,13 @@ impl Worker<'_> {
         thread::scope(|scope| {
             let (running, finished) = mpsc::channel();
             scope.spawn(move || self.extend(job, &finished));
-            let outcome = if STOP.load(Relaxed) { Ok(Settle::Release) } else { self.execute(job) };
+            let outcome = if STOP.load(Relaxed) { Ok(RELEASE) } else { self.execute(job) };
             drop(running);
-            let why = match self.queues.settle(
-                &self.work.name,
-                &[&message.lease],
-                outcome.as_ref().unwrap_or(&Settle::Release),
-            ) {
+            let settled = match outcome.as_ref().unwrap_or(&RELEASE) {
+                Outcome::Settle(how) => self.queues.settle(&self.work.name, &[&message.lease], how),
+                Outcome::Snooze(seconds) => self.queues.snooze(&self.work.name, &[&message.lease], *seconds),
+            };
+            let why = match settled {
                 Ok(settled) => (settled != [true]).then(|| "its lease has ended".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
@@ -154,7 +184,7 @@ impl Worker<'_> {
         }
     }
 
-    fn execute(&self, job: &Job) -> Result<Settle> {
+    fn execute(&self, job: &Job) -> Result<Outcome> {
         let program = &self.work.command[0];
         let body = job.message.body.to_bytes().context("unexpected response")?;
         match self.supervise(job, body) {
@@ -171,7 +201,7 @@ impl Worker<'_> {
         }
     }
 
-    fn supervise(&self, job: &Job, body: Vec<u8>) -> io::Result<Settle> {
+    fn supervise(&self, job: &Job, body: Vec<u8>) -> io::Result<Outcome> {
         let message = job.message;
         let environment = [
             ("HIGHWATER_MESSAGE_ID", message.id.clone()),
@@ -196,9 +226,12 @@ impl Worker<'_> {
         Ok(match interruption {
             // An interrupted command may exit with 0 without having done its work.
             Some(reason) => self.fail(message, reason),
-            None if status.success() => Settle::Ack,
-            None if KILL.load(Relaxed) => Settle::Release,
-            None => self.fail(message, status.to_string()),
+            None if status.success() => Outcome::Settle(Settle::Ack),
+            None if KILL.load(Relaxed) => RELEASE,
+            None => match self.work.snooze_seconds {
+                Some(seconds) if status.code() == Some(SNOOZE_STATUS) => Outcome::Snooze(seconds),
+                _ => self.fail(message, status.to_string()),
+            },
         })
     }
 
@@ -210,14 +243,14 @@ impl Worker<'_> {
         exceeded.map(|seconds| format!("timed out after {seconds} s"))
     }
 
-    fn fail(&self, message: &Message, reason: String) -> Settle {
+    fn fail(&self, message: &Message, reason: String) -> Outcome {
         eprintln!("highwater: message {} failed on attempt {}: {reason}", message.id, message.attempts);
         // Read each time, because the setting can change while the worker runs.
         let settings = settings(self.queues, &self.work.name);
         let has_retry_delay = settings.is_ok_and(|settings| settings.retry_delay.is_some());
         let random = RandomState::new().hash_one(&message.lease);
         let delay_seconds = (!has_retry_delay).then(|| backoff_seconds(message.attempts, random));
-        Settle::Nack { delay_seconds, reason: Some(reason) }
+        Outcome::Settle(Settle::Nack { delay_seconds, reason: Some(reason) })
     }
 }
 

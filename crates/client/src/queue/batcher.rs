@@ -2,7 +2,7 @@
 //!
 //! A URL has one shared request in flight. The calls that arrive meanwhile wait, and the first of them sends the next.
 
-use super::error::QueueError;
+use super::error::{Failed, QueueError};
 use crate::transport::has_deadline;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -15,7 +15,10 @@ const ITEMS_MAX: usize = 100;
 /// Below the server's smallest limit on a request, 512 KiB.
 const BYTES_MAX: usize = 500_000;
 
-type Results<T> = Result<Vec<T>, QueueError>;
+/// A call this large gains little from sharing, and few fit into one request. It goes alone, and waits for no other.
+const ALONE_BYTES_MIN: usize = 32_000;
+
+type Results<T> = Result<Vec<T>, Failed>;
 
 /// What a waiting call does next.
 enum Next<T> {
@@ -62,7 +65,7 @@ impl<T> Batcher<T> {
         let count = items.len();
         let items = items.join(",");
         // A thread's deadline must neither pass while it waits, nor end the calls of others.
-        if !(1..ITEMS_MAX).contains(&count) || items.len() >= BYTES_MAX || has_deadline() {
+        if !(1..ITEMS_MAX).contains(&count) || items.len() >= ALONE_BYTES_MIN || has_deadline() {
             return post(&items);
         }
         let results = match self.wait(url, &items, count) {
@@ -83,7 +86,7 @@ impl<T> Batcher<T> {
         calls.push_back(Call { items: items.to_owned(), count, next });
         drop(waiting);
         let panicked = || QueueError::Unconfirmed("the thread that sent the request panicked".to_owned());
-        resumed.recv().unwrap_or_else(|_| Next::Return(Err(panicked())))
+        resumed.recv().unwrap_or_else(|_| Next::Return(Err(panicked().into())))
     }
 
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<String, VecDeque<Call<T>>>> {
@@ -122,6 +125,7 @@ impl<T> Turn<'_, T> {
             }
             Ok(results) => {
                 QueueError::Unconfirmed(format!("unexpected response: {} results for {count} items", results.len()))
+                    .into()
             }
             Err(error) => error,
         };
@@ -129,19 +133,19 @@ impl<T> Turn<'_, T> {
     }
 
     /// Returns the error if it also holds for this thread's call.
-    fn fail(&self, others: Vec<Call<T>>, error: QueueError) -> Option<QueueError> {
-        let is_shared = others.is_empty() || !one_call_may_cause(&error);
+    fn fail(&self, others: Vec<Call<T>>, failed: Failed) -> Option<Failed> {
+        let is_shared = others.is_empty() || !one_call_may_cause(&failed.error);
         for call in others {
-            call.resume(if is_shared { Next::Return(Err(error.clone())) } else { Next::SendAlone });
+            call.resume(if is_shared { Next::Return(Err(failed.clone())) } else { Next::SendAlone });
         }
-        if let QueueError::NotSent(cause) | QueueError::Unconfirmed(cause) = &error {
+        if let QueueError::NotSent(cause) | QueueError::Unconfirmed(cause) = &failed.error {
             // The waiting calls may have used up their time, so each decides for itself whether to retry.
             let unsent = QueueError::NotSent(format!("the request ahead failed: {cause}"));
             while let Some(call) = self.take_if(|_| true) {
-                call.resume(Next::Return(Err(unsent.clone())));
+                call.resume(Next::Return(Err(unsent.clone().into())));
             }
         }
-        is_shared.then_some(error)
+        is_shared.then_some(failed)
     }
 
     fn take_if(&self, fits: impl FnOnce(&mut Call<T>) -> bool) -> Option<Call<T>> {
@@ -170,6 +174,8 @@ mod tests {
     use super::*;
     use std::thread;
 
+    type Results<T> = Result<Vec<T>, QueueError>;
+
     /// Echoes the items, unless one names a failure.
     fn respond(items: &str) -> Results<String> {
         assert!(!items.contains("panic"));
@@ -190,7 +196,7 @@ mod tests {
         let post = |items: &str| {
             requests.lock().unwrap().push(items.to_owned());
             drop(server.read());
-            respond(items)
+            Ok(respond(items)?)
         };
         let results = thread::scope(|scope| {
             let paused = server.write();
@@ -204,7 +210,7 @@ mod tests {
                 }
             }
             drop(paused);
-            threads.into_iter().filter_map(|thread| thread.join().ok()).collect()
+            threads.into_iter().filter_map(|thread| Some(thread.join().ok()?.map_err(|failed| failed.error))).collect()
         });
         assert!(batcher.waiting().is_empty());
         (requests.into_inner().unwrap(), results)
@@ -220,10 +226,11 @@ mod tests {
 
     #[test]
     fn a_call_is_never_split_to_fill_a_request() {
-        for large in [["x"; 60].join(","), "x".repeat(300_000)] {
-            let (requests, _) = overlap(&["a", &large, &large, "b"]);
-            assert_eq!(requests, ["a", &large, &format!("{large},b")]);
-        }
+        let many = ["x"; 60].join(",");
+        assert_eq!(overlap(&["a", &many, &many, "b"]).0, ["a", &many, &format!("{many},b")]);
+        let long = "x".repeat(30_000);
+        let (requests, _) = overlap(&[long.as_str(); 19]);
+        assert_eq!(Vec::from_iter(requests.iter().map(|items| items.split(',').count())), [1, 16, 2]);
     }
 
     #[test]

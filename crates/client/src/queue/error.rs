@@ -1,6 +1,7 @@
 //! Why a queue request failed.
 
 use serde::Deserialize;
+use std::time::Duration;
 
 /// An error response.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -32,5 +33,18 @@ impl QueueError {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         !matches!(self, Self::Rejected(problem) if !matches!(problem.status, 429 | 503 | 507))
+    }
+}
+
+/// A failed attempt, and how long the server wants its client to wait.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Failed {
+    pub error: QueueError,
+    pub retry_after: Duration,
+}
+
+impl From<QueueError> for Failed {
+    fn from(error: QueueError) -> Self {
+        Self { error, retry_after: Duration::ZERO }
     }
 }

@@ -5,20 +5,22 @@
 
 mod batcher;
 mod error;
+mod messages;
 
 pub use error::{Problem, QueueError};
+pub use messages::{Body, Message, NewMessage, Receive, Sent, Settle};
 
 use crate::exchange::{Client, Request};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use crate::retry_after::retry_after_ms;
+use crate::transport::deadline_is_within;
 use batcher::Batcher;
+use error::Failed;
 use highwater_api::messages::{self as api, Encoding, Received, SentBatch, Settled};
 use highwater_api::queues::Queue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,149 +28,6 @@ pub use ureq::http::Method;
 
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// A message body in its wire encoding.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "encoding", content = "body", rename_all = "lowercase")]
-pub enum Body {
-    /// UTF-8 text.
-    Text(String),
-    /// Any bytes, encoded.
-    Base64(String),
-}
-
-impl Body {
-    /// Text if the bytes are UTF-8.
-    pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
-        String::from_utf8(bytes.into()).map_or_else(|error| Self::binary(error.as_bytes()), Self::Text)
-    }
-
-    /// Base64, whatever the bytes are.
-    #[must_use]
-    pub fn binary(bytes: &[u8]) -> Self {
-        Self::Base64(STANDARD.encode(bytes))
-    }
-
-    /// The bytes; `None` if the base64 is malformed.
-    #[must_use]
-    pub fn to_bytes(&self) -> Option<Vec<u8>> {
-        match self {
-            Self::Text(text) => Some(text.clone().into_bytes()),
-            Self::Base64(text) => STANDARD.decode(text).ok(),
-        }
-    }
-}
-
-/// A message to send.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct NewMessage {
-    /// Its body.
-    #[serde(flatten)]
-    pub body: Body,
-    /// Its dedup key. Without one, an unconfirmed send is never repeated.
-    pub key: Option<String>,
-    /// Its group.
-    pub group: Option<String>,
-    /// 0 to 9, higher first.
-    pub priority: u8,
-    /// Its delay, in place of the queue's.
-    pub delay_seconds: Option<u64>,
-    /// It is dropped this long after it is due.
-    pub ttl_seconds: Option<u64>,
-    /// Its attributes.
-    pub attributes: BTreeMap<String, String>,
-}
-
-impl NewMessage {
-    /// A message with only a body.
-    pub fn new(body: impl Into<Vec<u8>>) -> Self {
-        Self {
-            body: Body::new(body),
-            key: None,
-            group: None,
-            priority: 0,
-            delay_seconds: None,
-            ttl_seconds: None,
-            attributes: BTreeMap::new(),
-        }
-    }
-}
-
-/// A stored message.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sent {
-    /// Its ID.
-    pub id: String,
-    /// Whether its key had been sent before.
-    pub duplicate: bool,
-}
-
-/// What to receive. The default is one message, without waiting.
-#[derive(Debug, Clone, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Receive {
-    /// How many at most.
-    pub max: Option<usize>,
-    /// How long to wait for the first. A long wait takes several requests.
-    pub wait_seconds: u64,
-    /// The lease, in place of the queue's.
-    pub lease_seconds: Option<u64>,
-    /// Only these groups, unless empty.
-    pub groups: Vec<String>,
-}
-
-/// A leased message.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Message {
-    /// Its ID.
-    pub id: String,
-    /// Its body.
-    #[serde(flatten)]
-    pub body: Body,
-    /// Its attributes.
-    pub attributes: BTreeMap<String, String>,
-    /// Its dedup key.
-    pub key: Option<String>,
-    /// Its group.
-    pub group: Option<String>,
-    /// A lower bound on its deliveries, including this one.
-    pub attempts: u64,
-    /// When it was sent, in RFC 3339.
-    pub sent_at: String,
-    /// The token that settles it.
-    pub lease: String,
-    /// When the lease ends, in RFC 3339.
-    pub lease_expires_at: String,
-}
-
-/// What to do with a lease.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(tag = "op", rename_all = "kebab-case", rename_all_fields = "camelCase")]
-pub enum Settle {
-    /// Delete the message.
-    Ack,
-    /// Count a failed attempt.
-    Nack {
-        /// In place of the queue's retry delay.
-        delay_seconds: Option<u64>,
-        /// Shown with the message.
-        reason: Option<String>,
-    },
-    /// Return it without counting an attempt.
-    Release,
-    /// Keep it longer.
-    Extend {
-        /// Counted from now.
-        lease_seconds: u64,
-    },
-    /// Give up on it.
-    DeadLetter {
-        /// Shown with the message.
-        reason: Option<String>,
-    },
-}
 
 /// Whether a request may be repeated after an unknown outcome.
 enum RetryPolicy<'a> {
@@ -248,6 +107,13 @@ impl Queues {
         self.request(Method::PUT, &path(queue, ""), &json!({})).map(drop)
     }
 
+    /// Changes settings, which have their names in the HTTP API, such as `{"maxInFlight": 10}`.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn update(&self, queue: &str, settings: &Value) -> Result<(), QueueError> {
+        self.request(Method::PATCH, &path(queue, ""), settings).map(drop)
+    }
+
     /// Sends up to 100 messages atomically.
     /// # Errors
     /// After `Unconfirmed`, sending again can create duplicates.
@@ -255,11 +121,10 @@ impl Queues {
         let repeat =
             if messages.iter().all(|one| one.key.is_some()) { RetryPolicy::Keyed(queue) } else { RetryPolicy::Never };
         let target = path(queue, "/messages/batch");
-        let items =
-            Vec::from_iter(messages.iter().map(|one| serde_json::to_string(one).expect("its keys are strings")));
+        let items = Vec::from_iter(messages.iter().map(NewMessage::encode));
         let post = |items: &str| {
             let body = format!(r#"{{"messages":[{items}]}}"#);
-            let SentBatch { ids, duplicates, .. } = decode(&self.post_once(&target, body.as_bytes())?)?;
+            let SentBatch { ids, duplicates, .. } = decode(&self.post(&target, body.as_bytes())?)?;
             Ok(ids.into_iter().zip(duplicates).map(|(id, duplicate)| Sent { id, duplicate }).collect())
         };
         self.retry(&repeat, || self.sends.submit(&self.url_of(&target), &items, post))
@@ -274,7 +139,7 @@ impl Queues {
         loop {
             let wait = left.min(self.wait_seconds()).min(20);
             (body["waitSeconds"], left) = (wait.into(), left - wait);
-            let post = || self.post_once(&path(queue, "/receive"), body.to_string().as_bytes());
+            let post = || self.post(&path(queue, "/receive"), body.to_string().as_bytes());
             let received = self.retry(&RetryPolicy::Always, post)?;
             let Received { messages } = decode(&received)?;
             if left == 0 || !messages.is_empty() {
@@ -287,8 +152,24 @@ impl Queues {
     /// # Errors
     /// [`QueueError`].
     pub fn settle(&self, queue: &str, leases: &[impl AsRef<str>], how: &Settle) -> Result<Vec<bool>, QueueError> {
+        self.settle_as(queue, leases, json!(how), *how == Settle::Ack)
+    }
+
+    /// As [`Self::settle`]: delivers the messages again after a delay, without counting an attempt.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn snooze(&self, queue: &str, leases: &[impl AsRef<str>], delay_seconds: u64) -> Result<Vec<bool>, QueueError> {
+        self.settle_as(queue, leases, json!({"op": "snooze", "delaySeconds": delay_seconds}), false)
+    }
+
+    fn settle_as(
+        &self,
+        queue: &str,
+        leases: &[impl AsRef<str>],
+        mut operation: Value,
+        is_ack: bool,
+    ) -> Result<Vec<bool>, QueueError> {
         let target = path(queue, "/settle");
-        let mut operation = json!(how);
         let mut items = Vec::new();
         for lease in leases {
             operation["lease"] = lease.as_ref().into();
@@ -296,13 +177,12 @@ impl Queues {
         }
         let post = |items: &str| {
             let body = format!(r#"{{"operations":[{items}]}}"#);
-            let Settled { results } = decode(&self.post_once(&target, body.as_bytes())?)?;
+            let Settled { results } = decode(&self.post(&target, body.as_bytes())?)?;
             Ok(results.iter().map(|result| result.status == 204).collect())
         };
-        self.retry(&RetryPolicy::Always, || match how {
-            Settle::Ack => self.acks.submit(&self.url_of(&target), &items, post),
-            // An extension must not wait behind an ack that waits for replicas.
-            _ => post(&items.join(",")),
+        // An extension must not wait behind an ack that waits for replicas.
+        self.retry(&RetryPolicy::Always, || {
+            if is_ack { self.acks.submit(&self.url_of(&target), &items, post) } else { post(&items.join(",")) }
         })
     }
 
@@ -327,29 +207,33 @@ impl Queues {
         (self.client.timeout().as_secs() / 2).max(1)
     }
 
-    fn retry<T>(&self, repeat: &RetryPolicy<'_>, attempt: impl Fn() -> Result<T, QueueError>) -> Result<T, QueueError> {
+    fn retry<T>(&self, repeat: &RetryPolicy<'_>, attempt: impl Fn() -> Result<T, Failed>) -> Result<T, QueueError> {
         let (begun, mut unconfirmed) = (Instant::now(), None);
-        let may_repeat = || match repeat {
+        let may_repeat = |pause: Duration| match repeat {
             RetryPolicy::Never => false,
             RetryPolicy::Always => true,
             RetryPolicy::Keyed(queue) => {
                 let queue = self.get(&path(queue, "")).and_then(|queue| decode::<Queue>(&queue));
                 let window = queue.ok().map(|queue| queue.dedup_window_seconds);
-                window > Some(begun.elapsed().as_secs() + self.wait_seconds() + 1)
+                window > Some((begun.elapsed() + pause).as_secs() + self.wait_seconds() + 1)
             }
         };
         loop {
-            let error = match attempt() {
+            let Failed { error, retry_after } = match attempt() {
                 Ok(value) => return Ok(value),
-                Err(error @ QueueError::Unconfirmed(_)) => unconfirmed.insert(error).clone(),
-                Err(error) => error,
+                Err(failed) => failed,
             };
+            if matches!(error, QueueError::Unconfirmed(_)) {
+                unconfirmed = Some(error.clone());
+            }
+            let pause = retry_after.max(RETRY_PAUSE);
             let may_pass = error.is_transient() && self.client.mistake().is_none();
-            if !may_pass || begun.elapsed() >= self.retry_for || unconfirmed.is_some() && !may_repeat() {
+            let is_late = begun.elapsed() + pause > self.retry_for || deadline_is_within(pause);
+            if !may_pass || is_late || unconfirmed.is_some() && !may_repeat(pause) {
                 // A later rejection says nothing about an earlier attempt.
                 return Err(unconfirmed.unwrap_or(error));
             }
-            std::thread::sleep(RETRY_PAUSE);
+            std::thread::sleep(pause);
         }
     }
 
@@ -357,6 +241,10 @@ impl Queues {
     /// # Errors
     /// [`QueueError`].
     pub fn post_once(&self, path: &str, body: &[u8]) -> Result<Value, QueueError> {
+        self.post(path, body).map_err(|failed| failed.error)
+    }
+
+    fn post(&self, path: &str, body: &[u8]) -> Result<Value, Failed> {
         self.attempt(&Method::POST, path, Some(body))
     }
 
@@ -366,7 +254,7 @@ impl Queues {
         format!("{}{target}{}", self.url, account.unwrap_or_default())
     }
 
-    fn attempt(&self, method: &Method, target: &str, body: Option<&[u8]>) -> Result<Value, QueueError> {
+    fn attempt(&self, method: &Method, target: &str, body: Option<&[u8]>) -> Result<Value, Failed> {
         let request = Request {
             method: method.clone(),
             url: self.url_of(target),
@@ -386,7 +274,7 @@ impl Queues {
             return Ok(value);
         }
         let foreign = || format!("status {status} is not from Highwater's queue API; check the URL");
-        Err(match (status, Problem::deserialize(&value)) {
+        let error = match (status, Problem::deserialize(&value)) {
             (400..500 | 503 | 507, Ok(problem)) => QueueError::Rejected(problem),
             (_, Ok(problem)) => QueueError::Unconfirmed(format!("{}: {}", problem.code, problem.detail)),
             (400..500, Err(_)) if status != 408 => {
@@ -394,6 +282,10 @@ impl Queues {
             }
             // A proxy's 503 proves nothing.
             (_, Err(_)) => QueueError::Unconfirmed(foreign()),
-        })
+        };
+        // Another node may be available at once, but a rate limit holds on all of them.
+        let must_wait = status == 429 || self.client.failover.nodes.as_slice().is_empty();
+        let retry_after_ms = retry_after_ms(&reply.headers).filter(|_| must_wait).unwrap_or(0);
+        Err(Failed { error, retry_after: Duration::from_millis(retry_after_ms) })
     }
 }

@@ -1,5 +1,6 @@
 //! The client against loopback servers.
 
+mod contract;
 mod failover;
 mod socket;
 mod tls;

@@ -1,11 +1,9 @@
-//! Renders the metrics of spools (replicated sets of queues) and of the queues whose primary is this node, and lists
-//! the queues with overdue messages.
+//! Renders the metrics of spools (replicated sets of queues) and of the queues whose primary is this node.
 
 use crate::core::metrics::{Labels, family, label};
 use highwater_node::Handle;
 use highwater_node::handle::queues::{CopyState, SpoolStatus};
-use highwater_node::problems::OverdueQueue;
-use highwater_queue::api::Description;
+use highwater_queue::api::{Description, LimitUse};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A metric family: its name, type, help text, and a function that extracts the value.
@@ -44,6 +42,11 @@ const QUEUES: &[Family<Description>] = &[
     ("highwater_queue_expired", "counter", "Messages whose retention or time to live ended.", |queue| queue.expired),
 ];
 
+const LIMITS: &[Family<LimitUse>] = &[
+    ("highwater_queue_limit", "gauge", "A limit that can reject a send.", |usage| usage.limit),
+    ("highwater_queue_limit_used", "gauge", "How much of that limit is used.", |usage| usage.used),
+];
+
 pub(super) async fn metrics(node: &Handle) -> String {
     let spools = node.active_spools().await.unwrap_or_default();
     let described = node.describe_queues(led_here(node, &spools)).await;
@@ -55,21 +58,13 @@ pub(super) async fn metrics(node: &Handle) -> String {
         let labels = labels(&spools[number]);
         queues.iter().map(move |(name, queue)| ([labels.clone(), label("queue", name)].concat(), queue))
     });
-    render(QUEUES, &Vec::from_iter(queues), &mut out);
+    let queues = Vec::from_iter(queues);
+    render(QUEUES, &queues, &mut out);
+    let limits =
+        Vec::from_iter(queues.iter().flat_map(|(labels, queue)| queue.limits().map(move |usage| (labels, usage))));
+    let rows = limits.iter().map(|(labels, usage)| ([(*labels).clone(), label("limit", usage.name)].concat(), usage));
+    render(LIMITS, &Vec::from_iter(rows), &mut out);
     out
-}
-
-/// Those of this node's queues that have messages which only an outage keeps from expiring.
-pub(super) async fn overdue(node: &Handle) -> Vec<OverdueQueue> {
-    let spools = node.active_spools().await.unwrap_or_default();
-    let mut overdue = Vec::new();
-    for (number, queues) in node.describe_queues(led_here(node, &spools)).await {
-        for queue in queues.into_values().filter(|queue| queue.overdue > 0) {
-            let account = spools[&number].spool.account.clone();
-            overdue.push(OverdueQueue { account, name: queue.name, messages: queue.overdue });
-        }
-    }
-    overdue
 }
 
 fn led_here(node: &Handle, spools: &BTreeMap<u32, SpoolStatus>) -> BTreeSet<u32> {

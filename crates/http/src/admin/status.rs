@@ -18,7 +18,7 @@ use highwater_api::admin::Certificate;
 use highwater_base::Millis;
 use highwater_node::api::{ClockState, NodeHealth, Problem, Severity};
 use highwater_node::problems::{NodeFacts, ServiceFacts, assess, kind};
-use highwater_node::{GroupState, Handle, Status};
+use highwater_node::{GroupState, GroupStatus, Handle, Status};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -97,12 +97,19 @@ async fn node_status<S: Service>(app: &Admin<S>) -> Result<Status, Error> {
     result.map_err(|_| Error::new(Code::Internal, "cannot get the node status"))
 }
 
+/// The spool copies on this node; none while its shard is stuck.
+async fn spool_copies<S: Service>(app: &Admin<S>) -> Vec<GroupStatus> {
+    let Some(node) = app.of_node() else { return Vec::new() };
+    timeout(METRICS_WAIT, node.service.spool_copies()).await.ok().and_then(Result::ok).unwrap_or_default()
+}
+
 /// `/v1/admin/status`: the node, its groups, its log and the problems, as JSON.
 pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts) -> Result<Response, Error> {
     let node = node_status(&app).await?;
     let mut status = describe_services(&app).await?;
     status["problems"] = json!(list_problems(&app, &node, &status).await);
     status["node"] = json!(node);
+    status["node"]["spools"] = json!(spool_copies(&app).await);
     status["disk_pressure"] = app.of_node().is_some_and(|node| node.service.disk_pressure()).into();
     status["http"]["mode"] = if Authority::of(&head)?.view.is_keyed() { "keyed" } else { "open" }.into();
     Ok(uncached(status))
@@ -129,7 +136,7 @@ async fn list_problems<S: Service>(app: &Admin<S>, status: &Status, services: &V
 
 async fn update_service_facts(node: &Handle, services: &Value) {
     let mut facts = service_facts(services);
-    facts.overdue_queues = timeout(STATUS_WAIT, super::queues::overdue(node)).await.unwrap_or_default();
+    timeout(STATUS_WAIT, node.add_queue_facts(&mut facts)).await.unwrap_or_default();
     facts.contested_databases = node.contested_databases();
     node.set_service_facts(facts);
 }
@@ -203,19 +210,20 @@ fn render_certificates(certificates: &[Tls], out: &mut String) {
 /// `/metrics`: OpenMetrics text.
 pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<Response, Error> {
     let status = node_status(&app).await?;
+    let spools = spool_copies(&app).await;
     let mut out = String::new();
     app.counts.render(&mut out);
     metrics::render_traffic(&app.traffic, &mut out);
     for source in &app.metrics {
         source.render(&mut out);
     }
-    for (name, kind, help, value) in numbers(&status) {
+    for (name, kind, help, value) in numbers(&status, &spools) {
         number(&mut out, name, kind, help, value);
     }
     render_health(&status.health, &mut out);
     let mut problems = Vec::new();
     render_certificates(&app.certificates, &mut out);
-    crate::admin::storage::render(&status, &mut out);
+    crate::admin::storage::render(&status, &spools, &mut out);
     // A stuck or failed shard must not take the other metrics with it.
     if let Some(node) = app.of_node().map(|context| &context.service) {
         if node.is_member()
@@ -223,6 +231,8 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
         {
             crate::admin::cluster::render_metrics(&cluster, &mut out);
         }
+        let help = "The longest step of the event loop in the last one to two minutes.";
+        number(&mut out, "highwater_shard_longest_step_milliseconds", "gauge", help, node.longest_step_ms());
         problems = node.problems(METRICS_WAIT).await;
         out += &timeout(METRICS_WAIT, crate::admin::queues::metrics(node)).await.unwrap_or_default();
     }
@@ -272,9 +282,10 @@ fn render_health(health: &NodeHealth, out: &mut String) {
     }
 }
 
-fn numbers(status: &Status) -> [(&'static str, &'static str, &'static str, u64); 16] {
-    let groups = |of: fn(&highwater_node::GroupStatus) -> u64| status.groups.iter().map(of).sum::<u64>();
-    let serving = |group: &highwater_node::GroupStatus| u64::from(group.state == GroupState::Serving);
+fn numbers(status: &Status, spools: &[GroupStatus]) -> [(&'static str, &'static str, &'static str, u64); 16] {
+    let groups = |of: fn(&GroupStatus) -> u64| status.groups.iter().map(of).sum::<u64>();
+    let store_bytes = status.groups.iter().chain(spools).map(|group| group.store_bytes).sum();
+    let serving = |group: &GroupStatus| u64::from(group.state == GroupState::Serving);
     [
         ("highwater_ready", "gauge", "Whether the node is ready.", u64::from(status.ready)),
         ("highwater_uptime_seconds", "gauge", "Seconds since the node was opened.", status.uptime_ms / 1_000),
@@ -286,7 +297,7 @@ fn numbers(status: &Status) -> [(&'static str, &'static str, &'static str, u64);
             status.groups.iter().map(serving).sum(),
         ),
         ("highwater_streams", "gauge", "Streams in all groups.", groups(|group| group.streams)),
-        ("highwater_store_bytes", "gauge", "Bytes of data files.", groups(|group| group.store_bytes)),
+        ("highwater_store_bytes", "gauge", "Bytes of data files.", store_bytes),
         ("highwater_wal_bytes", "gauge", "Bytes of WAL segments.", status.wal_bytes),
         ("highwater_wal_syncs", "counter", "WAL syncs.", status.wal_syncs),
         ("highwater_wal_batches", "counter", "Batches written to the WAL.", status.wal_batches),

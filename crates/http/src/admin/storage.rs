@@ -1,4 +1,4 @@
-//! Renders the metrics of disk use per Raft group, of the scrub (the background check for corruption), and of the
+//! Renders the metrics of disk use per group and spool, of the scrub (the background check for corruption), and of the
 //! object store, which holds "cold" data files.
 
 use crate::core::metrics::{family, label, number};
@@ -12,7 +12,9 @@ const BY_GROUP: [(&str, &str, &str, Number); 12] = [
     ("highwater_store_cold_bytes", "gauge", "Bytes of the group's data files in the object store.", |group| {
         group.storage.cold
     }),
-    ("highwater_store_live_bytes", "gauge", "Bytes of streams in the data files.", |group| group.storage.live),
+    ("highwater_store_live_bytes", "gauge", "Bytes of streams or messages in the data files.", |group| {
+        group.storage.live
+    }),
     ("highwater_store_dead_bytes", "gauge", "Reclaimable bytes in data files.", |group| group.storage.dead),
     ("highwater_store_index_bytes", "gauge", "Bytes of the group's index.", |group| group.storage.index),
     ("highwater_store_log_bytes", "gauge", "WAL bytes that the group's next checkpoint frees.", |group| {
@@ -27,9 +29,10 @@ const BY_GROUP: [(&str, &str, &str, Number); 12] = [
 ];
 
 /// Appends all storage metrics.
-pub(crate) fn render(status: &Status, out: &mut String) {
+pub(crate) fn render(status: &Status, spools: &[GroupStatus], out: &mut String) {
     for (name, kind, help, of) in BY_GROUP {
-        family(out, name, kind, help, status.groups.iter().map(|group| (label("group", group.id), of(group))));
+        let groups = status.groups.iter().chain(spools);
+        family(out, name, kind, help, groups.map(|group| (label("group", group.id), of(group))));
     }
     if let Some(free) = status.disk_free_bytes {
         number(out, "highwater_disk_free_bytes", "gauge", "Free bytes on the data disk.", free);

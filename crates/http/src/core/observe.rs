@@ -52,11 +52,13 @@ impl Observed {
     pub(crate) fn end(&self, counts: &Counts, traffic: &Traffic, options: &HttpOptions, response: &Response) {
         let took = self.begun.elapsed();
         let error = response.extensions().get::<Code>().copied();
-        counts.count(&self.method, response.status(), error, self.work, took);
+        // An SQS Query request names its action in its body.
+        let work = response.extensions().get::<Work>().copied().unwrap_or(self.work);
+        counts.count(&self.method, response.status(), error, work, took);
         if options.requests_logged {
             self.log("request", None, response, took);
         }
-        let slow = self.work != Work::Wait && took >= Duration::from_millis(options.slow_request_ms);
+        let slow = work != Work::Wait && took >= Duration::from_millis(options.slow_request_ms);
         if slow && let Some(suppressed) = traffic.slow_request_log.admit() {
             self.log("slow_request", Some(suppressed), response, took);
         }

@@ -37,6 +37,11 @@ fn is_sqs_queue_url(path: &str) -> bool {
     account.bytes().all(|byte| byte.is_ascii_digit()) && rest.strip_prefix('/').is_some_and(|name| !name.contains('/'))
 }
 
+/// Whether an SQS request uses the Query protocol.
+pub(crate) fn is_sqs_query(headers: &HeaderMap) -> bool {
+    sqs_action(headers).is_none()
+}
+
 /// The action in an SQS request's `X-Amz-Target` header. The older Query protocol does not send that header.
 pub(crate) fn sqs_action(headers: &HeaderMap) -> Option<&str> {
     let target = headers.get("x-amz-target")?.to_str().unwrap_or_default();

@@ -89,6 +89,8 @@ endpoints! {
     POST "/v1/queues/{queue}/nack" [Receive] leases::nack(leases::Nack) -> Empty, 204;
     /// Return a message without counting an attempt.
     POST "/v1/queues/{queue}/release" [Receive] leases::release(leases::Lease) -> Empty, 204;
+    /// Deliver a message again after a delay, without counting an attempt.
+    POST "/v1/queues/{queue}/snooze" [Receive] leases::snooze(leases::Snooze) -> Empty, 204;
     /// Set a new end for a lease.
     POST "/v1/queues/{queue}/extend" [Receive] leases::extend(leases::Extend) -> api::messages::Extended, 200;
     /// Give up on a leased message.

@@ -1,5 +1,5 @@
 //! Handlers that receive messages and settle their leases. A lease reserves a message for one worker for a limited
-//! time. To settle it is to ack, nack, release, extend or dead-letter it.
+//! time. To settle it is to ack, nack, snooze, release, extend or dead-letter it.
 
 use super::call::{Call, Reply, no_content, reply};
 use super::input::Empty;
@@ -56,6 +56,14 @@ pub(super) struct Nack {
 
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Snooze {
+    lease: String,
+    #[schema(minimum = 1, maximum = 1209600)]
+    delay_seconds: u64,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct DeadLetter {
     lease: String,
     #[schema(max_length = 256)]
@@ -79,6 +87,7 @@ enum Op {
     Release,
     Extend,
     DeadLetter,
+    Snooze,
 }
 
 /// Takes the fields of the endpoint that `op` names.
@@ -153,6 +162,10 @@ pub(super) async fn nack(call: &mut Call<'_>, Nack { lease, delay_seconds, reaso
     one(call, lease, Settle::Nack { delay_seconds, reason }).await
 }
 
+pub(super) async fn snooze(call: &mut Call<'_>, Snooze { lease, delay_seconds }: Snooze) -> Reply<Empty> {
+    one(call, lease, Settle::Snooze(delay_seconds)).await
+}
+
 pub(super) async fn dead_letter(call: &mut Call<'_>, DeadLetter { lease, reason }: DeadLetter) -> Reply<Empty> {
     one(call, lease, Settle::DeadLetter(reason)).await
 }
@@ -171,6 +184,10 @@ impl Operation {
             Op::Release => Settle::Release,
             Op::Nack => Settle::Nack { delay_seconds: self.delay_seconds.take(), reason: self.reason.take() },
             Op::DeadLetter => Settle::DeadLetter(self.reason.take()),
+            Op::Snooze => {
+                let missing = || Problem::invalid("delaySeconds", "is required for snooze");
+                Settle::Snooze(self.delay_seconds.take().ok_or_else(missing)?)
+            }
             Op::Extend => Settle::Extend(self.lease_seconds.take().ok_or_else(missing)?),
         };
         let unused = self.reason.and(Some("reason")).or(self.delay_seconds.and(Some("delaySeconds")));

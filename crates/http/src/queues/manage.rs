@@ -3,10 +3,10 @@
 use super::call::{Call, Reply, no_content, reply};
 use super::input::{self, Empty};
 use super::problem::{Kind, Problem};
-use highwater_api::queues::{ListedQueue, Purged, Queue, QueuePage, RetryDelay, Stats, UnavailableQueue};
+use highwater_api::queues::{LimitUse, ListedQueue, Purged, Queue, QueuePage, RetryDelay, Stats, UnavailableQueue};
 use highwater_node::handle::queues::DEFAULT_SPOOL;
 use highwater_queue::api::{Description, Manage};
-use highwater_queue::{Request, Response, Setting, Settings};
+use highwater_queue::{Rate, Request, Response, Setting, Settings};
 use serde::Deserialize;
 use serde_json::json;
 use utoipa::ToSchema;
@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
 
-/// Null clears `deadLetter`, `retryDelay`, `maxMessages` and `maxBytes`.
+/// Null clears `deadLetter`, `retryDelay`, and the limits on size and on deliveries.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct QueueSettings {
@@ -44,6 +44,18 @@ pub(super) struct QueueSettings {
     #[serde(default, deserialize_with = "input::present")]
     #[schema(value_type = Option<u64>, minimum = 1, maximum = 9007199254740992u64)]
     max_bytes: Option<Option<u64>>,
+    /// No more messages are leased at once.
+    #[serde(default, deserialize_with = "input::present")]
+    #[schema(value_type = Option<u64>, minimum = 1, maximum = 120000)]
+    max_in_flight: Option<Option<u64>>,
+    /// No more messages of one group are leased at once.
+    #[serde(default, deserialize_with = "input::present")]
+    #[schema(value_type = Option<u64>, minimum = 1, maximum = 120000)]
+    max_in_flight_per_group: Option<Option<u64>>,
+    /// The rate of deliveries to all receivers together. It may be a fraction.
+    #[serde(default, deserialize_with = "input::present")]
+    #[schema(value_type = Option<f64>, minimum = 0.00001, maximum = 1000000)]
+    max_deliveries_per_second: Option<Option<f64>>,
     /// An expired message becomes a dead letter instead of being deleted.
     dead_letter_expired: Option<bool>,
     /// The last primary keeps delivering while it cannot reach a majority, and may then repeat an acked message.
@@ -80,6 +92,9 @@ impl QueueSettings {
             self.retry_delay.map(|delay| Setting::RetryDelay(delay.map(|delay| (delay.min, delay.max)))),
             self.max_messages.map(Setting::MaxMessages),
             self.max_bytes.map(Setting::MaxBytes),
+            self.max_in_flight.map(Setting::MaxInFlight),
+            self.max_in_flight_per_group.map(Setting::MaxInFlightPerGroup),
+            self.max_deliveries_per_second.map(|rate| Setting::MaxDeliveriesPerSecond(rate.map(Rate::new))),
             self.dead_letter_expired.map(Setting::DeadLetterExpired),
             self.receive_without_majority.map(Setting::ReceiveWithoutMajority),
         ];
@@ -88,6 +103,12 @@ impl QueueSettings {
 }
 
 fn render_queue(spool: String, queue: Description) -> Queue {
+    let limits = queue.limits().map(|one| LimitUse {
+        name: one.name.to_owned(),
+        used: one.used,
+        limit: one.limit,
+        reached: one.reached,
+    });
     let stats = Stats {
         ready: queue.ready,
         blocked: queue.blocked,
@@ -101,6 +122,7 @@ fn render_queue(spool: String, queue: Description) -> Queue {
         expired: queue.expired,
         overdue: queue.overdue,
         waiting_writes: queue.waiting_writes,
+        limits: limits.collect(),
     };
     let settings = queue.settings;
     Queue {
@@ -116,6 +138,9 @@ fn render_queue(spool: String, queue: Description) -> Queue {
         retry_delay: settings.retry_delay.map(|(min, max)| RetryDelay { min, max }),
         max_messages: settings.max_messages,
         max_bytes: settings.max_bytes,
+        max_in_flight: settings.delivery.max_in_flight,
+        max_in_flight_per_group: settings.delivery.max_in_flight_per_group,
+        max_deliveries_per_second: settings.delivery.max_deliveries_per_second.map(Rate::per_second),
         dead_letter_expired: settings.dead_letter_expired,
         receive_without_majority: settings.receive_without_majority,
         paused: queue.paused,
@@ -153,7 +178,12 @@ async fn name_conflicts(call: &mut Call<'_>, mut problem: Problem, spool: String
     let Ok((number, Response::Queue(found, _))) = call.run_in_spool(Request::Describe).await else { return problem };
     let requested = json!(render_queue(spool, Description { settings, ..(*found).clone() }));
     let existing = json!(render_queue(call.spool_name(number), *found));
-    for (name, value) in existing.as_object().into_iter().flatten().filter(|(name, value)| requested[name] != **value) {
+    for (name, value) in existing
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, value)| *name != "stats" && requested[name] != **value)
+    {
         problem.detail += &format!("; its {name} is {value}, not {}", requested[name]);
     }
     problem

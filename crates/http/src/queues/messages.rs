@@ -9,13 +9,16 @@ use crate::error::Code;
 use axum::http::HeaderName;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-use highwater_api::messages::{Encoding, Message, MessagePage, MessageState, Origin, Sent, SentBatch};
+use highwater_api::messages::{
+    Encoding, Message, MessagePage, MessageState, Origin, Sent, SentBatch, UNIQUE_KEY_ATTRIBUTE,
+};
 use highwater_base::Millis;
 use highwater_queue::api::{Delivery, Manage, State};
-use highwater_queue::limits::{BATCH_MAX, RETENTION_SECONDS_MAX};
+use highwater_queue::limits::{BATCH_MAX, LABEL_CHARS_MAX, RETENTION_SECONDS_MAX};
 use highwater_queue::message::TypedValue;
 use highwater_queue::{Batch, Content, Error, Request, Response};
 use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
@@ -62,6 +65,9 @@ pub(super) struct NewMessage {
     /// Identifies the message within the queue's dedup window.
     #[schema(min_length = 1, max_length = 128)]
     key: Option<String>,
+    /// While a message with this key is ready, delayed or leased, another with it is a duplicate.
+    #[schema(min_length = 1, max_length = 128)]
+    unique_key: Option<String>,
     #[schema(minimum = 0, maximum = 1209600)]
     delay_seconds: Option<u64>,
     /// In place of `delaySeconds`; at most 14 days ahead.
@@ -99,8 +105,13 @@ pub(super) struct Browse {
     limit: Option<usize>,
 }
 
+/// An outbox does not check an attribute's length, and a rejection would block all of its later rows.
+fn as_valid_key(key: String) -> String {
+    if (1..=LABEL_CHARS_MAX).contains(&key.chars().count()) { key } else { STANDARD.encode(Sha256::digest(key)) }
+}
+
 impl NewMessage {
-    fn decode(self, now: Millis) -> Result<highwater_queue::Message, Problem> {
+    fn decode(mut self, now: Millis) -> Result<highwater_queue::Message, Problem> {
         let delay_ms =
             match (self.delay_seconds, self.not_before) {
                 (seconds, None) => seconds.map(|seconds| seconds.saturating_mul(1_000)),
@@ -119,10 +130,12 @@ impl NewMessage {
                 }
                 _ => return Err(Problem::invalid("notBefore", "cannot be combined with delaySeconds")),
             };
+        let from_attribute = self.attributes.remove(UNIQUE_KEY_ATTRIBUTE).map(as_valid_key);
         let content = Content {
             sent_at: now,
             priority: self.priority.unwrap_or(0).try_into().unwrap_or(u8::MAX),
             key: self.key,
+            unique_key: self.unique_key.or(from_attribute),
             group: self.group,
             attributes: self.attributes,
             origin: self.origin.map(|Origin { source, sequence }| {
@@ -144,7 +157,7 @@ pub(super) fn render_message(delivery: Delivery, now: Millis) -> Message {
         State::Leased => MessageState::Leased,
         State::Dead => MessageState::Dead,
     };
-    let Content { mut attributes, key, group, priority, sent_at, sqs, origin, .. } = content;
+    let Content { mut attributes, key, unique_key, group, priority, sent_at, sqs, origin, .. } = content;
     for (name, typed) in sqs.iter().flat_map(|sqs| &sqs.attributes) {
         attributes.insert(name.clone(), attribute_text(typed));
     }
@@ -155,6 +168,7 @@ pub(super) fn render_message(delivery: Delivery, now: Millis) -> Message {
         encoding,
         attributes,
         key,
+        unique_key,
         group,
         priority,
         attempts,

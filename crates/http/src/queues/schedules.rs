@@ -31,6 +31,9 @@ pub(super) struct NewSchedule {
     priority: Option<u64>,
     #[schema(min_length = 1, max_length = 128)]
     group: Option<String>,
+    /// While a message with this key is ready, delayed or leased, another with it is a duplicate.
+    #[schema(min_length = 1, max_length = 128)]
+    unique_key: Option<String>,
     /// At most 14.
     #[serde(default, deserialize_with = "input::attributes")]
     attributes: BTreeMap<String, String>,
@@ -41,10 +44,23 @@ pub(super) struct NewSchedule {
 fn render_schedule(name: String, schedule: schedule::Schedule) -> Schedule {
     let Definition { cron, time_zone, content, ttl_seconds } = schedule.definition;
     let (body, encoding) = encode_body(&content);
-    let Content { priority, group, attributes, .. } = content;
+    let Content { priority, group, unique_key, attributes, .. } = content;
     let next_at = schedule.next.map(date::render);
     let last_at = schedule.last.map(date::render);
-    Schedule { name, cron, time_zone, body, encoding, priority, group, attributes, ttl_seconds, next_at, last_at }
+    Schedule {
+        name,
+        cron,
+        time_zone,
+        body,
+        encoding,
+        priority,
+        group,
+        unique_key,
+        attributes,
+        ttl_seconds,
+        next_at,
+        last_at,
+    }
 }
 
 async fn all(call: &mut Call<'_>) -> Result<BTreeMap<String, schedule::Schedule>, Problem> {
@@ -69,6 +85,7 @@ pub(super) async fn put_schedule(call: &mut Call<'_>, given: NewSchedule) -> Rep
     let content = Content {
         priority: given.priority.unwrap_or(0).try_into().unwrap_or(u8::MAX),
         group: given.group,
+        unique_key: given.unique_key,
         attributes: given.attributes,
         ..decode_body(given.body, given.encoding)?
     };

@@ -1,4 +1,4 @@
-//! The actions that `X-Amz-Target` selects, and the scopes that they require.
+//! The actions of SQS, and the scopes that they require.
 
 use super::error::{ErrorCode, SqsError};
 use highwater_control::Scope;

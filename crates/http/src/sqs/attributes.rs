@@ -22,6 +22,14 @@ const FIFO_ONLY: [&str; 4] = ["FifoQueue", "ContentBasedDeduplication", "Dedupli
 const OPTIONAL: [&str; 5] =
     ["RedrivePolicy", "RedriveAllowPolicy", "Policy", "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds"];
 
+const NO_POLICY: &str =
+    "Leave it out (`policy` in Terraform), and limit access with the scopes and prefixes of API keys";
+const NO_REDRIVE_POLICY: &str = "Set redrivePermission to allowAll or leave it out (`redrive_allow_policy` in Terraform), \
+    and limit access with the scopes and prefixes of API keys";
+const NO_KMS: &str = "Leave it out (`kms_master_key_id` in Terraform), and encrypt the server's disks instead";
+const NO_SSE: &str =
+    "Set it to false (`sqs_managed_sse_enabled = false` in Terraform), and encrypt the server's disks instead";
+
 /// The settings of a new queue without attributes.
 pub(super) fn default_settings(queue: &str) -> Settings {
     let ordered = is_fifo(queue);
@@ -101,8 +109,6 @@ impl Attribute<'_> {
     }
 
     fn settings(&self, queue: &str) -> Result<Vec<Setting>, SqsError> {
-        const USE_KEYS: &str = "Limit access with the scopes and prefixes of API keys";
-        const ENCRYPT: &str = "Encrypt the server's disks instead";
         let fifo = is_fifo(queue);
         let setting = match self.name {
             "VisibilityTimeout" => match self.number(0..=LEASE_SECONDS_MAX)? {
@@ -124,12 +130,15 @@ impl Attribute<'_> {
             "FifoThroughputLimit" if fifo => {
                 Setting::ThroughputPerGroup(self.parse_choice("perMessageGroupId", "perQueue")?)
             }
-            "Policy" => return self.unenforced(self.value.is_empty(), USE_KEYS),
-            "RedriveAllowPolicy" => return self.unenforced(self.allows_all_redrives(), USE_KEYS),
-            "KmsMasterKeyId" => return self.unenforced(self.value.is_empty(), ENCRYPT),
-            "SqsManagedSseEnabled" => return self.unenforced(!self.flag()?, ENCRYPT),
+            "Policy" => return self.unenforced(self.value.is_empty(), NO_POLICY),
+            "RedriveAllowPolicy" => {
+                self.unenforced(self.allows_all_redrives(), NO_REDRIVE_POLICY)?;
+                Setting::AllowsAllRedrives(!self.value.is_empty())
+            }
+            "KmsMasterKeyId" => return self.unenforced(self.value.is_empty(), NO_KMS),
+            "SqsManagedSseEnabled" => return self.unenforced(!self.flag()?, NO_SSE),
             // It means nothing without a KMS key, and provisioning tools send it by default.
-            "KmsDataKeyReusePeriodSeconds" => return self.number(60..=86_400).map(|_| Vec::new()),
+            "KmsDataKeyReusePeriodSeconds" => Setting::KeyReuseSeconds(Some(self.number(60..=86_400)?)),
             name => return Err(unknown(name)),
         };
         Ok(vec![setting])
@@ -162,6 +171,12 @@ fn all(queue: &Description, region: &str) -> BTreeMap<&'static str, String> {
     let mut attributes = BTreeMap::from(numbers.map(|(name, number)| (name, number.to_string())));
     attributes.insert("QueueArn", queue_arn(region, &queue.name));
     attributes.insert("SqsManagedSseEnabled", false.to_string());
+    if sqs.allows_all_redrives {
+        attributes.insert("RedriveAllowPolicy", json!({ "redrivePermission": "allowAll" }).to_string());
+    }
+    if let Some(seconds) = sqs.key_reuse_seconds {
+        attributes.insert("KmsDataKeyReusePeriodSeconds", seconds.to_string());
+    }
     if let Some(target) = &settings.dead_letter {
         let arn = queue_arn(region, target);
         let policy = json!({ "deadLetterTargetArn": arn, "maxReceiveCount": settings.max_attempts });

@@ -1,11 +1,12 @@
 //! SQS's error codes, and the mapping from the queue service's errors.
 
+use super::xml;
 use crate::core::headers::set;
 use crate::error::{Code, Error};
 use crate::queues::{Kind, Problem};
 use axum::body::Body;
-use axum::http::{HeaderName, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderName, StatusCode};
+use axum::response::Response;
 use highwater_node::handle::queues::QueueError;
 use serde_json::{Value, json};
 
@@ -118,12 +119,17 @@ impl SqsError {
         json!({ "Id": id, "SenderFault": sender_fault, "Code": self.code.query_name(), "Message": self.message })
     }
 
-    pub fn render(self) -> Response {
+    pub fn render(self, is_query: bool, request_id: u64) -> Response {
         let status = self.code.status();
-        let body = json!({ "__type": self.code.type_name(), "message": self.message });
-        let mut response = Response::new(Body::from(body.to_string()));
-        *response.status_mut() = status;
         let fault = if status.is_client_error() { "Sender" } else { "Receiver" };
+        let body = if is_query {
+            let error = json!({ "Type": fault, "Code": self.code.query_name(), "Message": self.message });
+            Body::from(xml::document("Error", &json!({ "Error": error, "RequestId": request_id })))
+        } else {
+            Body::from(json!({ "__type": self.code.type_name(), "message": self.message }).to_string())
+        };
+        let mut response = Response::new(body);
+        *response.status_mut() = status;
         set(response.headers_mut(), QUERY_ERROR, format_args!("{};{fault}", self.code.query_name()));
         // Without this, SDKs use up their attempts within 0.2 seconds. boto3 ignores `Retry-After`.
         if self.is_temporary() || status.is_server_error() {
@@ -134,15 +140,6 @@ impl SqsError {
         }
         response
     }
-}
-
-/// The XML error for a client that speaks the Query protocol.
-pub(super) fn query_protocol() -> Response {
-    let body = "<?xml version=\"1.0\"?><ErrorResponse xmlns=\"http://queue.amazonaws.com/doc/2012-11-05/\"><Error>\
-        <Type>Sender</Type><Code>AWS.SimpleQueueService.UnsupportedOperation</Code>\
-        <Message>This server speaks only the SQS JSON protocol, and this client sent the Query protocol. \
-        Upgrade the AWS SDK or CLI to a release from 2024 or later.</Message></Error></ErrorResponse>";
-    (StatusCode::BAD_REQUEST, [(header::CONTENT_TYPE, "text/xml")], body).into_response()
 }
 
 impl From<Problem> for SqsError {

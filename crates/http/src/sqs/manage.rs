@@ -45,6 +45,7 @@ pub(super) async fn run(call: &mut Call<'_>, operation: QueueOperation, region: 
         }
         QueueOperation::SetAttributes(changes) => {
             check_dead_letter_queue(call, &changes)?;
+            let changes = for_cluster(call, changes);
             call.run(Request::Manage(Manage::Patch(changes))).await?;
             Ok(json!({}))
         }
@@ -76,6 +77,12 @@ fn check_dead_letter_queue(call: &Call<'_>, changes: &[Setting]) -> Result<(), S
     Ok(())
 }
 
+/// During a rolling upgrade, the attributes that have no effect cannot be stored yet.
+fn for_cluster(call: &Call<'_>, mut changes: Vec<Setting>) -> Vec<Setting> {
+    changes.retain(|change| !change.needs_version_5() || call.node.supports_queue_format_5());
+    changes
+}
+
 fn with_changes(mut settings: Settings, changes: Vec<Setting>) -> Settings {
     for change in changes {
         settings.set(change);
@@ -88,13 +95,19 @@ async fn create(call: &mut Call<'_>, changes: Vec<Setting>) -> Result<(), SqsErr
     check_dead_letter_queue(call, &changes)?;
     match describe(call).await {
         Ok(queue) => {
-            if with_changes(queue.settings.clone(), changes) == queue.settings {
+            // An earlier release accepted the attributes that have no effect, and did not store them.
+            let (echoed, compared): (Vec<_>, Vec<_>) =
+                for_cluster(call, changes).into_iter().partition(Setting::needs_version_5);
+            if with_changes(queue.settings.clone(), compared) == queue.settings {
+                if with_changes(queue.settings.clone(), echoed.clone()) != queue.settings {
+                    call.run(Request::Manage(Manage::Patch(echoed))).await?;
+                }
                 return Ok(());
             }
             Err(SqsError::new(ErrorCode::QueueNameExists, "the queue already exists with other attributes"))
         }
         Err(error) if error.code == ErrorCode::QueueDoesNotExist => {
-            let settings = with_changes(attributes::default_settings(call.name), changes);
+            let settings = with_changes(attributes::default_settings(call.name), for_cluster(call, changes));
             call.node.put_queue(call.account, call.name, DEFAULT_SPOOL, settings, call.wait()).await?;
             Ok(())
         }

@@ -1,6 +1,7 @@
 //! Checks a message against SQS's rules, and computes the digests that SDKs verify.
 
 use super::error::{ErrorCode, SqsError};
+use super::xml;
 use crate::queues::input;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -66,8 +67,7 @@ pub(super) fn check_label(name: &str, label: Option<&str>) -> Result<(), SqsErro
 
 /// SQS allows the characters of XML 1.0.
 fn check_characters(code: ErrorCode, what: &str, text: &str) -> Result<(), SqsError> {
-    let is_allowed = |c: char| matches!(c, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..);
-    let Some(found) = text.chars().find(|c| !is_allowed(*c)) else { return Ok(()) };
+    let Some(found) = text.chars().find(|c| !xml::is_allowed(*c)) else { return Ok(()) };
     let message = format!("{what} contains U+{:04X}, which SQS does not allow", u32::from(found));
     Err(SqsError::new(code, message))
 }

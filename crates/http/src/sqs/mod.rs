@@ -1,4 +1,5 @@
-//! The Amazon SQS JSON protocol, as a second front end over the queue service.
+//! The Amazon SQS protocols, as a second front end over the queue service. The actions take and return JSON; `form`
+//! and `xml` translate the Query protocol to and from that.
 //!
 //! `request`, `message`, `attributes` and `signature` parse without I/O. `send`, `receive`, `manage` and `tasks` run the
 //! operations through the queue service's [`Call`], which applies the key's scopes, prefixes and plan.
@@ -7,6 +8,7 @@ mod action;
 mod attributes;
 mod authenticate;
 mod error;
+mod form;
 mod fuzz;
 mod identifiers;
 mod manage;
@@ -16,11 +18,13 @@ mod request;
 mod send;
 mod signature;
 mod tasks;
+mod xml;
 
 pub use fuzz::parse_sqs_request;
 
 use crate::auth;
 use crate::context::Context;
+use crate::core::metrics::Work;
 use crate::core::{headers, paths};
 use crate::error::Error;
 use crate::names;
@@ -42,6 +46,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/x-amz-json-1.0");
+const XML: HeaderValue = HeaderValue::from_static("text/xml");
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
 /// How long a write waits for confirmations. With the search for a primary it stays below 20 seconds.
@@ -65,34 +70,88 @@ impl Sqs {
 
 /// Serves a request. It has an `Authority` only in open mode; otherwise its signature is checked here.
 pub(crate) async fn dispatch(app: &Sqs, head: &mut Parts, body: Body) -> Response {
-    let Some(target) = paths::sqs_action(&head.headers) else { return with_request_id(error::query_protocol()) };
-    let result = match Action::named(target) {
-        Ok(action) => serve(app, action, head, body).await,
-        Err(error) => Err(error),
+    let began = Instant::now();
+    let request_id = new_request_id();
+    let signature = Signature::parse(&head.headers);
+    let (action, body) = match read(app, head, &signature, body).await {
+        Ok(read) => read,
+        Err(error) => return finish(head, request_id, Err(error)),
     };
-    finish(result)
+    let result = match serve(app, action, head, &signature, body, began).await {
+        Ok(response) if paths::is_sqs_query(&head.headers) => to_xml(action, response, request_id).await,
+        result => result,
+    };
+    let mut response = finish(head, request_id, result);
+    if paths::is_sqs_query(&head.headers) && (action.is_send() || action == Action::ReceiveMessage) {
+        response.extensions_mut().insert(if action.is_send() { Work::Send } else { Work::Wait });
+    }
+    response
 }
 
 /// The response to a request that a shared layer rejected.
-pub(crate) fn rejection(error: Error) -> Response {
-    finish(Err(error.into()))
+pub(crate) fn rejection(head: &Parts, error: Error) -> Response {
+    finish(head, new_request_id(), Err(error.into()))
 }
 
-async fn serve(app: &Sqs, action: Action, head: &mut Parts, body: Body) -> Result<Response, SqsError> {
-    let began = Instant::now();
-    let signature = Signature::parse(&head.headers);
-    authenticate::check_before_body(app, head, &signature)?;
-    let body = app.queues.read_body(head, body, action.is_send()).await;
+/// A request's action and body. The action of a JSON request is known even if its body cannot be read.
+async fn read(
+    app: &Sqs,
+    head: &Parts,
+    signature: &Result<Signature, SqsError>,
+    body: Body,
+) -> Result<(Action, Result<Bytes, Error>), SqsError> {
+    let target = paths::sqs_action(&head.headers).map(Action::named).transpose()?;
+    authenticate::check_before_body(app, head, signature)?;
+    let body = app.queues.read_body(head, body, target.is_none_or(Action::is_send)).await;
+    if let Some(action) = target {
+        return Ok((action, body));
+    }
+    let form = body?;
+    Ok((form::action(&form)?, Ok(form)))
+}
+
+fn parse(action: Action, head: &Parts, body: &[u8]) -> Result<Parsed, SqsError> {
+    let json = if paths::is_sqs_query(&head.headers) { &form::to_json(body)?[..] } else { body };
+    request::parse(action, head.uri.path(), json)
+}
+
+/// An XML body. It keeps the JSON that it replaces, which holds the response's share of the memory budget.
+struct Translated {
+    xml: Vec<u8>,
+    _json: Bytes,
+}
+
+impl AsRef<[u8]> for Translated {
+    fn as_ref(&self) -> &[u8] {
+        &self.xml
+    }
+}
+
+async fn to_xml(action: Action, response: Response, request_id: u64) -> Result<Response, SqsError> {
+    let json = axum::body::to_bytes(response.into_body(), usize::MAX).await.map_err(|_| SqsError::unexpected())?;
+    let output = serde_json::from_slice(&json).map_err(|_| SqsError::unexpected())?;
+    let xml = xml::response(action, output, request_id);
+    Ok(Response::new(Bytes::from_owner(Translated { xml, _json: json }).into()))
+}
+
+async fn serve(
+    app: &Sqs,
+    action: Action,
+    head: &mut Parts,
+    signature: &Result<Signature, SqsError>,
+    body: Result<Bytes, Error>,
+    began: Instant,
+) -> Result<Response, SqsError> {
     let bytes = body.as_ref().cloned().unwrap_or_default();
     let result = match body {
-        Ok(_) => authenticate_and_run(app, action, head, &signature, &bytes).await,
+        Ok(_) => authenticate_and_run(app, action, head, signature, &bytes).await,
         Err(error) => Err(error.into()),
     };
     match result {
         // Celery workers exit on most errors, so a receive reports temporary trouble as an empty queue.
         Err(error) if action == Action::ReceiveMessage && error.is_temporary() => {
             app.context.counts.degraded_sqs_receives.fetch_add(1, Ordering::Relaxed);
-            let wait = match request::parse(action, head.uri.path(), &bytes) {
+            let wait = match parse(action, head, &bytes) {
                 Ok(Parsed { operation: Operation::Receive(receive), .. }) => receive.wait_after_error(),
                 _ => request::DEFAULT_ERROR_DELAY,
             };
@@ -114,7 +173,7 @@ async fn authenticate_and_run(
     body: &Bytes,
 ) -> Result<Response, SqsError> {
     authenticate::authenticate(app, head, signature, body).await?;
-    let Parsed { queue, operation } = request::parse(action, head.uri.path(), body)?;
+    let Parsed { queue, operation } = parse(action, head, body)?;
     let mut call = Call::new(&app.queues, head, [&queue, ""])?;
     call.confirm_wait = Some(CONFIRM_WAIT);
     call.require(action.scopes())?;
@@ -155,14 +214,15 @@ fn ok(output: &serde_json::Value) -> Response {
     Response::new(Body::from(output.to_string()))
 }
 
-fn finish(result: Result<Response, SqsError>) -> Response {
-    let mut response = result.unwrap_or_else(SqsError::render);
-    response.headers_mut().insert(header::CONTENT_TYPE, JSON);
-    with_request_id(response)
+fn new_request_id() -> u64 {
+    RandomState::new().hash_one(())
 }
 
-fn with_request_id(mut response: Response) -> Response {
-    headers::set_number(response.headers_mut(), REQUEST_ID, RandomState::new().hash_one(()));
+fn finish(head: &Parts, request_id: u64, result: Result<Response, SqsError>) -> Response {
+    let is_query = paths::is_sqs_query(&head.headers);
+    let mut response = result.unwrap_or_else(|error| error.render(is_query, request_id));
+    response.headers_mut().insert(header::CONTENT_TYPE, if is_query { XML } else { JSON });
+    headers::set_number(response.headers_mut(), REQUEST_ID, request_id);
     response.headers_mut().insert(header::CACHE_CONTROL, names::NO_STORE);
     response
 }

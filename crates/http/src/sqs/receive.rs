@@ -5,6 +5,8 @@ use super::error::{ErrorCode, SqsError};
 use super::identifiers::{ACCOUNT_NUMBER, ReceiptHandle, is_fifo, message_id, queue_arn, queue_tag, sequence_number};
 use super::message::{TRACE_HEADER, attributes_digest, body_digest, string_value};
 use super::request::{Entries, Receive, Settlement};
+use super::xml;
+use crate::core::paths::is_sqs_query;
 use crate::queues::{self, Call, Kind};
 use axum::response::Response;
 use highwater_node::handle::queues::{QueueError, Served};
@@ -59,7 +61,12 @@ async fn lease_until_deadline(call: &mut Call<'_>, requested: &Receive) -> Resul
 }
 
 pub(super) async fn receive(call: &mut Call<'_>, requested: &Receive, region: &str) -> Result<Response, SqsError> {
-    let found = lease_until_deadline(call, requested).await?;
+    let mut found = lease_until_deadline(call, requested).await?;
+    if is_sqs_query(&call.head.headers) {
+        for delivery in &mut found {
+            xml::adapt(&mut delivery.content);
+        }
+    }
     // Omit `Messages` if there are none, because some clients mistake an empty list for a message.
     let mut output = json!({});
     if !found.is_empty() {

@@ -13,7 +13,7 @@ const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SKEW_MS_MAX: u64 = 15 * 60_000;
 
 /// The headers that must be signed. Without `x-amz-target`, a captured `ListQueueTags` could be replayed as
-/// `PurgeQueue`.
+/// `PurgeQueue`. A Query request has its action in the body, and no such header.
 const REQUIRED_HEADERS: [&str; 2] = ["host", "x-amz-target"];
 
 /// A request's parsed signature. Nothing in it is trusted before [`Signature::verify`].
@@ -72,7 +72,8 @@ impl Signature {
             return Err(incomplete("SignedHeaders must be sorted and distinct"));
         }
         for required in REQUIRED_HEADERS {
-            if !signed_headers.split(';').any(|name| name == required) {
+            let is_required = required == "host" || headers.contains_key(required);
+            if is_required && !signed_headers.split(';').any(|name| name == required) {
                 return Err(incomplete(format!("SignedHeaders must include {required}")));
             }
         }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use highwater_base::{Incarnation, wire};
 use highwater_cluster::Change;
 use highwater_cluster::version::V3;
-use highwater_queue::format::{Version1, Version4};
+use highwater_queue::format::{Version1, Version4, Version5};
 use highwater_stream::tail::Position;
 use highwater_stream::{ProducerKey, SnapshotHead};
 use serde::de::DeserializeOwned;
@@ -97,6 +97,8 @@ pub(crate) enum Request {
     Position(u32),
     /// Since version 7: the node's off-site status, if it has the setting.
     OffsiteStatus,
+    /// Since version 8: as `Queue`, with the fields of queue format 5.
+    QueueVersion5(u32, String, Version5<highwater_queue::Request>),
 }
 
 impl Encode for Request {

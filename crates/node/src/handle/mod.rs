@@ -306,6 +306,12 @@ impl Handle {
         self.shared.status()
     }
 
+    /// The longest step of the shard in the last one to two minutes.
+    #[must_use]
+    pub fn longest_step_ms(&self) -> u64 {
+        self.shard.longest_step.milliseconds()
+    }
+
     /// Whether the shard responds within `timeout`. Blocks for at most that long.
     #[must_use]
     pub fn answers(&self, timeout: std::time::Duration) -> bool {

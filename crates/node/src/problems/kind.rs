@@ -91,6 +91,7 @@ kinds! {
     OFFSITE_SHARED = Kind::new("offsite_shared", Warning, "highwater backup list --help");
     OFFSITE_CLEANUP_FAILING = Kind::new("offsite_cleanup_failing", Warning, CHECK_CONFIG);
     OPEN_FILES_LOW = Kind::new("open_files_low", Warning, "systemctl edit highwater").reported();
+    SEND_LIMIT_REACHED = Kind::new("send_limit_reached", Warning, "highwater queue list").reported();
     MESSAGES_OVERDUE = Kind::new("messages_overdue", Warning, "highwater queue list").reported();
     SUBSCRIPTION_FAILING = Kind::new("subscription_failing", Warning, "highwater subscription list");
     DATABASE_CONTESTED = Kind::new("database_contested", Warning, "highwater db status FILE").reported();
@@ -98,6 +99,7 @@ kinds! {
     PDS_IDENTITY = Kind::new("pds_identity", Warning, PDS_STATUS).reported();
 
     STREAMS_OVERDUE = Kind::new("streams_overdue", Notice, "highwater stream list");
+    SEND_LIMIT_NEAR = Kind::new("send_limit_near", Notice, "highwater queue list").reported();
     ZONE_RISK = Kind::new("zone_risk", Notice, "highwater cluster join --zone NEW_ZONE");
     SINGLE_COPY = Kind::new("single_copy", Notice, "highwater queue move --help");
 }

@@ -1,6 +1,7 @@
 //! The problems that a node finds in itself and in the services that it runs.
 
 use super::kind;
+use super::limits::SendLimit;
 use super::list::{List, for_account, node_scope, of_account};
 use crate::api::{ClockState, ColdStatus, Dismissal, GroupState, Impairment, NodeHealth, SKEW_MS_MAX, Status};
 use std::time::Duration;
@@ -74,6 +75,8 @@ pub struct ServiceFacts {
     pub invalid_certificates: Vec<String>,
     /// The subscriptions that do not work.
     pub subscriptions: Vec<SubscriptionFault>,
+    /// The limits on sends that are nearly or fully used.
+    pub send_limits: Vec<SendLimit>,
     /// Those of the queues that this node serves.
     pub overdue_queues: Vec<OverdueQueue>,
     /// The paths of the databases whose owner keeps changing.

@@ -5,6 +5,7 @@
 mod cluster;
 mod history;
 pub mod kind;
+mod limits;
 mod list;
 mod local;
 mod loss;
@@ -13,6 +14,7 @@ mod takeovers;
 
 pub use cluster::{logs, members, spool_name};
 pub(crate) use history::{ProblemChange, ProblemHistory};
+pub use limits::SendLimit;
 pub use local::{NodeFacts, ObjectStoreFacts, OverdueQueue, PdsFacts, ServiceFacts, SubscriptionFault, skew};
 pub use loss::losses;
 pub(crate) use takeovers::Takeovers;
@@ -42,6 +44,7 @@ pub fn assess(node: &NodeFacts, services: &ServiceFacts, cluster: Option<&Cluste
         offsite::add_problems(status, &mut list);
     }
     local::add_service_problems(node.id, services, has_majority, &mut list);
+    limits::add_problems(&services.send_limits, &mut list);
     match cluster {
         Some(cluster) => cluster::add_problems(cluster, has_majority, &mut list),
         None => local::add_leaderless_groups(node, &mut list),

@@ -102,6 +102,9 @@ pub(crate) trait Service<T> {
         false
     }
 
+    /// Called just before the state machine's changes are taken for a checkpoint.
+    fn prepare_checkpoint(&mut self) {}
+
     fn checkpointed(&mut self) {}
 
     /// Whether this replica's status changed in a way that other nodes are waiting for. Clears the flag.

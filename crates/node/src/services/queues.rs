@@ -13,7 +13,7 @@ use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::{Failure, Request as ServiceRequest};
 use crate::runtime::service::{Applied, Context, Service};
-use highwater_cluster::version::{V4, V6, V7};
+use highwater_cluster::version::{V4, V6, V7, V8};
 use highwater_consensus::Entry;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_queue::api::Receive;
@@ -51,6 +51,7 @@ fn apply(machine: &mut Machine, record: Record, location: Location, store: &mut 
                 store.append(object, start, location, location.length - from_end..location.length - from_end + length);
             }
             Effect::Remove(object) => store.remove(object),
+            Effect::ReleasePrefix(object, start) => store.release_prefix(object, start),
         }
     }
     result
@@ -147,7 +148,8 @@ impl<T> Queues<T> {
             ..V4 => Version::One,
             V4..V6 => Version::Two,
             V6..V7 => Version::Three,
-            V7.. => Version::Four,
+            V7..V8 => Version::Four,
+            V8.. => Version::Five,
         };
         self.machine.set_cluster_version(version);
     }
@@ -386,6 +388,7 @@ impl<T: Token> Service<T> for Queues<T> {
         if !self.may_deliver(cx) {
             // A last primary that has learned of a later epoch may still have receivers.
             self.step_down(&self.partition.no_leader(), cx.out);
+            self.machine.tick();
             return self.partition.serving.is_some();
         }
         let now = cx.now.monotonic;
@@ -401,6 +404,12 @@ impl<T: Token> Service<T> for Queues<T> {
             self.propose_upkeep(cx);
         }
         woken
+    }
+
+    fn prepare_checkpoint(&mut self) {
+        for (object, state) in self.machine.take_deferred_states() {
+            self.partition.store.defer_state(object, move || state.encode());
+        }
     }
 
     fn waiting(&self) -> (usize, Option<u64>) {

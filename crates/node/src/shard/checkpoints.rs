@@ -60,6 +60,7 @@ impl<T: Token> ShardCore<T> {
         // Other nodes may install this checkpoint, so it includes entry checksums (the history) only if all support V3.
         let with_history = self.is_member() && self.routes().topology.supports(V3);
         if let Some(service) = self.slots.get_mut(&id.0).and_then(Slot::service_mut) {
+            service.prepare_checkpoint();
             let changes = service.machine().checkpoint();
             out.push(service.partition_mut().begin_checkpoint(changes, compaction_bytes_max, with_history));
             self.checkpoint_running = Some(id.0);

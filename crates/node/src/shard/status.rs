@@ -39,6 +39,12 @@ impl<T: Token> ShardCore<T> {
         self.slots.range(..self.groups()).map(|(number, _)| self.group_status(*number)).collect()
     }
 
+    /// The spool copies on this node.
+    pub(crate) fn spool_copy_statuses(&self) -> Vec<GroupStatus> {
+        let spools = self.slots.keys().filter(|number| self.id_of(**number).is_spool());
+        spools.map(|number| self.group_status(*number)).collect()
+    }
+
     /// The state of every partition on this node.
     pub fn states(&self) -> impl Iterator<Item = (u32, &GroupState)> {
         self.slots.iter().filter_map(|(number, slot)| match slot {

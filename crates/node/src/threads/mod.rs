@@ -12,6 +12,7 @@ pub(crate) mod backups;
 mod batching;
 mod checkpointer;
 mod loader;
+mod longest_step;
 mod offloader;
 mod reply;
 mod scrubber;

@@ -6,6 +6,7 @@
 //! again. Other callers post and move on, so batches grow with the load. A lone write is also appended and synced on
 //! the caller's thread.
 
+use super::longest_step::LongestStep;
 use super::{PanicGuard, Reply, ShardMessage, Shared, Work, rejection_code};
 use crate::shard::{Answer, Input, Job, Load, Now, Output, ShardCore};
 use highwater_base::GroupId;
@@ -56,6 +57,7 @@ pub(crate) struct Shard {
     /// The WAL thread has a batch and takes the inbox afterwards. Writes wait there, which keeps the core in one CPU cache.
     syncing: AtomicBool,
     thread: OnceLock<Thread>,
+    pub longest_step: LongestStep,
 }
 
 /// The core and what drives it.
@@ -129,6 +131,7 @@ impl Shard {
             engine,
             wakes_at: AtomicU64::new(0),
             syncing: AtomicBool::new(false),
+            longest_step: LongestStep::default(),
             thread: OnceLock::new(),
         })
     }
@@ -247,7 +250,9 @@ impl Shard {
                 Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             };
             let mut guard = TurnGuard { shard: self, engine };
+            let began = self.shared.clock.monotonic();
             let due = self.turn(&mut guard.engine, driver);
+            self.longest_step.record(began, self.shared.clock.monotonic());
             drop(guard);
             self.flush(Channel::Replication);
             // The WAL thread must return to sync the batch that it has just queued.

@@ -15,6 +15,7 @@ impl Machine {
         }
         self.note_outage(record.at);
         self.meta.time = self.meta.time.max(record.at);
+        self.now = self.now.max(self.meta.time);
         let queue = self.writable(&record.queue);
         let payload_bytes = record.payload.len() as u32;
         match record.operation {
@@ -29,6 +30,8 @@ impl Machine {
             Operation::Expire => self.expire(queue?),
             Operation::ExpireMessages(ids) => self.expire_messages(queue?, ids),
             Operation::Step(task, count) => self.step(task, count),
+            Operation::Sweep => self.sweep(),
+            Operation::Compact(chunks) => self.compact(chunks, payload_bytes),
             Operation::Tick(tick) => self.apply_tick(queue?, *tick)?,
         }
         Ok(Response::Done)

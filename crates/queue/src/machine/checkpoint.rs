@@ -2,15 +2,30 @@
 //! (`docs/formats/queue.md`).
 
 use super::{CHUNK, KEY_PAGE, Machine, RETIRED_PAGE};
-use crate::chunk::{Chunk, Failure};
+use crate::chunk::{Chunk, Slot};
 use crate::dedup::{DedupKey, RetiredSource};
+use crate::details::Failure;
 use crate::format::{Version, without_version_2_fields};
 use crate::queue::Queue;
 use bytes::Bytes;
 use highwater_base::Digest;
 use highwater_base::codec::DecodeError;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const NO_SUCH_QUEUE: DecodeError = DecodeError::Invalid("queue");
+
+/// The state of an object as it was when a checkpoint began. Any thread can encode it later.
+#[derive(Debug)]
+pub struct DeferredState(Version, Arc<Chunk>);
+
+impl DeferredState {
+    /// The state to store.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        self.1.encode(self.0).into()
+    }
+}
 
 impl Machine {
     /// Begins to load a checkpoint from its metadata, which is empty for a new spool.
@@ -19,7 +34,11 @@ impl Machine {
     pub fn load(meta: &[u8]) -> Result<Self, DecodeError> {
         let Some((version, rest)) = meta.split_first_chunk() else { return Ok(Self::default()) };
         let version = Version::from_number(u16::from_le_bytes(*version))?;
-        Ok(Self { version, meta: version.decode(rest)?, ..Self::default() })
+        let (meta, purges) = version.decode(rest)?;
+        let mut machine = Self { version, meta, ..Self::default() };
+        machine.chunks.purges = purges;
+        machine.now = machine.meta.time;
+        Ok(machine)
     }
 
     /// Takes the checkpoint's next object, in the order of their keys.
@@ -31,8 +50,9 @@ impl Machine {
                 let queue = Queue::new(self.version.decode(state)?);
                 self.names.insert(queue.stored.name.clone(), object);
                 self.queues.insert(object, queue);
+                self.visits.touch(object);
             }
-            CHUNK..KEY_PAGE => self.load_chunk(object - CHUNK, self.version.decode(state)?)?,
+            CHUNK..KEY_PAGE => self.load_chunk(object - CHUNK, Chunk::decode(self.version, state)?)?,
             RETIRED_PAGE.. => {
                 let (number, sources): (u64, Vec<RetiredSource>) = self.version.decode(state)?;
                 let queue = self.queues.get_mut(&number).ok_or(NO_SUCH_QUEUE)?;
@@ -51,20 +71,36 @@ impl Machine {
         Ok(())
     }
 
-    fn load_chunk(&mut self, key: u64, chunk: Chunk) -> Result<(), DecodeError> {
+    fn load_chunk(&mut self, key: u64, mut chunk: Chunk) -> Result<(), DecodeError> {
         if !chunk.is_valid() {
             return Err(DecodeError::Invalid("chunk"));
         }
+        self.index_chunk(key, &self.chunks.purges.visible(key, &chunk))?;
+        if chunk.live().count() < chunk.len() {
+            self.schedule_compaction(key);
+        }
+        chunk.shrink(&mut self.interner);
+        self.chunks.by_key.insert(key, Arc::new(chunk));
+        Ok(())
+    }
+
+    fn index_chunk(&mut self, key: u64, chunk: &Chunk) -> Result<(), DecodeError> {
         if chunk.has_plain() {
             self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.plain_chunks.insert(key);
         }
-        if chunk.has_delayed() {
-            self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.delayed_chunks.insert(key);
+        for (index, due) in chunk.delayed(0) {
+            let queue = self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?;
+            queue.delayed_chunks.insert(key);
+            queue.index_delayed(key, key + index as u64, &chunk.expand(index, Slot::Delayed(due)), self.now);
         }
         for (index, detail) in chunk.details() {
-            self.queues.get_mut(&detail.queue).ok_or(NO_SUCH_QUEUE)?.index_detail(key + index as u64, &detail);
+            let queue = self.queues.get_mut(&detail.queue).ok_or(NO_SUCH_QUEUE)?;
+            queue.index_detail(key + index as u64, &detail);
+            queue.index(key + index as u64, &detail, self.now);
         }
-        self.chunks.by_key.insert(key, chunk);
+        for (index, unique_key) in &chunk.unique_keys {
+            self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.unique.insert(unique_key, key + u64::from(*index));
+        }
         Ok(())
     }
 
@@ -72,7 +108,7 @@ impl Machine {
     fn encode_object(&self, object: u64, queue: u64) -> Option<Bytes> {
         let bytes = match object {
             ..CHUNK => self.version.encode(&[], &self.queues.get(&object)?.stored),
-            CHUNK..KEY_PAGE => self.version.encode(&[], self.chunks.by_key.get(&(object - CHUNK))?),
+            CHUNK..KEY_PAGE => self.chunks.by_key.get(&(object - CHUNK))?.encode(self.version),
             RETIRED_PAGE.. => self.version.encode(&[], &(queue, self.queues.get(&queue)?.retired.pages.get(&object)?)),
             KEY_PAGE..RETIRED_PAGE => {
                 self.version.encode(&[], &(queue, self.queues.get(&queue)?.keys.pages.get(&object)?))
@@ -81,11 +117,20 @@ impl Machine {
         Some(bytes.into())
     }
 
+    /// Takes the changed objects that are slow to encode out of the checkpoint that the caller begins next.
+    pub fn take_deferred_states(&mut self) -> Vec<(u64, DeferredState)> {
+        let chunks = &self.chunks.by_key;
+        let changed = self.changed.extract_if(CHUNK..KEY_PAGE, |object, _| chunks.contains_key(&(object - CHUNK)));
+        changed
+            .map(|(object, _)| (object, DeferredState(self.version, Arc::clone(&chunks[&(object - CHUNK)]))))
+            .collect()
+    }
+
     /// The metadata for a checkpoint, and the objects that changed since the last one; `None` if deleted.
     pub fn checkpoint(&mut self) -> (Bytes, Vec<(u64, Option<Bytes>)>) {
         let changed = std::mem::take(&mut self.changed);
         let objects = changed.into_iter().map(|(object, queue)| (object, self.encode_object(object, queue))).collect();
-        let meta = self.version.encode(&(self.version as u16).to_le_bytes(), &self.meta);
+        let meta = self.version.encode(&(self.version as u16).to_le_bytes(), &(&self.meta, &self.chunks.purges));
         (meta.into(), objects)
     }
 
@@ -94,7 +139,8 @@ impl Machine {
     pub fn fingerprint(&self) -> Digest {
         let queues =
             self.queues.iter().map(|(number, queue)| (number, &queue.stored, &queue.keys, &queue.plain_chunks));
-        let state = (&self.meta, Vec::from_iter(queues), &self.chunks.by_key);
+        let chunks = BTreeMap::from_iter(self.chunks.by_key.iter().map(|(key, chunk)| (key, &**chunk)));
+        let state = (&self.meta, &self.chunks.purges, Vec::from_iter(queues), chunks);
         let mut bytes = self.version.encode(&[], &state);
         for queue in self.queues.values().filter(|queue| queue.retired.len() > 0) {
             bytes.extend(self.version.encode(&[], &queue.retired.pages));
@@ -108,9 +154,11 @@ impl Machine {
         if previous == Version::One {
             self.upgrade_version_1();
         }
-        // Versions 2 and 3 share an encoding, and pages of dedup keys have the same one in every version.
+        // Versions 2 and 3 share an encoding. Chunks keep theirs from version 2 on, and pages in every version.
         if previous == Version::One || version >= Version::Four {
             self.changed.extend(self.queues.keys().map(|number| (*number, *number)));
+        }
+        if previous == Version::One {
             self.changed.extend(self.chunks.by_key.keys().map(|key| (CHUNK + key, 0)));
         }
     }
@@ -122,7 +170,7 @@ impl Machine {
             queue.stored = without_version_2_fields(&queue.stored);
         }
         for chunk in self.chunks.by_key.values_mut() {
-            for detail in chunk.details_mut() {
+            for detail in Arc::make_mut(chunk).details_mut() {
                 let source = detail.failed_in.and_then(|number| self.queues.get(&number));
                 detail.failure =
                     source.map(|queue| Box::new(Failure { queue: queue.stored.name.clone(), attempts: None }));

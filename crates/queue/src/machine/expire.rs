@@ -5,17 +5,17 @@
 //!
 //! A *plain* message has no state of its own, and is stored as one bit in its chunk.
 
-use super::Machine;
-use crate::chunk::Detail;
+use super::{Machine, STEP_MAX};
 use crate::dedup::KEYS_PER_PAGE;
 use crate::delivery::Hold;
+use crate::details::Detail;
 use crate::format::Version;
 use crate::outages::{GAP_MS_MIN, heartbeat_interval_ms};
 use crate::queue::Queue;
 use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
 
-/// The maximum number of messages, or of deduplication keys, that one log record expires.
+/// The maximum number of deduplication keys, or in version 1 of messages, that one log record expires.
 const EXPIRED_MAX: usize = 10_000;
 
 /// A message has expired if its retention period began at or before the returned time. `None` if no message can have
@@ -68,7 +68,7 @@ impl Machine {
         let index = &queue.delivery;
         let mut count = 0;
         for by_age in [&index.ready_by_age, &index.dead_by_age, &index.blocked] {
-            count += by_age.range(..=(cutoff, u64::MAX)).count();
+            count += by_age.count_before([cutoff, u64::MAX]);
         }
         // Plain messages below the cursor are leased or in those indexes.
         for key in &queue.plain_chunks {
@@ -86,16 +86,16 @@ impl Machine {
             timers.push((&index.ready_by_age, cutoff));
             timers.push((&index.dead_by_age, cutoff));
             let free = self.plain_sent_until(queue, index.cursor, cutoff).filter(|id| index.hold(*id) == Hold::Lapsed);
-            expired.extend(free.take(EXPIRED_MAX));
+            expired.extend(free.take(STEP_MAX));
         }
         for (messages, time) in timers {
-            let due = messages.range(..=(time, u64::MAX)).map(|(_, id)| *id);
-            expired.extend(due.take(EXPIRED_MAX - expired.len()));
+            let due = messages.iter_from([0, 0]).take_while(|[at, _]| *at <= time).map(|[_, id]| id);
+            expired.extend(due.take(STEP_MAX - expired.len()));
         }
         if let Some(cutoff) = retention_cutoff(queue, self.now).filter(|_| queue.stored.settings.ordered) {
             for first in expired.clone() {
                 let followers = self.followers_retained_until(queue, first, cutoff);
-                expired.extend(followers.take(EXPIRED_MAX - expired.len()));
+                expired.extend(followers.take(STEP_MAX - expired.len()));
             }
         }
         Vec::from_iter(expired)
@@ -164,12 +164,12 @@ impl Machine {
         let cutoff = retention_cutoff(queue, now);
         let mut by_retention = Vec::new();
         let mut by_ttl = Vec::new();
-        for id in &queue.detailed {
-            let detail = self.chunks.detail(*id).expect("an indexed message exists");
+        for id in queue.detailed.ids_from(0) {
+            let detail = self.chunks.detail(id).expect("an indexed message exists");
             if cutoff.is_some_and(|cutoff| detail.since <= cutoff) {
-                by_retention.push((detail.since, *id));
+                by_retention.push((detail.since, id));
             } else if let Some(end) = detail.expires.filter(|end| *end <= now) {
-                by_ttl.push((end, *id));
+                by_ttl.push((end, id));
             }
         }
         by_retention.sort_unstable();

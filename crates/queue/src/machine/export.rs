@@ -135,6 +135,10 @@ impl PageBuilder {
     }
 }
 
+fn is_switching(task: &Task) -> bool {
+    task.state == TaskState::Switching && matches!(task.kind, TaskKind::LiveMove { .. })
+}
+
 fn attempt_ended_error() -> Error {
     conflict("this attempt to copy the queue has ended")
 }
@@ -163,14 +167,18 @@ fn translate_chunk(chunk: &Chunk, translation: &Translation) -> Option<Chunk> {
 impl Machine {
     /// Whether a live move of a queue has logged its switch. From then on its state never changes here.
     pub(super) fn has_switched(&self, queue: &Queue) -> bool {
-        self.move_of(queue)
-            .is_some_and(|task| task.state == TaskState::Switching && matches!(task.kind, TaskKind::LiveMove { .. }))
+        self.move_of(queue).is_some_and(is_switching)
     }
 
     /// Whether the primary rejects requests to a queue, because a move is about to switch it or has.
     pub(super) fn is_frozen(&self, queue: &Queue) -> bool {
         let Some(task) = queue.stored.moving else { return false };
         self.exports.get(&task).is_some_and(|session| session.phase != Phase::Copying) || self.has_switched(queue)
+    }
+
+    /// Whether [`Self::is_frozen`] holds for any queue.
+    pub(super) fn is_any_frozen(&self) -> bool {
+        self.exports.values().any(|session| session.phase != Phase::Copying) || self.tasks().any(is_switching)
     }
 
     pub(super) fn export(&mut self, Export(step): Export) -> Result<Handled, Error> {
@@ -260,6 +268,7 @@ impl Machine {
         let mut builder = PageBuilder::default();
         builder.page.number = number;
         builder.page.needs_version_4 = self.version >= Version::Four;
+        builder.page.needs_version_5 = self.version >= Version::Five;
         let mut cursors = session.cursors.clone();
         while !builder.is_full()
             && let Some(key) = session.take_stale()
@@ -291,7 +300,8 @@ impl Machine {
 
     fn copy_chunk(&self, session: &Session, key: u64, translation: &Translation, builder: &mut PageBuilder) {
         let copied_bytes = session.copied.get(&key).map(|(bytes, _)| *bytes);
-        let chunk = self.chunks.by_key.get(&key).and_then(|chunk| translate_chunk(chunk, translation));
+        let chunk = self.chunks.by_key.get(&key).map(|chunk| self.chunks.purges.visible(key, chunk));
+        let chunk = chunk.and_then(|chunk| translate_chunk(&chunk, translation));
         if chunk.is_none() && copied_bytes.is_none() {
             return;
         }
@@ -300,7 +310,7 @@ impl Machine {
             let start = copied_bytes.unwrap_or(0);
             new_bytes = chunk.bytes - start;
             if new_bytes > 0 {
-                builder.stored.push((CHUNK + key, start..chunk.bytes));
+                builder.stored.push((CHUNK + key, chunk.range_from(start)));
             }
             builder.bytes += new_bytes as usize + chunk.details().count() * DETAIL_BYTES;
         }

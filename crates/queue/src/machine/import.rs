@@ -27,13 +27,14 @@ fn superseded() -> Error {
 
 impl Machine {
     pub(super) fn propose_import(&self, import: Import) -> Handled {
-        let needs_version_4 = matches!(&import.step, ImportStep::Page(page) if page.needs_version_4);
-        let mut record = self.record("", Operation::Import(import.attempt, Box::new(import.step)));
-        if needs_version_4 {
-            // The source's version shows that every node can apply it, even if this node has not heard so yet.
-            record.version = record.version.max(Version::Four);
-        }
-        Handled::Propose(Record { payload: import.payload, ..record })
+        // The source's version shows that every node can apply it, even if this node has not heard so yet.
+        let needed = match &import.step {
+            ImportStep::Page(page) if page.needs_version_5 => Version::Five,
+            ImportStep::Page(page) if page.needs_version_4 => Version::Four,
+            _ => Version::One,
+        };
+        let record = self.record("", Operation::Import(import.attempt, Box::new(import.step)));
+        Handled::Propose(Record { version: record.version.max(needed), payload: import.payload, ..record })
     }
 
     pub(super) fn import(&mut self, attempt: Attempt, step: ImportStep, payload_bytes: u32) -> Result<Response, Error> {
@@ -140,7 +141,8 @@ impl Machine {
 
     fn import_chunk(&mut self, ChunkCopy { key, chunk: new, new_bytes }: ChunkCopy, from_end: u32) {
         if let Some(new) = &new {
-            let chunk = self.chunks.by_key.entry(key).or_insert_with(|| Chunk::new(new.queue));
+            self.chunks.by_key.entry(key).or_insert_with(|| Chunk::new(new.queue).into());
+            let chunk = self.chunks.get_mut(key);
             assert_eq!(chunk.bytes + u64::from(new_bytes), new.bytes, "pages are applied in order");
             if new_bytes > 0 {
                 self.effects.push(Effect::Append {
@@ -154,19 +156,24 @@ impl Machine {
             self.mark_chunk_changed(key);
         }
         let now = self.now;
-        let messages = self.chunks.by_key.get(&key).map_or(0, Chunk::len);
+        let messages = self.chunks.by_key.get(&key).map_or(0, |chunk| chunk.len());
         for index in 0..messages {
+            self.set_unique_key(key, index, new.as_ref().and_then(|new| new.unique_keys.get(&(index as u16)).copied()));
             let slot = new.as_ref().and_then(|new| new.slot(index));
             if slot == self.chunks.by_key[&key].slot(index) {
                 continue;
             }
             if let Some(old) = self.remove_message(key, index) {
+                self.void_lease(key + index as u64, &old);
                 let (queue, chunks) = self.volatile(old.queue);
                 queue.reindex_member(chunks, &old, 0, now);
             }
             if let Some(slot) = slot {
                 self.insert_message(key, index, slot);
             }
+        }
+        if new.is_some() {
+            self.chunks.get_mut(key).shrink(&mut self.interner);
         }
         self.collect_chunk(key);
     }

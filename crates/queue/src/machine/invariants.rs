@@ -17,7 +17,7 @@ impl Machine {
         for (key, chunk) in &self.chunks.by_key {
             require!(*key >= next_id, "chunk {key} overlaps the one before it");
             next_id = key + chunk.len() as u64;
-            count_messages(chunk, &mut counts);
+            count_messages(&self.chunks.purges.visible(*key, chunk), &mut counts);
         }
         require!(next_id <= self.meta.last_id + 1, "IDs below {next_id} are in use");
         require!(self.names.len() == self.queues.len(), "the names are {:?}", self.names);
@@ -41,12 +41,19 @@ struct Counts {
     bytes: u64,
     detailed: usize,
     dead: u64,
+    unique_keys: usize,
 }
 
 impl Counts {
     fn of(queue: &Queue) -> Self {
         let stored = &queue.stored;
-        Self { messages: stored.messages, bytes: stored.bytes, detailed: queue.detailed.len(), dead: queue.dead }
+        Self {
+            messages: stored.messages,
+            bytes: stored.bytes,
+            detailed: queue.detailed.len(),
+            dead: queue.dead,
+            unique_keys: queue.unique.len(),
+        }
     }
 
     fn add(&mut self, chunk: &Chunk, index: usize) {
@@ -61,6 +68,9 @@ fn count_messages(chunk: &Chunk, by_queue: &mut BTreeMap<u64, Counts>) {
     let plain = std::iter::successors(chunk.next_plain(0), |index| chunk.next_plain(index + 1));
     for index in plain.chain(chunk.delayed(0).map(|(index, _)| index)) {
         by_queue.entry(chunk.queue).or_default().add(chunk, index);
+    }
+    if !chunk.unique_keys.is_empty() {
+        by_queue.entry(chunk.queue).or_default().unique_keys += chunk.unique_keys.len();
     }
     for (index, detail) in chunk.details() {
         let counts = by_queue.entry(detail.queue).or_default();

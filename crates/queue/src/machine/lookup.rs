@@ -12,6 +12,8 @@ const SCAN_MAX: usize = 20_000;
 /// Pages of dedup keys in one response.
 const KEY_PAGES_MAX: usize = 16;
 
+const REJECTION_SHOWN_MS: u64 = 300_000;
+
 impl Machine {
     pub(super) fn describe(&self, number: u64) -> Description {
         let queue = &self.queues[&number];
@@ -39,9 +41,18 @@ impl Machine {
                 as u64,
             sources: stored.watermarks.len() as u64,
             overdue: self.overdue_messages(queue),
+            rejects_for_bytes: self.rejects_for_bytes(queue),
             created_at: stored.created,
             modified_at: stored.modified.max(stored.created),
         }
+    }
+
+    /// Whether the last send was rejected a moment ago, and would be again although it fits into the empty queue.
+    fn rejects_for_bytes(&self, queue: &Queue) -> bool {
+        let (Some((at, bytes)), Some(limit)) = (queue.rejected_send, queue.stored.settings.max_bytes) else {
+            return false;
+        };
+        self.now < at + REJECTION_SHOWN_MS && bytes <= limit && queue.stored.bytes + bytes > limit
     }
 
     pub(super) fn describe_all(&self) -> Vec<Description> {
@@ -52,7 +63,7 @@ impl Machine {
     /// When the oldest ready message, blocked or not, was first due.
     fn oldest_ready(&self, queue: &Queue) -> Option<u64> {
         let index = &queue.delivery;
-        let oldest = [index.ready_by_age.first(), index.blocked.first()].into_iter().flatten().map(|(_, id)| *id);
+        let oldest = [index.ready_by_age.first(), index.blocked.first()].into_iter().flatten().map(|[_, id]| id);
         let next = index.ready.oldest_retried_or_unblocked().chain(queue.next_plain(&self.chunks, index.cursor));
         oldest.chain(next).filter_map(|id| self.chunks.detail(id)).map(|detail| detail.since).min()
     }
@@ -61,7 +72,7 @@ impl Machine {
         let queue = &self.queues[&number];
         let (key, chunk, index) = self.chunks.find(id)?;
         let detail = chunk.expand(index, chunk.slot(index)?);
-        if detail.queue != number {
+        if detail.queue != number || self.chunks.purges.hide(number, key) {
             return None;
         }
         Some(Delivery {
@@ -90,10 +101,10 @@ impl Machine {
 
     /// The first message from an ID on that may be in this state.
     pub(super) fn next_candidate(&self, queue: &Queue, state: Option<State>, from: u64) -> Option<u64> {
-        let detailed = || queue.detailed.range(from..).next().copied();
+        let detailed = || queue.detailed.ids_from(from).next();
         let delayed = || queue.next_delayed(&self.chunks, from);
         match state {
-            Some(State::Dead) => queue.failed.range(from..).next().copied(),
+            Some(State::Dead) => queue.failed.ids_from(from).next(),
             Some(State::Leased) => queue.delivery.leases.range(from..).next().map(|(id, _)| *id),
             Some(State::Delayed) => [detailed(), delayed()].into_iter().flatten().min(),
             Some(State::Ready) | None => {

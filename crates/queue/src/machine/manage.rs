@@ -165,9 +165,13 @@ impl Machine {
         }
         settings.check()?;
         let now = self.meta.time;
-        let stored = &mut self.edit(number).stored;
-        stored.settings = settings;
-        stored.modified = now;
+        let queue = self.edit(number);
+        if settings.delivery.max_deliveries_per_second != queue.stored.settings.delivery.max_deliveries_per_second {
+            // A higher rate must not wait out the interval of a lower one.
+            queue.rate_limiter = Default::default();
+        }
+        queue.stored.settings = settings;
+        queue.stored.modified = now;
         Ok(self.description_response(number, false))
     }
 
@@ -200,37 +204,9 @@ impl Machine {
         self.purge(number, true);
         self.tokens.forget_queue(number);
         let Some(Queue { stored, retired, .. }) = self.queues.remove(&number) else { return };
-        self.changed.extend(retired.pages.into_keys().map(|object| (object, number)));
+        self.changed.extend(retired.pages.keys().map(|object| (*object, number)));
+        retired.discard(&mut self.garbage);
         self.names.remove(&stored.name);
         self.cancel_tasks_of(&stored.name);
-    }
-
-    /// Deletes every message, chunk by chunk, and returns their number.
-    fn purge(&mut self, number: u64, clear_dedup: bool) -> u64 {
-        let mut keys = self.queues[&number].chunk_keys(&self.chunks);
-        let queue = self.edit(number);
-        let mut old = std::mem::take(queue);
-        let purged = old.stored.messages;
-        keys.extend(old.stored.open);
-        queue.stored = Stored { messages: 0, bytes: 0, open: None, ..old.stored };
-        queue.retired = old.retired;
-        if !clear_dedup {
-            queue.keys = std::mem::take(&mut old.keys);
-        }
-        for object in old.keys.pages.into_keys() {
-            self.changed.insert(object, number);
-        }
-        for lease in old.delivery.leases.values() {
-            self.tokens.void(lease.delivery);
-        }
-        for key in keys {
-            self.edit_chunk(key).retain_queues(|queue| queue != number);
-            self.collect_chunk(key);
-        }
-        if clear_dedup && let Some(task) = self.queues[&number].stored.moving {
-            // A move cannot take back the keys that it has copied, so it starts again.
-            self.exports.remove(&task);
-        }
-        purged
     }
 }

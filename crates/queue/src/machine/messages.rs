@@ -1,9 +1,11 @@
 //! Changes the state of single messages, and keeps their queues' counts and indexes in step.
 
 use super::{CHUNK, Effect, Machine};
-use crate::chunk::{Detail, Failure, Slot};
+use crate::chunk::{Chunk, Slot};
+use crate::details::{Detail, Failure};
 use crate::error::Error;
 use crate::format::Version;
+use crate::message::Hash;
 
 impl Machine {
     /// The state of a message, if it is in this queue.
@@ -24,6 +26,7 @@ impl Machine {
         let chunk = self.edit_chunk(key);
         let range = chunk.range(index);
         let detail = chunk.expand(index, slot.clone());
+        self.sweep_before_entry(detail.queue, key);
         let queue = self.edit(detail.queue);
         queue.stored.messages += 1;
         queue.stored.bytes += range.end - range.start;
@@ -37,10 +40,10 @@ impl Machine {
             }
             Slot::Detailed(_) => {
                 queue.index_detail(id, &detail);
-                queue.reindex(id, &detail, now);
+                queue.index(id, &detail, now);
             }
         }
-        self.chunks.by_key.get_mut(&key).expect("edited above").set(index, slot);
+        self.chunks.get_mut(key).set(index, slot);
         // A redriven message can get in front of its group.
         let (queue, chunks) = self.volatile(detail.queue);
         queue.reindex_member(chunks, &detail, id + 1, now);
@@ -67,11 +70,10 @@ impl Machine {
             Slot::Delayed(due) => {
                 let timers = &mut queue.delivery.delayed_chunks;
                 if timers.is_waiting(key, due) {
-                    // A replica counts the delayed messages of its checkpoint only when it becomes the primary.
                     timers.waiting = timers.waiting.saturating_sub(1);
                 }
                 if !has_delayed {
-                    timers.set_timer(key, None);
+                    timers.next_due.set(key, None);
                     queue.delayed_chunks.remove(&key);
                 }
             }
@@ -80,13 +82,14 @@ impl Machine {
         Some(detail)
     }
 
-    /// Gives a message another state, or deletes it, and returns the old state. Its lease ends unless it stays
-    /// deliverable in the same queue.
+    /// Gives a message another state, or deletes it, and returns the old state. It loses its lease and its
+    /// unique key unless it stays deliverable in the same queue.
     pub(super) fn set_state(&mut self, id: u64, new: Option<Detail>) -> Option<Detail> {
         let (key, _, index) = self.chunks.find(id)?;
         let old = self.remove_message(key, index)?;
         if new.as_ref().is_none_or(|new| new.queue != old.queue || new.is_dead()) {
             self.void_lease(id, &old);
+            self.set_unique_key(key, index, None);
         }
         match new {
             Some(new) => self.insert_message(key, index, Slot::Detailed(new)),
@@ -134,13 +137,36 @@ impl Machine {
         dead
     }
 
+    pub(super) fn set_unique_key(&mut self, key: u64, index: usize, new: Option<Hash>) {
+        let id = key + index as u64;
+        let chunk = &self.chunks.by_key[&key];
+        let number = chunk.queue;
+        let old = chunk.unique_keys.get(&(index as u16)).copied();
+        if let Some(old) = old {
+            self.edit_chunk(key).unique_keys.remove(&(index as u16));
+            self.volatile(number).0.unique.remove(&old, id);
+        }
+        if let Some(new) = new {
+            self.edit_chunk(key).unique_keys.insert(index as u16, new);
+            self.volatile(number).0.unique.insert(&new, id);
+        }
+    }
+
+    /// Whether a chunk takes its queue's next message.
+    pub(super) fn is_open(&self, key: u64, chunk: &Chunk) -> bool {
+        self.queues.get(&chunk.queue).is_some_and(|queue| queue.stored.open == Some(key))
+    }
+
     /// Deletes a chunk that has no message left and takes no more.
     pub(super) fn collect_chunk(&mut self, key: u64) {
         let Some(chunk) = self.chunks.by_key.get(&key) else { return };
-        let is_open = self.queues.get(&chunk.queue).is_some_and(|queue| queue.stored.open == Some(key));
-        if chunk.has_messages() || is_open {
+        if self.is_open(key, chunk) {
             return;
         }
+        if chunk.has_messages() {
+            return self.schedule_compaction(key);
+        }
+        self.compaction_timers.set(key, None);
         self.chunks.by_key.remove(&key);
         self.mark_chunk_changed(key);
         self.effects.push(Effect::Remove(CHUNK + key));

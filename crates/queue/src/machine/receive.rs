@@ -1,11 +1,11 @@
 //! Handles receives: picks the next deliverable messages and leases them, which hides them from other receivers for a
 //! time. Only the primary has leases; nothing here is logged.
 
-use super::Machine;
 use super::tokens::{DeliveryId, EarlierReceive};
+use super::{Machine, STEP_MAX};
 use crate::api::{Delivery, Receive};
-use crate::chunk::Detail;
 use crate::delivery::{Hold, Lease};
+use crate::details::Detail;
 use crate::error::Error;
 use crate::limits::{LEASES_MAX, RESPONSE_BYTES};
 
@@ -41,7 +41,7 @@ impl Machine {
             return Ok(repeated);
         }
         let queue = &self.queues[&number];
-        if queue.stored.paused {
+        if queue.stored.paused || queue.delivery.has_stale_leases {
             return Ok(Vec::new());
         }
         if queue.delivery.leased >= LEASES_MAX {
@@ -52,7 +52,7 @@ impl Machine {
         let mut delivered = Vec::new();
         let mut response_bytes = 0;
         let mut next_in_group = None;
-        while deliveries.len() < receive.max && response_bytes < RESPONSE_BYTES {
+        while deliveries.len() < receive.max && response_bytes < RESPONSE_BYTES && self.limits_allow_delivery(number) {
             let Some((id, detail)) = next_in_group.take().or_else(|| self.take_next(number, &receive.groups)) else {
                 break;
             };
@@ -73,6 +73,13 @@ impl Machine {
             );
         }
         Ok(deliveries)
+    }
+
+    fn limits_allow_delivery(&mut self, number: u64) -> bool {
+        let monotonic = self.monotonic;
+        let queue = self.volatile(number).0;
+        queue.is_throttled = monotonic < queue.rate_allows_from();
+        !queue.is_throttled && !queue.is_saturated()
     }
 
     /// The response to an earlier receive with the same ID, as far as its leases still run.
@@ -104,10 +111,10 @@ impl Machine {
     fn take_next(&mut self, number: u64, groups: &[String]) -> Option<(u64, Detail)> {
         let now = self.now;
         let (queue, chunks) = self.volatile(number);
-        loop {
+        // What this passes over is about to expire, which wakes the receivers again.
+        for _ in 0..STEP_MAX {
             let plain = queue.next_plain(chunks, queue.delivery.cursor);
-            let ready = &mut queue.delivery.ready;
-            let id = if groups.is_empty() { ready.choose(plain)? } else { ready.choose_in(groups)? };
+            let id = queue.choose(plain, groups)?;
             let detail = chunks.detail(id).expect("an indexed message exists");
             if Some(id) == plain {
                 queue.delivery.cursor = id + 1;
@@ -120,6 +127,7 @@ impl Machine {
                 return Some((id, detail));
             }
         }
+        None
     }
 
     /// The next message of an ordered group, if only the earlier messages of that group keep it from being delivered.
@@ -127,14 +135,18 @@ impl Machine {
         let queue = &self.queues[&detail.queue];
         let next = queue.members(queue.ordered_group(detail)?, id + 1).next()?;
         let detail = self.chunks.detail(next)?;
-        let is_due = queue.delivery.blocked.contains(&(detail.since, next));
-        (is_due && detail.ttl_end().is_none_or(|end| self.now < end)).then_some((next, detail))
+        let is_free = queue.delivery.blocked.contains([detail.since, next]) && !queue.is_group_saturated(&detail);
+        (is_free && detail.ttl_end().is_none_or(|end| self.now < end)).then_some((next, detail))
     }
 
     fn lease(&mut self, id: u64, detail: &Detail, end: u64, strict: bool) -> DeliveryId {
         let delivery = self.tokens.next_delivery();
         let now = self.now;
+        let monotonic = self.monotonic;
         let queue = self.volatile(detail.queue).0;
+        if let Some(rate) = queue.stored.settings.delivery.max_deliveries_per_second {
+            queue.rate_limiter.count_delivery(rate, monotonic);
+        }
         let previous = queue.delivery.leases.get(&id).unwrap_or(&Lease::NONE);
         let attempts = previous.attempts.max(detail.attempts) + 1;
         let lease = Lease {
@@ -146,7 +158,7 @@ impl Machine {
             strict,
         };
         queue.delivery.remove(id, detail);
-        let old = queue.set_lease(id, detail, Some(lease));
+        let old = queue.delivery.set_lease(id, detail, Some(lease));
         if let Some(old) = old {
             self.tokens.void(old.delivery);
         }
@@ -165,7 +177,7 @@ impl Machine {
     pub(super) fn void_lease(&mut self, id: u64, detail: &Detail) {
         let queue = self.volatile(detail.queue).0;
         queue.delivery.unlogged_attempts.remove(&id);
-        if let Some(old) = queue.set_lease(id, detail, None) {
+        if let Some(old) = queue.delivery.set_lease(id, detail, None) {
             self.tokens.void(old.delivery);
         }
     }
@@ -177,7 +189,7 @@ impl Machine {
         let now = self.now;
         let (queue, chunks) = self.volatile(number);
         let old = queue.delivery.leases.get(&id).copied().unwrap_or(Lease::NONE);
-        queue.set_lease(id, &detail, Some(change(old)));
+        queue.delivery.set_lease(id, &detail, Some(change(old)));
         queue.reindex(id, &detail, now);
         queue.reindex_member(chunks, &detail, 0, now);
     }

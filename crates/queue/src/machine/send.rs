@@ -1,12 +1,13 @@
 //! Applies sends: checks the queue's limits, drops duplicates, and appends the messages to chunks.
 //!
-//! A duplicate is detected by its dedup key, or by its source's *watermark*: the highest sequence that the queue has
-//! stored from that source (a database's outbox).
+//! A duplicate is detected by its dedup key, by the unique key of a pending message, or by its source's *watermark*:
+//! the highest sequence that the queue has stored from that source (a database's outbox).
 
 use super::{CHUNK, Effect, KEY_PAGE, Machine};
 use crate::api::Response;
-use crate::chunk::{Chunk, Detail, MESSAGES_MAX, Slot};
+use crate::chunk::{Chunk, MESSAGES_MAX, Slot};
 use crate::dedup::DedupKey;
+use crate::details::Detail;
 use crate::error::{Error, ItemError};
 use crate::format::Version;
 use crate::limits::{DEDUP_KEYS_MAX, SOURCES_MAX};
@@ -15,7 +16,7 @@ use crate::queue::Queue;
 use crate::settings::Settings;
 use crate::task::TaskKind;
 use highwater_base::planted::{self, Bug};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The hashes of a message's dedup key and body. A queue may keep the keys of each group apart.
 fn dedup_hashes(settings: &Settings, item: &Item) -> Option<(Hash, Hash)> {
@@ -43,6 +44,7 @@ struct Additions<'a> {
     messages: u64,
     bytes: u64,
     keys: BTreeMap<Hash, Hash>,
+    unique_keys: BTreeSet<Hash>,
     watermarks: BTreeMap<&'a str, Sequence>,
 }
 
@@ -58,6 +60,12 @@ impl<'a> Additions<'a> {
         }
         self.watermarks.insert(&origin.source, origin.sequence);
         Ok(true)
+    }
+
+    /// Whether no pending message has the message's unique key.
+    fn is_unique(&mut self, queue: &Queue, item: &Item) -> bool {
+        let Some(key) = item.unique_key else { return true };
+        queue.unique.ids_from(&key, 0).next().is_none() && self.unique_keys.insert(key)
     }
 
     /// Whether the message's dedup key is new, or it has none.
@@ -92,7 +100,10 @@ impl<'a> Additions<'a> {
 impl Machine {
     /// Stores all of a batch or none of it. Its contents are the last `payload_bytes` of the record.
     pub(super) fn send(&mut self, number: u64, items: Vec<Item>, payload_bytes: u32) -> Result<Response, Error> {
-        self.check_send(number, &items)?;
+        let checked = self.check_send(number, &items);
+        let is_full = matches!(checked, Err(Error::QueueFull(_)));
+        self.volatile(number).0.rejected_send = is_full.then_some((self.meta.time, payload_bytes.into()));
+        checked?;
         let mut sent = Vec::with_capacity(items.len());
         let mut from_end = payload_bytes;
         for item in items {
@@ -112,6 +123,7 @@ impl Machine {
             check_sqs_settings(&stored.settings, item).map_err(|error| Error::Item(index, error))?;
             if !added.advances_watermark(queue, item, self.version)?
                 || !added.has_new_key(queue, index, item, self.meta.time)?
+                || !added.is_unique(queue, item)
             {
                 continue;
             }
@@ -167,11 +179,15 @@ impl Machine {
             // The key stays with the earlier body.
             dedup = None;
         }
-        let id = self.store(number, item, from_end);
+        let pending = item.unique_key.and_then(|key| queue.unique.ids_from(&key, 0).next());
+        let id = match pending {
+            Some(id) => queue.public_id(id),
+            None => self.store(number, item, from_end),
+        };
         if let Some((key, body)) = dedup {
             self.add_key(number, DedupKey { key, body, id, at: now });
         }
-        (id, false)
+        (id, pending.is_some())
     }
 
     fn store(&mut self, number: u64, item: Item, from_end: u32) -> u64 {
@@ -180,7 +196,7 @@ impl Machine {
             Some(key) => key,
             None => self.create_chunk(number),
         };
-        let chunk = self.chunks.by_key.get_mut(&key).expect("an open chunk is not collected");
+        let chunk = self.chunks.get_mut(key);
         let start = chunk.bytes;
         let index = chunk.push(item.length, now);
         let id = key + index as u64;
@@ -211,14 +227,22 @@ impl Machine {
                 ..Detail::default()
             })
         };
+        let is_full = chunk.is_full();
         self.insert_message(key, index, slot);
+        if item.unique_key.is_some() {
+            self.set_unique_key(key, index, item.unique_key);
+        }
+        if is_full {
+            self.chunks.get_mut(key).shrink(&mut self.interner);
+            self.schedule_compaction(key);
+        }
         id
     }
 
     fn create_chunk(&mut self, number: u64) -> u64 {
         let key = self.meta.last_id + 1;
         self.meta.last_id += MESSAGES_MAX as u64;
-        self.chunks.by_key.insert(key, Chunk::new(number));
+        self.chunks.by_key.insert(key, Chunk::new(number).into());
         key
     }
 

@@ -1,10 +1,10 @@
-//! Settles leases: acks, nacks, dead-letters, releases or extends received messages. The primary checks the lease
-//! tokens, and every replica applies the logged outcomes.
+//! Settles leases: acks, nacks, snoozes, dead-letters, releases or extends received messages. The primary checks the
+//! lease tokens, and every replica applies the logged outcomes.
 
 use super::{Handled, Machine};
 use crate::api::{Response, Settle};
-use crate::chunk::Detail;
 use crate::delivery::{Hold, Lease};
+use crate::details::Detail;
 use crate::error::Error;
 use crate::record::{Operation, Settlement};
 
@@ -54,7 +54,12 @@ impl Machine {
         let is_current = match hold {
             Hold::Until(end) => !must_run || self.monotonic < end,
             Hold::Lapsed if must_run => false,
-            Hold::Lapsed => self.chunks.detail(id).is_some_and(|detail| !queue.is_blocked(id, &detail)),
+            Hold::Lapsed => self.chunks.detail(id).is_some_and(|detail| {
+                // Another message may have taken its place in flight.
+                let restarts = matches!(how, Settle::Extend(_) | Settle::SetVisibility(1..));
+                let is_over_limit = restarts && (queue.is_saturated() || queue.is_group_saturated(&detail));
+                !is_over_limit && !queue.is_blocked(id, &detail)
+            }),
             // A repeated ack is logged again, so that its response waits for the same confirmation.
             Hold::Acking => how == Settle::Ack,
             Hold::Failing | Hold::Exhausted | Hold::Expiring => false,
@@ -62,11 +67,12 @@ impl Machine {
         if !is_current {
             return STALE;
         }
+        // The count without this delivery. A lease that ran out has already counted its attempt.
+        let attempts = if hold == Hold::Lapsed { lease.attempts } else { lease.attempts.saturating_sub(1) };
         match how {
+            Settle::Snooze(_) => return Settlement::Logged { id, attempts, how },
             Settle::Release => {
                 self.tokens.void(delivery);
-                // A lease that ran out has already counted its attempt.
-                let attempts = if hold == Hold::Lapsed { lease.attempts } else { lease.attempts - 1 };
                 self.change_lease(number, id, |lease| Lease { delivery: 0, attempts, hold: Hold::Lapsed, ..lease });
             }
             Settle::Lapse | Settle::SetVisibility(0) => self.lapse(number, id),
@@ -126,7 +132,7 @@ impl Machine {
         match self.queues[&number].delivery.hold(id) {
             Hold::Acking if how == Settle::Ack => {
                 // The token is not voided, so the ack can be repeated.
-                self.volatile(number).0.set_lease(id, &detail, None);
+                self.volatile(number).0.delivery.set_lease(id, &detail, None);
             }
             Hold::Failing => self.void_lease(id, &detail),
             _ => {}
@@ -142,6 +148,9 @@ impl Machine {
                     delay_seconds.unwrap_or(self.queues[&number].stored.settings.retry_seconds(attempts));
                 let not_before = self.meta.time + delay_seconds * 1_000;
                 self.fail(id, Detail { attempts, not_before, reason: reason.map(Box::from), ..detail });
+            }
+            Settle::Snooze(seconds) => {
+                self.replace(id, Some(Detail { attempts, not_before: self.meta.time + seconds * 1_000, ..detail }));
             }
             Settle::DeadLetter(reason) => {
                 let dead = self.dead_letter(Detail { attempts, reason: reason.map(Box::from), ..detail });

@@ -3,7 +3,7 @@
 
 use super::{Machine, STEP_MAX};
 use crate::api::Response;
-use crate::chunk::Detail;
+use crate::details::Detail;
 use crate::error::{Error, conflict, invalid};
 use crate::format::Version;
 use crate::limits::prefixes_cover;
@@ -135,7 +135,7 @@ impl Machine {
 
     fn find_dead_letter(&self, number: u64, public_id: u64) -> Result<u64, Error> {
         let id = self.find_message(number, public_id)?;
-        if !self.queues[&number].failed.contains(&id) {
+        if !self.queues[&number].failed.contains([id]) {
             return Err(conflict(format!("message {public_id} is not a dead letter")));
         }
         Ok(id)
@@ -257,9 +257,9 @@ impl Machine {
             let all = std::iter::successors(first, |id| self.next_candidate(queue, None, id + 1));
             all.filter(is_covered).take(limit).collect()
         } else if ids.is_empty() {
-            queue.failed.range(task.cursor..).copied().filter(is_covered).take(limit).collect()
+            queue.failed.ids_from(task.cursor).filter(is_covered).take(limit).collect()
         } else {
-            ids.iter().filter(|id| **id >= task.cursor && queue.failed.contains(id)).take(limit).copied().collect()
+            ids.iter().filter(|id| **id >= task.cursor && queue.failed.contains([**id])).take(limit).copied().collect()
         }
     }
 

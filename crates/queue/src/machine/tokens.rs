@@ -37,8 +37,14 @@ pub(super) struct Tokens {
 }
 
 impl Tokens {
-    pub fn new(key: [u8; 32]) -> Self {
-        Self { key, ..Self::default() }
+    /// Invalidates every token. Delivery numbers go on, since leases of the last epoch may not be dropped yet.
+    pub fn reset(&mut self, key: [u8; 32]) {
+        *self = Self { key, last_delivery: self.last_delivery, ..Self::default() };
+    }
+
+    /// Treats every delivery so far as void once it is no longer current.
+    pub fn forget_acks(&mut self) {
+        self.forgotten = self.last_delivery;
     }
 
     pub fn next_delivery(&mut self) -> u64 {

@@ -1,50 +1,155 @@
-//! The primary's background work: it runs the lease and delay timers, and builds the log records that no client
-//! requests (expiry, attempt counts, scheduled messages and task steps).
+//! Background work, in steps of limited size. Every replica runs the timers. The primary also builds the log records
+//! that no client requests (expiry, attempt counts, scheduled messages, sweeps and task steps).
 
 use super::settle::hold_while_logged;
 use super::{Machine, STEP_MAX};
 use crate::chunk::Slot;
+use crate::cost;
 use crate::delivery::Hold;
 use crate::format::Version;
 use crate::queue::Queue;
 use crate::record::{Operation, Record, Settlement};
+use crate::timers::Timers;
+use std::collections::BTreeSet;
+
+/// Idle queues are visited in rotation, for retention and heartbeats: at least this many in a tick, and each within
+/// this many ticks. Five seconds more must not turn the shortest heartbeat interval into an outage.
+const ROTATED_MIN: usize = 32;
+const ROTATION_TICKS: usize = 50;
+
+/// A set of queues that is emptied round-robin, so that one which keeps coming back does not starve the rest.
+#[derive(Debug, Default)]
+struct WorkList {
+    numbers: BTreeSet<u64>,
+    next: u64,
+}
+
+impl WorkList {
+    fn pop(&mut self) -> Option<u64> {
+        let number = *self.numbers.range(self.next..).next().or(self.numbers.first())?;
+        self.numbers.remove(&number);
+        self.next = number + 1;
+        Some(number)
+    }
+}
+
+/// Decides which queues a tick looks at, so that idle ones cost next to nothing.
+#[derive(Debug, Default)]
+pub(super) struct Visits {
+    /// Queues whose timers are to be run, and queues that may then need a record.
+    for_timers: WorkList,
+    for_records: WorkList,
+    /// The log time of each queue's next timer.
+    wake_ups: Timers,
+    next_rotated: u64,
+}
+
+impl Visits {
+    pub fn touch(&mut self, queue: u64) {
+        self.for_timers.numbers.insert(queue);
+    }
+}
 
 impl Machine {
-    /// Runs the timers of all queues. Returns whether one may have something new to deliver.
+    /// Runs the timers that are due, on every replica. Returns whether a queue may have something new to deliver.
     pub fn tick(&mut self) -> bool {
         self.end_idle_exports();
-        let has_timers = |queue: &Queue| {
-            let index = &queue.delivery;
-            !index.deadlines.is_empty() || !index.delayed.is_empty() || index.delayed_chunks.first().is_some()
-        };
-        let timed = self.queues.iter().filter(|(_, queue)| has_timers(queue) && !self.is_frozen(queue));
-        for number in Vec::from_iter(timed.map(|(number, _)| *number)) {
-            self.run_timers(number);
+        self.garbage.free_some();
+        while let Some(number) = self.visits.wake_ups.pop_due(self.now) {
+            self.visits.touch(number);
+        }
+        let start = self.visits.next_rotated;
+        let rotation = self.queues.range(start..).chain(self.queues.range(..start));
+        for (number, _) in rotation.take(self.queues.len().div_ceil(ROTATION_TICKS).max(ROTATED_MIN)) {
+            self.visits.touch(*number);
+            self.visits.next_rotated = number + 1;
+        }
+        let mut steps = 0;
+        while steps < STEP_MAX
+            && let Some(number) = self.visits.for_timers.pop()
+        {
+            steps += 1 + self.visit(number);
         }
         !self.woken.is_empty()
     }
 
-    /// Ends the leases and delays whose time has come.
-    pub(super) fn run_timers(&mut self, number: u64) {
+    fn visit(&mut self, number: u64) -> usize {
+        cost::count_unit();
+        let Some(queue) = self.queues.get(&number) else {
+            self.visits.for_records.numbers.remove(&number);
+            return 0;
+        };
+        let mut steps = 0;
+        let mut next = self.next_timer(queue);
+        if next.is_some_and(|due| due <= self.now) && !self.is_frozen(queue) {
+            steps = self.run_timers(number);
+            self.visits.for_timers.numbers.remove(&number);
+            next = self.next_timer(&self.queues[&number]);
+        }
+        self.visits.wake_ups.set(number, next);
+        self.visits.for_records.numbers.insert(number);
+        steps
+    }
+
+    /// The log time at which a queue next needs attention, apart from what the rotation finds.
+    fn next_timer(&self, queue: &Queue) -> Option<u64> {
+        let index = &queue.delivery;
+        let from_monotonic = |time: u64| self.now + time.saturating_sub(self.monotonic);
+        let next_tick = queue.stored.schedules.values().filter_map(|schedule| schedule.next).min();
+        let timers = [
+            (index.has_stale_leases || !index.unlogged_attempts.is_empty()).then_some(0),
+            index.deadlines.first().map(|(end, _)| from_monotonic(*end)),
+            queue.is_throttled.then(|| from_monotonic(queue.rate_allows_from())),
+            index.delayed.first().map(|[due, _]| due),
+            index.delayed_chunks.next_due.first().map(|(due, _)| due),
+            index.by_ttl.first().map(|[end, _]| end),
+            next_tick.map(|tick| self.now + tick.0.saturating_sub(self.wall.0)),
+        ];
+        timers.into_iter().flatten().min()
+    }
+
+    /// Ends the leases and delays whose time has come. Returns their number.
+    pub(super) fn run_timers(&mut self, number: u64) -> usize {
         let now = self.now;
-        let leases_end_by = (!self.leases_held).then_some(self.monotonic);
+        let monotonic = self.monotonic;
+        let leases_end_by = (!self.leases_held).then_some(monotonic);
         let mut steps = 0;
         while steps < STEP_MAX {
             let (queue, chunks) = self.volatile(number);
             let index = &queue.delivery;
-            if let Some(&(_, id)) = index.deadlines.first().filter(|(end, _)| Some(*end) <= leases_end_by) {
+            if index.has_stale_leases {
+                self.drop_stale_lease(number);
+            } else if let Some(&(_, id)) = index.deadlines.first().filter(|(end, _)| Some(*end) <= leases_end_by) {
                 self.lapse(number, id);
-            } else if let Some(&(_, id)) = index.delayed.first().filter(|(due, _)| *due <= now) {
+            } else if let Some([_, id]) = index.delayed.first().filter(|[due, _]| *due <= now) {
                 let detail = chunks.detail(id).expect("an indexed message exists");
                 queue.reindex(id, &detail, now);
-            } else if let Some((due, key)) = index.delayed_chunks.first().filter(|(due, _)| *due <= now) {
+            } else if let Some((due, key)) = index.delayed_chunks.next_due.first().filter(|(due, _)| *due <= now) {
                 steps += self.end_delays(number, key, due);
+            } else if queue.is_throttled && queue.rate_allows_from() <= monotonic {
+                queue.is_throttled = false;
             } else {
                 break;
             }
             self.woken.insert(number);
             steps += 1;
         }
+        steps
+    }
+
+    /// Drops one lease of an earlier epoch, without counting its attempt.
+    fn drop_stale_lease(&mut self, number: u64) {
+        let now = self.now;
+        let (queue, chunks) = self.volatile(number);
+        let Some(&id) = queue.delivery.leases.keys().next() else {
+            queue.delivery.has_stale_leases = false;
+            queue.delivery.unlogged_attempts.clear();
+            return;
+        };
+        let detail = chunks.detail(id).expect("a lease ends with its message");
+        queue.delivery.set_lease(id, &detail, None);
+        queue.reindex(id, &detail, now);
+        queue.reindex_member(chunks, &detail, 0, now);
     }
 
     /// Makes ready the messages of a chunk that became due from `earliest` until now. Returns their number.
@@ -64,42 +169,54 @@ impl Machine {
         }
         let timers = &mut queue.delivery.delayed_chunks;
         timers.waiting = timers.waiting.saturating_sub(ended as u64);
-        timers.set_timer(key, next_due);
+        timers.next_due.set(key, next_due);
         ended
     }
 
     /// The records that the primary should propose by itself. Call it again once they are applied.
     #[must_use]
-    pub fn upkeep(&self) -> Vec<Record> {
+    pub fn upkeep(&mut self) -> Vec<Record> {
         let mut records = Vec::new();
-        let mut any_frozen = false;
-        for (number, queue) in &self.queues {
-            if self.is_frozen(queue) {
-                any_frozen = true;
-            } else if !queue.is_staged() {
-                self.queue_upkeep(queue, &mut records);
-                if !self.schedules_held {
-                    records.extend(self.due_ticks(*number));
-                }
+        let mut steps = 0;
+        while steps < STEP_MAX
+            && let Some(number) = self.visits.for_records.pop()
+        {
+            let Some(queue) = self.queues.get(&number) else { continue };
+            if self.is_frozen(queue) || queue.is_staged() || queue.delivery.has_stale_leases {
+                continue;
+            }
+            steps += 1 + self.queue_upkeep(queue, &mut records);
+            // Its expiry waits for the heartbeat, but not for another rotation.
+            if self.is_heartbeat_due(queue) {
+                self.visits.touch(number);
+            }
+            if !self.schedules_held && !queue.stored.schedules.is_empty() {
+                records.extend(self.due_ticks(number));
             }
         }
+        if !self.chunks.purges.0.is_empty() {
+            records.push(self.record("", Operation::Sweep));
+        }
         // A redrive could change a queue that is being switched.
-        if !any_frozen {
+        if !self.is_any_frozen() {
             records.extend(self.due_steps());
         }
         records
     }
 
-    fn queue_upkeep(&self, queue: &Queue, records: &mut Vec<Record>) {
+    /// Returns the number of messages that the new records cover.
+    fn queue_upkeep(&self, queue: &Queue, records: &mut Vec<Record>) -> usize {
         let name = &queue.stored.name;
         let unlogged = queue.delivery.unlogged_attempts.iter().map(|(id, attempts)| (*id, *attempts));
         let attempts = Vec::from_iter(unlogged.take(STEP_MAX));
+        let attempted = attempts.len();
         if !attempts.is_empty() {
             records.push(self.record(name, Operation::Attempts(attempts)));
         }
         // The heartbeat may reveal an outage, so expiry waits for it. Any record serves as one.
         let is_heartbeat_due = self.is_heartbeat_due(queue);
         let expired = if is_heartbeat_due { Vec::new() } else { self.expired_messages(queue) };
+        let messages = attempted + expired.len();
         let mut needs_expire = queue.expired_key_page(self.now).is_some()
             || self.is_retirement_due(queue)
             || (is_heartbeat_due && records.is_empty());
@@ -111,6 +228,7 @@ impl Machine {
         if needs_expire {
             records.push(self.record(name, Operation::Expire));
         }
+        messages
     }
 
     /// Notes that a record is in the log: the messages that it settles or expires stay hidden until it is applied.

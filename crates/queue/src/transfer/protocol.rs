@@ -5,7 +5,7 @@
 
 use crate::chunk::Chunk;
 use crate::dedup::{DedupKey, RetiredSource};
-use crate::format::since_4;
+use crate::format::{since_4, since_5};
 use crate::queue::Stored;
 use crate::task::Attempt;
 use bytes::Bytes;
@@ -129,6 +129,8 @@ pub(crate) struct Page {
     /// Each with its queue.
     #[serde(with = "since_4")]
     pub retired: Vec<(u64, RetiredSource)>,
+    #[serde(with = "since_5")]
+    pub needs_version_5: bool,
 }
 
 /// The current state of a chunk. It replaces any earlier copy.
@@ -157,7 +159,9 @@ impl Page {
     /// Every queue that it changes, with repeats.
     pub fn queue_numbers(&self) -> impl Iterator<Item = u64> {
         let chunks = || self.chunks.iter().filter_map(|copy| copy.chunk.as_ref());
-        let owners = chunks().filter(|chunk| chunk.has_plain() || chunk.has_delayed()).map(|chunk| chunk.queue);
+        let owners = chunks()
+            .filter(|chunk| chunk.has_plain() || chunk.has_delayed() || !chunk.unique_keys.is_empty())
+            .map(|chunk| chunk.queue);
         let details = chunks().flat_map(Chunk::details).map(|(_, detail)| detail.queue);
         let keys = self.keys.iter().map(|(queue, _)| *queue).chain(self.retired.iter().map(|(queue, _)| *queue));
         let leases = self.leases.iter().map(|lease| lease.queue);

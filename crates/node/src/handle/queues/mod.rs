@@ -5,6 +5,8 @@
 
 mod diverged;
 mod environment;
+mod forward;
+mod health;
 mod moves;
 mod outcome;
 mod request;

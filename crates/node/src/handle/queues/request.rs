@@ -1,21 +1,19 @@
 //! Sends a queue request to the primary of its spool (the replicated log that stores the queue). The primary reads the
 //! response's message bodies from disk.
 
+use super::forward::releases;
 use crate::api::StorageFault;
 use crate::api::Unavailable;
 use crate::api::queue::{QueueAnswer, QueueLocated};
 use crate::handle::Handle;
-use crate::handle::forward::{self, Retry};
+use crate::handle::forward::Retry;
 use crate::handle::read::{FETCH_INLINE_BYTES_MAX, RELOCATIONS_MAX};
-use crate::network::CallError;
 use crate::read_budget::ClientId;
 use crate::shard::Answer;
 use crate::shard::request::{Call as _, Queue};
 use highwater_cluster::PartitionId;
-use highwater_cluster::version::{V4, V7};
 use highwater_queue::api::{Receive, Settle};
-use highwater_queue::format::{Version1, Version4};
-use highwater_queue::{Error, Request, Response};
+use highwater_queue::{Request, Response};
 use highwater_store::{ReadError, ReadPlan};
 use std::borrow::Cow;
 use std::time::Duration;
@@ -47,11 +45,6 @@ struct Undelivered<'a> {
     queue: &'a str,
     response: oneshot::Receiver<Answer>,
     leases: Vec<(String, Settle)>,
-}
-
-fn releases(answer: &QueueAnswer) -> Vec<(String, Settle)> {
-    let Ok(Response::Messages(messages, _)) = &answer.result else { return Vec::new() };
-    messages.iter().filter_map(|message| Some((message.lease.clone()?.0, Settle::Release))).collect()
 }
 
 fn message_ids(answer: &QueueAnswer) -> Vec<u64> {
@@ -128,31 +121,6 @@ impl Handle {
         let Request::Receive(receive) = request else { return attempts.await };
         let limit = (Duration::from_secs(receive.wait_seconds) + RECEIVE_SLACK).max(RECEIVE_TIMEOUT_MIN);
         timeout_at(began + limit, attempts).await.unwrap_or(Err(Unavailable::NoLeader { group: partition }))
-    }
-
-    /// Sends a request to another node, in the newest format that the node knows.
-    async fn forward_to(
-        &self,
-        node: u64,
-        spool: u32,
-        queue: &str,
-        request: Request,
-    ) -> Result<Result<QueueAnswer, Unavailable>, CallError> {
-        let network = self.forwarding().ok_or(CallError::NotSent)?;
-        let version = network.transport.version(node).ok_or(CallError::NotSent)?;
-        if version >= V7 {
-            let call = forward::Request::QueueVersion4(spool, queue.to_owned(), Version4(request));
-            return Ok(network.call(node, &call).await?.map(|Version4(answer)| answer));
-        }
-        if version >= V4 {
-            return network.call(node, &forward::Request::Queue(spool, queue.to_owned(), request)).await;
-        }
-        if !request.is_in_version_1() {
-            return Ok(Ok(QueueAnswer { result: Err(Error::UpgradeNeeded), durability: None, epoch: 0 }));
-        }
-        let answer =
-            network.call(node, &forward::Request::QueueVersion1(spool, queue.to_owned(), Version1(request))).await?;
-        Ok(answer.map(|Version1(answer)| answer))
     }
 
     pub(crate) async fn queue_here(

@@ -1,8 +1,8 @@
 //! Collects queue statistics from many spools at once, for status reports and account limits.
 
 use super::SpoolStatus;
-use crate::api::Unavailable;
 use crate::api::usage::Count;
+use crate::api::{GroupStatus, Unavailable};
 use crate::handle::Handle;
 use highwater_cluster::PartitionId;
 use highwater_control::{PerResource, Resource};
@@ -27,6 +27,13 @@ impl Handle {
             active.map(|(number, spool)| (number, core.spool_status(partition(number), spool.clone()))).collect()
         })
         .await
+    }
+
+    /// The spool copies on this node, with their use of its disk.
+    /// # Errors
+    /// After a shutdown.
+    pub async fn spool_copies(&self) -> Result<Vec<GroupStatus>, Unavailable> {
+        self.query_core(|core| core.spool_copy_statuses()).await
     }
 
     /// The bytes in an account's queues a moment ago; 0 unless its plan limits storage.

@@ -1,5 +1,5 @@
-//! Background work for the spools whose primary is this node: runs queue moves, cancels the tasks of revoked keys, and
-//! pauses (*holds*) the schedules of accounts that may not send.
+//! Background work for the spools whose primary is this node: runs queue moves and compactions, cancels the tasks of
+//! revoked keys, and pauses (*holds*) the schedules of accounts that may not send.
 //!
 //! It runs outside the queue service because it needs other spools or the control group.
 
@@ -9,10 +9,10 @@ use super::moves::STEP_WAIT;
 use super::routing;
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
-use highwater_cluster::version::V7;
+use highwater_cluster::version::{V7, V8};
 use highwater_control::{KeyId, Resource};
-use highwater_queue::Request;
 use highwater_queue::api::{Manage, Task, TaskKind, TaskState};
+use highwater_queue::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -25,12 +25,24 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The pause between two searches for queues that the cluster does not list.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The pause between two steps of a compaction, which limits it to about 10 MB a second.
+const COMPACTION_PAUSE: Duration = Duration::from_millis(50);
+
 /// A spool whose primary this node is.
 struct LedSpool {
     number: u32,
     tasks: Vec<Task>,
     has_schedules: bool,
     schedules_held: bool,
+    is_compaction_due: bool,
+}
+
+/// What runs in the background for a spool.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Schedules,
+    Compaction,
+    Move(u64),
 }
 
 impl Handle {
@@ -40,25 +52,34 @@ impl Handle {
         self.routes().topology.supports(V7)
     }
 
+    /// The same for version 5.
+    #[must_use]
+    pub fn supports_queue_format_5(&self) -> bool {
+        self.routes().topology.supports(V8)
+    }
+
     /// Runs the moves out of the spools whose primary this node is, cancels the tasks of revoked keys, and holds the
     /// schedules of accounts that are revoked or at a limit, until the node stops. A server spawns it once.
     pub async fn run_moves(self) {
         tokio::spawn(self.clone().recover_unlisted_queues());
-        // Keyed by spool and task. `None` as the task means the spool's schedules.
-        let mut running: BTreeMap<(u32, Option<u64>), JoinHandle<()>> = BTreeMap::new();
+        let mut running: BTreeMap<(u32, Job), JoinHandle<()>> = BTreeMap::new();
         while let Some(spools) = self.led_spools().await {
             running.retain(|_, worker| !worker.is_finished());
             for spool in spools {
                 if spool.has_schedules {
                     let update = self.clone().update_schedule_hold(spool.number, spool.schedules_held);
-                    running.entry((spool.number, None)).or_insert_with(|| tokio::spawn(update));
+                    running.entry((spool.number, Job::Schedules)).or_insert_with(|| tokio::spawn(update));
+                }
+                if spool.is_compaction_due {
+                    let compact = self.clone().compact_spool(spool.number);
+                    running.entry((spool.number, Job::Compaction)).or_insert_with(|| tokio::spawn(compact));
                 }
                 for task in spool.tasks {
                     if task.state == TaskState::Running && self.is_key_inactive(&task) {
                         let reason = "the key that started it was revoked or has expired".to_owned();
                         self.request_in_background(spool.number, Request::Manage(Manage::Fail(task.id, reason)));
                     } else if task.target_spool().is_some() {
-                        let id = (spool.number, Some(task.id));
+                        let id = (spool.number, Job::Move(task.id));
                         running.entry(id).or_insert_with(|| tokio::spawn(self.clone().run_move(spool.number, task)));
                     }
                 }
@@ -97,6 +118,7 @@ impl Handle {
                 tasks: machine.tasks().filter(|task| task.has_work_left()).cloned().collect(),
                 has_schedules: machine.has_schedules(),
                 schedules_held: machine.schedules_held(),
+                is_compaction_due: machine.is_compaction_due(),
             });
             describe.collect()
         });
@@ -107,6 +129,20 @@ impl Handle {
     fn request_in_background(&self, spool: u32, request: Request) {
         let handle = self.clone();
         tokio::spawn(async move { drop(handle.in_spool(spool, "", &request, STEP_WAIT).await) });
+    }
+
+    /// After a failure, the spool plans the same chunks again later.
+    async fn compact_spool(self, spool: u32) {
+        while let Ok(planned) = self.in_spool(spool, "", &Request::PlanCompaction, STEP_WAIT).await
+            && let Response::Compaction(compaction) = planned.response
+        {
+            if !compaction.is_empty()
+                && self.in_spool(spool, "", &Request::Compact(compaction), STEP_WAIT).await.is_err()
+            {
+                return;
+            }
+            tokio::time::sleep(COMPACTION_PAUSE).await;
+        }
     }
 
     async fn update_schedule_hold(self, spool: u32, held: bool) {

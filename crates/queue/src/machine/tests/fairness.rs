@@ -76,12 +76,12 @@ fn tenants_take_turns_also_after_a_failover_and_a_move() {
     }
     assert_eq!(groups_of(&world.source.receive("q", 3)), "aaa");
     world.source.send(&[grouped("b"), grouped("b"), Message::default()]).expect("sent");
-    assert_eq!(groups_of(&world.source.receive("q", 7)), "ab-abaa");
+    assert_eq!(groups_of(&world.source.receive("q", 7)), "b-baaaa");
     world.source.fail_over();
     assert_eq!(groups_of(&world.source.receive("q", 2)), "ab");
     world.start();
     world.finish();
-    assert_eq!(groups_of(&world.target.receive("q", 5)), "ab-aa");
+    assert_eq!(groups_of(&world.target.receive("q", 5)), "-abaa");
 }
 
 #[test]
@@ -91,7 +91,9 @@ fn new_tenants_do_not_starve_a_backlog() {
     let mut groups = String::new();
     for tenant in 0..6 {
         spool.send(&[grouped(&tenant.to_string())]).expect("sent");
-        groups += &groups_of(&spool.receive("q", 1));
+        let received = spool.receive("q", 1);
+        assert!(spool.settle(&received[0], Settle::Ack));
+        groups += &groups_of(&received);
     }
     assert_eq!(groups, "a0a12a");
 }
@@ -101,4 +103,16 @@ fn ordered_queue_delivers_its_oldest_message_first() {
     let mut spool = never_dead(true);
     spool.send(&["a", "a", "b", "a"].map(grouped)).expect("sent");
     assert_eq!(work(&mut spool, &Receive::default(), 4, &NACK, |_| false), [1, 2, 3, 4]);
+}
+
+#[test]
+fn slow_tenant_does_not_take_the_workers_of_a_fast_one() {
+    for slow in [grouped("s"), Message::default()] {
+        let mut spool = never_dead(false);
+        spool.send(&vec![slow; 100]).expect("sent");
+        let busy = spool.receive("q", 2);
+        spool.send(&vec![grouped("f"); 50]).expect("sent");
+        assert!(spool.settle(&busy[0], Settle::Ack));
+        assert_eq!(work(&mut spool, &Receive::default(), 51, &NACK, |_| false), Vec::from_iter((101..=150).chain([3])));
+    }
 }

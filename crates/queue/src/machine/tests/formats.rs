@@ -2,7 +2,6 @@
 //! it.
 
 use super::*;
-use crate::api::Ownership;
 use crate::format::Version1;
 use highwater_base::wire;
 
@@ -76,27 +75,19 @@ fn version_3_takes_an_outbox_message_above_max_bytes_unless_the_queue_is_full() 
 
 #[test]
 fn version_4_keeps_reservations_outages_retired_sources_and_message_moves() {
-    let mut spool = Spool::in_version(Version::Four, Settings { retention_seconds: 600, ..Settings::default() });
-    let origin = Some(Box::new(Origin { source: "shop".into(), sequence: (7, 1) }));
-    let relayed = [with(Content { origin, ..Content::default() })];
-    spool.send(&relayed).expect("sent");
-    spool.manage("later", Manage::Ownership(Ownership::Reserve(Settings::default()))).expect("reserved");
-    spool.manage("dead", Manage::Put { settings: Settings::default(), unlisted: false }).expect("created");
-    spool.manage("q", Manage::Patch(vec![Setting::DeadLetter(Some("dead".to_owned()))])).expect("changed");
-    spool.manage("dead", message_move(Some("q"), None)).expect("started");
-    spool.wall += 86_400_000;
-    spool.fail_over();
-    spool.advance_and_commit(1);
-    spool.advance_and_commit(1);
-
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/spool-4.bin");
-    if !std::path::Path::new(path).exists() {
-        std::fs::write(path, wire::encode(&[], &golden_of(&mut spool))).unwrap();
-    } // ONCE
-    let file = std::fs::read(path).expect("a golden file");
-    let replayed = replay(&file);
+    let replayed = replay(include_bytes!("../../../golden/spool-4.bin"));
     let Description { ready, overdue, sources, .. } = replayed.describe("q");
     assert_eq!((replayed.primary.version, ready, overdue, sources), (Version::Four, 1, 1, 0));
+}
+
+#[test]
+fn version_5_keeps_limits_unique_keys_snoozes_compactions_and_purges() {
+    let mut spool = replay(include_bytes!("../../../golden/spool-5.bin"));
+    assert_eq!((spool.counts("q"), spool.counts("dead")), ([1, 1, 0, 0], [0; 4]));
+    assert_eq!(spool.describe("q").settings.delivery.max_in_flight, Some(7));
+    assert_eq!(spool.send(&[unique("a")]), Ok(Response::Sent(vec![(2, true)])));
+    spool.advance_and_commit(0);
+    assert!(spool.payload_bytes() < 100);
 }
 
 #[test]

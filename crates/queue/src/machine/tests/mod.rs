@@ -1,9 +1,12 @@
 //! Test fixture for the queue state machine: a spool (a set of queues that share one log) with a primary and a replica,
 //! `copy`, that apply the same records.
 
+mod backlogs;
+mod compaction;
 mod expiry;
 mod fairness;
 mod formats;
+mod jobs;
 mod leases;
 mod moves;
 mod outages;
@@ -20,6 +23,8 @@ use crate::message::Origin;
 use crate::{Batch, Content, ItemError, Message, Setting};
 
 const HOUR_MS: u64 = 3_600_000;
+/// Overwrites the bytes that the store would free.
+const RELEASED: u8 = 0xff;
 const NACK: Settle = Settle::Nack { delay_seconds: None, reason: None };
 
 #[derive(Default)]
@@ -49,6 +54,10 @@ fn keyed(key: &str, body: &'static str) -> Message {
 
 fn grouped(group: &str) -> Message {
     with(Content { group: Some(group.to_owned()), ..Content::default() })
+}
+
+fn unique(key: &str) -> Message {
+    with(Content { unique_key: Some(key.to_owned()), ..Content::default() })
 }
 
 fn settle(message: &Delivery, how: Settle) -> Request {
@@ -92,6 +101,9 @@ impl Spool {
 
     /// Reloads both machines from the replica's checkpoint, which must give the same state.
     fn fail_over(&mut self) {
+        for (object, state) in self.copy.take_deferred_states() {
+            self.objects.insert(object, state.encode());
+        }
         let (meta, changed) = self.copy.checkpoint();
         for (object, state) in changed {
             match state {
@@ -109,6 +121,16 @@ impl Spool {
             assert_eq!(machine.fingerprint(), before);
             assert_eq!(machine.check_invariants(), Ok(()));
         }
+        self.begin_epoch();
+    }
+
+    /// Makes the replica the primary. Both keep what they have in memory.
+    fn hand_over(&mut self) {
+        std::mem::swap(&mut self.primary, &mut self.copy);
+        self.begin_epoch();
+    }
+
+    fn begin_epoch(&mut self) {
         self.epoch = self.epoch.checked_add(1).expect("few failovers");
         let key = *blake3::hash(&[self.seed, self.epoch]).as_bytes();
         self.primary.lead(self.epoch.into(), key, self.monotonic, Millis(self.wall));
@@ -151,6 +173,9 @@ impl Spool {
                     let payload = self.payloads.entry(object).or_default();
                     assert_eq!(payload.len() as u64, start);
                     payload.extend_from_slice(&bytes[bytes.len() - from_end as usize..][..length as usize]);
+                }
+                Effect::ReleasePrefix(object, start) => {
+                    self.payloads.get_mut(&object).expect("stored")[..start as usize].fill(RELEASED)
                 }
                 Effect::Remove(object) => assert!(self.payloads.remove(&object).is_some()),
             }
@@ -214,6 +239,7 @@ impl Spool {
         self.wall += seconds * 1_000;
         self.primary.set_time(self.monotonic, Millis(self.wall));
         self.primary.tick();
+        self.copy.tick();
         let records = self.primary.upkeep();
         for record in &records {
             self.primary.proposed(record);
@@ -225,6 +251,27 @@ impl Spool {
         for record in self.advance(seconds) {
             drop(self.commit(record));
         }
+    }
+
+    fn plan_compaction(&mut self) -> Option<Request> {
+        match self.run("", Request::PlanCompaction) {
+            Ok(Response::Compaction(compaction)) => Some(Request::Compact(compaction)),
+            _ => None,
+        }
+    }
+
+    fn compact(&mut self) {
+        while let Some(request) = self.plan_compaction() {
+            self.run("", request).expect("compacted");
+        }
+    }
+
+    fn payload_bytes(&self) -> usize {
+        self.payloads.values().flatten().filter(|byte| **byte != RELEASED).count()
+    }
+
+    fn set(&mut self, setting: Setting) {
+        self.manage("q", Manage::Patch(vec![setting])).expect("changed");
     }
 
     fn describe(&self, queue: &str) -> Description {

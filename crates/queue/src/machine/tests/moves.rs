@@ -5,7 +5,7 @@
 
 use super::random::{Workload, check_counts_and_drain, settings};
 use super::*;
-use crate::format::Version4;
+use crate::format::Version5;
 use crate::transfer::{Listing, Mover, Step};
 use highwater_base::{Random as _, wire};
 
@@ -89,7 +89,7 @@ impl World {
                 self.source.commit(handled)
             }
             Step::Target(request) => {
-                let Version4(forwarded) = wire::decode(&wire::encode(&[], &Version4(request))).expect("its own");
+                let Version5(forwarded) = wire::decode(&wire::encode(&[], &Version5(request))).expect("its own");
                 self.target.run("", forwarded)
             }
             Step::Bind(queue) => {
@@ -179,7 +179,7 @@ fn move_carries_delays_keys_and_leases() {
 
 #[test]
 fn target_stores_pages_in_the_version_of_their_source() {
-    for version in [Version::Two, Version::Four] {
+    for version in [Version::Two, Version::Four, Version::Five] {
         let mut world = World::new(1, true);
         world.source.primary.set_cluster_version(version);
         world.source.fill(3);
@@ -260,8 +260,12 @@ fn source_keeps_the_queue_if_the_move_cannot_finish() {
 
 #[test]
 fn target_equals_source_after_any_faults() {
-    for seed in 0..150 {
+    for seed in 0..200 {
         let mut world = World::new(seed, seed % 3 == 0);
+        if seed >= 150 {
+            world.source.version = Version::Five;
+            world.source.fail_over();
+        }
         let mut workload = Workload::new(seed);
         for _ in 0..100 {
             workload.step(&mut world.source);

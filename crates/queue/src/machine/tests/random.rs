@@ -55,7 +55,29 @@ impl Workload {
         let number = self.random.below(30);
         let is_new = spool.version >= Version::Two;
         let is_version_4 = spool.version >= Version::Four;
+        let is_version_5 = spool.version >= Version::Five;
         let request = match self.random.below(42) {
+            0..3 if is_version_5 => {
+                let mut message = self.message();
+                message.content.unique_key = Some((number % 5).to_string());
+                // Large enough to close chunks, which can then be compacted.
+                message.content.attributes.insert("padding".into(), "x".repeat(number as usize * 2_000));
+                Request::Send(Batch::new(vec![message]).expect("valid"))
+            }
+            10 if is_version_5 && !self.leased.is_empty() => {
+                let (from, message) = &self.leased[self.leased.len() - 1];
+                queue = from;
+                settle(message, Settle::Snooze(number + 1))
+            }
+            23 if is_version_5 && number >= 10 => {
+                self.commit_pending(spool);
+                return if number < 25 { spool.hand_over() } else { spool.begin_epoch() };
+            }
+            37 if is_version_5 && number < 10 => Request::Manage(Manage::Patch(vec![
+                Setting::MaxInFlight(self.sometimes(5)),
+                Setting::MaxInFlightPerGroup(self.sometimes(2)),
+            ])),
+            37 if is_version_5 => spool.plan_compaction().unwrap_or(Request::Describe),
             0..10 => Request::Send(Batch::new(vec![self.message()]).expect("valid")),
             10..20 if !self.leased.is_empty() => {
                 let (from, message) = &self.leased[self.leased.len().saturating_sub(number as usize / 5 + 1)];
@@ -138,9 +160,10 @@ fn counts_are_true_and_no_message_is_stuck() {
 }
 
 #[test]
-fn counts_are_true_and_no_message_is_stuck_in_version_4() {
-    for seed in 0..100 {
-        let mut spool = Spool::in_version(Version::Four, settings(seed));
+fn counts_are_true_and_no_message_is_stuck_in_later_versions() {
+    for seed in 0..250 {
+        let version = if seed < 100 { Version::Four } else { Version::Five };
+        let mut spool = Spool::in_version(version, settings(seed));
         let mut workload = Workload::new(seed);
         for _ in 0..300 {
             workload.step(&mut spool);

@@ -1,0 +1,65 @@
+//! Gives the health model its facts about the queues whose primary is this node, and about their accounts.
+
+use crate::handle::Handle;
+use crate::problems::{OverdueQueue, SendLimit, ServiceFacts};
+use highwater_control::Resource;
+use highwater_queue::api::{Description, LimitUse};
+use highwater_queue::limits::MESSAGE_BYTES_MAX;
+use std::collections::{BTreeMap, BTreeSet};
+
+impl Handle {
+    /// Adds the queues that have overdue messages, and the limits on sends that are nearly or fully used.
+    pub async fn add_queue_facts(&self, facts: &mut ServiceFacts) {
+        let spools = self.active_spools().await.unwrap_or_default();
+        let is_led = |number: &u32| spools[number].primary == Some(self.identity().node_id);
+        let mut accounts = BTreeMap::<&str, Vec<u32>>::new();
+        for (number, status) in &spools {
+            accounts.entry(&status.spool.account).or_default().push(*number);
+        }
+        // The primary of an account's first spool reports on its plan.
+        accounts.retain(|account, numbers| !account.is_empty() && is_led(&numbers[0]));
+        let mut wanted = BTreeSet::from_iter(spools.keys().copied().filter(is_led));
+        wanted.extend(accounts.values().flatten());
+        let described = self.describe_queues(wanted).await;
+        for (number, queues) in described.iter().filter(|(number, _)| is_led(number)) {
+            let account = &spools[number].spool.account;
+            for queue in queues.values() {
+                if queue.overdue > 0 {
+                    let name = queue.name.clone();
+                    facts.overdue_queues.push(OverdueQueue { account: account.clone(), name, messages: queue.overdue });
+                }
+                let limits = queue.limits().filter_map(|usage| SendLimit::if_near(account, Some(&queue.name), usage));
+                facts.send_limits.extend(limits);
+            }
+        }
+        for (account, numbers) in accounts {
+            let queues = numbers.iter().filter_map(|number| described.get(number)).flat_map(BTreeMap::values);
+            let limits = self.plan_limits(account, &Vec::from_iter(queues));
+            facts.send_limits.extend(limits.into_iter().filter_map(|usage| SendLimit::if_near(account, None, usage)));
+        }
+    }
+
+    /// The limits of an account's plan that can reject a send.
+    fn plan_limits(&self, name: &str, queues: &[&Description]) -> Vec<LimitUse> {
+        let Some(view) = self.shared.control.borrow().clone() else { return Vec::new() };
+        let Some(account) = view.account(name).filter(|account| account.revoked.is_none()) else { return Vec::new() };
+        let sum = |of: fn(&Description) -> u64| queues.iter().copied().map(of).sum::<u64>();
+        let mut limits = Vec::new();
+        for (resource, used) in [
+            (Resource::Messages, sum(|queue| queue.ready + queue.delayed + queue.leased + queue.dead)),
+            (Resource::DedupKeys, sum(|queue| queue.dedup_keys)),
+            (Resource::OutboxSources, sum(|queue| queue.sources)),
+        ] {
+            if let Some(limit) = view.limit(name, resource) {
+                limits.push(LimitUse { name: resource.name(), used, limit, reached: used >= limit });
+            }
+        }
+        if let Some(limit) = view.plan_of(account).and_then(|plan| plan.limits.storage_bytes_max) {
+            let used = self.stored_bytes(&account.buckets) + sum(|queue| queue.bytes);
+            // Sends fail before the last byte is used.
+            let margin = (limit / 20).min(MESSAGE_BYTES_MAX as u64);
+            limits.push(LimitUse { name: "storage_bytes", used, limit, reached: used + margin >= limit });
+        }
+        limits
+    }
+}

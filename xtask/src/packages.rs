@@ -95,7 +95,11 @@ impl Site {
     fn new() -> Result<Self> {
         let site = Self(tempfile::tempdir()?);
         checked(command(&process::python()?).args(["-m", "venv", "--without-pip"]).arg(site.path("")))?;
-        checked(command("cp").args(["-R", "clients/python/tests", "clients/python/bench.py"]).arg(site.path("")))?;
+        checked(
+            command("cp")
+                .args(["-R", "clients/python/tests", "clients/python/bench.py", "clients/contract"])
+                .arg(site.path("")),
+        )?;
         Ok(site)
     }
 

@@ -5,6 +5,9 @@ import { encodeBody, QueueError, type Retries, type Transport } from "./transpor
 
 /** Below the server's smallest limit on a request, 512 KiB. A larger call goes alone. */
 const BATCH_BYTES_MAX = 500_000;
+/** Few calls of this size fit into one request, so they do not wait for each other unless their order matters. */
+const LARGE_BYTES_MIN = 32_000;
+const REQUESTS_MAX = 8;
 
 /** An endpoint and its batch form, which must have no effect if it is rejected. */
 interface Endpoint {
@@ -31,13 +34,16 @@ export const ACK: Endpoint = {
 };
 
 interface Call {
-  server: string;
   body: string;
+  bytes: number;
+  signal?: AbortSignal;
+  /** Its latest request, if every call of that can be cancelled. */
+  request?: { batch: Call[]; controller: AbortController };
   resolve(response: unknown): void;
   reject(error: unknown): void;
 }
 
-/** Has one request in flight, which keeps the calls in order. */
+/** Has one request in flight, which keeps the calls in order. Large sends to an unordered queue have several. */
 export class Batcher {
   readonly #waiting: Call[] = [];
   /** Halves with each rejected batch, until the call that caused it is alone. */
@@ -48,12 +54,32 @@ export class Batcher {
 
   request<T>(value: object, retries?: Retries): Promise<T> {
     const body = encodeBody(value);
-    const attempt = (server: string): Promise<unknown> =>
-      new Promise((resolve, reject) => {
-        this.#waiting.push({ server, body, resolve, reject });
-        this.#draining ??= this.drain();
-      });
-    return this.transport.retry(attempt, retries);
+    return this.transport.retry(() => this.attempt(body, retries?.cancel), retries);
+  }
+
+  private attempt(body: string, signal?: AbortSignal): Promise<unknown> {
+    let call: Call;
+    const outcome = new Promise((resolve, reject) => {
+      signal?.throwIfAborted();
+      call = { body, bytes: Buffer.byteLength(body), signal, resolve, reject };
+      this.#waiting.push(call);
+      this.#draining ??= this.drain();
+    });
+    if (!signal) return outcome;
+    const cancel = (): void => this.cancel(call);
+    signal.addEventListener("abort", cancel);
+    return outcome.finally(() => signal.removeEventListener("abort", cancel));
+  }
+
+  private cancel(call: Call): void {
+    const position = this.#waiting.indexOf(call);
+    if (position >= 0) {
+      this.#waiting.splice(position, 1);
+      return call.reject(call.signal?.reason);
+    }
+    call.reject(new QueueError("operation_unconfirmed", "the call was cancelled during its request", 0, true));
+    // A request that no caller waits for must not keep later calls on a node that hangs.
+    if (call.request?.batch.every(({ signal }) => signal?.aborted)) call.request.controller.abort();
   }
 
   /** Resolves once no call waits for a request. */
@@ -63,20 +89,41 @@ export class Batcher {
 
   private async drain(): Promise<void> {
     this.#callsMax = BATCH_MAX;
+    let isOrdered: boolean | undefined;
     while (this.#waiting.length > 0) {
       // Code that is ready to run can add its calls. No timer or I/O comes in between.
       await new Promise((resolve) => process.nextTick(resolve));
-      const batch = this.take();
-      await this.send(batch).catch((error) => this.fail(batch, error));
+      const overflow = this.largeCallsOverflow();
+      if (overflow) isOrdered ??= await this.isOrdered();
+      const batches = [this.take()];
+      while (overflow && !isOrdered && batches.length < REQUESTS_MAX && this.#waiting[0]?.bytes >= LARGE_BYTES_MIN) batches.push(this.take());
+      await Promise.all(batches.map((batch) => this.send(batch).catch((error) => this.fail(batch, error))));
     }
     this.#draining = undefined;
+  }
+
+  /** Whether the next calls are large, and need more than one request. */
+  private largeCallsOverflow(): boolean {
+    let total = 0;
+    for (const { bytes } of this.#waiting) {
+      if (bytes < LARGE_BYTES_MIN) break;
+      if (total > 0 && total + bytes > BATCH_BYTES_MAX) return true;
+      total += bytes;
+    }
+    return false;
+  }
+
+  /** A queue whose settings cannot be read counts as ordered. The sends then report what is wrong. */
+  private async isOrdered(): Promise<boolean> {
+    const settings = await this.transport.attempt("GET", "").catch(() => undefined);
+    return (settings as { ordered?: boolean } | undefined)?.ordered ?? true;
   }
 
   private take(): Call[] {
     let count = 0;
     let bytes = 0;
-    for (const { body } of this.#waiting) {
-      bytes += Buffer.byteLength(body);
+    for (const call of this.#waiting) {
+      bytes += call.bytes;
       if (count === this.#callsMax || (count > 0 && bytes > BATCH_BYTES_MAX)) break;
       count += 1;
     }
@@ -85,11 +132,14 @@ export class Batcher {
 
   private async send(batch: Call[]): Promise<void> {
     const { path, batchPath, join, split } = this.endpoint;
-    const [{ server, body }] = batch;
+    if (batch.length === 0) return;
+    const request = batch.every(({ signal }) => signal) ? { batch, controller: new AbortController() } : undefined;
+    for (const call of batch) call.request = request;
+    const signal = request?.controller.signal;
     const results =
       batch.length === 1
-        ? [await this.transport.postOnce(server, path, body)]
-        : split(await this.transport.postOnce(server, batchPath, join(batch.map((call) => call.body))));
+        ? [await this.transport.attempt("POST", path, batch[0].body, signal)]
+        : split(await this.transport.attempt("POST", batchPath, join(batch.map((call) => call.body)), signal));
     if (results?.length !== batch.length) {
       throw new QueueError("unknown", "the response is not from Highwater's queue API; check the URL", 200, true);
     }
@@ -101,15 +151,16 @@ export class Batcher {
   }
 
   private fail(batch: Call[], error: unknown): void {
+    if (batch[0].request?.controller.signal.aborted) return;
     if (error instanceof QueueError && batch.length > 1 && oneCallMayCause(error)) {
       this.#callsMax = Math.floor(batch.length / 2);
-      this.#waiting.unshift(...batch);
+      this.#waiting.unshift(...batch.filter(({ signal }) => !signal?.aborted));
       return;
     }
     for (const call of batch) call.reject(error);
     if (error instanceof QueueError && error.transient && !oneCallMayCause(error)) {
       // The others would wait for this server in turn, beyond their deadlines. They were not sent, so each can retry.
-      const unsent = new QueueError("unreachable", `${batch[0].server}: not sent, because the request before it failed`, 0, false);
+      const unsent = new QueueError("unreachable", "not sent, because the request before it failed", 0, false);
       for (const call of this.#waiting.splice(0)) call.reject(error.unconfirmed ? unsent : error);
     }
   }

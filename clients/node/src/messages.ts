@@ -7,6 +7,8 @@ const REASON_CHARS_MAX = 256;
 export interface SendOptions {
   /** The dedup key. Without one, an unconfirmed send is never retried. */
   key?: string;
+  /** While a message with this key is ready, delayed or leased, no other with it is stored. */
+  uniqueKey?: string;
   group?: string;
   priority?: number;
   delaySeconds?: number;
@@ -24,6 +26,7 @@ export interface Message {
   attempts: number;
   attributes: Record<string, string>;
   key?: string | null;
+  uniqueKey?: string;
   group?: string | null;
   /** Why it last failed. */
   reason?: string | null;
@@ -42,7 +45,7 @@ export interface LeasedMessage extends Message {
 /** One operation of `settle`, on a received message or its lease token. */
 export interface Settlement {
   message: LeasedMessage | string;
-  op: "ack" | "nack" | "release" | "extend" | "dead-letter";
+  op: "ack" | "nack" | "snooze" | "release" | "extend" | "dead-letter";
   delaySeconds?: number;
   leaseSeconds?: number;
   reason?: string;
@@ -57,6 +60,19 @@ export class RetryAfter extends Error {
     const whole = Math.ceil(Math.min(Math.max(seconds, 0), DELAY_SECONDS_MAX));
     if (Number.isNaN(whole)) throw new TypeError("seconds must be a number");
     super(reason ?? `retry after ${whole} s`);
+    this.seconds = whole;
+  }
+}
+
+/** Throw it in a handler to get the message again after `seconds`, without counting an attempt. */
+export class Snooze extends Error {
+  override name = "Snooze";
+  readonly seconds: number;
+
+  constructor(seconds: number) {
+    const whole = Math.ceil(Math.min(Math.max(seconds, 1), DELAY_SECONDS_MAX));
+    if (Number.isNaN(whole)) throw new TypeError("seconds must be a number");
+    super(`snooze for ${whole} s`);
     this.seconds = whole;
   }
 }

@@ -36,7 +36,7 @@ export class Outbox {
 }
 
 function row(queue: string, body: string | Uint8Array, options: SendOptions): unknown[] {
-  const { key, group, priority, attributes, delaySeconds, ttlSeconds, ...rest } = options;
+  const { key, uniqueKey, group, priority, attributes, delaySeconds, ttlSeconds, ...rest } = options;
   if (Object.keys(rest).length) throw new TypeError(`unknown options: ${Object.keys(rest).join(", ")}`);
   if (typeof queue !== "string") throw new TypeError("the queue must be a name");
   if (typeof body !== "string" && !(body instanceof Uint8Array)) {
@@ -46,10 +46,11 @@ function row(queue: string, body: string | Uint8Array, options: SendOptions): un
     // SQLite would store it as NULL.
     if (Number.isNaN(value)) throw new RangeError(`${name} must be a finite number`);
   }
-  for (const [name, value] of Object.entries({ key, group })) {
+  for (const [name, value] of Object.entries({ key, uniqueKey, group })) {
     // SQLite would store the number 7 as "7.0".
     if (typeof (value ?? "") !== "string") throw new TypeError(`${name} must be a string`);
   }
-  const encoded = attributes && JSON.stringify(attributes);
+  const all = typeof uniqueKey === "string" ? { ...attributes, "highwater.unique_key": uniqueKey } : attributes;
+  const encoded = all && JSON.stringify(all);
   return [queue, body, key, group, priority, encoded, delaySeconds, ttlSeconds].map((value) => value ?? null);
 }

@@ -6,7 +6,7 @@ import type { Replicated } from "./database.js";
 import type { Connection } from "./driver.js";
 import { Inbox, type Progress } from "./inbox.js";
 import { receive, settle } from "./leases.js";
-import { BATCH_MAX, PermanentFailure, RetryAfter, type LeasedMessage, type Settlement } from "./messages.js";
+import { BATCH_MAX, PermanentFailure, RetryAfter, Snooze, type LeasedMessage, type Settlement } from "./messages.js";
 import { onSigterm } from "./sigterm.js";
 import { pause, QueueError, type Transport } from "./transport.js";
 
@@ -64,7 +64,13 @@ interface Running {
   waiting?: boolean;
 }
 
-type Settings = { leaseSeconds: number; retryDelay?: object | null };
+interface Settings {
+  leaseSeconds: number;
+  retryDelay?: object | null;
+  maxDeliveriesPerSecond?: number | null;
+  paused: boolean;
+  stats: { ready: number; blocked: number };
+}
 
 /** Between half and all of a limit that doubles with each attempt. */
 function backoffSeconds(attempts: number): number {
@@ -175,6 +181,7 @@ export class QueueWorker {
   }
 
   private outcomeOf(message: LeasedMessage, error: unknown): Settlement {
+    if (error instanceof Snooze) return { message, op: "snooze", delaySeconds: error.seconds };
     if (error instanceof RetryAfter) return { message, op: "nack", delaySeconds: error.seconds, reason: error.message };
     this.report(error);
     if (error instanceof PermanentFailure) return { message, op: "dead-letter", reason: error.message || "failed permanently" };
@@ -236,6 +243,8 @@ export class QueueWorker {
         } else if (used > 0) {
           // Settling a job can make another message ready.
           if (this.#slotsUsed === used) await Promise.race([this.slotFreed(), pause(TICK_MS)]);
+        } else if (await this.isRateLimited()) {
+          await pause(TICK_MS, signal);
         } else if (!this.#inbox || outboxWasEmpty) {
           return;
         } else if (!this.#inbox.hasUnsent()) {
@@ -252,6 +261,14 @@ export class QueueWorker {
         await pause(error.retryAfterMs, signal);
       }
     }
+  }
+
+  /** Whether ready messages wait only for the delivery rate. The statistics do not say so for single groups. */
+  private async isRateLimited(): Promise<boolean> {
+    if (this.options.groups?.length || !this.#settings?.maxDeliveriesPerSecond) return false;
+    const retries = { signal: this.#stop.signal, cancel: this.#ended.signal };
+    const { paused, stats } = await this.transport.request<Settings>("GET", "", undefined, retries);
+    return !paused && stats.ready > stats.blocked;
   }
 
   private async receive(max: number): Promise<number> {

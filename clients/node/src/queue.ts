@@ -19,6 +19,9 @@ export interface Settings {
   retryDelay?: { min: number; max: number } | null;
   maxMessages?: number | null;
   maxBytes?: number | null;
+  maxInFlight?: number | null;
+  maxInFlightPerGroup?: number | null;
+  maxDeliveriesPerSecond?: number | null;
   deadLetterExpired?: boolean;
   receiveWithoutMajority?: boolean;
 }
@@ -35,6 +38,13 @@ export interface Stats {
   acked: number;
   expired: number;
   waitingWrites: number;
+  /** The limits that can reject a send. */
+  limits?: { name: string; used: number; limit: number; reached: boolean }[];
+}
+
+export interface Cancellable {
+  /** Ends the call. A send whose request has begun then fails as `unconfirmed`. */
+  signal?: AbortSignal;
 }
 
 export interface Description extends Required<Settings> {
@@ -127,8 +137,8 @@ export class Queue {
   }
 
   /** Stores a message and returns its ID. */
-  async send(body: string | Uint8Array, options: SendOptions = {}): Promise<string> {
-    const retries = options.key ? this.withinDedupWindow() : ONCE;
+  async send(body: string | Uint8Array, { signal, ...options }: SendOptions & Cancellable = {}): Promise<string> {
+    const retries = { ...(options.key ? this.withinDedupWindow(signal) : ONCE), signal, cancel: signal };
     return (await this.#sends.request<Message>(encodeMessage({ ...options, body }), retries)).id;
   }
 
@@ -141,20 +151,21 @@ export class Queue {
     return (await this.#transport.request<{ ids: string[] }>("POST", "/messages/batch", body, retries)).ids;
   }
 
-  private withinDedupWindow(): Retries {
+  private withinDedupWindow(signal?: AbortSignal): Retries {
     const begun = performance.now();
     const mayRepeat = async (): Promise<boolean> => {
-      const settings = await this.describe().catch(() => undefined);
+      const settings = await this.#transport.request<Description>("GET", "", undefined, { signal, cancel: signal }).catch(() => undefined);
       return !!settings && (performance.now() - begun) / 1000 + WAIT_SECONDS < settings.dedupWindowSeconds;
     };
     return { mayRepeat };
   }
 
   /** Leases messages. The result is empty if none came in time. */
-  async receive({ waitSeconds: left = 0, ...options }: ReceiveOptions = {}): Promise<LeasedMessage[]> {
+  async receive({ waitSeconds: left = 0, signal, ...options }: ReceiveOptions & Cancellable = {}): Promise<LeasedMessage[]> {
     for (;;) {
+      signal?.throwIfAborted();
       const waitSeconds = Math.ceil(Math.min(left, WAIT_SECONDS));
-      const messages = await receive(this.#transport, { ...options, waitSeconds });
+      const messages = await receive(this.#transport, { ...options, waitSeconds }, { signal, cancel: signal });
       left -= waitSeconds;
       if (messages.length > 0 || !(left > 0)) return messages;
     }
@@ -177,6 +188,11 @@ export class Queue {
   /** Counts a failed attempt. The message returns after `delaySeconds` or the queue's retry delay. */
   nack(message: LeasedMessage | string, options: { delaySeconds?: number; reason?: string } = {}): Promise<void> {
     return this.settleOne({ ...options, message, op: "nack" });
+  }
+
+  /** The message returns after `delaySeconds`, without counting an attempt. */
+  snooze(message: LeasedMessage | string, delaySeconds: number): Promise<void> {
+    return this.settleOne({ message, op: "snooze", delaySeconds });
   }
 
   /** Returns a message without counting an attempt. */

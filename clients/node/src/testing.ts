@@ -11,6 +11,7 @@ import { setTimeout } from "node:timers/promises";
 import { open, type OpenOptions, type Replicated } from "./database.js";
 import { HighwaterError, says, type Connection } from "./driver.js";
 import { Queue, type Settings } from "./queue.js";
+import { testServers as running } from "./transport.js";
 
 // The shell's input ends even if the tests are killed, so no server or directory is left behind.
 const SUPERVISOR = `
@@ -114,11 +115,9 @@ async function serve(executable: string, directory: string): Promise<{ url: stri
   return { url, stop };
 }
 
-/** The URLs of the running servers. Concurrent tests close theirs in any order. */
-const running = new Set<string>();
 let saved: NodeJS.ProcessEnv = {};
 
-/** Returns a function that undoes it. */
+/** Returns a function that undoes it. Concurrent tests close their servers in any order. */
 function redirectClients(url: string): () => void {
   const apply = (): void => {
     const wanted: NodeJS.ProcessEnv = running.size ? { HIGHWATER_URL: [...running].at(-1) } : saved;

@@ -8,6 +8,9 @@ import { ADVICE, URL_SETTING, explainTls, readToken, trust } from "./settings.js
 /** How long the server may hold a write. A socket times out after twice that. */
 export const WAIT_SECONDS = 5;
 
+/** The URLs of the running test servers. A client without a URL of its own uses the last, even if it is older. */
+export const testServers = new Set<string>();
+
 /** `url`, `token` and `nodes` default to the HIGHWATER_ environment variables. */
 export interface QueueOptions {
   url?: string;
@@ -70,24 +73,31 @@ export class Transport {
 
   async request<T>(method: string, path: string, body?: object, retries: Retries = {}): Promise<T> {
     const text = body && encodeBody(body);
-    return this.retry((server) => this.attempt(server, method, this.root + path, text, retries.cancel), retries);
+    return this.retry(() => this.attempt(method, path, text, retries.cancel), retries);
   }
 
-  postOnce(server: string, path: string, body: string): Promise<unknown> {
-    return this.attempt(server, "POST", this.root + path, body);
+  /** One request to the current node. Later ones go to the next node if this one may be at fault. */
+  async attempt(method: string, path: string, body?: string, signal?: AbortSignal): Promise<unknown> {
+    const testServer = this.#options.url ? undefined : [...testServers].at(-1);
+    if (testServer) return this.exchange(testServer, undefined, method, this.root + path, body, signal);
+    const current = this.#current;
+    try {
+      return await this.exchange(this.#servers[current], readToken(this.#options.token), method, this.root + path, body, signal);
+    } catch (error) {
+      if (error instanceof QueueError && error.transient && this.#current === current) this.#current = (current + 1) % this.#servers.length;
+      throw error;
+    }
   }
 
-  async retry<T>(attempt: (server: string) => Promise<unknown>, { signal, cancel, mayRepeat }: Retries = {}): Promise<T> {
+  async retry<T>(attempt: () => Promise<unknown>, { signal, cancel, mayRepeat }: Retries = {}): Promise<T> {
     const deadline = performance.now() + (this.#options.retryForMs ?? 30_000);
     let unconfirmed: QueueError | undefined;
     for (;;) {
-      const current = this.#current;
       try {
-        return (await attempt(this.#servers[current])) as T;
+        return (await attempt()) as T;
       } catch (error) {
         if (!(error instanceof QueueError)) throw unconfirmed ?? error;
         if (error.unconfirmed) unconfirmed = error;
-        if (error.transient) this.#current = (current + 1) % this.#servers.length;
         const retry = error.transient && !cancel?.aborted && performance.now() + error.retryAfterMs <= deadline;
         if (!retry || !(await pause(error.retryAfterMs, signal)) || (unconfirmed && mayRepeat && !(await mayRepeat()))) {
           // A later rejection says nothing about an earlier attempt.
@@ -104,8 +114,7 @@ export class Transport {
     await (await agent)?.close();
   }
 
-  private async attempt(server: string, method: string, path: string, body?: string, signal?: AbortSignal): Promise<unknown> {
-    const token = readToken(this.#options.token);
+  private async exchange(server: string, token: string | undefined, method: string, path: string, body?: string, signal?: AbortSignal): Promise<unknown> {
     const headers: Record<string, string> = { "content-type": "application/json", prefer: `wait=${WAIT_SECONDS}` };
     if (token) headers.authorization = `Bearer ${token}`;
     this.#agent ??= createAgent(this.#servers.some((url) => url.startsWith("https:")) ? trust() : undefined);
@@ -125,7 +134,7 @@ export class Transport {
       throw new QueueError("unreachable", `${server}: ${message}${ADVICE.unreachable}`, 0, false);
     }
     if ([200, 501].includes(response.statusCode) && /^\s*</.test(data)) this.rejectUrl(server, "the response is a web page; check the port and path");
-    const value = decode(response, data);
+    const value = decode(response, data, this.#servers.length > 1);
     this.#hasSucceeded = true;
     return value;
   }
@@ -161,7 +170,7 @@ function isTlsFailure({ code, syscall }: NodeJS.ErrnoException): boolean {
   return code === "EPROTO" || (!syscall && !!code && !/^(E[A-Z]+|UND_ERR_\w+|ERR_SOCKET_\w+)$/.test(code));
 }
 
-function decode({ statusCode: status, headers }: Dispatcher.ResponseData, data: string): unknown {
+function decode({ statusCode: status, headers }: Dispatcher.ResponseData, data: string, hasOtherNodes: boolean): unknown {
   let value: Record<string, string> | undefined;
   try {
     value = JSON.parse(data);
@@ -174,7 +183,8 @@ function decode({ statusCode: status, headers }: Dispatcher.ResponseData, data: 
   const rejected = [408, 503, 507].includes(status) ? code : status >= 300 && status < 500;
   const detail = value?.detail ?? `status ${status} is not from Highwater's queue API; check the port and path in ${URL_SETTING}`;
   const error = new QueueError(code ?? "unknown", detail + (ADVICE[code ?? ""] ?? ""), status, !rejected);
-  if (status === 429) error.retryAfterMs = Number(headers["retry-after"]) * 1000 || error.retryAfterMs;
+  // Another node may be available at once, but a rate limit holds on all of them.
+  if (status === 429 || !hasOtherNodes) error.retryAfterMs = Number(headers["retry-after"]) * 1000 || error.retryAfterMs;
   throw error;
 }
 

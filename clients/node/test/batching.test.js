@@ -59,6 +59,18 @@ test("a batch stays within the size limit", async (t) => {
   assert.deepEqual(proxy.posts, ["batch", "batch", "batch"]);
 });
 
+test("large sends to an ordered queue keep their order, and a cancelled one is withdrawn", async (t) => {
+  const { queue, stored } = await proxied(t, { ordered: true });
+  const sizes = [900_000, 40_000, 800_000, 41_000, 490_000, 42_000];
+  const sends = sizes.map((size) => queue.send("x".repeat(size)));
+  const controller = new globalThis.AbortController();
+  const cancelled = queue.send("cancelled", { signal: controller.signal });
+  controller.abort();
+  await assert.rejects(cancelled, { name: "AbortError" });
+  await Promise.all(sends);
+  assert.deepEqual((await stored()).map((body) => body.length), sizes);
+});
+
 test("concurrent acks share a request, and only a stale one fails", async (t) => {
   const { queue, proxy, stored } = await proxied(t);
   await queue.sendBatch(numbers(3));

@@ -38,6 +38,16 @@ test("servers hide the real one until the last has closed", async () => {
   assert.equal(existsSync(first.directory), false);
 });
 
+test("a client from before the server uses it while it runs", async () => {
+  const early = new Queue("only-in-the-test", { token: process.env.TEST_TOKEN });
+  const server = await startServer();
+  const queue = await server.queue("only-in-the-test");
+  await early.send("receipt");
+  assert.equal((await queue.stats()).sent, 1);
+  await server.close();
+  await assert.rejects(early.stats(), { code: "queue_not_found" });
+});
+
 test("a server that is never closed ends with its process", async () => {
   const script = `import { startServer } from "highwater-db/testing"; console.log((await startServer()).directory)`;
   const directory = execFileSync(process.execPath, ["--input-type=module", "-e", script], { encoding: "utf8" }).trim();

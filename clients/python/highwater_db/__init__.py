@@ -14,6 +14,7 @@ from ._queue import (
     QueueError,
     RetryAfter,
     Settlement,
+    Snooze,
 )
 
 __all__ = [
@@ -33,6 +34,7 @@ __all__ = [
     "ReadOnlyReplica",
     "RetryAfter",
     "Settlement",
+    "Snooze",
     "SyncedTimeout",
     "Unauthorized",
     "WaitTimeout",

@@ -17,6 +17,7 @@ def row(
     body: str | bytes,
     *,
     key: str | None = None,
+    unique_key: str | None = None,
     group: str | None = None,
     priority: int | None = None,
     attributes: Mapping[str, str] | None = None,
@@ -29,6 +30,8 @@ def row(
     # SQLite would store it as NULL, and the message would not wait.
     if isinstance(delay_seconds, float) and math.isnan(delay_seconds):
         raise ValueError("delay_seconds must be a number")
+    if unique_key is not None:
+        attributes = {**(attributes or {}), "highwater.unique_key": unique_key}
     encoded = json.dumps(dict(attributes), ensure_ascii=False) if attributes else None
     return (queue, body, key, group, priority, encoded, delay_seconds, not_before, ttl_seconds)
 

@@ -17,6 +17,7 @@ from ._errors import Error
 from ._extension import call
 from ._queue import Queue
 from ._queue.messages import Settings
+from ._queue.transport import test_servers
 
 __all__ = ["Server", "wait_for_jobs"]
 
@@ -53,6 +54,8 @@ class Server:
         os.environ["HIGHWATER_URL"] = self.url
         self._cleanup.callback(os.environ.update, saved)
         self._cleanup.callback(os.environ.pop, "HIGHWATER_URL", None)
+        test_servers.append(self.url)
+        self._cleanup.callback(test_servers.remove, self.url)
 
     def _start(self, executable: str | os.PathLike[str]) -> str:
         process = subprocess.Popen(

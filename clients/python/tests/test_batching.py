@@ -96,7 +96,29 @@ class Batching(Case):
         queue = self.client(AsyncQueue)
         results = gather(queue, map(queue.send, ["x" * 200_000] * 6 + ["x" * (2**20 + 1)]))
         self.assertEqual(list(map(outcome, results)), ["ok"] * 6 + ["message_too_large"])
-        self.assertEqual(self.posts, ["batch"] * 3 + ["messages"])
+        self.assertEqual(sorted(self.posts), ["batch"] * 3 + ["messages"])
+
+    def test_large_sends_to_an_ordered_queue_keep_their_order(self):
+        self.direct.delete()
+        self.direct.create(ordered=True)
+        queue, sizes = self.client(AsyncQueue), [900_000, 40_000, 800_000, 41_000, 490_000, 42_000]
+        gather(queue, [queue.send("x" * size) for size in sizes])
+        self.assertEqual(list(map(len, self.stored())), sizes)
+
+    def test_a_call_does_not_wait_for_a_request_whose_callers_have_left(self):
+        queue = self.client(AsyncQueue, retry_for=0)
+        self.hold("lose")
+
+        async def run():
+            first = asyncio.create_task(queue.send("a"))
+            await asyncio.to_thread(eventually, lambda: not self.hooks)
+            second = asyncio.create_task(queue.send("b"))
+            await asyncio.sleep(0)
+            first.cancel()
+            await second
+
+        asyncio.run(run())
+        self.assertEqual(self.stored(), ["a", "b"])
 
     def test_threads_share_requests_and_a_bad_message_fails_alone(self):
         self.direct.update(max_bytes=10_000)

@@ -3,7 +3,7 @@ import subprocess
 import sys
 from unittest import mock
 
-from fixture import SERVER, Case, eventually
+from fixture import SERVER, TOKEN, Case, eventually
 from highwater_db import Queue
 from highwater_db.testing import Server, wait_for_jobs
 
@@ -18,6 +18,42 @@ def test_each_has_its_own_server(highwater, body):
         db.enqueue("emails", body)
     wait_for_jobs(db)
     assert [message.body for message in emails.browse()] == [body]
+"""
+
+DJANGO_SETTINGS = """
+import os
+OPTIONS = {"url": os.environ["HIGHWATER_URL"] + "/v1/stream/tests/real"}
+DATABASES = {"default": {"ENGINE": "highwater_db.django", "NAME": "real.db", "OPTIONS": OPTIONS}}
+TEST_RUNNER = "highwater_db.django.testing.Runner"
+"""
+
+DJANGO_TESTS = """
+import pytest
+from django.db import connection
+from django.test import TestCase
+from highwater_db import Queue
+from highwater_db.django.testing import wait_for_jobs
+
+emails = Queue("emails")
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("body", ["first", "second"])
+def test_committed(body):
+    emails.create()
+    connection.enqueue("emails", body)
+    wait_for_jobs()
+    assert [message.body for message in emails.browse()] == [body]
+
+def test_rolled_back(db):
+    connection.enqueue("emails", "never")
+
+class InTransaction(TestCase):
+    def test_rolled_back(self):
+        connection.enqueue("emails", "never")
+
+def test_without_a_database():
+    emails.create()
+    emails.send("direct")
 """
 
 
@@ -68,3 +104,20 @@ class Testing(Case):
     def test_pytest_fixture(self):
         (self.folder / "test_shop.py").write_text(PYTEST_FILE)
         self.assertIn("2 passed", self.python("-m", "pytest", "-W", "error").stdout)
+
+    def test_pytest_django_uses_the_runners_server(self):
+        (self.folder / "shop_settings.py").write_text(DJANGO_SETTINGS)
+        (self.folder / "test_shop.py").write_text(DJANGO_TESTS)
+        result = self.python("-m", "pytest", "-W", "error", "--ds", "shop_settings")
+        self.assertIn("5 passed in", result.stdout, result.stderr)
+        self.assertFalse((self.folder / "real.db").exists())
+
+    def test_client_from_before_the_server_uses_it_while_it_runs(self):
+        early = Queue(self.name, token=TOKEN)
+        explicit = Queue(self.name, SERVER, token=TOKEN)
+        early.create()
+        with Server() as server:
+            queue = server.queue(self.name)
+            early.send("from a test")
+            self.assertEqual((queue.stats()["sent"], explicit.stats()["sent"]), (1, 0))
+        self.assertEqual(early.stats()["sent"], 0)

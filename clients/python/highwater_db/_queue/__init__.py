@@ -1,6 +1,6 @@
 """Queue clients and workers, blocking and for asyncio."""
 
-from .messages import Message, NewMessage, Origin, PermanentFailure, RetryAfter, Settlement
+from .messages import Message, NewMessage, Origin, PermanentFailure, RetryAfter, Settlement, Snooze
 from .queues import AsyncQueue, Queue
 from .transport import QueueError
 
@@ -14,4 +14,5 @@ __all__ = [
     "QueueError",
     "RetryAfter",
     "Settlement",
+    "Snooze",
 ]

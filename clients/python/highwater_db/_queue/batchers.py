@@ -1,5 +1,6 @@
 """Lets threads or tasks share requests. Only an attempt is shared: each call keeps its own deadline and retries."""
 
+import contextlib
 import json
 import os
 import threading
@@ -7,7 +8,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
-from urllib.parse import SplitResult
 
 from .batches import Batches, Call, Endpoint
 from .messages import Json
@@ -15,6 +15,8 @@ from .transport import QueueError, Transport
 
 if TYPE_CHECKING:
     import asyncio
+
+_REQUESTS_MAX = 8
 
 
 class Batcher(ABC):
@@ -26,8 +28,8 @@ class Batcher(ABC):
         # A value that cannot be encoded fails here, and not in a batch.
         encoded_bytes = len(json.dumps(body))
 
-        async def attempt(server: SplitResult) -> Json:
-            call = Call(server, body, encoded_bytes)
+        async def attempt() -> Json:
+            call = Call(body, encoded_bytes)
             await self._run(call)
             if isinstance(call.outcome, Exception):
                 raise call.outcome
@@ -60,8 +62,8 @@ class ThreadBatcher(Batcher):
     async def _run(self, call: Call) -> None:
         thread = threading.get_ident()
         shared = self._by_process.get(os.getpid()) or self._by_process.setdefault(os.getpid(), self._new_state())
-        if thread in shared.callers:
-            # A signal handler cannot wait for the call that it interrupted.
+        if thread in shared.callers or call.is_large:
+            # A signal handler cannot wait for the call that it interrupted. Threads have no order to keep.
             shared = self._new_state()
         try:
             shared.callers.add(thread)
@@ -71,7 +73,7 @@ class ThreadBatcher(Batcher):
                 if call.outcome is None:
                     shared.sender = thread
             while call.outcome is None:
-                await shared.batches.send_next()
+                await shared.batches.send_next([])
                 if call.outcome is None:
                     # That batch held earlier calls.
                     with shared.changed:
@@ -94,6 +96,8 @@ class _Tasks:
     batches: Batches
     callers: int = 0
     sender: "asyncio.Task[None] | None" = None
+    in_flight: "dict[asyncio.Task[None], list[Call]]" = field(default_factory=dict)
+    is_ordered: bool | None = None
 
 
 class TaskBatcher(Batcher):
@@ -114,7 +118,7 @@ class TaskBatcher(Batcher):
         call.wake = finished.set
         shared.batches.waiting.append(call)
         if shared.sender is None or shared.sender.done():
-            shared.sender = loop.create_task(_drain(shared.batches))
+            shared.sender = loop.create_task(self._drain(shared))
         shared.callers += 1
         try:
             await finished.wait()
@@ -124,15 +128,41 @@ class TaskBatcher(Batcher):
             if shared.callers == 0:
                 shared.sender.cancel()
                 del self._by_loop[loop]
+            elif call.outcome is None:
+                # A request that no caller waits for must not keep later calls on a node that hangs.
+                for request, batch in shared.in_flight.items():
+                    if all(other.abandoned for other in batch):
+                        request.cancel()
 
+    async def _drain(self, shared: _Tasks) -> None:
+        import asyncio
 
-async def _drain(batches: Batches) -> None:
-    import asyncio
+        batches = shared.batches
+        try:
+            while batches.waiting:
+                # Tasks that are ready to run can add their calls, or withdraw them.
+                await asyncio.sleep(0)
+                may_overlap = batches.large_calls_overflow() and not await self._is_ordered(shared)
+                for _ in range(_REQUESTS_MAX if may_overlap else 1):
+                    batch: list[Call] = []
+                    batches.fill(batch)
+                    if batch:
+                        shared.in_flight[asyncio.create_task(batches.send_next(batch))] = batch
+                    if not (batches.waiting and batches.waiting[0].is_large):
+                        break
+                await asyncio.gather(*shared.in_flight, return_exceptions=True)
+                shared.in_flight.clear()
+        finally:
+            # A task that is cancelled before it starts has finished none of its calls.
+            for batch in shared.in_flight.values():
+                batches.waiting.extend(call for call in batch if call.outcome is None)
+            shared.in_flight.clear()
+            batches.fail_unsent()
 
-    try:
-        while batches.waiting:
-            # Tasks that are ready to run can add their calls, or withdraw them.
-            await asyncio.sleep(0)
-            await batches.send_next()
-    finally:
-        batches.fail_unsent()
+    async def _is_ordered(self, shared: _Tasks) -> bool:
+        """A queue whose settings cannot be read counts as ordered. The sends then report what is wrong."""
+        if shared.is_ordered is None:
+            shared.is_ordered = True
+            with contextlib.suppress(Exception):
+                shared.is_ordered = (await self._transport.attempt("GET", ""))["ordered"]
+        return bool(shared.is_ordered)

@@ -4,7 +4,7 @@ import copy
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from urllib.parse import SplitResult
+from itertools import accumulate, takewhile
 
 from .messages import Json
 from .transport import QueueError, Transport
@@ -12,6 +12,8 @@ from .transport import QueueError, Transport
 BATCH_MAX = 100
 # Below the server's smallest limit on a request, 512 KiB. A larger call goes alone.
 _BATCH_BYTES_MAX = 500_000
+# Few calls of this size fit into one request, so they do not wait for each other unless their order matters.
+_LARGE_BYTES_MIN = 32_000
 
 Outcome = Json | Exception
 
@@ -51,13 +53,16 @@ ACK = Endpoint("/ack", "/settle", _join_acks, _split_acks)
 class Call:
     """One attempt of a send or an ack."""
 
-    server: SplitResult
     body: Json
     encoded_bytes: int
     outcome: Outcome | None = None
     # Its caller has left, so it must not be sent any more.
     abandoned: bool = False
     wake: Callable[[], object] | None = None
+
+    @property
+    def is_large(self) -> bool:
+        return self.encoded_bytes >= _LARGE_BYTES_MIN
 
     def finish(self, outcome: Outcome) -> None:
         self.outcome = outcome
@@ -66,7 +71,7 @@ class Call:
 
 
 class Batches:
-    """Any thread may append to `waiting`. One at a time sends, which keeps the calls in order."""
+    """Any thread may append to `waiting`. Sending one batch at a time keeps the calls in order."""
 
     def __init__(self, transport: Transport, endpoint: Endpoint, shared_errors: tuple[type[Exception], ...]) -> None:
         """Every call of a batch gets the `shared_errors`. Any other exception is the sender's alone."""
@@ -77,10 +82,16 @@ class Batches:
         # Halves with each rejected batch, until the call that caused it is alone.
         self._calls_max = BATCH_MAX
 
-    async def send_next(self) -> None:
-        batch: list[Call] = []
+    def large_calls_overflow(self) -> bool:
+        """Whether the next calls are large, and need more than one request."""
+        sizes = (call.encoded_bytes for call in takewhile(lambda call: call.is_large, self.waiting))
+        return len(self.waiting) > 1 and any(total > _BATCH_BYTES_MAX for total in accumulate(sizes))
+
+    async def send_next(self, batch: list[Call]) -> None:
+        """Sends `batch`, which it first fills if it is empty."""
         try:
-            self._fill(batch)
+            if not batch:
+                self.fill(batch)
             if batch:
                 await self._send(batch)
         except BaseException:
@@ -94,10 +105,10 @@ class Batches:
         """Returns the waiting calls to their callers, which can safely retry."""
         for _ in range(len(self.waiting)):
             call = self.waiting.popleft()
-            detail = f"{call.server.geturl()}: not sent, because the request before it failed"
+            detail = "not sent, because the request before it failed"
             call.finish(copy.copy(error) if error and not error.unconfirmed else QueueError("unreachable", detail))
 
-    def _fill(self, batch: list[Call]) -> None:
+    def fill(self, batch: list[Call]) -> None:
         size = 0
         while self.waiting and len(batch) < self._calls_max:
             call = self.waiting[0]
@@ -119,11 +130,10 @@ class Batches:
             call.finish(outcome)
 
     async def _exchange(self, batch: list[Call]) -> list[Outcome]:
-        server = batch[0].server
         if len(batch) == 1:
-            return [await self._transport.post_once(server, self._endpoint.path, batch[0].body)]
+            return [await self._transport.attempt("POST", self._endpoint.path, batch[0].body)]
         body = self._endpoint.join([call.body for call in batch])
-        outcomes = self._endpoint.split(await self._transport.post_once(server, self._endpoint.batch_path, body))
+        outcomes = self._endpoint.split(await self._transport.attempt("POST", self._endpoint.batch_path, body))
         if len(outcomes) != len(batch):
             raise QueueError("unknown", "the response is not from Highwater's queue API; check the URL", 200, True)
         return outcomes

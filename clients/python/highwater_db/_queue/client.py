@@ -75,16 +75,21 @@ class Client:
         body: str | bytes,
         *,
         key: str | None = None,
+        unique_key: str | None = None,
         group: str | None = None,
         priority: int | None = None,
         delay_seconds: float | None = None,
         ttl_seconds: int | None = None,
         attributes: Mapping[str, str] | None = None,
     ) -> str:
-        """Stores a message and returns its ID. An unconfirmed send is retried only with a dedup `key`."""
+        """Stores a message and returns its ID. An unconfirmed send is retried only with a dedup `key`.
+
+        While a message with the same `unique_key` is ready, delayed or leased, it returns that one's ID instead.
+        """
         message = NewMessage(
             body,
             key=key,
+            unique_key=unique_key,
             group=group,
             priority=priority,
             delay_seconds=delay_seconds,
@@ -151,6 +156,10 @@ class Client:
     ) -> None:
         """Counts a failed attempt. The message returns after `delay_seconds` or the queue's retry delay."""
         await self._settle_one(Settlement(message, "nack", delay_seconds=delay_seconds, reason=reason))
+
+    async def snooze(self, message: Message | str, delay_seconds: float) -> None:
+        """The message returns after `delay_seconds`, without counting an attempt."""
+        await self._settle_one(Settlement(message, "snooze", delay_seconds=delay_seconds))
 
     async def release(self, message: Message | str) -> None:
         """Returns a message without counting an attempt."""

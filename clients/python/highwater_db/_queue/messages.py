@@ -25,6 +25,16 @@ class RetryAfter(Exception):
         self.reason = reason or f"retry after {self.seconds} s"
 
 
+class Snooze(Exception):
+    """Raise it in a handler to get the message again after `seconds`, without counting an attempt."""
+
+    def __init__(self, seconds: float) -> None:
+        if math.isnan(seconds):
+            raise ValueError("seconds must be a number")
+        super().__init__(seconds)
+        self.seconds = math.ceil(min(max(seconds, 1), DELAY_SECONDS_MAX))
+
+
 class PermanentFailure(Exception):
     """Raise it in a handler to make the message dead at once."""
 
@@ -50,6 +60,7 @@ class Message:
     source_queue: str | None = None
     sent_at: str | None = None
     origin: Origin | None = None
+    unique_key: str | None = None
 
     @functools.cached_property
     def cancelled(self) -> threading.Event:
@@ -68,6 +79,7 @@ class NewMessage:
     body: str | bytes
     _: KW_ONLY
     key: str | None = None
+    unique_key: str | None = None
     group: str | None = None
     priority: int | None = None
     delay_seconds: float | None = None
@@ -80,7 +92,7 @@ class Settlement:
     """One operation of `settle`, on a received message or its lease token."""
 
     message: Message | str
-    op: Literal["ack", "nack", "release", "extend", "dead-letter"] = "ack"
+    op: Literal["ack", "nack", "snooze", "release", "extend", "dead-letter"] = "ack"
     _: KW_ONLY
     delay_seconds: float | None = None
     lease_seconds: int | None = None
@@ -101,6 +113,9 @@ class Settings(TypedDict, total=False):
     retry_delay: tuple[int, int] | Mapping[str, int] | None
     max_messages: int | None
     max_bytes: int | None
+    max_in_flight: int | None
+    max_in_flight_per_group: int | None
+    max_deliveries_per_second: float | None
     dead_letter_expired: bool
     receive_without_majority: bool
 
@@ -135,6 +150,7 @@ def encode_message(message: NewMessage) -> Json:
         body=body if isinstance(body, str) else base64.b64encode(body).decode(),
         encoding="text" if isinstance(body, str) else "base64",
         key=message.key,
+        unique_key=message.unique_key,
         group=message.group,
         priority=message.priority,
         delay_seconds=_whole_seconds(message.delay_seconds),
@@ -151,6 +167,7 @@ def decode_message(got: Json) -> Message:
         attempts=got["attempts"],
         attributes=got["attributes"],
         key=got.get("key"),
+        unique_key=got.get("uniqueKey"),
         group=got.get("group"),
         lease=got.get("lease"),
         reason=got.get("reason"),

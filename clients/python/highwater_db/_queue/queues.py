@@ -66,6 +66,7 @@ class Queue:
     settle = _blocking(Client.settle)
     ack = _blocking(Client.ack)
     nack = _blocking(Client.nack)
+    snooze = _blocking(Client.snooze)
     release = _blocking(Client.release)
     extend = _blocking(Client.extend)
     dead_letter = _blocking(Client.dead_letter)

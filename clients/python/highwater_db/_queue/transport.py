@@ -16,6 +16,9 @@ from .settings import ADVICE, URL, explain_tls, read_token
 WAIT_SECONDS = 5
 _RETRY_PAUSE_SECONDS = 0.2
 
+# The URLs of the running test servers. A client without a URL of its own uses the last, even if it is older.
+test_servers: list[str] = []
+
 
 class QueueError(Exception):
     """A failed request. It had no effect unless `unconfirmed` is true. `status` is 0 without a response."""
@@ -50,6 +53,7 @@ class Transport:
         # HTTPS never fails over to HTTP.
         self._servers = [first, *(node for node in map(_server, others) if node.scheme in (first.scheme, "https"))]
         self._path, self._token, self._retry_for = "/v1/queues/" + segment(name), token, retry_for
+        self._has_url = bool(url)
         self._network = network
         self._current = 0
         self._has_succeeded = False
@@ -64,29 +68,37 @@ class Transport:
         may_repeat: Callable[[], Awaitable[bool]] | None = None,
         give_up: Callable[[], bool] = lambda: False,
     ) -> dict[str, Any]:
-        return await self.retry(lambda server: self._attempt(server, method, path, body), may_repeat, give_up)
+        return await self.retry(lambda: self.attempt(method, path, body), may_repeat, give_up)
 
-    async def post_once(self, server: SplitResult, path: str, body: object) -> dict[str, Any]:
-        return await self._attempt(server, "POST", path, body)
+    async def attempt(self, method: str, path: str, body: object = None) -> dict[str, Any]:
+        """One request to the current node. Later ones go to the next node if this one may be at fault."""
+        if test_servers and not self._has_url:
+            return await self._exchange(_server(test_servers[-1]), "", method, path, body)
+        token = read_token(self._token, self._token_file)
+        current = self._current
+        try:
+            return await self._exchange(self._servers[current], token, method, path, body)
+        except BaseException as error:
+            # A caller's own time limit arrives as a cancellation, or as an exception from a signal handler.
+            if self._current == current and (not isinstance(error, QueueError) or error.transient):
+                self._current = (current + 1) % len(self._servers)
+            raise
 
     async def retry(
         self,
-        attempt: Callable[[SplitResult], Awaitable[dict[str, Any]]],
+        attempt: Callable[[], Awaitable[dict[str, Any]]],
         may_repeat: Callable[[], Awaitable[bool]] | None = None,
         give_up: Callable[[], bool] = lambda: False,
     ) -> dict[str, Any]:
         """`may_repeat` is asked after an unknown outcome. `give_up` ends the retries, but not an attempt."""
         deadline, unconfirmed = time.monotonic() + self._retry_for, None
         while True:
-            current = self._current
             try:
-                return await attempt(self._servers[current])
+                return await attempt()
             except QueueError as error:
                 failure = error
             if failure.unconfirmed:
                 unconfirmed = failure
-            if failure.transient:
-                self._current = (current + 1) % len(self._servers)
             if not failure.transient or give_up() or time.monotonic() + failure.retry_after > deadline:
                 break
             await self._network.sleep(failure.retry_after)
@@ -95,9 +107,9 @@ class Transport:
         # A later rejection says nothing about an earlier attempt.
         raise unconfirmed or failure
 
-    async def _attempt(self, server: SplitResult, method: str, path: str, body: object) -> dict[str, Any]:
+    async def _exchange(self, server: SplitResult, token: str, method: str, path: str, body: object) -> dict[str, Any]:
         headers = {"Content-Type": "application/json", "Prefer": f"wait={WAIT_SECONDS}"}
-        if token := read_token(self._token, self._token_file):
+        if token:
             headers["Authorization"] = f"Bearer {token}"
         data = None if body is None else json.dumps(body).encode()
         request = Request(method, server.geturl() + self._path + path, headers, data, 2 * WAIT_SECONDS)
@@ -111,7 +123,9 @@ class Transport:
             raise QueueError(code, f"{server.geturl()}: {why}", unconfirmed=error.sent) from None
         if response.status in (200, 501) and response.body.lstrip().startswith(b"<"):
             self._reject_url(server, "the response is a web page; check the port and path")
-        value = _decode(response.status, response.body, response.retry_after)
+        # Another node may be available at once, but a rate limit holds on all of them.
+        must_wait = response.status == 429 or len(self._servers) == 1
+        value = _decode(response.status, response.body, response.retry_after if must_wait else "")
         self._has_succeeded = True
         return value
 
@@ -141,7 +155,7 @@ def _decode(status: int, data: bytes, retry_after: str) -> dict[str, Any]:
     detail = value.get("detail", f"status {status} is not from Highwater's queue API; check the port and path in {URL}")
     code = value["code"] if ours else "unknown"
     error = QueueError(code, str(detail) + ADVICE.get(code, ""), status, not rejected)
-    if status == 429 and retry_after.isdecimal():
+    if retry_after.isdecimal():
         error.retry_after = max(error.retry_after, int(retry_after))
     raise with_code(error, error.code) if error.code == "unauthorized" else error
 

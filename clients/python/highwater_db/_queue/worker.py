@@ -16,7 +16,7 @@ from typing import Protocol
 
 from .batches import BATCH_MAX
 from .client import receive_request
-from .messages import Json, Message, PermanentFailure, RetryAfter, Settlement, decode_message, encode_settlement
+from .messages import Json, Message, PermanentFailure, RetryAfter, Settlement, Snooze, decode_message, encode_settlement
 from .network import complete
 from .transport import QueueError, Transport
 
@@ -169,6 +169,8 @@ class Worker:
             return Settlement(message)
         if isinstance(error, Released):
             return Settlement(message, "release")
+        if isinstance(error, Snooze):
+            return Settlement(message, "snooze", delay_seconds=error.seconds)
         if isinstance(error, RetryAfter):
             return Settlement(message, "nack", delay_seconds=error.seconds, reason=error.reason)
         _log.error("message %s failed on attempt %s", message.id, message.attempts, exc_info=error)
@@ -223,6 +225,9 @@ class Worker:
                 continue
             try:
                 received = self._receive(min(self.options.concurrency - used, BATCH_MAX))
+                if not received and self.options.until_empty and self._is_rate_limited():
+                    time.sleep(_TICK_SECONDS)
+                    continue
             except QueueError as error:
                 if not error.transient:
                     raise
@@ -246,6 +251,13 @@ class Worker:
                 time.sleep(_OUTBOX_POLL_SECONDS)
             else:
                 raise QueueError("unavailable", f"the outbox holds messages for {self.queue}; see its status")
+
+    def _is_rate_limited(self) -> bool:
+        """Whether ready messages wait only for the delivery rate. The statistics do not say so for single groups."""
+        if self.options.groups or self._settings.get("maxDeliveriesPerSecond") is None:
+            return False
+        queue = complete(self._transport.request("GET", "", give_up=self.stopping))
+        return not queue["paused"] and bool(queue["stats"]["ready"] > queue["stats"]["blocked"])
 
     def _receive(self, count: int) -> int:
         if time.monotonic() - self._settings_read_at > _SETTINGS_AGE_SECONDS_MAX:

@@ -17,7 +17,7 @@ from django.utils import timezone
 
 from .._queue.client import Client
 from .._queue.inbox import Inbox, reject_branch
-from .._queue.messages import Message, PermanentFailure
+from .._queue.messages import Message, PermanentFailure, Snooze
 from .._queue.network import BlockingNetwork, complete
 from .._queue.runners import ThreadRunner
 from .._queue.transport import QueueError, Transport
@@ -113,7 +113,7 @@ class TaskWorker:
                 complete(inbox.synced(job))
             else:
                 complete(inbox.apply(job, lambda message, _: self._call_atomic(message, result)))
-        except Released:
+        except (Released, Snooze):
             raise
         except Exception as error:
             path = f"{type(error).__module__}.{type(error).__qualname__}"

@@ -33,6 +33,10 @@ class Runner(DiscoverRunner):
             self.log("--parallel is ignored, because the tests share the queues of one server.")
 
     def setup_databases(self, **options: Any) -> Any:
+        self._start_server()
+        return super().setup_databases(**options)
+
+    def _start_server(self) -> None:
         self.server = self._cleanup.enter_context(testing.Server())
         for connection in _replicated():
             self._redirect(connection)
@@ -40,7 +44,6 @@ class Runner(DiscoverRunner):
             if backend["BACKEND"] == "highwater_db.django.tasks.OutboxBackend":
                 for queue in backend.get("QUEUES") or ["default"]:
                     self.server.queue(queue)
-        return super().setup_databases(**options)
 
     def _redirect(self, connection: DatabaseWrapper) -> None:
         connection.close()
@@ -65,9 +68,9 @@ class Runner(DiscoverRunner):
                 test.addCleanup(self._discard_jobs)
         return super().run_suite(suite, **options)
 
-    def _discard_jobs(self) -> None:
+    def _discard_jobs(self, from_outboxes: bool = True) -> None:
         deadline = time.monotonic() + _RESET_SECONDS
-        for connection in _replicated():
+        for connection in _replicated() if from_outboxes else []:
             db = hold(connection.settings_dict)
             # A message in flight would arrive after the purge.
             while None in testing._unsent(db).values() and time.monotonic() < deadline:

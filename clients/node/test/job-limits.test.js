@@ -1,0 +1,28 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Snooze } from "highwater-db";
+import { startServer, waitForJobs } from "highwater-db/testing";
+
+async function start(t, settings) {
+  const server = await startServer();
+  t.after(() => server.close());
+  return { server, jobs: await server.queue("jobs", settings) };
+}
+
+test("a unique key holds for sends and the outbox", async (t) => {
+  const { server, jobs } = await start(t);
+  const db = server.open();
+  for (const body of ["first", "second"]) db.enqueue("jobs", body, { uniqueKey: "a" });
+  await waitForJobs(db);
+  const messages = await jobs.receive({ max: 10 });
+  assert.deepEqual(messages.map(({ body, uniqueKey }) => [body, uniqueKey]), [["first", "a"]]);
+  assert.equal(await jobs.send("third", { uniqueKey: "a" }), messages[0].id);
+});
+
+test("a worker snoozes every job of a rate-limited queue without using an attempt", async (t) => {
+  const { jobs } = await start(t, { maxAttempts: 1, maxDeliveriesPerSecond: 4 });
+  await jobs.sendBatch([..."abcdef"]);
+  await jobs.snooze((await jobs.receive())[0], 600);
+  await jobs.work(() => Promise.reject(new Snooze(600)), { untilEmpty: true });
+  assert.deepEqual((await jobs.browse("delayed")).map(({ attempts }) => attempts), [0, 0, 0, 0, 0, 0]);
+});

@@ -1,0 +1,41 @@
+"""Unique jobs, snoozes and delivery limits."""
+
+from fixture import TOKEN, Case
+from highwater_db import Queue, Snooze
+from highwater_db.testing import wait_for_jobs
+
+
+class JobLimits(Case):
+    def setUp(self):
+        super().setUp()
+        self.jobs = self.enterContext(Queue(self.name, token=TOKEN))
+
+    def test_unique_key_holds_for_sends_and_the_outbox(self):
+        self.jobs.create()
+        db = self.open()
+        for key in ["a", "a", "long" * 100, "long" * 100]:
+            db.enqueue(self.name, "first", unique_key=key, attributes={"kept": "yes"})
+        db.commit()
+        wait_for_jobs(db)
+        first, _ = self.jobs.receive(10)
+        self.assertEqual((first.unique_key, first.attributes), ("a", {"kept": "yes"}))
+        self.assertEqual(self.jobs.send("second", unique_key="a"), first.id)
+        self.jobs.ack(first)
+        self.assertNotEqual(self.jobs.send("third", unique_key="a"), first.id)
+
+    def test_snooze_uses_no_attempt(self):
+        def handle(message):
+            raise Snooze(600)
+
+        self.jobs.create(max_attempts=1)
+        self.jobs.send_batch(["a", "b"])
+        self.jobs.snooze(self.jobs.receive()[0], 600)
+        self.jobs.work(handle, until_empty=True)
+        self.assertEqual([message.attempts for message in self.jobs.browse("delayed")], [0, 0])
+
+    def test_worker_drains_a_limited_queue(self):
+        self.jobs.create(max_in_flight=1, max_deliveries_per_second=4)
+        self.jobs.send_batch(list("abcdef"))
+        ready = []
+        self.jobs.work(lambda _: ready.append(self.jobs.stats()["ready"]), concurrency=4, until_empty=True)
+        self.assertEqual(ready, [5, 4, 3, 2, 1, 0])

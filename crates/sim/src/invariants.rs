@@ -125,6 +125,10 @@ pub enum Invariant {
     ReplicasAgree,
     /// A message has at most one live lease, on all nodes together.
     OneLease,
+    /// A primary keeps a queue's limits on messages in flight and on the delivery rate.
+    DeliveryLimitsHold,
+    /// No step of a shard takes longer because of a backlog.
+    StepsAreShort,
     /// No operation on an existing queue reports it as missing.
     QueueIsFound,
     /// A name has one queue, which the control group lists.
@@ -195,6 +199,8 @@ impl Invariant {
             Self::SequenceHasNoGap => "only a restore skips firehose sequence numbers",
             Self::BlobsAreReadable => "an acknowledged blob can be downloaded with its bytes",
             Self::StateIsConsistent => "each state machine keeps its own invariants",
+            Self::DeliveryLimitsHold => "a primary keeps a queue's delivery limits",
+            Self::StepsAreShort => "no step of a shard grows with a backlog",
             Self::OneLease => "a message has at most one live lease",
             Self::QueueIsFound => "an existing queue is never reported as missing",
             Self::OneQueuePerName => "a name has one queue, which the control group lists",

@@ -111,7 +111,7 @@ fn stop_serving(cluster: &mut Cluster, outage_ms: u64) {
     }
 }
 
-fn describe(cluster: &mut Cluster) -> Checked<Description> {
+pub(super) fn describe(cluster: &mut Cluster) -> Checked<Description> {
     match queue(cluster, &Request::Describe)? {
         Response::Queue(description, _) => Ok(*description),
         other => Err(Invariant::Heals.violation(format!("a description was answered with {other:?}"))),

@@ -3,7 +3,9 @@
 //! A run begins with one node, grows to three or five, and then alternates between faults and recovery while a
 //! [`Workload`] runs. At the end the power fails everywhere, and the workload checks its acknowledged writes.
 
+mod backlog;
 mod capture;
+mod delivery_limits;
 mod dismissal;
 mod downtime;
 mod draws;
@@ -104,6 +106,24 @@ pub fn run_failovers(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// The first invariant that broke.
 pub fn run_isolation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<Queues>(seed, print, failover::isolated_asynchronous_primary, "isolation")
+}
+
+/// Runs one seed in which a large backlog changes its primary, is compacted, and is purged or expires.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_backlog(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_scenario::<recovery::NoClients>(seed, print, backlog::large_backlog, "backlog")
+}
+
+/// Runs one seed of random faults on queues with delivery limits, snoozes and unique jobs.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_job_limits(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    let scenario = |cluster: &mut Cluster, queues: &mut Queues| {
+        queues.limited = true;
+        random_faults(cluster, queues)
+    };
+    run_workload(seed, print, scenario, replay(seed, "cluster::job_limits"))
 }
 
 /// Runs one seed in which a default spool grows with its cluster, and faults interrupt that.

@@ -4,10 +4,12 @@
 //! It uses two spools (replicated queue logs). In a cluster, one is synchronous and one asynchronous; only the latter
 //! may lose acknowledged writes in a failover. An *epoch* is the term of one primary of a spool.
 
+use super::delivery_limits;
 use super::faults::{change_topology, heal, isolate};
 use super::world::{Cluster, Workload, spool_partition};
 use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, hold};
+use crate::trace::Trace;
 use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
 use highwater_node::Unavailable;
@@ -40,6 +42,9 @@ struct Spool {
     /// Whether an election may give up acknowledged writes.
     may_lose: bool,
     ordered: bool,
+    limited: bool,
+    /// When the latest epoch that has delivered did so.
+    delivery_times: Vec<u64>,
     messages: Vec<MessageState>,
     leases: Vec<(usize, String)>,
     /// The latest epoch that has delivered, and the latest that has acknowledged a write.
@@ -62,6 +67,8 @@ enum PendingRequest {
 pub struct Queues {
     /// The `numReplicas` and `numSync` of the first spool, if the seed is not to draw them.
     pub(super) synchronous: Option<(usize, usize)>,
+    /// Whether the queues have delivery limits and unique jobs.
+    pub(super) limited: bool,
     spools: BTreeMap<u32, Spool>,
     pending: BTreeMap<u64, (u32, PendingRequest)>,
     stopped: bool,
@@ -71,9 +78,18 @@ fn input(token: u64, spool: u32, request: Request) -> Input<u64> {
     Input::request(token, request::Queue { spool, queue: "q".to_owned(), request })
 }
 
-fn send(number: usize) -> Request {
-    let (key, group) = (Some(number.to_string()), (number % 8 > 3).then(|| (number % 4).to_string()));
-    let content = Content { key, group, body: number.to_le_bytes().repeat(16).into(), ..Content::default() };
+fn group_of(number: usize) -> Option<usize> {
+    (number % 8 > 3).then_some(number % 4)
+}
+
+fn send(number: usize, is_unique: bool) -> Request {
+    let content = Content {
+        key: (!is_unique).then(|| number.to_string()),
+        unique_key: is_unique.then(|| number.to_string()),
+        group: group_of(number).map(|group| group.to_string()),
+        body: number.to_le_bytes().repeat(16).into(),
+        ..Content::default()
+    };
     Request::Send(Batch::new(vec![Message { content, ..Message::default() }]).expect("a valid message"))
 }
 
@@ -91,6 +107,11 @@ pub(super) fn lossy_epoch(cluster: &Cluster, spool: u32) -> u64 {
 }
 
 impl Spool {
+    /// A unique job is snoozed instead of acked, so its key must deduplicate for the whole run.
+    fn is_unique(&self, number: usize) -> bool {
+        self.limited && number.is_multiple_of(15)
+    }
+
     /// Checks a message that a response holds, and returns its number.
     fn check_stored(&self, delivery: &Delivery, lossy: u64) -> Checked<usize> {
         let number = delivery.content.body.first_chunk().map_or(usize::MAX, |bytes| usize::from_le_bytes(*bytes));
@@ -108,7 +129,7 @@ impl Spool {
         hold(Invariant::AckIsFinal, known.acked.is_none_or(|epoch| epoch < lossy), seen).and(Ok(number))
     }
 
-    fn deliver(&mut self, delivery: Delivery, epoch: u64, lossy: u64, now: u64) -> Checked {
+    fn deliver(&mut self, delivery: Delivery, epoch: u64, lossy: u64, now: u64, trace: &mut Trace) -> Checked {
         let number = self.check_stored(&delivery, lossy)?;
         let held = |known: &MessageState| known.lease.is_some_and(|(in_epoch, until)| in_epoch == epoch && now < until);
         let seen = || {
@@ -132,12 +153,19 @@ impl Spool {
         hold(Invariant::DeliveryInOrder, in_order, seen)?;
         if std::mem::replace(&mut self.delivery_epoch, epoch) < epoch {
             self.delivered.clear();
+            self.delivery_times.clear();
         }
         let highest = self.delivered.entry(delivery.content.group).or_default();
         *highest = delivery.id.max(*highest);
         // The node's clock may run one percent fast.
         self.messages[number].lease = Some((epoch, now + LEASE_SECONDS * 980));
         self.leases.extend(delivery.lease.map(|(token, _)| (number, token)));
+        if self.limited {
+            let leased = (0..self.messages.len()).filter(|other| held(&self.messages[*other])).map(group_of);
+            delivery_limits::check_in_flight(&Vec::from_iter(leased), group_of(number), trace)?;
+            self.delivery_times.push(now);
+            delivery_limits::check_rate(&self.delivery_times, now, trace)?;
+        }
         Ok(())
     }
 }
@@ -163,7 +191,7 @@ impl Queues {
         let number = messages.len();
         messages.push(MessageState { possible_sends: 1, ..MessageState::default() });
         self.pending.insert(
-            cluster.request(primary, |token| input(token, spool, send(number))),
+            cluster.request(primary, |token| input(token, spool, send(number, false))),
             (spool, PendingRequest::Send(number, 0)),
         );
         cluster.run_for(4_000, self)?;
@@ -193,7 +221,8 @@ impl Workload for Queues {
         for (name, replicas, sync) in spools {
             let create = SpoolChange::Create { account: String::new(), name, replicas, sync };
             let spool = change_topology(cluster, self, &Change::Spool(create))? as u32;
-            let ordered = cluster.chance(30);
+            let limited = self.limited;
+            let ordered = !limited && cluster.chance(30);
             let preferred = if is_single_node { vec![1] } else { Vec::new() };
             change_topology(cluster, self, &Change::Spool(SpoolChange::Activate(spool, preferred)))?;
             let settings = Settings {
@@ -201,10 +230,14 @@ impl Workload for Queues {
                 lease_seconds: LEASE_SECONDS,
                 dedup_window_seconds: 86_400,
                 max_attempts: 1_000,
+                delivery: limited.then(delivery_limits::settings).unwrap_or_default(),
                 ..Settings::default()
             };
             self.call(cluster, spool, &Request::Manage(Manage::Put { settings, unlisted: false }))?;
-            self.spools.insert(spool, Spool { sync, may_lose: sync == 0 && replicas > 1, ordered, ..Spool::default() });
+            self.spools.insert(
+                spool,
+                Spool { sync, may_lose: sync == 0 && replicas > 1, ordered, limited, ..Spool::default() },
+            );
         }
         if is_single_node { Ok(()) } else { heal(cluster, self) }
     }
@@ -223,18 +256,23 @@ impl Workload for Queues {
                     spool.messages.len().saturating_sub(if kind == 0 { cluster.random.below(30) as usize } else { 0 });
                 spool.messages.resize_with(spool.messages.len().max(number + 1), MessageState::default);
                 spool.messages[number].possible_sends += 1;
-                (PendingRequest::Send(number, spool.write_epoch), send(number))
+                (PendingRequest::Send(number, spool.write_epoch), send(number, spool.is_unique(number)))
             }
             (4, _) | (_, true) => (PendingRequest::Other, receive(3)),
             (kind, false) => {
                 let (number, token) =
                     spool.leases.swap_remove(cluster.random.below(spool.leases.len() as u64) as usize);
+                let is_unique = spool.is_unique(number);
                 let known = &mut spool.messages[number];
                 known.lease = Some((0, 0));
-                known.ack_requested = known.ack_requested || kind > 6;
+                known.ack_requested = known.ack_requested || (kind > 6 && !is_unique);
                 let (pending_request, how) = match kind {
                     5 => (PendingRequest::Other, Settle::Release),
                     6 => (PendingRequest::Other, Settle::Nack { delay_seconds: Some(1), reason: None }),
+                    _ if is_unique => {
+                        cluster.trace.count("snooze");
+                        (PendingRequest::Other, Settle::Snooze(10))
+                    }
                     _ => (PendingRequest::Ack(number), Settle::Ack),
                 };
                 (pending_request, Request::Settle(vec![(token, how)]))
@@ -269,6 +307,9 @@ impl Workload for Queues {
         match (result, pending_request) {
             (Ok(Response::Sent(sent)), PendingRequest::Send(number, write_epoch)) => {
                 cluster.trace.count(if sent[0].1 { "duplicate send" } else { "send acknowledged" });
+                if sent[0].1 && spool.is_unique(number) {
+                    cluster.trace.count("unique job repeated");
+                }
                 hold(Invariant::OneLeader, epoch >= write_epoch, || {
                     format!("epoch {epoch} acknowledges after epoch {write_epoch}")
                 })?;
@@ -283,9 +324,9 @@ impl Workload for Queues {
                 spool.messages[number].acked = Some(epoch)
             }
             (Ok(Response::Settled(done)), _) if !done[0] => cluster.trace.count("stale token"),
-            (Ok(Response::Messages(messages, _)), _) => {
-                messages.into_iter().try_for_each(|one| spool.deliver(one, epoch, lossy, cluster.now()))?
-            }
+            (Ok(Response::Messages(messages, _)), _) => messages
+                .into_iter()
+                .try_for_each(|one| spool.deliver(one, epoch, lossy, cluster.now(), &mut cluster.trace))?,
             (Ok(_), _) => {}
             (Err(error), _) => return Err(Invariant::AcknowledgedIsThere.violation(error.to_string())),
         }

@@ -37,6 +37,8 @@ pub(super) const DATA: &str = "/data";
 
 /// A step takes time for the messages that it reads and writes, at 500 MB/s.
 const STEP_BYTES_PER_MS: usize = 500_000;
+/// It also takes a microsecond for each unit of work in a queue.
+const STEP_BYTES_PER_QUEUE_UNIT: usize = 500;
 
 /// The true time at which a run begins. Far from zero, so that a clock can be days behind.
 pub(super) const EPOCH: Millis = Millis(1_700_000_000_000);
@@ -137,6 +139,15 @@ pub(super) struct Process {
     answers: Vec<(u64, Answer)>,
 }
 
+impl Process {
+    /// Runs work of the shard thread, and charges it to the current step.
+    fn on_shard<R>(&mut self, work: impl FnOnce(&mut ThreadlessNode<u64>) -> R) {
+        let before = highwater_queue::cost::units();
+        work(&mut self.threadless);
+        self.step_bytes += (highwater_queue::cost::units() - before) as usize * STEP_BYTES_PER_QUEUE_UNIT;
+    }
+}
+
 /// The simulated cluster.
 pub struct Cluster {
     pub(super) random: SplitMix,
@@ -148,6 +159,9 @@ pub struct Cluster {
     pub(super) up: BTreeMap<u64, Process>,
     pub(super) links: LinkOptions,
     pub(super) sent_bytes: u64,
+    pub(super) longest_step_ms: usize,
+    /// Whether each step checks the whole state of its node, which is too slow for a large one.
+    pub(super) checks_state: bool,
     /// Set when the cluster has recovered, and cleared by any note or fault.
     pub(super) fault_free: Option<FaultFree>,
     /// Links, as (from, to), that drop every packet.
@@ -194,6 +208,8 @@ impl Cluster {
             up,
             links: LinkOptions::default(),
             sent_bytes: 0,
+            longest_step_ms: 0,
+            checks_state: true,
             fault_free: None,
             blocked_links,
             fault_percent: 0,
@@ -406,7 +422,7 @@ impl Cluster {
                 if let Input::Peer(_, packet) = &*input {
                     process.step_bytes += message_bytes(packet);
                 }
-                process.threadless.turn([*input]);
+                process.on_shard(|node| node.turn([*input]));
             }
             Local::Resume(token, response) => {
                 self.resume(node, token, response);
@@ -415,13 +431,13 @@ impl Cluster {
             Local::Sync if stalled => self.schedule_local(100, node, Local::Sync),
             Local::Sync => {
                 process.syncing = false;
-                process.threadless.sync();
+                process.on_shard(ThreadlessNode::sync);
             }
             Local::Tick => {
                 if let Some(gain_ms) = self.impairments.race_clock(node, now) {
                     process.threadless.jump_clock(gain_ms);
                 }
-                process.threadless.turn([Input::Tick]);
+                process.on_shard(|node| node.turn([Input::Tick]));
                 if !stalled {
                     process.threadless.measure_disk();
                     process.threadless.make_spare();
@@ -489,11 +505,14 @@ impl Cluster {
         hold(Invariant::Heals, process.threadless.failed().is_none(), || {
             format!("node {node}: {:?}", process.threadless.failed())
         })?;
-        assert_state(process.threadless.check_invariants())?;
+        if self.checks_state {
+            assert_state(process.threadless.check_invariants())?;
+        }
         let (packets, mut voted) = (process.threadless.packets(), false);
         let answers = Vec::from_iter(process.answers.drain(..).chain(process.threadless.answers()));
         let sent_bytes: usize = packets.iter().map(|(_, packet)| message_bytes(packet)).sum();
         let step_ms = (std::mem::take(&mut process.step_bytes) + sent_bytes) / STEP_BYTES_PER_MS;
+        self.longest_step_ms = self.longest_step_ms.max(step_ms);
         if step_ms > 0 {
             process.backlog.get_or_insert_default();
             self.schedule.after(step_ms as u64, Event::Local(node, process.id, Local::Continue));

@@ -93,6 +93,19 @@ fn large_writes_without_fragments_cause_elections() {
 }
 
 #[test]
+fn backlog_makes_no_step_long() {
+    explore(BACKLOG, &["backlog compacted", "backlog purged", "backlog expired"]);
+}
+
+#[test]
+fn job_limits_hold_under_faults() {
+    explore(
+        JOB_LIMITS,
+        &["maxInFlight reached", "maxInFlightPerGroup reached", "rate reached", "snooze", "unique job repeated"],
+    );
+}
+
+#[test]
 fn downtime_expires_nothing() {
     explore(DOWNTIME, &["power cut", "majority down", "all paused"]);
     assert_detected(DOWNTIME, Bug::DowntimeExpires, &[DowntimeDeletesNothing]);

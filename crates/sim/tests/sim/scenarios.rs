@@ -74,6 +74,8 @@ scenarios! {
     SPOOL_ROLLBACK: cluster::run_spool_rollback, cluster_seeds(30);
     ROTATION: cluster::run_rotation, cluster_seeds(5);
     GROWTH: cluster::run_growth, cluster_seeds(8);
+    BACKLOG: cluster::run_backlog, cluster_seeds(2);
+    JOB_LIMITS: cluster::run_job_limits, cluster_seeds(4);
     ROUTING: cluster::run_routing, cluster_seeds(6);
     FAILOVERS: cluster::run_failovers, cluster_seeds(5);
     ISOLATION: cluster::run_isolation, cluster_seeds(3);

@@ -101,6 +101,15 @@ enum Command {
     Cluster(TableOptions),
     /// Measure queues against the brokers that are on PATH
     Queues(TableOptions),
+    /// Measure the memory, handovers and disk use of large queues, and what idle queues cost
+    Backlogs {
+        #[command(flatten)]
+        table: TableOptions,
+        /// The sizes of the backlogs, rounded down to thousands
+        #[arg(long, value_delimiter = ',', default_value = "1000000,2000000,10000000")]
+        #[arg(value_parser = clap::value_parser!(u32).range(1_000..))]
+        messages: Vec<u32>,
+    },
     /// Measure what the outbox adds to a commit, and how fast it delivers
     Outbox(TableOptions),
     /// Measure what 500 and 5,000 open, idle databases cost beyond stock SQLite
@@ -192,6 +201,9 @@ fn main() -> Result<()> {
         }
         Command::Cluster(arguments) => table(&cluster::TABLE, arguments),
         Command::Queues(arguments) => table(&queues::TABLE, arguments),
+        Command::Backlogs { table: TableOptions { options, binary }, messages } => {
+            measure(queues::backlogs::cells(&highwater_binary(binary)?, &messages), options, Duration::from_millis(500))
+        }
         Command::Outbox(arguments) => table(&outbox::TABLE, arguments),
         Command::Tenants(options) => measure(database::tenants::cells(), options, Duration::from_millis(500)),
         Command::Pds { options, baseline } => {

@@ -1,5 +1,6 @@
 //! Benchmarks one queue against Highwater streams and other brokers. Every connection has one request in flight.
 
+pub mod backlogs;
 pub mod sqs;
 
 use crate::appends;

@@ -73,6 +73,8 @@ test("a queue is paused, configured and scheduled, and one message is retried or
   await click("Save schedule");
   await page.getByRole("row", { name: new RegExp(`nightly ${minute} 2`) }).waitFor();
   await fill("Max attempts", "3");
+  await fill("Max in flight per group", "2");
+  await fill("Max deliveries per second", "99.5");
   await fill("First retry after (s)", "5");
   await click("Pause");
   await see("nothing is delivered");
@@ -80,6 +82,7 @@ test("a queue is paused, configured and scheduled, and one message is retried or
   await see("Saved.");
   const queue = await get("/v1/queues/jobs");
   assert.deepEqual([queue.paused, queue.maxAttempts, queue.retryDelay], [true, 3, { min: 5, max: 5 }]);
+  assert.deepEqual([queue.maxInFlight, queue.maxInFlightPerGroup, queue.maxDeliveriesPerSecond], [null, 2, 99.5]);
   await second.waitFor();
   await shot("queue");
   await click("Resume");

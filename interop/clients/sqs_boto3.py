@@ -16,7 +16,9 @@ from botocore.exceptions import ClientError
 
 NO_QUEUE = "AWS.SimpleQueueService.NonExistentQueue"
 TRACE_ID = ("X-Amzn-Trace-Id", "Root=request")
-sqs = boto3.client("sqs")
+# Releases that speak the Query protocol do not read the endpoint from the environment.
+sqs = boto3.client("sqs", endpoint_url=os.environ["AWS_ENDPOINT_URL"])
+needs_move_tasks = unittest.skipUnless(hasattr(sqs, "start_message_move_task"), "this boto3 has no move tasks")
 
 
 def create(suffix: str = "", **attributes: str) -> str:
@@ -243,6 +245,7 @@ class Sqs(unittest.TestCase):
         send = {"QueueUrl": url, "MessageBody": "x", "MessageAttributes": {"€": value}}
         self.fails("InvalidParameterValue", sqs.send_message, **send)
 
+    @needs_move_tasks
     def test_dead_letters_are_moved_back(self) -> None:
         dead = create()
         arn = attribute(dead, "QueueArn")
@@ -264,6 +267,7 @@ class Sqs(unittest.TestCase):
         sqs.delete_queue(QueueUrl=dead)
         self.assertIsNone(attribute(url, "RedrivePolicy"))
 
+    @needs_move_tasks
     def test_a_running_move_task_is_cancelled(self) -> None:
         dead = create()
         arn = attribute(dead, "QueueArn")
@@ -282,11 +286,18 @@ class Sqs(unittest.TestCase):
         sqs.send_message(QueueUrl=url, MessageBody="late", DelaySeconds=1)
         self.assertEqual(bodies(receive(url)), ["late"])
 
-    def test_a_query_client_is_told_to_upgrade(self) -> None:
+    def test_an_unsigned_query_request_gets_an_xml_error(self) -> None:
         headers = {"X-Amz-Date": "20260101T000000Z"}
         with self.assertRaises(urllib.error.HTTPError) as caught:
             urllib.request.urlopen(urllib.request.Request(sqs.meta.endpoint_url, b"Action=ListQueues", headers))
-        self.assertRegex(caught.exception.read().decode(), "<Message>.*Upgrade the AWS SDK")
+        self.assertIn("<Code>MissingAuthenticationToken</Code>", caught.exception.read().decode())
+
+    def test_accepted_attributes_come_back(self) -> None:
+        accepted = {"RedriveAllowPolicy": '{"redrivePermission":"allowAll"}', "KmsDataKeyReusePeriodSeconds": "600"}
+        url = create(**accepted)
+        self.assertEqual({name: attribute(url, name) for name in accepted}, accepted)
+        sqs.set_queue_attributes(QueueUrl=url, Attributes={"RedriveAllowPolicy": ""})
+        self.assertIsNone(attribute(url, "RedriveAllowPolicy"))
 
 
 if __name__ == "__main__":

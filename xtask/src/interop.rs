@@ -40,8 +40,9 @@ pub fn sqs() -> Result<()> {
     let suites = text(&folder().join("sqs/suites.test.mjs"))?;
     let failover = text(&folder().join("sqs/failover.test.mjs"))?;
     let restart = text(&folder().join("sqs/restart.test.mjs"))?;
+    let query = text(&folder().join("sqs/query.test.mjs"))?;
     let options = ["--test", "--test-force-exit", "--test-reporter=spec", "--test-timeout=600000"];
-    run("node", &[options.as_slice(), &[&suites, &failover, &restart]].concat())
+    run("node", &[options.as_slice(), &[&suites, &failover, &restart, &query]].concat())
 }
 
 /// Follows the manual's pages on moving from Litestream and from SQS.

@@ -55,7 +55,7 @@ usage: cargo xtask <command>
   orchestrate  [--from DIRECTORY] [--megabytes N] [--megabits N]: restart and replace the Helm chart's pods under load,
           in network namespaces; needs root and helm
   manifests    validate the Helm chart on a Kubernetes API server, and the Compose file; needs root
-  bench   all|streams|growth|large|cluster|queues|outbox|tenants|pds [--only ROW] [--seconds N], on builds with the dist profile
+  bench   all|streams|growth|large|cluster|queues|backlogs|outbox|tenants|pds [--only ROW] [--seconds N], on dist builds
           install: the libraries that the job benchmarks of `queues` need
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
           capture [--from DIRECTORY] [ROW...]: db exec --capture and --gate beside stock SQLite and Litestream
@@ -142,7 +142,19 @@ fn run() -> Result<()> {
         ["bench", rest @ ..]
             if matches!(
                 rest,
-                ["all" | "streams" | "growth" | "large" | "cluster" | "queues" | "outbox" | "tenants" | "pds", ..]
+                [
+                    "all"
+                        | "streams"
+                        | "growth"
+                        | "large"
+                        | "cluster"
+                        | "queues"
+                        | "backlogs"
+                        | "outbox"
+                        | "tenants"
+                        | "pds",
+                    ..
+                ]
             ) =>
         {
             dist::bench(rest)
@@ -150,7 +162,7 @@ fn run() -> Result<()> {
         ["console-picture"] => process::build().and_then(|()| console::picture()),
         ["openapi"] => process::build().and_then(|()| openapi::check()),
         ["moves"] => process::build().and_then(|()| interop::moves()),
-        ["sqs"] => process::build().and_then(|()| interop::sqs()),
+        ["sqs"] => tools::check(&["sqs"]).and_then(|()| process::build()).and_then(|()| interop::sqs()),
         ["s3"] => interop::s3(&dist::python()?),
         ["monitoring"] => tools::check(&["monitoring"]).and_then(|()| monitoring::check()),
         ["compare-pds"] => process::build().and_then(|()| interop::compare_pds()),

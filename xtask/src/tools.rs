@@ -48,6 +48,13 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["php", "--ri", "pdo_sqlite"], Debian("php-cli php-sqlite3"), &["applications"]),
     (&["javac", "-version"], Debian("default-jdk-headless"), &["applications"]),
     (&["test", "-f", "/usr/share/java/sqlite-jdbc.jar"], Debian("libxerial-sqlite-jdbc-java"), &["applications"]),
+    (&["/usr/bin/python3", "-c", "import boto3"], Debian("python3-boto3"), &["sqs"]),
+    (&["ruby", "-raws-sdk-v1", "-e", "1"], Debian("ruby-aws-sdk"), &["sqs"]),
+    (
+        &["test", "-d", "/usr/share/php/Symfony/Component/Messenger/Bridge/AmazonSqs"],
+        Debian("php-cli php-xml php-symfony-amazon-sqs-messenger"),
+        &["sqs"],
+    ),
     (&["npm", "--version"], Debian("nodejs npm"), NEED_NODE),
 ];
 

@@ -130,7 +130,7 @@ impl AsRef<[u8]> for Translated {
 async fn to_xml(action: Action, response: Response, request_id: u64) -> Result<Response, SqsError> {
     let json = axum::body::to_bytes(response.into_body(), usize::MAX).await.map_err(|_| SqsError::unexpected())?;
     let output = serde_json::from_slice(&json).map_err(|_| SqsError::unexpected())?;
-    let xml = xml::response(action, output, request_id);
+    let xml = xml::response(&format!("{action:?}"), output, request_id);
     Ok(Response::new(Bytes::from_owner(Translated { xml, _json: json }).into()))
 }
 

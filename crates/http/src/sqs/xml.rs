@@ -1,6 +1,5 @@
 //! Translates the JSON output of an SQS action into the XML response of the Query protocol.
 
-use super::action::Action;
 use highwater_queue::Content;
 use quick_xml::Writer;
 use quick_xml::escape::escape;
@@ -27,11 +26,10 @@ pub(super) fn adapt(content: &mut Content) {
     content.attributes = attributes.collect();
 }
 
-pub(super) fn response(action: Action, output: Value, request_id: u64) -> Vec<u8> {
-    let action = format!("{action:?}");
+pub(super) fn response(action: &str, output: Value, request_id: u64) -> Vec<u8> {
     let mut members = json!({ "ResponseMetadata": { "RequestId": request_id } });
     members[format!("{action}Result")] = output;
-    document(&action, &members)
+    document(action, &members)
 }
 
 /// A document whose root is `action`, followed by `Response`.

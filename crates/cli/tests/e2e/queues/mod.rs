@@ -7,6 +7,8 @@ mod lagging;
 mod names;
 mod outbox;
 mod replication;
+mod sharing;
+mod space;
 mod sqs;
 mod work;
 mod writers;

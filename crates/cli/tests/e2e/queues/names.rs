@@ -137,6 +137,7 @@ fn valid_body(operation: &str) -> Value {
         "send" => json!({"body": "job"}),
         "send_batch" => json!({"messages": [{"body": "job"}]}),
         "ack" | "nack" | "release" | "dead_letter" => json!({"lease": "1-1-1"}),
+        "snooze" => json!({"lease": "1-1-1", "delaySeconds": 1}),
         "extend" => json!({"lease": "1-1-1", "leaseSeconds": 1}),
         "settle" => json!({"operations": [{"lease": "1-1-1", "op": "ack"}]}),
         "update_queue" => json!({"deadLetterExpired": true}),

@@ -1,7 +1,7 @@
-//! Tests SQS requests on a node that must forward them to the primary.
+//! Tests the SQS Query protocol, and SQS requests on a node that must forward them to the primary.
 
 use super::{Api, string};
-use crate::fixture::{folder, wait_for};
+use crate::fixture::{Server, folder, wait_for};
 use crate::lab::Lab;
 use serde_json::{Value, json};
 
@@ -68,4 +68,19 @@ fn forwarded_deletes_visibility_changes_and_move_tasks_have_their_effect() {
     assert_eq!((string(&task["Status"]), &task["ApproximateNumberOfMessagesMoved"]), ("COMPLETED", &json!(2)));
     assert_eq!(sqs(url, "DeleteMessage", "dead", json!({"ReceiptHandle": in_dead["ReceiptHandle"]})).0, 200);
     assert_eq!(api.bodies("jobs"), ["sent directly"]);
+}
+
+#[test]
+fn a_query_client_creates_a_queue_sends_and_receives() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let query = |path: &str, form: &[(&str, &str)]| {
+        let request = ureq::post(format!("{}{path}", Api::of(&server).url)).header("x-amz-date", "20260101T000000Z");
+        request.send_form(form.iter().copied()).expect("a success").body_mut().read_to_string().expect("XML")
+    };
+    let path = "/000000000000/jobs";
+    assert!(query("/", &[("Action", "CreateQueue"), ("QueueName", "jobs")]).contains(&format!("{path}</QueueUrl>")));
+    query(path, &[("Action", "SendMessage"), ("MessageBody", "a < b & c")]);
+    let received = query(path, &[("Action", "ReceiveMessage")]);
+    assert!(received.contains("<Body>a &lt; b &amp; c</Body>"), "{received}");
 }

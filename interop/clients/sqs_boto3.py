@@ -17,7 +17,9 @@ from botocore.exceptions import ClientError
 NO_QUEUE = "AWS.SimpleQueueService.NonExistentQueue"
 TRACE_ID = ("X-Amzn-Trace-Id", "Root=request")
 # Releases that speak the Query protocol do not read the endpoint from the environment.
-sqs = boto3.client("sqs", endpoint_url=os.environ["AWS_ENDPOINT_URL"])
+ENDPOINT = os.environ["AWS_ENDPOINT_URL"]
+sqs = boto3.client("sqs", endpoint_url=ENDPOINT)
+SYSTEM_NAMES = "AttributeNames" if sqs.meta.service_model.protocol == "query" else "MessageSystemAttributeNames"
 needs_move_tasks = unittest.skipUnless(hasattr(sqs, "start_message_move_task"), "this boto3 has no move tasks")
 
 
@@ -115,7 +117,7 @@ class Sqs(unittest.TestCase):
         [message] = receive(url, MessageAttributeNames=["app.*"], VisibilityTimeout=0)
         encoded = b"\0\0\0\x09app.count\0\0\0\x06Number\x01\0\0\0\x031.5"
         self.assertEqual(message["MD5OfMessageAttributes"], hashlib.md5(encoded).hexdigest())
-        [message] = receive(url, MessageSystemAttributeNames=["ApproximateReceiveCount"], VisibilityTimeout=0)
+        [message] = receive(url, **{SYSTEM_NAMES: ["ApproximateReceiveCount"]}, VisibilityTimeout=0)
         self.assertEqual(message["Attributes"], {"ApproximateReceiveCount": "3"})
         self.assertFalse({"MessageAttributes", "MD5OfMessageAttributes"} & set(message))
 
@@ -228,7 +230,7 @@ class Sqs(unittest.TestCase):
 
     def test_a_message_takes_the_trace_header_of_its_request(self) -> None:
         url = create()
-        traced = boto3.client("sqs")
+        traced = boto3.client("sqs", endpoint_url=ENDPOINT)
         traced.meta.events.register("before-sign", lambda request, **_: request.headers.add_header(*TRACE_ID))
         own = {"AWSTraceHeader": {"DataType": "String", "StringValue": "Root=own"}}
         self.assertNotIn("MD5OfMessageSystemAttributes", traced.send_message(QueueUrl=url, MessageBody="a"))

@@ -16,6 +16,7 @@ use highwater_node::Unavailable;
 use highwater_node::handle::queues::{DEFAULT_SPOOL, QueueAnswer, REPLICAS_MAX};
 use highwater_node::shard::{Answer, Input, request};
 use highwater_queue::api::{Delivery, Manage, Receive, Settle};
+use highwater_queue::settings::DeliveryLimits;
 use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -230,7 +231,7 @@ impl Workload for Queues {
                 lease_seconds: LEASE_SECONDS,
                 dedup_window_seconds: 86_400,
                 max_attempts: 1_000,
-                delivery: limited.then(delivery_limits::settings).unwrap_or_default(),
+                delivery: Box::new(if limited { delivery_limits::settings() } else { DeliveryLimits::default() }),
                 ..Settings::default()
             };
             self.call(cluster, spool, &Request::Manage(Manage::Put { settings, unlisted: false }))?;

@@ -17,7 +17,7 @@ fn commands_set_limits_and_snooze_a_unique_job() {
     let run = |words: &str| ProcessOutput::of(&mut queue(&server, words), b"");
     run("create q --max-in-flight 0").fails(2, &["maxInFlight"]);
     run("create q --max-attempts 1 --max-in-flight 3 --max-in-flight-per-group 2 --max-deliveries-per-second 2.5").ok();
-    run("update q --max-in-flight none").ok();
+    run("set q --max-in-flight none").ok();
     let settings = api.get("queues/q");
     let limits = ["maxInFlight", "maxInFlightPerGroup", "maxDeliveriesPerSecond"].map(|name| &settings[name]);
     assert_eq!(json!(limits), json!([null, 2, 2.5]));

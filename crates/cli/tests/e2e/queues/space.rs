@@ -1,7 +1,7 @@
 //! Tests that queues report the space and the limits that they use, and free what they no longer need.
 
 use super::{Api, column};
-use crate::fixture::{Server, folder, highwater, wait_for};
+use crate::fixture::{Server, folder, highwater, text, wait_for};
 use serde_json::json;
 use std::time::Duration;
 
@@ -11,6 +11,12 @@ fn metric(api: &Api, name: &str) -> u64 {
     let metrics = response.body_mut().read_to_string().expect("text");
     let series = metrics.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
     series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).reduce(|sum, value| sum + value).expect(name)
+}
+
+/// A backup first moves everything from the WAL to the data files.
+fn checkpoint(api: &Api) {
+    let folder = folder();
+    highwater(["backup", &api.url, text(&folder.path().join("backup"))]).ok();
 }
 
 #[test]
@@ -24,11 +30,8 @@ fn stored_bytes_are_reported_and_dead_letters_keep_only_their_own() {
         let messages = Vec::from_iter((first..first + 100).map(|number| json!({"body": body(number)})));
         api.call("POST queues/q/messages/batch", json!({"messages": messages})).is(201);
     }
-    // A clean stop moves the messages from the WAL to data files.
-    server.terminate();
-    let mut server = Server::start(folder.path());
-    let api = Api::of(&server);
-    api.get("queues/q");
+    assert!(metric(&api, "highwater_store_log_bytes") > 1_000_000);
+    checkpoint(&api);
     assert!(metric(&api, "highwater_store_live_bytes") > 1_000_000);
     assert!(metric(&api, "highwater_store_bytes") > 1_000_000);
     metric(&api, "highwater_shard_longest_step_milliseconds");
@@ -42,7 +45,8 @@ fn stored_bytes_are_reported_and_dead_letters_keep_only_their_own() {
         api.call("POST queues/q/settle", json!({"operations": operations})).is(200);
     }
     wait_for("compaction", || {
-        std::thread::sleep(Duration::from_millis(200));
+        std::thread::sleep(Duration::from_secs(1));
+        checkpoint(&api);
         (metric(&api, "highwater_store_live_bytes") < 150_000).then_some(())
     });
     let survivors = Vec::from_iter((7..1_000).step_by(100).map(body));

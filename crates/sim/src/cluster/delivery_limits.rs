@@ -7,7 +7,7 @@ use highwater_queue::settings::DeliveryLimits;
 
 const IN_FLIGHT_MAX: usize = 3;
 const IN_FLIGHT_PER_GROUP_MAX: usize = 1;
-const PER_SECOND_MAX: usize = 8;
+const PER_SECOND_MAX: usize = 5;
 
 pub(super) fn settings() -> DeliveryLimits {
     DeliveryLimits {

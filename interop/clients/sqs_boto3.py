@@ -16,7 +16,11 @@ from botocore.exceptions import ClientError
 
 NO_QUEUE = "AWS.SimpleQueueService.NonExistentQueue"
 TRACE_ID = ("X-Amzn-Trace-Id", "Root=request")
-sqs = boto3.client("sqs")
+# Releases that speak the Query protocol do not read the endpoint from the environment.
+ENDPOINT = os.environ["AWS_ENDPOINT_URL"]
+sqs = boto3.client("sqs", endpoint_url=ENDPOINT)
+SYSTEM_NAMES = "AttributeNames" if sqs.meta.service_model.protocol == "query" else "MessageSystemAttributeNames"
+needs_move_tasks = unittest.skipUnless(hasattr(sqs, "start_message_move_task"), "this boto3 has no move tasks")
 
 
 def create(suffix: str = "", **attributes: str) -> str:
@@ -113,7 +117,7 @@ class Sqs(unittest.TestCase):
         [message] = receive(url, MessageAttributeNames=["app.*"], VisibilityTimeout=0)
         encoded = b"\0\0\0\x09app.count\0\0\0\x06Number\x01\0\0\0\x031.5"
         self.assertEqual(message["MD5OfMessageAttributes"], hashlib.md5(encoded).hexdigest())
-        [message] = receive(url, MessageSystemAttributeNames=["ApproximateReceiveCount"], VisibilityTimeout=0)
+        [message] = receive(url, **{SYSTEM_NAMES: ["ApproximateReceiveCount"]}, VisibilityTimeout=0)
         self.assertEqual(message["Attributes"], {"ApproximateReceiveCount": "3"})
         self.assertFalse({"MessageAttributes", "MD5OfMessageAttributes"} & set(message))
 
@@ -226,7 +230,7 @@ class Sqs(unittest.TestCase):
 
     def test_a_message_takes_the_trace_header_of_its_request(self) -> None:
         url = create()
-        traced = boto3.client("sqs")
+        traced = boto3.client("sqs", endpoint_url=ENDPOINT)
         traced.meta.events.register("before-sign", lambda request, **_: request.headers.add_header(*TRACE_ID))
         own = {"AWSTraceHeader": {"DataType": "String", "StringValue": "Root=own"}}
         self.assertNotIn("MD5OfMessageSystemAttributes", traced.send_message(QueueUrl=url, MessageBody="a"))
@@ -243,6 +247,7 @@ class Sqs(unittest.TestCase):
         send = {"QueueUrl": url, "MessageBody": "x", "MessageAttributes": {"€": value}}
         self.fails("InvalidParameterValue", sqs.send_message, **send)
 
+    @needs_move_tasks
     def test_dead_letters_are_moved_back(self) -> None:
         dead = create()
         arn = attribute(dead, "QueueArn")
@@ -264,6 +269,7 @@ class Sqs(unittest.TestCase):
         sqs.delete_queue(QueueUrl=dead)
         self.assertIsNone(attribute(url, "RedrivePolicy"))
 
+    @needs_move_tasks
     def test_a_running_move_task_is_cancelled(self) -> None:
         dead = create()
         arn = attribute(dead, "QueueArn")
@@ -282,11 +288,18 @@ class Sqs(unittest.TestCase):
         sqs.send_message(QueueUrl=url, MessageBody="late", DelaySeconds=1)
         self.assertEqual(bodies(receive(url)), ["late"])
 
-    def test_a_query_client_is_told_to_upgrade(self) -> None:
+    def test_an_unsigned_query_request_gets_an_xml_error(self) -> None:
         headers = {"X-Amz-Date": "20260101T000000Z"}
         with self.assertRaises(urllib.error.HTTPError) as caught:
             urllib.request.urlopen(urllib.request.Request(sqs.meta.endpoint_url, b"Action=ListQueues", headers))
-        self.assertRegex(caught.exception.read().decode(), "<Message>.*Upgrade the AWS SDK")
+        self.assertIn("<Code>MissingAuthenticationToken</Code>", caught.exception.read().decode())
+
+    def test_accepted_attributes_come_back(self) -> None:
+        accepted = {"RedriveAllowPolicy": '{"redrivePermission":"allowAll"}', "KmsDataKeyReusePeriodSeconds": "600"}
+        url = create(**accepted)
+        self.assertEqual({name: attribute(url, name) for name in accepted}, accepted)
+        sqs.set_queue_attributes(QueueUrl=url, Attributes={"RedriveAllowPolicy": ""})
+        self.assertIsNone(attribute(url, "RedriveAllowPolicy"))
 
 
 if __name__ == "__main__":

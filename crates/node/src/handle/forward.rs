@@ -11,7 +11,7 @@ use crate::threads::Reply;
 use bytes::Bytes;
 use highwater_base::{Incarnation, wire};
 use highwater_cluster::Change;
-use highwater_queue::format::{Version1, Version4};
+use highwater_queue::format::{Version1, Version4, Version5};
 use highwater_stream::tail::Position;
 use highwater_stream::{ProducerKey, SnapshotHead};
 use serde::de::DeserializeOwned;
@@ -102,6 +102,8 @@ pub(crate) enum Request {
     Copies(u32, highwater_api::copies::Exchange),
     /// Since version 8: a query about a database, for the front end on the leader of its stream.
     Database(String, Chunk),
+    /// Since version 8: as `Queue`, with the fields of queue format 5.
+    QueueVersion5(u32, String, Version5<highwater_queue::Request>),
 }
 
 impl Encode for Request {

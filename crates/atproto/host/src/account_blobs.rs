@@ -113,7 +113,8 @@ impl Host {
         limit: usize,
     ) -> Result<Vec<(Cid, String)>, BlobError> {
         let public = |blobs: &highwater_pds::blob::Blobs| blobs.list(after, None).copied().collect::<BTreeSet<Cid>>();
-        let before = self.state(|state| state.blobs.get(&account).map(public)).unwrap_or_default();
+        let mut before = self.state(|state| state.blobs.get(&account).map(public)).unwrap_or_default();
+        before.remove(&highwater_pds::blob::empty_cid());
         let files = self.blob_files().names_of(account)?;
         let unstored = |machine: &PdsState, _: &highwater_store::Store| {
             Vec::from_iter(before.iter().copied().filter(|cid| machine.blob_object(account, cid).is_none()))

@@ -158,6 +158,12 @@ impl Host {
         Ok(())
     }
 
+    /// Whether every node speaks peer protocol 8, and so can serve the values that `docs/formats/pds.md` lists for it.
+    #[must_use]
+    pub fn supports_v8(&self) -> bool {
+        self.shared.storage.link().is_some_and(|link| link.supports_v8())
+    }
+
     /// The reason why the PDS stopped accepting writes, if it has.
     #[must_use]
     pub fn ended(&self) -> Option<String> {

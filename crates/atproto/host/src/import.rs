@@ -180,6 +180,7 @@ impl Import {
             if importable(open_transaction.row())?.commit != self.base.commit {
                 return Err(invalid("the account changed meanwhile; try again"));
             }
+            open_transaction.backlinks().clear();
             let fresh = sign_after(open_transaction, commit.rev.max(self.marker), commit.data)?;
             let changes = open_transaction.blobs().imported(&references, fresh.commit.rev).map_err(invalid)?;
             let draft = Draft::new(open_transaction.at).part(identity::unannounced(open_transaction.row(), &fresh));
@@ -200,13 +201,15 @@ impl Import {
             other => other.into(),
         };
         let broken = |error: TreeError| unreadable(blocks.explain(error));
+        // An older node could not serve a record that is outside the data model.
+        let decode = if self.host.supports_v8() { data::decode_lenient } else { data::decode };
         let tree = Tree::open(root, &blocks).map_err(broken)?;
         let (mut walk, mut references, mut bytes) = (Walk::new(&tree), BTreeSet::new(), 0);
         while let Some(step) = walk.next(&blocks).map_err(broken)? {
             let Step::Record(path, cid) = step else { continue };
             let block = blocks.get(&cid).map_err(unreadable)?;
             bytes += block.len() as u64;
-            let record = data::decode(block).map_err(|error| invalid(format!("the record {path}: {error}")))?;
+            let record = decode(block).map_err(|error| invalid(format!("the record {path}: {error}")))?;
             if !is_key(&path) || !matches!(record, Value::Map(_)) {
                 return Err(invalid(format!("{path} is not a record")));
             }

@@ -12,7 +12,7 @@
 //! - [`export`], `export_registry`: repository exports; [`fair_share`]: per-client quotas
 //! - [`subscription`], `ring`: firehose subscriptions
 //! - `transaction`, `slot`, `queue`, [`worker`]: building, queueing and committing transactions
-//! - `blocks`, `index`, `read_cache`, `compaction`: repository block storage
+//! - `blocks`, `index`, `read_cache`, `compaction`: repository block storage; `backlinks`: records by subject
 //! - `maintenance`, `background`: retention, compaction and their threads; `storage`, `clock`: the replica and its time
 //! - `directory`, `legacy`, `blob_import`: checks of the PDS directory, and migration from its old layout 1
 //! - [`open`], [`boot`]: opening the PDS, startup announcements and restores
@@ -35,6 +35,7 @@
 
 mod account_blobs;
 mod background;
+mod backlinks;
 pub mod backup;
 mod backup_copy;
 mod blob_import;

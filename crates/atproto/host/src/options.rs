@@ -14,6 +14,8 @@ pub struct Options {
     pub directory: PathBuf,
     /// The domain under which accounts get their names, such as `pds.example`, or `localhost:2583` for tests.
     pub zone: String,
+    /// Further domains under which handles are allocated, without leading dots.
+    pub handle_domains: Vec<String>,
     /// When a new account is announced to relays.
     pub announce: Announce,
     /// How long firehose events are kept for replay. The default of 72 hours covers a consumer that is down for a
@@ -58,6 +60,7 @@ impl Options {
         Self {
             directory: directory.into(),
             zone: zone.into(),
+            handle_domains: Vec::new(),
             announce: Announce::default(),
             retention_seconds: RETENTION_SECONDS_DEFAULT,
             events_bytes_max: 16 << 30,

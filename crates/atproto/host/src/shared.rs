@@ -273,5 +273,6 @@ impl Shared {
 
 /// Parses the configured zone.
 pub(crate) fn zone(options: &Options) -> Result<Zone, OpenError> {
-    options.zone.parse().map_err(|error: highwater_pds::names::NameError| OpenError::Settings(error.to_string()))
+    let zone = options.zone.parse::<Zone>().map_err(|error| OpenError::Settings(error.to_string()))?;
+    Ok(zone.with_handle_domains(options.handle_domains.clone()))
 }

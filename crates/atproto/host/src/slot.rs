@@ -4,6 +4,7 @@
 //! committed or rejected. A rejection starts a new *generation*, and the account's transactions that are still pending
 //! from the old one are rejected too.
 
+use crate::backlinks::Backlinks;
 use crate::index::Index;
 use crate::key_cache::KeyCache;
 use bytes::Bytes;
@@ -76,6 +77,8 @@ pub(crate) struct Slot {
     pub tree: Mutex<Option<Tree>>,
     pub index: Mutex<Option<Index>>,
     pub key: KeyCache,
+    /// Used only under the lock of `transaction_state`. It includes pending transactions.
+    pub backlinks: Mutex<Backlinks>,
     /// The number of running exports. They prevent compaction.
     pub exports: AtomicUsize,
     /// Whether a compaction is running.
@@ -105,6 +108,7 @@ impl Slot {
             tree: Mutex::default(),
             index: Mutex::default(),
             key: KeyCache::default(),
+            backlinks: Mutex::default(),
             exports: AtomicUsize::new(0),
             compacting: AtomicBool::new(false),
             compaction_retry_bytes: AtomicU64::new(0),
@@ -191,10 +195,12 @@ impl Slots {
                 pending.bytes()
             });
             let trees = u64::from(tree.is_some()) + u64::from(transaction_state.pending.is_some());
-            let bytes = index.as_ref().map_or(0, Index::bytes) + trees * TREE_BYTES + pending_bytes;
+            let mut backlinks = lock(&slot.backlinks);
+            let bytes = index.as_ref().map_or(0, Index::bytes) + trees * TREE_BYTES + pending_bytes + backlinks.bytes();
             if total + bytes > bytes_max && slot.is_settled() && slot.exports.load(Ordering::Relaxed) == 0 {
                 *index = None;
                 *tree = None;
+                backlinks.clear();
                 transaction_state.pending = None;
             } else {
                 total += bytes;

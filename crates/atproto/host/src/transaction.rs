@@ -3,6 +3,7 @@
 //! A transaction is built under the account's lock, on top of the account's pending transactions (queued but not yet
 //! durable). The result is a *draft*: its changes and firehose events, which have no sequence numbers yet.
 
+use crate::backlinks::Backlinks;
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::{CommitError, ReadError, stopped};
 use crate::pending::{Pending, ResultSender, pending};
@@ -160,6 +161,10 @@ impl<'a> Transaction<'a> {
         let settled = slot.settled.load(Ordering::Acquire);
         let fresh =
             transaction_state.pending.is_none() || transaction_state.generation != generation || slot.is_settled();
+        if transaction_state.generation != generation {
+            // The index may lack a record whose deletion was rejected.
+            lock(&slot.backlinks).clear();
+        }
         let at = shared.now();
         let state = shared.state();
         let rev_min = state.rev_min();
@@ -232,6 +237,11 @@ impl<'a> Transaction<'a> {
         let pending: Vec<_> = self.pending().blobs.iter().flat_map(|(_, changes)| changes).collect();
         let (state, id) = (self.shared.state(), self.slot.id);
         read(state.blobs.get(&id).unwrap_or(&blob::Blobs::default()), state.blob_usage(id), &pending)
+    }
+
+    /// The account's records by subject.
+    pub fn backlinks(&self) -> MutexGuard<'_, Backlinks> {
+        lock(&self.slot.backlinks)
     }
 
     /// Whether the account has blobs at all.

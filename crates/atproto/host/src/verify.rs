@@ -209,7 +209,7 @@ fn repository(shared: &Arc<Shared>, account: &Account, head: &Head, records: &mu
     while let Some(step) = walk.next(&blocks).map_err(|error| explain(blocks.explain(error)))? {
         if let Step::Record(key, cid) = step {
             let block = blocks.block(&cid).ok_or_else(|| explain(blocks.explain(TreeError::Missing(cid))))?;
-            data::decode(block).map_err(|error| format!("{key}: {error}"))?;
+            data::decode_lenient(block).map_err(|error| format!("{key}: {error}"))?;
             *records += 1;
         }
     }

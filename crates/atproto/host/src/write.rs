@@ -1,5 +1,6 @@
 //! Record writes: validation, commits and blob references.
 
+use crate::backlinks;
 use crate::blocks::AccountBlocks;
 use crate::error::{ReadError, WriteRefused};
 use crate::host::Host;
@@ -8,6 +9,7 @@ use crate::transaction::{Built, Submission, Transaction, run_transaction};
 use crate::types::{Action, RecordWrite, WriteBatch, WriteResult, Written};
 use highwater_pds::{Caller, Unserved, blob, transaction};
 use highwater_repo::data::{self, Value};
+use highwater_repo::mst::Order;
 use highwater_repo::write::{self, Change, Prepared, Write, WriteError};
 use highwater_repo::{Blocks as _, Cid, Codec, Tid, Tree};
 
@@ -37,6 +39,24 @@ impl Host {
     pub fn write(&self, caller: impl Into<Caller>, batch: WriteBatch) -> Pending<Result<Written, WriteRefused>> {
         let absent = Unserved::NotFound.into();
         run_transaction(&self.shared, &caller.into(), absent, |open_transaction| self.build(open_transaction, batch))
+    }
+
+    /// As [`Self::write`]. If the first write is a follow, block, like or repost, the same commit deletes the other
+    /// records of its collection with the same subject.
+    pub fn write_unique(
+        &self,
+        caller: impl Into<Caller>,
+        mut batch: WriteBatch,
+    ) -> Pending<Result<Written, WriteRefused>> {
+        run_transaction(&self.shared, &caller.into(), Unserved::NotFound.into(), |open_transaction| {
+            transaction::may_write(open_transaction.row())?;
+            if let Some(first) = batch.writes.first() {
+                let deletions = delete_duplicates(open_transaction, first)?;
+                let free = write::OPERATIONS_MAX.saturating_sub(batch.writes.len());
+                batch.writes.extend(deletions.into_iter().take(free));
+            }
+            self.build(open_transaction, batch)
+        })
     }
 
     fn build(&self, open_transaction: &mut Transaction<'_>, batch: WriteBatch) -> Result<Built<Written>, WriteRefused> {
@@ -69,6 +89,11 @@ impl Host {
         let draft =
             transaction::commit(open_transaction.row(), &prepared, changes, head_block.as_ref(), open_transaction.at)?;
         drop(blocks);
+        for Write { path, change } in &writes {
+            if let Change::Create(record) | Change::Update(record) = change {
+                open_transaction.backlinks().add(path, record);
+            }
+        }
         let commit = Some((prepared.cid, rev));
         let mut new_blocks: std::collections::BTreeMap<_, _> = prepared.made.into_iter().collect();
         new_blocks.insert(prepared.cid, prepared.block);
@@ -131,6 +156,40 @@ impl Host {
     }
 }
 
+/// The writes that delete the other records with the subject of `new`.
+fn delete_duplicates(open_transaction: &mut Transaction<'_>, new: &RecordWrite) -> Result<Vec<RecordWrite>, ReadError> {
+    let collection = &new.collection;
+    let Some(subject) = new.record.as_ref().and_then(|record| backlinks::subject(collection, record)) else {
+        return Ok(Vec::new());
+    };
+    let tree = open_transaction.tree()?;
+    let blocks = open_transaction.blocks()?;
+    let mut records = tree.records_of(collection, None, Order::Ascending);
+    let next_record = || {
+        let next = records.next(&blocks).map_err(|error| blocks.explain(error))?;
+        next.map(|(path, cid)| Ok((path.to_string(), blocks.get(&cid)?))).transpose()
+    };
+    let mut index = open_transaction.backlinks();
+    let mut deletions = Vec::new();
+    for candidate in index.candidates(collection, &subject, next_record)? {
+        let cid = tree.get(&format!("{collection}/{candidate}"), &blocks).map_err(|error| blocks.explain(error))?;
+        let record = cid.map(|cid| blocks.get(&cid)).transpose()?;
+        let rkey = Some(candidate.to_string());
+        if record.and_then(|record| backlinks::subject(collection, &record)).as_ref() != Some(&subject) {
+            index.remove(collection, &subject, candidate);
+        } else if rkey != new.rkey {
+            deletions.push(RecordWrite {
+                action: Action::Remove,
+                collection: collection.clone(),
+                rkey,
+                record: None,
+                swap_record: None,
+            });
+        }
+    }
+    Ok(deletions)
+}
+
 /// The net effect of two writes to one key. A commit may list each key only once.
 fn combine(
     earlier: Write,
@@ -182,7 +241,7 @@ fn blob_changes(
             Some(cid) => match blocks.block(&cid) {
                 Some(bytes) => Some(bytes)
                     .filter(|bytes| may_reference_blob(bytes))
-                    .map(data::decode)
+                    .map(data::decode_lenient)
                     .transpose()
                     .map_err(corrupt)?,
                 None => return Err(blocks.explain(highwater_repo::mst::TreeError::Missing(cid)).into()),

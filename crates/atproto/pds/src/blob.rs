@@ -152,6 +152,12 @@ fn references(record: &Value) -> BTreeMap<Cid, BTreeSet<Reference>> {
     found
 }
 
+/// The CID of a blob without content. Imported records may refer to it, and it needs no upload.
+#[must_use]
+pub fn empty_cid() -> Cid {
+    Cid::of(Codec::Raw, b"")
+}
+
 /// Every blob that a record refers to, including in the legacy form. Only an import adds references in that form.
 #[must_use]
 pub fn referenced(record: &Value) -> BTreeSet<Cid> {

@@ -27,6 +27,8 @@ const WORDS: [usize; 2] = [2, 3];
 pub struct Zone {
     host: String,
     port: Option<u16>,
+    /// Further domains under which handles are allocated.
+    handle_domains: Vec<String>,
 }
 
 /// Why names could not be allocated.
@@ -102,7 +104,7 @@ impl FromStr for Zone {
         if !is_valid || !letter || local != port.is_some() || !local && !host.contains('.') || port == Some(0) {
             return Err(bad());
         }
-        Ok(Self { host: host.to_owned(), port })
+        Ok(Self { host: host.to_owned(), port, handle_domains: Vec::new() })
     }
 }
 
@@ -127,7 +129,7 @@ impl Zone {
     #[must_use]
     pub fn conflict_with(&self, did: &Did) -> Option<String> {
         match Self::of(did) {
-            Some(theirs) => (theirs != *self).then(|| theirs.to_string()),
+            Some(theirs) => (theirs.host != self.host || theirs.port != self.port).then(|| theirs.to_string()),
             None => (did.as_str().ends_with(".localhost") && self.port.is_none()).then(|| "localhost:PORT".to_owned()),
         }
     }
@@ -136,6 +138,25 @@ impl Zone {
     #[must_use]
     pub fn host(&self) -> &str {
         &self.host
+    }
+
+    /// Also allocates handles under these domains, which have no leading dot.
+    #[must_use]
+    pub fn with_handle_domains(self, handle_domains: Vec<String>) -> Self {
+        Self { handle_domains, ..self }
+    }
+
+    /// The domains that are offered at sign-up.
+    #[must_use]
+    pub fn offered_domains(&self) -> &[String] {
+        if self.handle_domains.is_empty() { std::slice::from_ref(&self.host) } else { &self.handle_domains }
+    }
+
+    /// The first label of a name directly under the zone or one of its handle domains.
+    fn handle_label<'a>(&self, name: &'a str) -> Option<&'a str> {
+        let (label, domain) = name.split_once('.')?;
+        let is_ours = domain == self.host || name != self.host && self.handle_domains.iter().any(|own| own == domain);
+        is_ours.then_some(label)
     }
 
     /// The PDS endpoint for DID documents.
@@ -179,7 +200,7 @@ impl Zone {
     /// # Errors
     /// [`NameError::Handle`].
     pub fn handle(&self, text: &str) -> Result<Handle, NameError> {
-        let label = text.strip_suffix(&self.host).and_then(|rest| rest.strip_suffix('.'));
+        let label = self.handle_label(text);
         let handle = label.filter(|label| is_label(label)).and_then(|_| text.parse().ok());
         handle.ok_or_else(|| NameError::Handle { handle: text.to_owned(), zone: self.host.clone() })
     }
@@ -188,6 +209,7 @@ impl Zone {
     #[must_use]
     pub fn contains(&self, name: &str) -> bool {
         name.strip_suffix(&self.host).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+            || self.handle_label(name).is_some()
     }
 
     /// A handle on another domain, or the zone's own domain. The caller must verify it before activating the account.
@@ -199,9 +221,7 @@ impl Zone {
     /// Whether a handle of this zone could be mistaken for the operator or its infrastructure.
     #[must_use]
     pub fn is_reserved(&self, handle: &str) -> bool {
-        handle
-            .split_once('.')
-            .is_some_and(|(label, zone)| zone == self.host && RESERVED.split(' ').any(|name| name == label))
+        self.handle_label(handle).is_some_and(|label| RESERVED.split(' ').any(|name| name == label))
     }
 
     /// Allocates a random DID, and either the requested handle or one made of random words.

@@ -119,6 +119,14 @@ impl FromStr for Cid {
     }
 }
 
+/// The text form of a CID of any version, codec and hash function.
+pub(crate) fn any_to_string(bytes: &[u8]) -> String {
+    match bytes {
+        [SHA2_256, DIGEST_BYTES, ..] => bs58::encode(bytes).into_string(),
+        _ => format!("{PREFIX}{}", BASE32.encode_display(bytes)),
+    }
+}
+
 /// Whether `text` is a version 1 CID in base32, with any codec and hash function.
 pub(crate) fn is_version_1(text: &str) -> bool {
     let decoded = text.strip_prefix(PREFIX).and_then(|digits| BASE32.decode(digits.as_bytes()).ok());

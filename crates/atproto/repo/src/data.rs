@@ -6,7 +6,7 @@ mod decode;
 mod encode;
 mod json;
 
-pub use decode::{Decoder, decode};
+pub use decode::{Decoder, decode, decode_lenient};
 pub use encode::{Encoder, encode, head_bytes};
 pub use json::{Bounded, Encoded, TooLarge};
 

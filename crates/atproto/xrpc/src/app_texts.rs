@@ -9,3 +9,6 @@ pub(crate) const WRONG_LOGIN: &str = "Invalid identifier or password";
 pub(crate) const WRONG_SCOPE: &str = "Bad token scope";
 pub(crate) const WRONG_METHOD: &str = "Bad token method";
 pub(crate) const FORBIDDEN_PREFERENCES: &str = "Do not have authorization to set preferences";
+
+pub(crate) const HANDLE_TAKEN: &str = "Handle already taken";
+pub(crate) const HANDLE_RESERVED: &str = "Reserved handle";

@@ -1,6 +1,7 @@
 //! Blob upload, download and listing. A blob is public once a record refers to it.
 
 use crate::call::{self, Call};
+use crate::compression::Inflater;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::quota::Party;
@@ -14,7 +15,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use highwater_host::blobs::{BlobError, BlobReader, KeepError, Upload};
 use highwater_http::bounded::Bounded;
-use highwater_pds::Account;
+use highwater_pds::blob::{Blob, empty_cid};
+use highwater_pds::{Account, AccountId};
 use highwater_repo::{Cid, Tid};
 use serde_json::json;
 use std::sync::Arc;
@@ -24,6 +26,9 @@ use std::time::Duration;
 const UPLOAD: &str = "com.atproto.repo.uploadBlob";
 /// App passwords leave the last of an account's unreferenced uploads to its owner.
 const BOT_TEMPORARY_MAX: u64 = highwater_pds::blob::TEMPORARY_MAX as u64 - 100;
+/// The size limit of a blob that an imported record refers to. The old server has already accepted it.
+const IMPORTED_BYTES_MAX: u64 = 1 << 30;
+
 /// Bytes buffered before each disk write, which needs a blocking thread.
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -58,8 +63,23 @@ impl From<KeepError> for Error {
     }
 }
 
-async fn write(mut upload: Upload, chunk: Bytes) -> Result<Upload> {
-    Ok(call::blocking(move || upload.write(&chunk).map(|()| upload)).await??)
+/// An upload, and the decoder of its body if that is compressed.
+struct Receiver {
+    upload: Upload,
+    inflater: Option<Inflater>,
+}
+
+impl Receiver {
+    async fn write(mut self, chunk: Bytes) -> Result<Self> {
+        let writing = call::blocking(move || {
+            match &mut self.inflater {
+                Some(inflater) => inflater.write(&chunk, |plain| Ok(self.upload.write(plain)?))?,
+                None => self.upload.write(&chunk)?,
+            }
+            Ok(self)
+        });
+        writing.await?
+    }
 }
 
 /// `com.atproto.repo.uploadBlob`
@@ -69,9 +89,17 @@ pub async fn upload_blob(mut call: Call) -> Result {
         RequiredScope::Blob(call.media_type().as_deref().unwrap_or("application/octet-stream")),
     )?;
     let context = Arc::clone(&call.context);
-    let bytes_max = context.options.blob_bytes_max;
-    call.check_uncompressed()?;
-    let declared = call.body.size_hint().exact();
+    let ordinary_max = context.options.blob_bytes_max;
+    let inflater = Inflater::for_request(&call.head.headers);
+    if inflater.is_none() {
+        call.check_uncompressed()?;
+    }
+    let declared = call.body.size_hint().exact().filter(|_| inflater.is_none());
+    let may_be_imported = declared.is_none_or(|declared| declared > ordinary_max)
+        && context.host.state(|state| {
+            state.blobs.get(&access.account).is_some_and(|blobs| blobs.0.values().any(Blob::is_awaited))
+        });
+    let bytes_max = if may_be_imported { IMPORTED_BYTES_MAX.max(ordinary_max) } else { ordinary_max };
     if declared.is_some_and(|declared| declared > bytes_max) {
         return Err(BlobError::TooLarge(bytes_max).into());
     }
@@ -89,10 +117,16 @@ pub async fn upload_blob(mut call: Call) -> Result {
     }
     let _permit = context.uploads.take(if is_bot { call.party() } else { Party::Account(access.account) }, 1)?;
     let (host, account) = (context.host.clone(), access.account);
-    let upload =
-        call::blocking(move || host.begin_blob(access.caller(), declared.unwrap_or(bytes_max).max(1))).await??;
-    // The upload enforces the size limit itself.
-    let upload = receive(call.take_body(u64::MAX, Duration::MAX)?, upload).await?;
+    let mut upload =
+        call::blocking(move || host.begin_blob(access.caller(), declared.unwrap_or(ordinary_max).max(1))).await??;
+    upload.allow(bytes_max);
+    // The upload enforces the size limit itself, but compressed input could go on without any output.
+    let body =
+        call.take_body(if inflater.is_some() { bytes_max.saturating_mul(2) } else { u64::MAX }, Duration::MAX)?;
+    let upload = receive(body, Receiver { upload, inflater }).await?;
+    if upload.bytes() > ordinary_max && !is_referenced(&context, account, &upload.cid()?) {
+        return Err(BlobError::TooLarge(ordinary_max).into());
+    }
     if upload.cid().is_ok_and(|cid| takedown::hides_blob(&context, account, &cid)) {
         return Err(Error::invalid("Blob has been takendown, cannot re-upload"));
     }
@@ -104,15 +138,21 @@ pub async fn upload_blob(mut call: Call) -> Result {
 }
 
 /// Streams a request body into an upload.
-async fn receive(mut body: Bounded, mut upload: Upload) -> Result<Upload> {
+async fn receive(mut body: Bounded, mut receiver: Receiver) -> Result<Upload> {
     let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
     while let Some(data) = body.chunk().await? {
         chunk.extend_from_slice(&data);
         if chunk.len() >= CHUNK_BYTES {
-            upload = write(upload, chunk.split().freeze()).await?;
+            receiver = receiver.write(chunk.split().freeze()).await?;
         }
     }
-    write(upload, chunk.freeze()).await
+    let Receiver { upload, inflater } = receiver.write(chunk.freeze()).await?;
+    inflater.map(Inflater::finish).transpose()?;
+    Ok(upload)
+}
+
+fn is_referenced(context: &Context, account: AccountId, cid: &Cid) -> bool {
+    context.host.state(|state| state.blobs.get(&account).is_some_and(|blobs| blobs.public(cid).is_some()))
 }
 
 /// The account named by the `did` parameter, if the caller may read its repository.
@@ -128,6 +168,9 @@ fn readable_account(call: &Call) -> Result<Account> {
 pub async fn get_blob(call: Call) -> Result {
     let row = readable_account(&call)?;
     let cid: Cid = call.query.parsed("cid")?;
+    if cid == empty_cid() && is_referenced(&call.context, row.id, &cid) {
+        return Ok((SECURITY_HEADERS, Bytes::new()).into_response());
+    }
     let (host, id) = (call.context.host.clone(), row.id);
     let found = call::blocking(move || host.open_blob(id, &cid)).await??;
     let not_found = || Error::new(Name::BlobNotFound, "blob not found, or no record refers to it");

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use highwater_pds::account::StoredKey;
 use highwater_pds::identity::{RESTORED, Update, WAS_ACTIVE};
 use highwater_pds::lifecycle::Change;
-use highwater_pds::{Account, AccountId, Caller};
+use highwater_pds::{Account, AccountId, Authority, Caller};
 use highwater_repo::syntax::Handle;
 use serde_json::json;
 
@@ -196,7 +196,11 @@ pub(crate) async fn rotate_key(context: &Context, id: AccountId) -> Result<()> {
 /// Verifies, publishes, stores and announces a new handle.
 pub(crate) async fn change_handle(context: &Context, caller: Caller, text: &str) -> Result<()> {
     let id = caller.account;
-    let handle = handles::parse_and_check(context, text, Some(context.account(id)?.did.as_str())).await?;
+    let did = context.account(id)?.did;
+    let handle = match caller.authority {
+        Authority::Server => handles::parse_as_admin(context, text, Some(did.as_str())).await?,
+        _ => handles::parse_and_check(context, text, Some(did.as_str())).await?,
+    };
     let _exclusive = context.lock_account(id).await;
     reconcile_locked(context, id).await?;
     let row = context.account(id)?;

@@ -3,6 +3,7 @@
 //! The *zone* is the domain under which this server allocates handles. A handle outside it is valid only if its own
 //! domain resolves to the account's DID.
 
+use crate::app_texts::HANDLE_RESERVED;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::identity;
@@ -17,14 +18,23 @@ pub(crate) const MISMATCH: &str = "plc.mismatch";
 
 /// Parses a handle as people type it, and checks that it may be used. A handle outside the zone must resolve to `did`.
 pub(crate) async fn parse_and_check(context: &Context, text: &str, did: Option<&str>) -> Result<Handle> {
+    let handle = parse_as_admin(context, text, did).await?;
+    let is_own =
+        context.host.state(|state| state.by_handle(handle.as_str()).is_some_and(|row| Some(row.did.as_str()) == did));
+    if context.host.zone().is_reserved(handle.as_str()) && !is_own {
+        return Err(Error::new(Name::HandleNotAvailable, HANDLE_RESERVED));
+    }
+    Ok(handle)
+}
+
+/// As [`parse_and_check`], but allows a reserved handle.
+pub(crate) async fn parse_as_admin(context: &Context, text: &str, did: Option<&str>) -> Result<Handle> {
     let text = text.trim().trim_start_matches('@').to_ascii_lowercase();
     if text.parse::<Handle>().is_err() {
         return Err(Error::new(Name::InvalidHandle, "invalid handle"));
     }
     let zone = context.host.zone();
-    if zone.is_reserved(&text) {
-        return Err(Error::new(Name::HandleNotAvailable, format!("the handle {text} is reserved")));
-    }
+
     let (Some(handle), Some(did)) = (zone.custom_handle(&text), did) else {
         let hint = "for a handle on your own domain, change it after the account is created";
         return zone.handle(&text).map_err(|error| Error::new(Name::UnsupportedDomain, format!("{error}; {hint}")));

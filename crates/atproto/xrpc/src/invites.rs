@@ -51,6 +51,12 @@ fn all(context: &Context) -> impl Iterator<Item = Invite> + use<> {
 /// Returns the code's stored value with one more use, by a DID or handle. Store it inside [`Context::exclusively`].
 pub(crate) fn used(context: &Context, code: &str, by: &str) -> Result<ServerValue> {
     let invite = context.value(&name(code)).filter(|one: &Invite| !one.disabled && one.uses.len() < one.available);
+    let is_barred = |did: &str| {
+        context
+            .host
+            .state(|state| state.by_did(did).is_some_and(|row| row.standing.taken_down || row.standing.suspended))
+    };
+    let invite = invite.filter(|invite| !is_barred(&invite.for_account));
     let mut invite = invite.ok_or_else(|| Error::new(Name::InvalidInviteCode, "Provided invite code not available"))?;
     invite.uses.push(json!({ "usedBy": by, "usedAt": context.host.now().to_string() }));
     Ok(invite.stored())

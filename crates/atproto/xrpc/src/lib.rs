@@ -23,7 +23,7 @@
 //! - [`lexicons`]: built-in and operator-supplied schemas
 //! - `names`, `pages`: DID documents, handle resolution and plain pages
 //! - [`operator`]: the `/v1/pds` management API
-//! - `response`, `streaming`: response helpers and streamed bodies; [`fuzz`]: the fuzzing entry point
+//! - `response`, `streaming`, `compression`: response helpers and bodies; [`fuzz`]: the fuzzing entry point
 //! - [`simulation`]: what the simulator replaces
 //!
 //! # Invariants
@@ -38,6 +38,7 @@ mod app_texts;
 mod blobs;
 mod bsky;
 mod compat;
+mod compression;
 mod directory;
 pub mod dns;
 mod dpop;

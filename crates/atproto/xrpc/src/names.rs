@@ -11,6 +11,7 @@ use crate::lookup_error::LookupError;
 use crate::options::Options;
 use crate::pages;
 use crate::plc::Document;
+use crate::query::Query;
 use crate::quota::Party;
 use crate::response;
 use crate::scope::RequiredScope;
@@ -92,6 +93,20 @@ pub async fn handle_did(State(context): State<Arc<Context>>, head: Parts) -> Res
     did.map(pages::text).ok_or_else(|| Error::new(Name::NotFound, "no account on this server has this host name"))
 }
 
+/// `/tls-check?domain=`: whether a proxy with on-demand TLS, such as Caddy, should get a certificate for a name.
+pub async fn tls_check(State(context): State<Arc<Context>>, head: Parts) -> Result {
+    let domain = Query::parse(head.uri.query())?.required("domain")?.to_ascii_lowercase();
+    let zone = context.host.zone();
+    let is_served = domain == zone.host()
+        || context.options.public_url.strip_prefix("https://") == Some(&domain)
+        || zone.contains(&domain) && resolve(&context, &domain).is_some()
+        || context.host.state(|state| zone.account_at(state, &domain).is_some());
+    if !is_served {
+        return Err(Error::new(Name::NotFound, "no account on this server has this host name"));
+    }
+    response::json(&json!({ "success": true }))
+}
+
 /// Resolves a local handle.
 fn resolve(context: &Context, handle: &str) -> Option<String> {
     context.host.state(|state| {
@@ -143,13 +158,14 @@ pub async fn recommended_did_credentials(call: Call) -> Result {
 /// `com.atproto.server.describeServer`. It needs no session, because relays call it before crawling.
 pub async fn describe_server(call: Call) -> Result {
     let options = &call.context.options;
+    let domains = Vec::from_iter(call.context.host.zone().offered_domains().iter().map(|domain| format!(".{domain}")));
     let mut body = json!({
         "did": server_did(call.context.host.zone()),
-        "availableUserDomains": [format!(".{}", call.context.host.zone().host())],
+        "availableUserDomains": domains,
         "blobUploadLimit": options.blob_bytes_max,
-        "inviteCodeRequired": true,
+        "inviteCodeRequired": call.context.services.invite_required,
         "phoneVerificationRequired": false,
-        "links": {},
+        "links": call.context.services.links,
     });
     if let Some(email) = &options.contact {
         body["contact"] = json!({ "email": email });

@@ -67,6 +67,7 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/accounts/{account}/document", allow_only("GET", get(identity::document)))
         .route("/v1/pds/accounts/{account}/handle", allow_only("POST", post(identity::handle)))
         .route("/v1/pds/accounts/{account}/import", allow_only("GET", get(import::state)))
+        .route("/v1/pds/accounts/{account}/import-email", allow_only("POST", post(import::email)))
         .route("/v1/pds/accounts/{account}/revoke", allow_only("POST", post(identity::revoke)))
         .route("/v1/pds/accounts/{account}/rotate-key", allow_only("POST", post(identity::rotate_key)))
         .route("/v1/pds/accounts/{account}/sessions", allow_only("GET", get(identity::list_sessions)))

@@ -104,6 +104,14 @@ impl Passwords {
             let message = format!("the password must be {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes long");
             return Err(Error::invalid(message));
         }
+        self.hash_existing(who, password, salt).await
+    }
+
+    /// Hashes the password of an account that moves here. Its old server may have allowed a shorter one.
+    pub(crate) async fn hash_existing(&self, who: Party, password: &str, salt: [u8; 16]) -> Result<String> {
+        if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+            return Err(Error::invalid(format!("the password must be 1 to {PASSWORD_BYTES_MAX} bytes long")));
+        }
         let (password, cost) = (password.to_owned(), self.cost);
         self.run(who, move |memory| Hash::of(password.as_bytes(), salt, cost, memory).to_string()).await
     }

@@ -1,5 +1,6 @@
 //! Response helpers, and the mapping from PDS errors to XRPC errors.
 
+use crate::app_texts::HANDLE_TAKEN;
 use crate::error::{Error, Name, Result};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -140,7 +141,7 @@ impl From<host::Refused> for Error {
                 tracing::error!(event = "nothing_drawn", %refused, "cannot create the account");
                 Self::new(Name::InternalServerError, refused.to_string())
             }
-            host::Refused::Taken(_) => Self::new(Name::HandleNotAvailable, refused.to_string()),
+            host::Refused::Taken(_) => Self::new(Name::HandleNotAvailable, format!("{HANDLE_TAKEN}: {refused}")),
             host::Refused::Unsettled(unsettled) => unsettled.into(),
         }
     }

@@ -4,7 +4,7 @@ use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::methods::{self, Method, Verb};
-use crate::{dpop, names, oauth, pages, proxy};
+use crate::{compression, dpop, names, oauth, pages, proxy};
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{self, HeaderName, HeaderValue, header};
@@ -31,6 +31,7 @@ pub fn router(context: Arc<Context>) -> Router {
         .route("/xrpc/{method}", any(xrpc))
         .route("/.well-known/did.json", get(names::did_document))
         .route("/.well-known/atproto-did", get(names::handle_did))
+        .route("/tls-check", get(names::tls_check))
         .route("/robots.txt", get(pages::robots))
         .route("/", get(names::root))
         .merge(oauth::routes())
@@ -54,10 +55,14 @@ async fn cors_and_dpop_nonce(State(context): State<Arc<Context>>, request: Reque
 
 async fn xrpc(State(context): State<Arc<Context>>, Path(nsid): Path<String>, request: Request) -> Response {
     let (head, body) = request.into_parts();
-    match Call::new(context, head, body) {
-        Ok(call) => dispatch(&nsid, call).await.unwrap_or_else(IntoResponse::into_response),
-        Err(error) => error.into_response(),
-    }
+    let accepts_gzip = compression::is_accepted(&head.headers);
+    let call = match Call::new(Arc::clone(&context), head, body) {
+        Ok(call) => call,
+        Err(error) => return error.into_response(),
+    };
+    let client = call.party();
+    let response = dispatch(&nsid, call).await.unwrap_or_else(IntoResponse::into_response);
+    compression::compress(response, accepts_gzip, &context.encoders, client)
 }
 
 async fn dispatch(nsid: &str, call: Call) -> Result {

@@ -27,6 +27,7 @@ pub(crate) enum RequiredScope<'a> {
     Blob(&'a str),
     ReadEmail,
     ManageEmail,
+    ManageStatus,
     ImportRepo,
     Handle,
     /// Any change of the DID document.
@@ -43,6 +44,7 @@ impl RequiredScope<'_> {
             Self::Blob(media_type) => format!("blob:{media_type}"),
             Self::ReadEmail => "account:email".into(),
             Self::ManageEmail => "account:email?action=manage".into(),
+            Self::ManageStatus => "account:status?action=manage".into(),
             Self::ImportRepo => "account:repo?action=manage".into(),
             Self::Handle => "identity:handle".into(),
             Self::Document => "identity:*".into(),
@@ -56,6 +58,7 @@ pub(crate) enum Permission {
     Atproto,
     Generic,
     Chat,
+    ManageStatus,
     Repo {
         collections: Vec<String>,
         actions: Vec<String>,
@@ -162,6 +165,7 @@ impl Permission {
                     _ if !actions.iter().all(|action| ["read", "manage"].contains(action)) => None,
                     ["email"] => Some(Self::Email { manage }),
                     ["repo"] => Some(Self::Repository { manage }),
+                    ["status"] if manage => Some(Self::ManageStatus),
                     ["status"] => Some(Self::Atproto),
                     _ => None,
                 }
@@ -209,6 +213,7 @@ impl Permission {
             (Self::Email { .. }, RequiredScope::ReadEmail) | (Self::Identity { .. }, RequiredScope::Handle) => true,
             (Self::Email { manage }, RequiredScope::ManageEmail)
             | (Self::Repository { manage }, RequiredScope::ImportRepo) => *manage,
+            (Self::ManageStatus, RequiredScope::ManageStatus) => true,
             (Self::Identity { all }, RequiredScope::Document) => *all,
             _ => false,
         }
@@ -222,6 +227,7 @@ impl Permission {
         match self {
             Self::Atproto | Self::Repository { manage: false } => "Know which account is yours".into(),
             Self::Generic => "Write and delete any record, upload files, and act for you at other services".into(),
+            Self::ManageStatus => "Deactivate your account, which also disconnects your apps".into(),
             Self::Chat => "Read and send your direct messages".into(),
             Self::Repo { collections, actions } => {
                 format!("Records of {}: {}", names(collections, "any type"), actions.join(", "))

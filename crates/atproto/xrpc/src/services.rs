@@ -6,6 +6,7 @@ use crate::mail::Mailer;
 use highwater_http::outbound::{Limits, Outbound};
 use highwater_repo::key::SigningKey;
 use highwater_repo::lexicon::Catalog;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,6 +49,10 @@ pub struct Services {
     pub mailer: Option<Mailer>,
     /// The `<did>#<service>` that receives reports which name no service.
     pub report_service: Option<String>,
+    /// Whether a sign-up needs an invite code.
+    pub invite_required: bool,
+    /// The `links` of `describeServer`.
+    pub links: BTreeMap<&'static str, String>,
 }
 
 impl Default for Services {
@@ -66,6 +71,8 @@ impl Default for Services {
             recovery_key: None,
             mailer: None,
             report_service: None,
+            invite_required: true,
+            links: BTreeMap::new(),
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! The command keeps no state. Each step asks the two servers what is left to do, so running it again resumes the move.
 
+mod credentials;
 mod remote;
 
 use super::arguments::ImportArguments;
@@ -73,7 +74,7 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
     let status = moving.status()?;
     if status["activated"] != true || status["validDid"] != true {
         moving.check_replaceable()?;
-        let outcome = moving.run(arguments, &status);
+        let outcome = moving.run(arguments, &status, &session);
         outcome.with_context(|| {
             format!("the move is not finished; run the same command again to resume it ({WITHOUT_OLD_SERVER})")
         })?;
@@ -175,6 +176,7 @@ fn create_account(
     as_mover.post("server.createAccount", &account).map_err(|error| {
         let advice = match rejection(&error) {
             Some(rejected) if rejected.message.contains("email address") => "; change the address at the old server",
+            Some(rejected) if rejected.name == "InvalidPassword" => "; change the password at the old server",
             _ => "; --handle chooses another handle",
         };
         error.context(format!("cannot create the account{advice}"))
@@ -197,7 +199,7 @@ impl Move {
         Err(exit::with(Status::Wrong, format!("nothing was copied, because newer records could be lost: {why}")))
     }
 
-    fn run(&mut self, arguments: &ImportArguments, status: &Value) -> Result<()> {
+    fn run(&mut self, arguments: &ImportArguments, status: &Value, session: &Value) -> Result<()> {
         if status["activated"] == true {
             // It moved away earlier without being deactivated here.
             self.new.post("server.deactivateAccount", &json!({}))?;
@@ -214,6 +216,7 @@ impl Move {
             }
             other => other?,
         }
+        credentials::copy(&self.server, &self.old, session);
         eprintln!("activating the account");
         self.new.post("server.activateAccount", &Value::Null).map(drop)
     }

@@ -21,7 +21,7 @@ pub(crate) fn is_xrpc(path: &str) -> bool {
     is_under(path, "/xrpc")
         || is_under(path, "/oauth")
         || is_under(path, "/.well-known")
-        || matches!(path, "/account" | "/robots.txt")
+        || matches!(path, "/account" | "/robots.txt" | "/tls-check")
 }
 
 /// Whether a request is from an SQS client, which posts to the root or to a queue's URL.

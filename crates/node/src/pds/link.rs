@@ -292,6 +292,13 @@ impl Link {
         is_member && self.topology().is_some_and(|topology| topology.supports(V6))
     }
 
+    /// Whether every node can serve the PDS values that peer protocol 8 adds.
+    #[must_use]
+    pub fn supports_v8(&self) -> bool {
+        self.membership().is_none()
+            || self.topology().is_some_and(|topology| topology.supports(highwater_cluster::version::V8))
+    }
+
     /// Whether the cluster replicates the PDS, as far as this node knows.
     #[must_use]
     pub fn is_replicated(&self) -> bool {

@@ -23,7 +23,7 @@ pub fn load_cipher(path: &Path) -> Result<Arc<dyn SecretCipher>> {
 }
 
 /// The settings of the table `[pds]`.
-pub const KEYS: [Key; 33] = [
+pub const KEYS: [Key; 37] = [
     Key { name: "pds.enabled", default: "true", help: "Enable the AT Protocol PDS: true or false" },
     Key {
         name: "pds.zone",
@@ -36,6 +36,14 @@ pub const KEYS: [Key; 33] = [
         default: "",
         help: "External URL of the PDS; defaults to https:// followed by the zone",
     },
+    Key {
+        name: "pds.handle_domains",
+        default: "",
+        help: "Comma-separated domains to offer for handles, such as example.com; defaults to the zone",
+    },
+    Key { name: "pds.invite_required", default: "true", help: "Require an invite code to sign up: true or false" },
+    Key { name: "pds.privacy_policy_url", default: "", help: "Privacy policy that apps show at sign-up" },
+    Key { name: "pds.terms_of_service_url", default: "", help: "Terms of service that apps show at sign-up" },
     Key { name: "pds.contact", default: "", help: "Operator's email address, published by describeServer" },
     Key {
         name: "pds.admin_password_file",
@@ -164,6 +172,8 @@ const BLOB_BYTES: std::ops::RangeInclusive<u64> = 1 << 20..=1 << 30;
 pub struct PdsSettings {
     /// The zone (the domain under which account names are allocated), if one is set.
     pub zone: Option<Zone>,
+    /// Further domains for handles, without leading dots.
+    pub handle_domains: Vec<String>,
     /// The public URL, without a trailing slash.
     pub url_public: Option<String>,
     /// The operator's contact address.
@@ -283,6 +293,7 @@ impl Settings {
         let path = |name: &str| Some(self.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from);
         let settings = PdsSettings {
             zone: zone.map(|text| text.parse::<Zone>().context("pds.zone")).transpose()?,
+            handle_domains: self.pds_list("pds.handle_domains").map(handle_domain).collect::<Result<_>>()?,
             url_public: self.pds_url("pds.public_url")?,
             contact: match self.text("pds.contact") {
                 "" => None,
@@ -406,6 +417,17 @@ impl Settings {
             services.lexicons = lexicons::load(self.text("pds.lexicons").as_ref()).context("pds.lexicons")?;
         }
         self.pds_identity(&mut services)?;
+        services.invite_required = self.boolean("pds.invite_required")?;
+        for (link, name) in
+            [("privacyPolicy", "pds.privacy_policy_url"), ("termsOfService", "pds.terms_of_service_url")]
+        {
+            let url = self.text(name);
+            if url.starts_with("https://") || url.starts_with("http://") {
+                services.links.insert(link, url.to_owned());
+            } else if !url.is_empty() {
+                bail!("{name} = {url:?} is not a URL such as https://example.com/terms");
+            }
+        }
         Ok(services)
     }
 
@@ -450,6 +472,14 @@ impl Settings {
         };
         texts.map(url).collect()
     }
+}
+
+fn handle_domain(text: &str) -> Result<String> {
+    let domain = text.trim_start_matches('.').to_ascii_lowercase();
+    if !highwater_repo::syntax::is_handle(&format!("name.{domain}")) {
+        bail!("pds.handle_domains: {text:?} is not a domain such as example.com");
+    }
+    Ok(domain)
 }
 
 fn rotation_key(digits: &str) -> Option<SigningKey> {

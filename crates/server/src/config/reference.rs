@@ -24,7 +24,7 @@ const POSTAMBLE: &str = "
 `behind_proxy` and `public_url`. Each has an `address` and `services` (default: all):
 
 - `streams`: `/v1/stream`, `/v1/databases`, the queue API and the SQS endpoint.
-- `xrpc`: `/xrpc`, `/oauth`, `/account`, `/.well-known` and `/robots.txt`, which use no API keys.
+- `xrpc`: `/xrpc`, `/oauth`, `/account`, `/.well-known`, `/tls-check` and `/robots.txt`, which use no API keys.
 - `admin`: the rest, such as the console, `/metrics`, `/v1/admin`, `/v1/keys` and `/v1/pds`.
 
 Every listener serves `/healthz` and `/readyz`. Admin-only listeners have a separate connection limit, so they stay

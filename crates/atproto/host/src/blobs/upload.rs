@@ -119,6 +119,17 @@ impl Upload {
         self
     }
 
+    /// Raises the size limit without reserving more disk space.
+    pub fn allow(&mut self, bytes_max: u64) {
+        self.bytes_max = self.bytes_max.max(bytes_max);
+    }
+
+    /// The bytes written so far.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// The credential that started the upload.
     #[must_use]
     pub fn authority(&self) -> &Authority {

@@ -1,4 +1,4 @@
-//! A strict CBOR decoder that accepts only the canonical encoding.
+//! A strict CBOR decoder that accepts only the canonical encoding, with a lenient mode for imported records.
 
 use super::{DEPTH_MAX, DataError, INTEGER_MAX, Map, Value};
 use crate::cid::{CID_BYTES, Cid};
@@ -8,6 +8,8 @@ const LINK_TAG: u64 = 42;
 const FALSE: u8 = 20;
 const TRUE: u8 = 21;
 const NULL: u8 = 22;
+const UNDEFINED: u8 = 0xf7;
+const FLOAT_64: u8 = 0xfb;
 
 /// A CBOR major type and its argument.
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +23,7 @@ struct Head {
 pub struct Decoder {
     bytes: Bytes,
     at: usize,
+    is_lenient: bool,
 }
 
 /// One decoded item: a scalar, or the length of a list or map.
@@ -35,13 +38,21 @@ pub(super) enum Item {
     Link(Cid),
     List(u64),
     Map(u64),
+    /// This and the following items occur only in lenient mode.
+    Float(f64),
+    LargeInteger(i128),
+    OtherLink(Bytes),
 }
 
 impl Decoder {
     /// Starts at the first byte.
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
-        Self { bytes, at: 0 }
+        Self { bytes, at: 0, is_lenient: false }
+    }
+
+    pub(super) fn lenient(bytes: Bytes) -> Self {
+        Self { bytes, at: 0, is_lenient: true }
     }
 
     /// The number of unread bytes.
@@ -179,6 +190,36 @@ impl Decoder {
 
     /// Reads the next item.
     pub(super) fn item(&mut self) -> Result<Item, DataError> {
+        let start = self.at;
+        match self.strict_item() {
+            Err(error) if self.is_lenient => {
+                self.at = start;
+                self.lenient_item().ok_or(error)
+            }
+            item => item,
+        }
+    }
+
+    /// Reads what DAG-CBOR libraries write but the data model forbids.
+    fn lenient_item(&mut self) -> Option<Item> {
+        match *self.bytes.get(self.at)? {
+            UNDEFINED => self.take(1).ok().map(|_| Item::Null),
+            FLOAT_64 => Some(Item::Float(f64::from_be_bytes(*self.take(9).ok()?.last_chunk()?))),
+            _ => match self.head().ok()? {
+                Head { kind: 0, number } => Some(Item::LargeInteger(number.into())),
+                Head { kind: 1, number } => Some(Item::LargeInteger(-1 - i128::from(number))),
+                Head { kind: 6, number: LINK_TAG } => {
+                    let bytes = self.bytes().ok()?;
+                    let is_cid = matches!(bytes[..], [0, 1, _, _, _, ..])
+                        || bytes.len() == 35 && bytes.starts_with(&[0, 0x12, 32]);
+                    is_cid.then(|| Item::OtherLink(bytes.slice(1..)))
+                }
+                _ => None,
+            },
+        }
+    }
+
+    fn strict_item(&mut self) -> Result<Item, DataError> {
         let Head { kind, number } = self.head()?;
         match kind {
             0 | 1 if number > INTEGER_MAX as u64 - u64::from(kind) => Err(DataError::Range),
@@ -198,7 +239,7 @@ impl Decoder {
 
     fn nested(&mut self, depth: usize) -> Result<Value, DataError> {
         match self.item()? {
-            Item::Null => Ok(Value::Null),
+            Item::Null | Item::Float(_) | Item::LargeInteger(_) | Item::OtherLink(_) => Ok(Value::Null),
             Item::Bool(value) => Ok(Value::Bool(value)),
             Item::Integer(value) => Ok(Value::Integer(value)),
             Item::Text(bytes) => text(&bytes).map(Value::Text),
@@ -225,6 +266,7 @@ impl Decoder {
 
     fn entries(&mut self, count: u64, depth: usize) -> Result<Value, DataError> {
         let mut map = Map::new();
+        let mut unsorted = Vec::new();
         for _ in 0..count {
             let head = self.head()?;
             if head.kind != 3 {
@@ -232,9 +274,14 @@ impl Decoder {
             }
             let key = text(&self.take(head.number)?)?;
             let value = self.nested(depth)?;
-            if !map.push(key, value) {
+            if self.is_lenient {
+                unsorted.push((key, value));
+            } else if !map.push(key, value) {
                 return Err(DataError::Keys);
             }
+        }
+        if self.is_lenient {
+            map = Map::from_entries(unsorted).ok_or(DataError::Keys)?;
         }
         Ok(Value::Map(map))
     }
@@ -249,6 +296,17 @@ fn text(bytes: &[u8]) -> Result<String, DataError> {
 /// The first [`DataError`].
 pub fn decode(bytes: Bytes) -> Result<Value, DataError> {
     let mut decoder = Decoder::new(bytes);
+    let value = decoder.value()?;
+    decoder.finish()?;
+    Ok(value)
+}
+
+/// Decodes a record that another server stored, to inspect it. Keys may be in any order. Floats, large integers and
+/// links with other codecs or hash functions become [`Value::Null`], so the result must not be encoded again.
+/// # Errors
+/// The bytes are not DAG-CBOR.
+pub fn decode_lenient(bytes: Bytes) -> Result<Value, DataError> {
+    let mut decoder = Decoder::lenient(bytes);
     let value = decoder.value()?;
     decoder.finish()?;
     Ok(value)

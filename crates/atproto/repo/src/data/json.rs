@@ -54,7 +54,7 @@ pub struct Encoded(pub Bytes);
 
 impl Serialize for Encoded {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let decoder = RefCell::new(Decoder::new(self.0.clone()));
+        let decoder = RefCell::new(Decoder::lenient(self.0.clone()));
         let serialized = Next { decoder: &decoder, depth: 0 }.serialize(serializer)?;
         decoder.into_inner().finish().map_err(S::Error::custom)?;
         Ok(serialized)
@@ -87,6 +87,9 @@ impl Serialize for Next<'_> {
             Item::Text(bytes) => serializer.serialize_str(text(&bytes)?),
             Item::Bytes(bytes) => wrapped(serializer, BYTES, &BASE64.encode(bytes)),
             Item::Link(cid) => wrapped(serializer, LINK, &cid.to_string()),
+            Item::OtherLink(cid) => wrapped(serializer, LINK, &crate::cid::any_to_string(&cid)),
+            Item::Float(value) => serializer.serialize_f64(value),
+            Item::LargeInteger(value) => serializer.serialize_i128(value),
             Item::List(count) => {
                 let (nested, mut list) = (self.nested()?, serializer.serialize_seq(None)?);
                 (0..count).try_for_each(|_| list.serialize_element(&nested))?;

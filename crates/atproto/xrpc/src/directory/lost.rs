@@ -61,7 +61,7 @@ pub(crate) async fn recreate(
     let handle = handles::parse_and_check(context, &handle, Some(did.as_str())).await?;
     context.host.check_handle(&handle)?;
     let password_hash =
-        context.auth()?.passwords.hash(Party::Operator, &lost.password, context.random_16_bytes()).await?;
+        context.auth()?.passwords.hash_existing(Party::Operator, &lost.password, context.random_16_bytes()).await?;
     let key = context.host.new_key()?;
     // Publish before creating the account, so that a retry after a failure can start over with another key.
     let publishing = plc::amend(&context.services, &lost.did, current, |document| {

@@ -4,7 +4,8 @@ use super::accounts::{self, find};
 use super::{Failure, Operator, Outcome, json_response, read};
 use crate::context::Context;
 use crate::directory::lost::{self, LostAccount};
-use crate::{directory, plc};
+use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
+use crate::{directory, plc, two_factor};
 use axum::body::Body;
 use axum::extract::{Path, State};
 use highwater_api::Code;
@@ -18,6 +19,29 @@ use serde::Deserialize;
 pub(super) async fn state(State(Operator { context, .. }): State<Operator>, Path(name): Path<String>) -> Outcome {
     let row = context.account(find(&context.host, &name)?)?;
     Ok(json_response(&ImportState { is_copy: directory::is_copy(&context, &row) }))
+}
+
+/// `POST /v1/pds/accounts/{account}/import-email`: marks an address that the old server confirmed, and turns on
+/// two-factor login if this server can send the codes. The response says which of the two were applied.
+pub(super) async fn email(
+    State(Operator { context, .. }): State<Operator>,
+    Path(name): Path<String>,
+    body: Body,
+) -> Outcome {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Input {
+        email: String,
+        two_factor: bool,
+    }
+    let input: Input = read(body).await?;
+    let id = find(&context.host, &name)?;
+    let is_confirmed = context.private_text(id, EMAIL) == Some(input.email.to_lowercase());
+    let has_factor = is_confirmed && input.two_factor && context.services.mailer.is_some();
+    let mut values = Vec::from_iter(is_confirmed.then(|| (EMAIL_CONFIRMED, context.host.now().to_string())));
+    values.extend(has_factor.then(|| (two_factor::FACTOR, "yes".to_owned())));
+    context.store_private(id.into(), values).await?;
+    Ok(json_response(&serde_json::json!({ "confirmed": is_confirmed, "two_factor": has_factor })))
 }
 
 #[derive(Deserialize)]

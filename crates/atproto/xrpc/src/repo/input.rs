@@ -3,6 +3,7 @@
 use crate::error::{Error, Name, Result};
 use bytes::Bytes;
 use highwater_host::{Action, RecordWrite};
+use highwater_repo::data::Map;
 use highwater_repo::data::{Bounded, TooLarge};
 use highwater_repo::lexicon::Catalog;
 use highwater_repo::write::{OPERATIONS_MAX, RECORD_BYTES_MAX, WriteError};
@@ -28,6 +29,10 @@ pub struct WriteRequest {
     pub swap_commit: Option<Cid>,
     /// Collections whose records passed lexicon validation.
     pub validated: BTreeSet<String>,
+    /// Whether the write replaces records with the same subject.
+    pub is_unique: bool,
+    /// The blobs that the records refer to.
+    pub blobs: BTreeSet<Cid>,
 }
 
 /// A name, a key or a type.
@@ -73,6 +78,7 @@ impl Record {
         let value = Value::Map(map);
         record::check(&value, collection).map_err(|error| Error::invalid(error.to_string()))?;
         validator.check(collection, rkey, &value)?;
+        validator.blobs.extend(highwater_pds::blob::referenced(&value));
         Ok(if untyped { data::encode(&value).into() } else { encoded })
     }
 }
@@ -108,7 +114,8 @@ impl CreateRecord {
             rkey: self.rkey.map(|rkey| rkey.0),
             swap_record: None,
         };
-        into_request(self.repo, vec![write], self.swap_commit, validator)
+        let request = into_request(self.repo, vec![write], self.swap_commit, validator)?;
+        Ok(WriteRequest { is_unique: self.validate != Some(false), ..request })
     }
 }
 
@@ -126,6 +133,31 @@ pub struct PutRecord {
 }
 
 impl PutRecord {
+    /// Rewrites a profile's legacy blob references, which apps send back unchanged but the lexicon rejects. `stored`
+    /// returns a blob's size and media type.
+    pub fn upgrade_legacy_blobs(&mut self, stored: impl Fn(&Cid) -> Option<(u64, String)>) {
+        if self.collection.0 != "app.bsky.actor.profile" || self.validate == Some(false) {
+            return;
+        }
+        let Ok(encoded) = &mut self.record.0 else { return };
+        let Ok(Value::Map(mut profile)) = data::decode(encoded.clone()) else { return };
+        for field in ["avatar", "banner"] {
+            let Some(Value::Map(legacy)) = profile.get(field) else { continue };
+            let (2, Some(Value::Text(cid)), Some(_)) = (legacy.len(), legacy.get("cid"), legacy.get("mimeType")) else {
+                continue;
+            };
+            let Ok(cid) = cid.parse() else { continue };
+            let Some((bytes, media_type)) = stored(&cid) else { continue };
+            let mut blob = Map::new();
+            blob.insert("$type", Value::Text("blob".into()));
+            blob.insert("ref", Value::Link(cid));
+            blob.insert("mimeType", Value::Text(media_type));
+            blob.insert("size", Value::Integer(bytes as i64));
+            profile.insert(field, Value::Map(blob));
+        }
+        *encoded = data::encode(&Value::Map(profile)).into();
+    }
+
     /// Validates the input.
     /// # Errors
     /// `InvalidRequest`, `RecordTooLarge`.
@@ -271,7 +303,14 @@ fn into_request(
     validator: Validator<'_>,
 ) -> Result<WriteRequest> {
     let swap_commit = swap_commit.map(|text| cid("swapCommit", &text)).transpose()?;
-    Ok(WriteRequest { repo: repo.0, writes, swap_commit, validated: validator.validated })
+    Ok(WriteRequest {
+        repo: repo.0,
+        writes,
+        swap_commit,
+        validated: validator.validated,
+        is_unique: false,
+        blobs: validator.blobs,
+    })
 }
 
 fn cid(name: &str, text: &ShortString) -> Result<Cid> {
@@ -283,11 +322,12 @@ struct Validator<'a> {
     lexicons: &'a Catalog,
     validate: Option<bool>,
     validated: BTreeSet<String>,
+    blobs: BTreeSet<Cid>,
 }
 
 impl<'a> Validator<'a> {
     fn new(lexicons: &'a Catalog, validate: Option<bool>) -> Self {
-        Self { lexicons, validate, validated: BTreeSet::new() }
+        Self { lexicons, validate, validated: BTreeSet::new(), blobs: BTreeSet::new() }
     }
 
     fn check(&mut self, collection: &str, rkey: Option<&ShortString>, record: &Value) -> Result<()> {

@@ -8,6 +8,7 @@ use crate::error::{Error, Name, Result};
 use crate::limits::{Points, Rate};
 use crate::response;
 use crate::scope::RequiredScope;
+use crate::takedown;
 use highwater_host::{Action, WriteBatch, Written};
 use highwater_repo::lexicon::Catalog;
 use highwater_repo::syntax::Did;
@@ -23,7 +24,7 @@ struct Repo {
 
 async fn read<T: DeserializeOwned + 'static>(
     call: &mut Call,
-    parse: fn(T, &Catalog) -> Result<WriteRequest>,
+    parse: impl FnOnce(T, &Catalog) -> Result<WriteRequest> + Send + 'static,
 ) -> Result<Read<WriteRequest>> {
     let lexicons = call.context.services.lexicons.clone();
     let request = call.large_json(move |input| parse(input, &lexicons)).await?;
@@ -54,7 +55,17 @@ pub async fn create_record(mut call: Call) -> Result {
 /// `com.atproto.repo.putRecord`
 pub async fn put_record(mut call: Call) -> Result {
     let access = call.access_for(RequiredScope::Session)?;
-    let request = read(&mut call, PutRecord::into_request).await?;
+    let (host, account) = (call.context.host.clone(), access.account);
+    let parse = move |mut input: PutRecord, lexicons: &Catalog| {
+        input.upgrade_legacy_blobs(|cid| {
+            host.state(|state| {
+                let blob = state.blobs.get(&account)?.0.get(cid).filter(|blob| !blob.is_awaited())?;
+                Some((blob.bytes, blob.media_type.clone()))
+            })
+        });
+        input.into_request(lexicons)
+    };
+    let request = read(&mut call, parse).await?;
     let (repo, written, rate) = commit(&call.context, &access, request).await?;
     let mut body = result(&repo, &written, 0);
     if written.commit.is_some() {
@@ -102,7 +113,7 @@ async fn commit(
     access: &Access,
     request: Read<WriteRequest>,
 ) -> Result<(Repo, Written, Option<Rate>)> {
-    let Read { value: WriteRequest { repo, writes, swap_commit, validated }, reservation } = request;
+    let Read { value: WriteRequest { repo, writes, swap_commit, validated, is_unique, blobs }, reservation } = request;
     let named = context.host.state(|state| {
         let row = state.accounts.get(&access.account);
         row.filter(|row| row.did.as_str() == repo || row.handle.as_str().eq_ignore_ascii_case(&repo))
@@ -110,6 +121,18 @@ async fn commit(
     });
     let did = named.ok_or_else(|| Error::new(Name::Forbidden, "the session belongs to another account"))?;
     context.check_not_waiting(access.account)?;
+    for cid in blobs.iter().filter(|cid| takedown::hides_blob(context, access.account, cid)) {
+        // A record that already has the blob can still be edited.
+        let paths = context
+            .host
+            .state(|state| Some(state.blobs.get(&access.account)?.0.get(cid)?.records.clone()))
+            .unwrap_or_default();
+        let mut written =
+            writes.iter().filter_map(|write| Some(format!("{}/{}", write.collection, write.rkey.as_ref()?)));
+        if !written.any(|path| paths.contains_key(&path)) {
+            return Err(Error::new(Name::BlobNotFound, format!("the blob {cid} was taken down")));
+        }
+    }
     let points = writes.iter().map(|write| match write.action {
         Action::Create => Points::Create,
         Action::Put | Action::Update => Points::Update,
@@ -118,8 +141,9 @@ async fn commit(
     let rate = context.charge(access, points)?;
     let batch = WriteBatch { writes, swap_commit };
     let (host, caller) = (context.host.clone(), access.caller());
+    let write = move || if is_unique { host.write_unique(caller, batch) } else { host.write(caller, batch) };
     // Signing and tree reads block. The body's memory reservation is held until the write is durable.
-    let (writing, _reservation) = call::blocking(move || (host.write(caller, batch), reservation)).await?;
+    let (writing, _reservation) = call::blocking(move || (write(), reservation)).await?;
     let written = writing.await?;
     Ok((Repo { did, validated }, written, rate))
 }

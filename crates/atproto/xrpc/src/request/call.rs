@@ -15,7 +15,7 @@ use axum::http::request::Parts;
 use bytes::Bytes;
 use highwater_host::Host;
 use highwater_http::bounded::{BodyError, Bounded, Pace};
-use highwater_pds::Account;
+use highwater_pds::{Account, Status, Unserved};
 use serde::de::DeserializeOwned;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -119,7 +119,8 @@ impl Call {
             return Ok(host.for_owner());
         }
         self.context.check_not_waiting(account.id)?;
-        Err(unserved.into())
+        let reason = if account.owner_reads() { Unserved::Inactive(Status::Deactivated) } else { unserved };
+        Err(reason.into())
     }
 
     /// The client to charge for rate limits and quotas.

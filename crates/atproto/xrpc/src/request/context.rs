@@ -21,6 +21,8 @@ const UPSTREAM_MAX: usize = 256;
 const LOOKUPS_MAX: usize = 128;
 /// The limit on concurrent imports. The largest takes about 200 MB of memory.
 const IMPORTS_MAX: usize = 4;
+/// The limit on responses being compressed, at about 400 kB each. Further ones are sent uncompressed.
+const ENCODERS_MAX: usize = 64;
 const DAY_MS: u64 = 86_400_000;
 
 /// Dependencies that tests replace.
@@ -66,6 +68,7 @@ pub struct Context {
     pub(crate) upstream: Pool,
     pub(crate) lookups: Pool,
     pub(crate) imports: Pool,
+    pub(crate) encoders: Pool,
     /// Held while a single-use value, such as an invite code, is checked and consumed.
     pub(super) single_use_lock: Arc<tokio::sync::Mutex<()>>,
     /// Locks that accounts share by ID. One is held while an account's DID document changes.
@@ -86,6 +89,7 @@ impl Context {
     pub fn new(host: Host, options: Options, dependencies: Dependencies) -> Self {
         Self {
             imports: Pool::new(IMPORTS_MAX, "imports"),
+            encoders: Pool::new(ENCODERS_MAX, "compressed responses"),
             single_use_lock: Arc::default(),
             document_locks: Default::default(),
             proofs: dpop::Verifier::new([host.random_u64(), host.random_u64()]),

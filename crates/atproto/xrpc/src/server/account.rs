@@ -10,6 +10,7 @@ use crate::response;
 use crate::scope::RequiredScope;
 use highwater_host::ReadError;
 use highwater_host::read::Counts;
+use highwater_pds::credentials::{self, Grant};
 use highwater_pds::lifecycle::Change;
 use serde_json::json;
 
@@ -19,14 +20,35 @@ pub async fn activate_account(call: Call) -> Result {
     change_status(&call.context, &access, Change::Reactivate).await
 }
 
-/// `com.atproto.server.deactivateAccount`. An OAuth client may do this only as the last step of a move.
+/// `com.atproto.server.deactivateAccount`. An OAuth client needs `account:status?action=manage`, except as the
+/// last step of a move.
 pub async fn deactivate_account(call: Call) -> Result {
-    let access = call.owner_for(RequiredScope::Document)?;
+    let access = call.owner_for(RequiredScope::Session)?;
+    if call.uses_oauth() {
+        match call.require(RequiredScope::ManageStatus) {
+            Ok(()) => return deactivate_and_disconnect(&call.context, &access).await,
+            Err(missing) => call.require(RequiredScope::Document).map_err(|_| missing)?,
+        }
+    }
     let row = call.row(&access)?;
     if call.uses_oauth() && !(row.is_plc() && directory::has_left(&call.context, &row).await?) {
         return Err(Error::new(Name::Forbidden, "an OAuth client can deactivate only an account that has moved away"));
     }
     change_status(&call.context, &access, Change::Deactivate).await
+}
+
+/// Also revokes OAuth sessions and app passwords, as the reference PDS does, so that only the owner can come back.
+async fn deactivate_and_disconnect(context: &Context, access: &Access) -> Result {
+    let response = change_status(context, access, Change::Deactivate).await?;
+    let stored = context.account(access.account)?.credentials;
+    let mut changes = Vec::from_iter(stored.app_passwords.into_keys().map(credentials::Change::AppPasswordRevoked));
+    for (id, session) in stored.sessions {
+        if matches!(session.grant, Grant::OAuth(_)) {
+            changes.push(credentials::Change::SessionClosed(id));
+        }
+    }
+    context.commit_credentials(access.account, changes).await?;
+    Ok(response)
 }
 
 /// Changes the account's status. This counts against its write rate limit, because relays limit events per host and one

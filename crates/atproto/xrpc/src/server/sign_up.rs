@@ -40,7 +40,7 @@ pub async fn create_account(mut call: Call) -> Result {
     }
     let new: New = call.json().await?;
     if !is_operator {
-        if new.invite_code.is_none() {
+        if new.invite_code.is_none() && call.context.services.invite_required {
             return Err(Error::new(Name::Forbidden, "sign-up needs an invite code; ask the operator for one"));
         }
         call.context.limits.anonymous(call.peer, call.context.clock.wall())?;
@@ -83,9 +83,10 @@ async fn earlier_attempt(call: &Received, new: &New) -> Option<AccountId> {
     let context = &call.context;
     let row = context.find_account(&new.handle)?;
     let has_used_code = new.invite_code.as_ref().is_some_and(|code| invites::was_used_by(context, code, &row));
+    let is_admitted = has_used_code || !context.services.invite_required;
     let is_repeat = match &new.did {
         // An account that has been active here is returning instead, and must be deactivated.
-        Some(did) => has_used_code && did == row.did.as_str() && directory::is_copy(context, &row),
+        Some(did) => is_admitted && did == row.did.as_str() && directory::is_copy(context, &row),
         None => has_used_code || context.private_text(row.id, GENESIS).is_some(),
     };
     // A repeat is a login with the password alone.
@@ -131,7 +132,11 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
     };
     let handle = handles::parse_and_check(context, &new.handle, new.did.as_deref()).await?;
     let password = new.password.ok_or_else(|| Error::new(Name::InvalidPassword, "a password is required"))?;
-    let hash = context.auth()?.passwords.hash(call.party, &password, context.random_16_bytes()).await;
+    let (passwords, salt) = (&context.auth()?.passwords, context.random_16_bytes());
+    let hash = match did {
+        Some(_) => passwords.hash_existing(call.party, &password, salt).await,
+        None => passwords.hash(call.party, &password, salt).await,
+    };
     let password_hash = hash.map_err(|error| match error.name() {
         Name::InvalidRequest => Error::new(Name::InvalidPassword, error.message().to_owned()),
         _ => error,

@@ -3,7 +3,7 @@
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
 use crate::response;
-use highwater_pds::{Account, AccountId, Position};
+use highwater_pds::{Account, AccountId, Position, Status};
 use serde_json::{Value as Json, json};
 use std::ops::Bound;
 
@@ -53,7 +53,8 @@ fn with_status(mut body: Json, position: Position) -> Json {
 pub async fn get_repo_status(call: Call) -> Result {
     let account = account(&call)?;
     call.context.check_not_waiting(account.id)?;
-    let position = account.position();
+    // Migration tools ask about an account that is moving here before relays have heard of it.
+    let position = account.position().or(account.owner_reads().then_some(Position::Inactive(Status::Deactivated)));
     let position = position.ok_or_else(|| Error::new(Name::RepoNotFound, "the account is not active yet"))?;
     let mut body = json!({ "did": account.did.as_str() });
     if let (Position::Active, Some(head)) = (position, account.head) {

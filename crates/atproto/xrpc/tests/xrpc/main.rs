@@ -8,6 +8,7 @@ mod auth_server;
 mod blobs;
 mod bodies;
 mod bsky;
+mod compatibility;
 mod consumer;
 mod corruption;
 mod identity;

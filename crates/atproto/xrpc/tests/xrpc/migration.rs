@@ -155,7 +155,10 @@ fn arrival_needs_a_token_of_the_did_for_this_method() {
 
 /// The root and blocks of a repository with one record, the commit last.
 fn repository(did: &str, record: Value) -> (Cid, Vec<(Cid, Bytes)>) {
-    let record = Bytes::from(data::encode(&serde_json::from_value(record).expect("a record")));
+    repository_of(did, data::encode(&serde_json::from_value(record).expect("a record")).into())
+}
+
+fn repository_of(did: &str, record: Bytes) -> (Cid, Vec<(Cid, Bytes)>) {
     let (cid, mut tree) = (Cid::of(Codec::DagCbor, &record), Tree::new());
     tree.put(&format!("{COLLECTION}/old"), cid, &std::collections::BTreeMap::<Cid, Bytes>::new()).expect("a tree");
     let (root, nodes) = tree.seal();
@@ -311,4 +314,71 @@ fn oauth_tool_moves_an_account_out() {
     new.operate(&did, "erase", &json!({})).ok();
     assert_eq!(new.manage("recover", &json!({ "did": did })).status, 400, "the old server may have its records");
     assert_eq!(new.manage("recover", &json!({ "did": did, "empty": true })).ok()["state"], "active");
+}
+
+/// Deactivates the account, and replaces its repository with this one.
+fn import(home: &AuthServer, person: &Person, (root, blocks): (Cid, Vec<(Cid, Bytes)>)) -> Response {
+    home.call_as(person, "server.deactivateAccount", json!({})).ok_empty();
+    upload(home, person, "importRepo", &archive(&root, &blocks))
+}
+
+#[test]
+fn records_outside_the_data_model_are_imported_and_served() {
+    let network = Network::start();
+    let home = network.server();
+    let alice = home.sign_up("alice");
+    let link = |prefix: &[u8]| [&[0xd8, 42, 0x58, 35 + prefix.len() as u8, 0], prefix, &[0x12, 32], &[0; 32]].concat();
+    for (value, expected) in [
+        (link(&[1, 0x70]), json!({ "$link": format!("bafybei{}", "a".repeat(52)) })),
+        (link(&[]), json!({ "$link": "QmNLei78zWmzUdbeRB3CiUfAizWUrbeeZh5K1rhAQKCh51" })),
+        (b"\xfb\x3f\xf8\0\0\0\0\0\0".to_vec(), json!(1.5)),
+        (b"\x1b\x10\0\0\0\0\0\0\0".to_vec(), json!(1_u64 << 60)),
+        (b"\xa2\x61b\x01\x61a\xf7".to_vec(), json!({ "a": null, "b": 1 })),
+    ] {
+        let record = Bytes::from([b"\xa1\x64blob".as_slice(), &value].concat());
+        assert_eq!(import(&home, &alice, repository_of(&alice.did, record.slice(..record.len() - 1))).status, 400);
+        import(&home, &alice, repository_of(&alice.did, record)).ok_empty();
+        home.call_as(&alice, "server.activateAccount", json!({})).ok_empty();
+        let listed =
+            home.server.query("com.atproto.repo.listRecords", &format!("repo={}&collection={COLLECTION}", alice.did));
+        assert_eq!(listed.ok()["records"][0]["value"]["blob"], expected);
+        upload(&home, &alice, "uploadBlob", b"makes the next write look for references").ok();
+        put(&home, &alice, "old", &json!({}));
+    }
+}
+
+#[test]
+fn imported_blobs_may_be_large_or_empty() {
+    let network = Network::start();
+    let home = AuthServer::with_options_and_services(
+        |options| options.blob_bytes_max = 10,
+        |services| *services = network.services(&[1]),
+    );
+    let alice = home.sign_up("alice");
+    let blobs = [&[7; 100][..], &[]]
+        .map(|bytes| json!({ "cid": Cid::of(Codec::Raw, bytes).to_string(), "mimeType": "video/mp4" }));
+    import(&home, &alice, repository(&alice.did, json!({ "files": blobs }))).ok_empty();
+    assert_eq!(upload(&home, &alice, "uploadBlob", &[8; 100]).error_code().1, "BlobTooLarge");
+    upload(&home, &alice, "uploadBlob", &[7; 100]).ok();
+    assert_eq!(status(&home, &alice)["importedBlobs"], 2);
+    for (blob, bytes) in blobs.iter().zip([100, 0]) {
+        let got =
+            home.call_as(&alice, &format!("sync.getBlob?did={}&cid={}", alice.did, text(&blob["cid"])), Value::Null);
+        assert_eq!((got.status, got.body.len()), (200, bytes));
+    }
+}
+
+#[test]
+fn arriving_account_keeps_a_short_password_and_is_reported_as_deactivated() {
+    let network = Network::start();
+    let (old, new) = servers(&network);
+    let alice = old.sign_up("alice");
+    let query = format!("server.getServiceAuth?aud={}&lxm=com.atproto.server.createAccount", audience());
+    let token = text(&old.call_as(&alice, &query, Value::Null).ok()["token"]);
+    let input = json!({ "did": alice.did, "handle": "mover.pds.test", "password": "abc", "inviteCode": new.invite() });
+    new.call("com.atproto.server.createAccount", &token, Some(input)).ok();
+    new.login(&alice.did, "abc");
+    let query = format!("did={}", alice.did);
+    assert_eq!(new.server.query("com.atproto.sync.getRepoStatus", &query).ok()["status"], "deactivated");
+    assert_eq!(new.server.query("com.atproto.sync.getRepo", &query).error_code().1, "RepoDeactivated");
 }

@@ -88,6 +88,7 @@ fn host_options(settings: &PdsSettings, config: &Config, zone: &Zone) -> highwat
     highwater_host::Options {
         announce: if settings.on_first_write { Announce::OnFirstWrite } else { Announce::OnActivation },
         retention_seconds: settings.events_seconds,
+        handle_domains: settings.handle_domains.clone(),
         events_bytes_max: settings.events_bytes_max,
         account_limit: settings.account_limit,
         witness_path: settings.witness_path.clone(),

@@ -78,3 +78,42 @@ test("the address and two-factor login", async () => {
   await submit(page, "Change address", { "New address": "robert@owner.test", "Code for the change": await world.code(email) })
   assert.equal((await bob.get("server.getSession")).email, "robert@owner.test")
 })
+
+test("a forgotten password", async () => {
+  const carol = await world.signUp("carol")
+  const page = await browser.newPage()
+  await page.goto(`${world.url}/account`)
+  await page.getByRole("link", { name: "Forgot your password?" }).click()
+  await page.waitForURL(/reset-password/)
+  const request = (address) => submit(page, "Email me a code", { "Email address": address })
+  assert.equal(await request("unknown@owner.test"), await request("carol@owner.test"))
+  const reset = (code) => submit(page, "Set password", { "Reset code": code, "New password": "a newer password" })
+  assert.match(await reset("AAAAA-AAAAA"), /invalid/)
+  assert.match(await reset(await world.code("carol@owner.test")), /is changed/)
+  await Account.logIn(world.url, carol.did, "a newer password")
+})
+
+test("reactivation, the handle, logging out and deletion", async () => {
+  const dave = await world.signUp("dave")
+  await dave.post("server.deactivateAccount", {})
+  const page = await logIn(dave)
+  assert.match(await submit(page, "Reactivate account"), /is active/)
+  assert.match(await submit(page, "Change handle", { "New handle": "admin.localhost" }), /Reserved/)
+  assert.match(await submit(page, "Change handle", { "New handle": "david.localhost" }), /is changed/)
+  assert.deepEqual((await world.document(dave.did)).alsoKnownAs, ["at://david.localhost"])
+
+  const body = new URLSearchParams({ ticket: await page.locator("[name=ticket]").first().inputValue() })
+  const replay = async () => (await fetch(`${world.url}/account`, { method: "POST", body })).status
+  assert.equal(await replay(), 200)
+  assert.match(await submit(page, "Log out"), /logged out/)
+  assert.equal(await replay(), 403)
+
+  await submit(page, "Log in", { "Handle or email": "david.localhost", "Account password": PASSWORD })
+  await submit(page, "Request deletion code")
+  const code = await world.code("dave@owner.test")
+  const erase = (code, password) => submit(page, "Delete account", { "Deletion code": code, "Your password": password })
+  assert.match(await erase(code, "a wrong password"), /Invalid/)
+  assert.match(await erase("AAAAA-AAAAA", PASSWORD), /invalid/)
+  assert.match(await erase(code, PASSWORD), /is deleted/)
+  assert.equal((await dave.get("sync.getRepoStatus", { did: dave.did })).status, "deleted")
+})

@@ -134,7 +134,14 @@ pub(crate) fn check_adoptable(disk: &Arc<dyn Disk>, paths: &Paths, home: &Path) 
 /// authoritative.
 pub(crate) fn check_zone(options: &Options, paths: &Paths, state: &State) -> Result<(), OpenError> {
     let zone = zone(options)?;
-    match state.accounts.values().find(|row| !row.is_plc()).and_then(|first| zone.conflict_with(&first.did)) {
+    // A did:web that came with a takeover is on its owner's domain.
+    let inherited = highwater_pds::takeover::last_account(state);
+    match state
+        .accounts
+        .values()
+        .find(|row| !row.is_plc() && Some(row.id) > inherited)
+        .and_then(|first| zone.conflict_with(&first.did))
+    {
         Some(theirs) => Err(OpenError::ZoneOther {
             directory: paths.directory.clone(),
             accounts: state.accounts.len() as u64,

@@ -21,6 +21,8 @@ pub struct Host {
     pub(crate) shared: Arc<Shared>,
     /// Whether reads are made as the account's owner.
     pub(crate) owner: bool,
+    /// Whether reads ignore the account's status, unless it is erased.
+    pub(crate) admin: bool,
 }
 
 impl std::fmt::Debug for Host {
@@ -34,6 +36,12 @@ impl Host {
     #[must_use]
     pub fn for_owner(&self) -> Self {
         Self { owner: true, ..self.clone() }
+    }
+
+    /// Returns a handle that can also read an account that is taken down or locked.
+    #[must_use]
+    pub fn for_admin(&self) -> Self {
+        Self { admin: true, ..self.clone() }
     }
 
     /// Calls `read` with the durable state. Writes are blocked meanwhile, so it must be brief and must not call this
@@ -148,6 +156,9 @@ impl Host {
         let Some(link) = self.shared.storage.link().filter(|link| link.may_replicate() && !link.is_replicated()) else {
             return Ok(());
         };
+        if !self.supports_v8() && self.state(highwater_pds::takeover::last_account).is_some() {
+            return Err("a PDS that was taken over needs peer protocol 8; upgrade every node".into());
+        }
         let ready = self.shared.storage.inspect(|machine, _| machine.group.is_ready.then_some(machine.group.lineage));
         let Some(lineage) = ready.flatten() else { return Ok(()) };
         // Checkpoint first. After a restart the replica must know its lineage (the ID of its history) at once, or the

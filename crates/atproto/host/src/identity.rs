@@ -109,7 +109,7 @@ impl Host {
         self.commit_without_account(values.into_iter().map(Fact::ServerValue).fold(Draft::new(self.now()), Draft::fact))
     }
 
-    fn commit_without_account(&self, draft: Draft) -> Result<(), CommitError> {
+    pub(crate) fn commit_without_account(&self, draft: Draft) -> Result<(), CommitError> {
         let (reply, waiting) = pending(stopped);
         submit_without_account(&self.shared, draft, Box::new(move |result| reply.send(result)))?;
         self.wait(waiting)
@@ -122,7 +122,7 @@ impl Host {
         let caller = caller.into();
         let new_key = update.key.as_ref().map(|key| self.open_key(key)).transpose()?;
         // Held until the change is durable, which reserves the handle.
-        let _creating = lock(&self.shared.creation_lock);
+        let _creating = update.handle.is_some().then(|| lock(&self.shared.creation_lock));
         if let Some(handle) = &update.handle
             && self.state(|state| state.by_handle(handle.as_str()).is_none_or(|row| row.id != caller.account))
         {

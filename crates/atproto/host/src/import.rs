@@ -14,7 +14,9 @@ use crate::transaction::{Built, Submission, Transaction, run_transaction};
 use highwater_pds::restore::REV_AHEAD_MICROS_MAX;
 use highwater_pds::{Account, Caller, Draft, Fact, Head, Part, blob, identity};
 use highwater_repo::commit::{self, Fresh};
-use highwater_repo::mst::{Step, TreeError, Walk, is_key};
+use highwater_repo::key::PublicKey;
+use highwater_repo::mst::{Step, TreeError, Walk};
+use highwater_repo::syntax::is_record_key;
 use highwater_repo::{Cid, Commit, Tid, Tree, Value, car, data};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -41,6 +43,7 @@ pub struct Import {
     slot: Arc<Slot>,
     /// The head when the import began.
     base: Head,
+    purpose: Purpose,
     /// The revision of the commit block that precedes the imported blocks.
     marker: Tid,
     reader: car::Reader,
@@ -50,13 +53,24 @@ pub struct Import {
     blocks: u64,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The account moves here, and gets a new signing key.
+    Move,
+    /// The account keeps its key, and relays already have its commit.
+    Takeover,
+}
+
 fn invalid(what: impl std::fmt::Display) -> Refused {
     Refused::Invalid(format!("cannot import the repository, and nothing was changed: {what}"))
 }
 
 /// The head of an account that may import.
-fn importable(row: &Account) -> Result<Head, Refused> {
-    let head = row.head.filter(|_| row.standing.deactivated && row.is_plc());
+fn importable(row: &Account, purpose: Purpose) -> Result<Head, Refused> {
+    let head = row.head.filter(|_| match purpose {
+        Purpose::Move => row.standing.deactivated && row.is_plc(),
+        Purpose::Takeover => row.standing.until_first_write,
+    });
     head.ok_or_else(|| invalid("only a deactivated did:plc account can import"))
 }
 
@@ -73,8 +87,12 @@ impl Host {
     /// # Errors
     /// The account is active, or another import of it is running.
     pub fn begin_import(&self, caller: Caller) -> Result<Import, Refused> {
+        self.begin_import_for(caller, Purpose::Move)
+    }
+
+    pub(crate) fn begin_import_for(&self, caller: Caller, purpose: Purpose) -> Result<Import, Refused> {
         let preparing = run_transaction(&self.shared, &caller, Refused::NoAccount, |open_transaction| {
-            let base = importable(open_transaction.row())?;
+            let base = importable(open_transaction.row(), purpose)?;
             let marker = sign_after(open_transaction, base.rev, base.data)?;
             Ok(Built::nothing(open_transaction, (base, marker)))
         });
@@ -96,6 +114,7 @@ impl Host {
             caller,
             slot,
             base,
+            purpose,
             marker: marker.commit.rev,
             reader: car::Reader::new(),
             commit: None,
@@ -151,7 +170,7 @@ impl Import {
         let part = Part::Copied { account: self.caller.account, sections, front: None };
         let store = || {
             run_transaction(&self.host.shared, &self.caller, Refused::NoAccount, |open_transaction| {
-                importable(open_transaction.row())?;
+                importable(open_transaction.row(), self.purpose)?;
                 let draft = Draft::new(open_transaction.at).part(part.clone());
                 Ok(Built { draft, submission: Submission::default(), output: () })
             })
@@ -177,18 +196,35 @@ impl Import {
         let (tree, references) = self.verify(commit.data)?;
         let id = self.caller.account;
         let switching = run_transaction(&self.host.shared, &self.caller, Refused::NoAccount, |open_transaction| {
-            if importable(open_transaction.row())?.commit != self.base.commit {
+            if importable(open_transaction.row(), self.purpose)?.commit != self.base.commit {
                 return Err(invalid("the account changed meanwhile; try again"));
             }
             open_transaction.backlinks().clear();
-            let fresh = sign_after(open_transaction, commit.rev.max(self.marker), commit.data)?;
-            let changes = open_transaction.blobs().imported(&references, fresh.commit.rev).map_err(invalid)?;
-            let draft = Draft::new(open_transaction.at).part(identity::unannounced(open_transaction.row(), &fresh));
+            let (rev, head) = self.new_head(open_transaction, &commit)?;
+            let changes = open_transaction.blobs().imported(&references, rev).map_err(invalid)?;
+            let draft = Draft::new(open_transaction.at).part(head);
             let draft = changes.into_iter().map(|change| Fact::Blob(id, change)).fold(draft, Draft::fact);
             let submission = Submission { tree: Some(tree), blocks: commit_blocks(&draft), ..Submission::default() };
             Ok(Built { draft, submission, output: () })
         });
         self.host.wait(switching)
+    }
+
+    /// A takeover keeps the commit if the account's key signed it. Otherwise the same tree is signed again.
+    fn new_head(&self, open_transaction: &Transaction<'_>, commit: &Commit) -> Result<(Tid, Part), Refused> {
+        let row = open_transaction.row();
+        let is_kept = self.purpose == Purpose::Takeover
+            && commit.rev > self.marker
+            && PublicKey::parse(&row.key.public).is_ok_and(|key| commit.verify(&key).is_ok());
+        if !is_kept {
+            let fresh = sign_after(open_transaction, commit.rev.max(self.marker), commit.data)?;
+            return Ok((fresh.commit.rev, identity::unannounced(row, &fresh)));
+        }
+        let (cid, block) = commit.block();
+        let mut sections = Vec::new();
+        car::put_block(&mut sections, &cid, &block);
+        let head = Head { commit: cid, rev: commit.rev, data: commit.data, sent: true };
+        Ok((commit.rev, Part::Alone { account: row.id, head, sections: sections.into() }))
     }
 
     /// Reads every node and record of the tree from storage, and collects the blob references.
@@ -210,7 +246,9 @@ impl Import {
             let block = blocks.get(&cid).map_err(unreadable)?;
             bytes += block.len() as u64;
             let record = decode(block).map_err(|error| invalid(format!("the record {path}: {error}")))?;
-            if !is_key(&path) || !matches!(record, Value::Map(_)) {
+            // The syntax of collection names was once looser, so only the record key is checked.
+            let has_key = path.split_once('/').is_some_and(|(_, rkey)| is_record_key(rkey));
+            if !has_key || !matches!(record, Value::Map(_)) {
                 return Err(invalid(format!("{path} is not a record")));
             }
             references.extend(blob::referenced(&record).into_iter().map(|blob| (blob, path.to_string())));

@@ -9,6 +9,7 @@
 //! - [`options`], [`types`], [`error`], [`pending`]: configuration, requests, errors and pending results
 //! - [`host`]: the handle; [`change`], [`mod@write`], [`read`]: account changes, record writes and reads
 //! - [`identity`], `key_cache`: sign-ups, handle changes and signing keys; [`import`]: repository imports
+//! - [`takeover`]: filling a new PDS from the server that it replaces
 //! - [`export`], `export_registry`: repository exports; [`fair_share`]: per-client quotas
 //! - [`subscription`], `ring`: firehose subscriptions
 //! - `transaction`, `slot`, `queue`, [`worker`]: building, queueing and committing transactions
@@ -77,6 +78,7 @@ pub mod snapshot;
 pub mod status;
 mod storage;
 pub mod subscription;
+pub mod takeover;
 mod transaction;
 pub mod types;
 pub mod verify;

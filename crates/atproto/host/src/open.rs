@@ -265,7 +265,7 @@ fn attach(link: &Link, options: Options, dependencies: Dependencies) -> Result<O
         _end: ShutdownGuard(Arc::clone(&shared)),
     };
     match boot::run(&mut worker, &group, is_replicated) {
-        Ok(boot) => Ok(Some((Host { shared, owner: false }, worker, Boot { replayed, ..boot }))),
+        Ok(boot) => Ok(Some((Host { shared, owner: false, admin: false }, worker, Boot { replayed, ..boot }))),
         // The next leader does the same work.
         Err(_) if is_replicated && shared.queue.ended().is_some() => Ok(None),
         Err(error) => Err(error),

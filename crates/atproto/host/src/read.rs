@@ -25,7 +25,7 @@ impl Host {
     pub(crate) fn served(&self, id: AccountId) -> Result<(Head, Account), Unserved> {
         let state = self.shared.state();
         let account = state.accounts.get(&id).ok_or(Unserved::NotFound)?;
-        if !(self.owner && account.owner_reads()) {
+        if !(self.owner && account.owner_reads() || self.admin && !account.standing.erased) {
             account.served()?;
         }
         let head = account.head.ok_or(Unserved::NotFound)?;

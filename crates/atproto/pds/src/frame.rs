@@ -6,7 +6,7 @@ use crate::account::Position;
 use crate::sequence::Seq;
 use crate::time::Micros;
 use bytes::Bytes;
-use highwater_repo::data::Encoder;
+use highwater_repo::data::{Encoder, Map, Value};
 use highwater_repo::syntax::{Did, Handle};
 use highwater_repo::write::{Operation, Prepared};
 use highwater_repo::{Cid, Tid};
@@ -155,6 +155,31 @@ pub fn account(did: &Did, position: Position, at: Micros) -> Unnumbered {
         after.text("status").text(status.as_str());
     }
     Unnumbered { kind: Kind::Account, before: before.into_vec(), after: after.into_vec(), archive: 0 }
+}
+
+/// A message that another server issued at `at`, from its fields other than `seq` and `time`.
+#[must_use]
+pub fn copied(kind: Kind, mut fields: Map, at: Micros) -> Unnumbered {
+    fields.insert("time", Value::Text(at.to_string()));
+    fields.insert("seq", Value::Null);
+    let (mut before, mut after) = (Encoder::default(), Encoder::default());
+    let name = match kind {
+        Kind::Commit => "#commit",
+        Kind::Sync => "#sync",
+        Kind::Identity => "#identity",
+        Kind::Account => "#account",
+    };
+    header(name, &mut before);
+    let mut out = before.map(fields.len());
+    for (key, value) in fields.iter() {
+        out.text(key);
+        if key == "seq" {
+            out = &mut after;
+        } else {
+            out.value(value);
+        }
+    }
+    Unnumbered { kind, before: before.into_vec(), after: after.into_vec(), archive: 0 }
 }
 
 /// The `#info` message for a cursor older than the retained events. It has no sequence number.

@@ -5,6 +5,7 @@
 //! and send, and the runtime performs the I/O.
 //!
 //! # Modules
+//! - [`takeover`]: accounts and events that come from a replaced server
 //! - [`account`]: an account's row and status; [`authority`]: revalidation of a request's credential
 //! - [`credentials`], [`blob`], [`private`]: passwords and sessions, blob metadata, unpublished values
 //! - [`draft`], [`record`]: a transaction before and after its events are numbered
@@ -44,6 +45,7 @@ pub mod relay;
 pub mod restore;
 pub mod sequence;
 pub mod state;
+pub mod takeover;
 pub mod time;
 pub mod transaction;
 pub mod values;

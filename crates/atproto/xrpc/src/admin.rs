@@ -1,4 +1,4 @@
-//! The `com.atproto.admin` methods, which require the admin password.
+//! The `com.atproto.admin` methods, which require the admin password or the moderation service's token.
 //!
 //! Takedowns of records and blobs are stored as *private values*: named values of an account that are never published.
 
@@ -33,6 +33,7 @@ fn info(call: &Call, account: &Account) -> Json {
         "indexedAt": account.created.to_string(),
         "invitesDisabled": call.context.private_text(account.id, invites::DISABLED).is_some(),
     });
+    invites::describe(&call.context, account, &mut info);
     for (field, name) in [("email", EMAIL), ("emailConfirmedAt", EMAIL_CONFIRMED), ("inviteNote", invites::NOTE)] {
         if let Some(text) = call.context.private_text(account.id, name) {
             info[field] = text.into();
@@ -126,7 +127,7 @@ pub async fn get_subject_status(call: Call) -> Result {
         return response::json(&status_of(&call, &account(&call, call.query.required("did")?)?));
     };
     let mut item = Item::record(&call, uri, None)?;
-    let (host, id, path) = (call.context.host.for_owner(), item.account, uri.splitn(4, '/').last().map(str::to_owned));
+    let (host, id, path) = (call.context.host.for_admin(), item.account, uri.splitn(4, '/').last().map(str::to_owned));
     let record = crate::call::reading(&call.context, move || Ok(host.record(id, &path.unwrap_or_default())?)).await?;
     let (cid, _) = record.ok_or_else(|| Error::new(Name::RecordNotFound, "the record does not exist"))?;
     item.subject["cid"] = cid.to_string().into();

@@ -175,7 +175,7 @@ pub async fn get_blob(call: Call) -> Result {
     let found = call::blocking(move || host.open_blob(id, &cid)).await??;
     let not_found = || Error::new(Name::BlobNotFound, "blob not found, or no record refers to it");
     let (reader, bytes, media_type) =
-        found.filter(|_| !takedown::hides_blob(&call.context, id, &cid)).ok_or_else(not_found)?;
+        found.filter(|_| !takedown::hides_blob(&call.context, id, &cid) || call.is_admin()).ok_or_else(not_found)?;
     let media_type = HeaderValue::try_from(media_type).unwrap_or(HeaderValue::from_static("application/octet-stream"));
     let length = HeaderValue::from(bytes);
     let mut response: Response = streaming::body(reader, "a blob").into_response();

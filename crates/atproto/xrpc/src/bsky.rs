@@ -14,13 +14,13 @@ use serde_json::{Value, json};
 /// The size limit of an account's preferences, which stay in memory.
 const PREFERENCES_BYTES_MAX: usize = 256 << 10;
 /// Holds the birth date, so app passwords neither see nor replace it. It is stored separately for that reason.
-const PERSONAL_TYPE: &str = "app.bsky.actor.defs#personalDetailsPref";
+pub(crate) const PERSONAL_TYPE: &str = "app.bsky.actor.defs#personalDetailsPref";
 
 /// Derived from the birth date for every session, and never stored.
 const AGE_TYPE: &str = "app.bsky.actor.defs#declaredAgePref";
 
-const GENERAL_STORE: &str = "preferences";
-const PERSONAL_STORE: &str = "preferences.personal";
+pub(crate) const GENERAL_STORE: &str = "preferences";
+pub(crate) const PERSONAL_STORE: &str = "preferences.personal";
 
 /// The names under which the account's preferences are stored, limited to those that this session may use.
 fn stores(scope: Scope) -> &'static [&'static str] {
@@ -42,13 +42,19 @@ fn access_as_appview(call: &Call, method: &str) -> Result<Access> {
 
 /// `app.bsky.actor.getPreferences`
 pub async fn get_preferences(call: Call) -> Result {
-    let access = access_as_appview(&call, "app.bsky.actor.getPreferences")?;
-    let mut preferences = stored_preferences(&call, access.account, GENERAL_STORE)?;
+    let (account, scope) = if call.is_moderator {
+        let row = call.context.find_account(call.query.required("did")?).ok_or(highwater_pds::Unserved::NotFound)?;
+        (row.id, Scope::Full)
+    } else {
+        let access = access_as_appview(&call, "app.bsky.actor.getPreferences")?;
+        (access.account, access.scope)
+    };
+    let mut preferences = stored_preferences(&call, account, GENERAL_STORE)?;
     // An earlier release stored whatever age a client claimed.
     preferences.retain(|one| one["$type"] != AGE_TYPE);
-    let personal = stored_preferences(&call, access.account, PERSONAL_STORE)?;
+    let personal = stored_preferences(&call, account, PERSONAL_STORE)?;
     let age = personal.iter().find_map(|one| call.context.host.now().years_since(one["birthDate"].as_str()?));
-    if access.scope == Scope::Full {
+    if scope == Scope::Full {
         preferences.extend(personal);
     }
     if let Some(age) = age {

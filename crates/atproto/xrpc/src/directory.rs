@@ -76,6 +76,27 @@ pub(crate) async fn reconcile(context: &Context, id: AccountId) -> Result<()> {
     reconcile_locked(context, id).await
 }
 
+/// Finishes a restored account whose document has not changed, and returns whether it did. This takes one lookup and
+/// involves no other account, so many can run at once.
+async fn confirm_restored(context: &Context, id: AccountId) -> Result<bool> {
+    let _exclusive = context.lock_account(id).await;
+    let has_more = [GENESIS, NEXT_KEY, NEXT_HANDLE, MISMATCH, IMPORTED]
+        .iter()
+        .any(|name| context.private_text(id, name).is_some());
+    let Some(before) = context.private_text(id, RESTORED).filter(|_| !has_more) else { return Ok(false) };
+    let row = context.account(id)?;
+    let document = plc::current(&context.services, row.did.as_str()).await?.document;
+    let is_unchanged = document.is_hosted_at(&context.options.public_url)
+        && document.key() == Some(&row.key.public)
+        && document.handle().as_ref() == Some(&row.handle);
+    if is_unchanged {
+        let update =
+            Update { deactivated: Some(before != WAS_ACTIVE), private: cleared(&[RESTORED]), ..Update::default() };
+        context.update_identity(id.into(), update).await?;
+    }
+    Ok(is_unchanged)
+}
+
 async fn reconcile_locked(context: &Context, id: AccountId) -> Result<()> {
     if !context.host.state(|state| is_pending(state, id)) && context.private_text(id, MISMATCH).is_none() {
         return Ok(());

@@ -1,6 +1,6 @@
 //! XRPC methods that use an account's email address: confirmation, address change, password reset and account deletion.
 
-use crate::call::Call;
+use crate::call::{Call, Received};
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::holder::Holder;
@@ -145,13 +145,18 @@ pub async fn request_password_reset(mut call: Call) -> Result {
         email: String,
     }
     let Input { email } = call.json().await?;
+    begin_reset(&call.received(), &email)?;
+    Ok(nothing())
+}
+
+pub(crate) fn begin_reset(call: &Received, email: &str) -> Result<()> {
     call.context.limits.anonymous(call.peer, call.context.clock.wall())?;
-    if let Some(row) = call.context.find_account(&email).filter(|_| email.contains('@')) {
+    if let Some(row) = call.context.find_account(email).filter(|_| email.contains('@')) {
         // In the background, so that neither the time taken nor a failure shows that the address is known.
         let context = Arc::clone(&call.context);
         tokio::spawn(async move { request(&context, row.id.into(), Purpose::ResetPassword).await });
     }
-    Ok(nothing())
+    Ok(())
 }
 
 /// `com.atproto.server.resetPassword`. Ends all of the account's sessions.
@@ -162,14 +167,19 @@ pub async fn reset_password(mut call: Call) -> Result {
         password: String,
     }
     let Input { token, password } = call.json().await?;
+    let call = call.received();
+    finish_reset(&call, token, &password).await?;
+    Ok(nothing())
+}
+
+pub(crate) async fn finish_reset(call: &Received, token: String, password: &str) -> Result<()> {
     call.context.limits.anonymous(call.peer, call.context.clock.wall())?;
     let id = tokens::owner(&call.context, Purpose::ResetPassword, &token)?;
-    let hash = call.auth()?.passwords.hash(call.party(), &password, call.context.random_16_bytes()).await?;
+    let hash = call.context.auth()?.passwords.hash(call.party, password, call.context.random_16_bytes()).await?;
     let facts = vec![Fact::Credentials(id, credentials::Change::Password(hash))];
     call.context
         .exclusively(move |context| tokens::spend(context, id.into(), Purpose::ResetPassword, &token, facts))
-        .await?;
-    Ok(nothing())
+        .await
 }
 
 /// `com.atproto.server.requestAccountDelete`
@@ -188,11 +198,15 @@ pub async fn delete_account(mut call: Call) -> Result {
     }
     let Input { did, password, token } = call.json().await?;
     let received = call.received();
-    let caller = received.verify_password(&did, &password).await?;
-    // The token need not be deleted, because erasing the account invalidates it.
-    tokens::check(&call.context, caller.account, Purpose::DeleteAccount, &token)?;
-    call.context.change(caller, Change::Erase).await?;
+    erase(&received, &did, &password, &token).await?;
     Ok(nothing())
+}
+
+pub(crate) async fn erase(call: &Received, did: &str, password: &str, token: &str) -> Result<()> {
+    let caller = call.verify_password(did, password).await?;
+    // The token need not be deleted, because erasing the account invalidates it.
+    tokens::check(&call.context, caller.account, Purpose::DeleteAccount, token)?;
+    call.context.change(caller, Change::Erase).await
 }
 
 fn named(call: &Call, name: &str) -> Result<AccountId> {

@@ -16,7 +16,7 @@ pub(crate) enum Holder {
 }
 
 impl Holder {
-    fn of_grant(grant: &Grant) -> Self {
+    pub fn of_grant(grant: &Grant) -> Self {
         #[derive(Deserialize, Default)]
         struct Details {
             client_id: String,
@@ -48,7 +48,7 @@ pub(crate) fn open_session(row: &Account, id: SessionId, grant: Grant, at: Micro
 }
 
 /// If the account is full: the least recently refreshed session of the holder that has the most.
-fn session_to_evict(credentials: &Credentials, newcomer: &Holder, now: Micros) -> Option<SessionId> {
+pub(crate) fn session_to_evict(credentials: &Credentials, newcomer: &Holder, now: Micros) -> Option<SessionId> {
     let live = || credentials.sessions.iter().filter(|(_, session)| !session.expired(now));
     if live().count() < SESSIONS_MAX {
         return None;

@@ -52,6 +52,12 @@ impl Cache {
         entry.1.get_or_init(|| lookup).await.clone()
     }
 
+    /// Drops an entry that was looked up before `before_ms`, and returns whether it did.
+    pub fn forget_older(&self, name: &str, before_ms: u64) -> bool {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.peek(name).is_some_and(|entry| entry.0 < before_ms) && entries.pop(name).is_some()
+    }
+
     pub fn forget(&self, name: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).pop(name);
     }
@@ -152,6 +158,22 @@ pub(crate) async fn document(services: &Services, did: &str) -> Result<Value, Lo
         return Err(LookupError::OtherDid);
     }
     Ok(document)
+}
+
+/// One of a DID's public keys, as a multibase Multikey.
+pub(crate) async fn key(services: &Services, did: &str, id: &str) -> Resolved {
+    // Older directories render keys in a legacy form. An operation always has a did:key.
+    if crate::plc::is_plc(did) {
+        let current = crate::plc::current(services, did)
+            .await
+            .map_err(|error| LookupError::Directory(error.message().to_owned()))?;
+        let key = current.document.verification_methods.get(id).and_then(|key| key.strip_prefix("did:key:"));
+        return key.map(str::to_owned).ok_or(LookupError::NoSigningKey);
+    }
+    let document = document(services, did).await?;
+    let mut methods = document["verificationMethod"].as_array().into_iter().flatten();
+    let method = methods.find(|method| method["id"].as_str().is_some_and(|name| name.ends_with(&format!("#{id}"))));
+    method.and_then(|method| method["publicKeyMultibase"].as_str()).map(str::to_owned).ok_or(LookupError::NoSigningKey)
 }
 
 /// The origin of the service `#id` in a DID document.

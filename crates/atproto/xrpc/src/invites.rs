@@ -23,7 +23,7 @@ pub(crate) const NOTE: &str = "invites.note";
 /// A code's stored state, in the form of `com.atproto.server.defs#inviteCode`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Invite {
+pub(crate) struct Invite {
     code: String,
     /// The total number of uses allowed, including the spent ones.
     available: usize,
@@ -35,7 +35,7 @@ struct Invite {
 }
 
 impl Invite {
-    fn stored(&self) -> ServerValue {
+    pub fn stored(&self) -> ServerValue {
         values::stored(name(&self.code), self, None)
     }
 }
@@ -60,6 +60,22 @@ pub(crate) fn used(context: &Context, code: &str, by: &str) -> Result<ServerValu
     let mut invite = invite.ok_or_else(|| Error::new(Name::InvalidInviteCode, "Provided invite code not available"))?;
     invite.uses.push(json!({ "usedBy": by, "usedAt": context.host.now().to_string() }));
     Ok(invite.stored())
+}
+
+/// Adds an account's codes, and the one that it signed up with, to its `accountView`.
+pub(crate) fn describe(context: &Context, row: &Account, view: &mut Value) {
+    let mut own = Vec::new();
+    for invite in all(context) {
+        if invite.uses.iter().any(|one| one["usedBy"] == row.did.as_str()) {
+            view["invitedBy"] = json!(invite);
+        }
+        // The use by a did:web is recorded under its handle, which the lexicon does not allow here.
+        let is_valid = invite.uses.iter().all(|one| one["usedBy"].as_str().is_some_and(highwater_repo::syntax::is_did));
+        if is_valid && invite.for_account == row.did.as_str() {
+            own.push(invite);
+        }
+    }
+    view["invites"] = json!(own);
 }
 
 /// Whether an account was created with this code.

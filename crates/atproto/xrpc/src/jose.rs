@@ -6,6 +6,7 @@
 //!
 //! Source: RFC 7515 (compact serialization), RFC 7519; atproto specification "XRPC", service auth.
 
+pub(crate) mod inherited;
 mod proof;
 mod service;
 mod session;

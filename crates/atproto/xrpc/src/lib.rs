@@ -17,6 +17,7 @@
 //! - `invites`, `tokens`, `email`, [`mail`]: invite codes, emailed tokens, their methods and SMTP
 //! - `two_factor`: emailed login codes; `holder`: the owner, app password or client that a limit is charged to
 //! - `oauth`, `scope`, `dpop`: the authorization server with the account page, its scopes and proofs of possession
+//! - `moderator`, `appeal`: access for a moderation service, and for the owner of a taken-down account
 //! - `takedown`, `read_after_write`: hidden records and blobs, and unindexed writes in AppView responses
 //! - `firehose`: the `subscribeRepos` WebSocket; [`gateway`]: forwarding to the node that leads the PDS
 //! - `proxy`, `identity`, [`dns`]: requests to other servers; [`services`]: their settings
@@ -24,6 +25,7 @@
 //! - `names`, `pages`: DID documents, handle resolution and plain pages
 //! - [`operator`]: the `/v1/pds` management API
 //! - `response`, `streaming`, `compression`: response helpers and bodies; [`fuzz`]: the fuzzing entry point
+//! - [`takeover`]: the stored form of what the reference PDS keeps about an account
 //! - [`simulation`]: what the simulator replaces
 //!
 //! # Invariants
@@ -35,6 +37,7 @@
 
 mod admin;
 mod app_texts;
+mod appeal;
 mod blobs;
 mod bsky;
 mod compat;
@@ -59,6 +62,7 @@ mod lookup_error;
 pub mod mail;
 pub mod methods;
 mod migration;
+mod moderator;
 mod names;
 mod oauth;
 pub mod operator;
@@ -83,6 +87,7 @@ pub mod simulation;
 mod streaming;
 mod sync;
 mod takedown;
+pub mod takeover;
 mod tokens;
 mod two_factor;
 

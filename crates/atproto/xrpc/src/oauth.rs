@@ -11,6 +11,7 @@ mod consent;
 mod login;
 mod page;
 mod push;
+mod reset;
 pub(crate) mod sessions;
 mod sets;
 mod stored_sets;
@@ -129,6 +130,7 @@ pub(crate) fn routes() -> Router<Arc<Context>> {
         .route("/oauth/token", post(api!(token::exchange)))
         .route("/oauth/revoke", post(api!(token::revoke)))
         .route("/oauth/sessions", account_page.clone())
+        .route("/oauth/reset-password", get(page!(reset::show)).post(page!(reset::submit)))
         .route("/account", account_page)
 }
 
@@ -141,6 +143,9 @@ async fn resource_metadata(State(context): State<Arc<Context>>) -> Json<Value> {
 
 async fn server_metadata(State(context): State<Arc<Context>>) -> Json<Value> {
     let url = &context.options.public_url;
+    // The official client chose ES256K with the reference PDS, and needs it listed. It is slower, so others do not offer it.
+    let was_taken_over = context.host.state(highwater_pds::takeover::last_account).is_some();
+    let dpop_algorithms: &[&str] = if was_taken_over { &["ES256", "ES256K"] } else { &["ES256"] };
     Json(json!({
         "issuer": url,
         "authorization_endpoint": format!("{url}/oauth/authorize"),
@@ -156,7 +161,7 @@ async fn server_metadata(State(context): State<Arc<Context>>) -> Json<Value> {
         "code_challenge_methods_supported": ["S256"],
         "token_endpoint_auth_methods_supported": ["none", "private_key_jwt"],
         "token_endpoint_auth_signing_alg_values_supported": ["ES256"],
-        "dpop_signing_alg_values_supported": ["ES256"],
+        "dpop_signing_alg_values_supported": dpop_algorithms,
         "scopes_supported": ["atproto", "transition:generic", "transition:chat.bsky", "transition:email"],
         "subject_types_supported": ["public"],
         "authorization_response_iss_parameter_supported": true,

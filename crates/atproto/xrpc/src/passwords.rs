@@ -8,6 +8,7 @@
 //!
 //! Source: RFC 9106; OWASP Password Storage Cheat Sheet (19 MiB, two passes, one lane); PHC string format.
 
+pub(crate) mod inherited;
 mod phc;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use highwater_pds::Micros;
 use highwater_pds::credentials::AppPassword;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -116,17 +118,39 @@ impl Passwords {
         self.run(who, move |memory| Hash::of(password.as_bytes(), salt, cost, memory).to_string()).await
     }
 
+    /// Finds an app password among those that came with a takeover. This costs one slow hash, if there are any.
+    pub(crate) async fn find_inherited<'a>(
+        &self,
+        who: Party,
+        did: &str,
+        password: &str,
+        kept: &'a BTreeMap<String, AppPassword>,
+    ) -> Result<Option<(&'a String, &'a AppPassword)>> {
+        let salt = inherited::short_digest(did);
+        if kept.values().all(|one| one.salt != salt) {
+            return Ok(None);
+        }
+        let password = password.to_owned();
+        let digest =
+            self.run(who, move |_| inherited::derive(&password, &data_encoding::HEXLOWER.encode(&salt))).await?;
+        Ok(kept.iter().find(|(_, one)| one.salt == salt && bool::from(one.digest.ct_eq(&digest))))
+    }
+
     /// Checks a password against a stored hash. A missing or invalid hash gives `false` after the same work, so that
     /// timing does not reveal which accounts exist.
     /// # Errors
     /// `RateLimitExceeded`, `NotEnoughResources`.
     pub async fn verify(&self, who: Party, password: &str, kept: Option<&str>) -> Result<bool> {
+        let scrypt_hash = kept.and_then(|text| text.strip_prefix(inherited::PREFIX)).map(str::to_owned);
         let kept = kept.and_then(Hash::parse);
         if password.len() > PASSWORD_BYTES_MAX {
             return Ok(false);
         }
         let (password, cost) = (password.to_owned(), self.cost);
         self.run(who, move |memory| {
+            if let Some(stored) = scrypt_hash {
+                return inherited::matches(&password, &stored);
+            }
             let has_hash = kept.is_some();
             let hash = kept.unwrap_or_else(|| Hash::dummy(cost));
             hash.matches(password.as_bytes(), memory) && has_hash

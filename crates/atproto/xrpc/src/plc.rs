@@ -21,11 +21,15 @@ use serde::de::DeserializeSeed as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::PoisonError;
+use std::time::{Duration, Instant};
 
 const LIMITS: Limits = Limits { timeout: Duration::from_secs(10), response_bytes_max: 64 << 10 };
 /// A log of several thousand operations.
 const LOG_LIMITS: Limits = Limits { response_bytes_max: 4 << 20, ..LIMITS };
+/// The longest pause after a 429 response, whatever its `Retry-After` says.
+const RETRY_SECONDS_MAX: u64 = 300;
+
 const DID_DIGITS: usize = 24;
 const SIGNING_KEY: &str = "atproto";
 const PDS: &str = "atproto_pds";
@@ -217,6 +221,10 @@ async fn send(services: &Services, path: &str, operation: Option<&Value>) -> Res
         let (status, body) = directory.exchange(path, operation).ok_or_else(|| unreachable("no response"))?;
         return Ok((status, body.to_string().into()));
     }
+    let retry_at = || services.plc_retry_at.lock().unwrap_or_else(PoisonError::into_inner);
+    if retry_at().is_some_and(|at| Instant::now() < at) {
+        return Err(unreachable(format!("status {}", StatusCode::TOO_MANY_REQUESTS)));
+    }
     let limits = if path.ends_with("/log") { LOG_LIMITS } else { LIMITS };
     let url = format!("{}/{path}", services.plc_url.as_ref().ok_or_else(|| unreachable("pds.plc_url is not set"))?);
     let request = match operation {
@@ -224,6 +232,11 @@ async fn send(services: &Services, path: &str, operation: Option<&Value>) -> Res
         None => Request::get(url).body(Body::empty()),
     };
     let response = services.configured.fetch(request.map_err(unreachable)?, limits).await.map_err(unreachable)?;
+    // A rejected operation may have hit only the limit of its own DID.
+    if response.status() == StatusCode::TOO_MANY_REQUESTS && operation.is_none() {
+        let seconds = response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        *retry_at() = Some(Instant::now() + Duration::from_secs(seconds.unwrap_or(1).min(RETRY_SECONDS_MAX)));
+    }
     Ok((response.status(), response.into_body()))
 }
 

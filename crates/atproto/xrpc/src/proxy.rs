@@ -3,6 +3,7 @@
 //! Source: atproto XRPC specification, "Service Proxying".
 
 use crate::app_texts::WRONG_METHOD;
+use crate::appeal;
 use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
@@ -156,7 +157,9 @@ pub(crate) async fn forward(mut call: Call, nsid: &str) -> Result {
     };
     // Checked again, because the account may have been locked during a lookup.
     let row = call.row(&call.access_for(RequiredScope::Session)?)?;
-    context.may_act(row.id)?;
+    if nsid != appeal::REPORT || !appeal::is_possible(&row) {
+        context.may_act(row.id)?;
+    }
     let expires = context.clock.wall().0 / 1_000 + SERVICE_SECONDS_MAX;
     let token = service_token(&call, &row, &audience, Some(method), expires)?;
     let Some(merge) = Merge::new(&call, nsid, &row) else {

@@ -4,7 +4,7 @@ use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::methods::{self, Method, Verb};
-use crate::{compression, dpop, names, oauth, pages, proxy};
+use crate::{compression, dpop, moderator, names, oauth, pages, proxy};
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{self, HeaderName, HeaderValue, header};
@@ -65,12 +65,13 @@ async fn xrpc(State(context): State<Arc<Context>>, Path(nsid): Path<String>, req
     compression::compress(response, accepts_gzip, &context.encoders, client)
 }
 
-async fn dispatch(nsid: &str, call: Call) -> Result {
+async fn dispatch(nsid: &str, mut call: Call) -> Result {
     let method = methods::find(nsid);
     let operator = method.filter(|method| method.is_operators() && call.uses_basic_auth()).map(|_| call.admin());
     let rate = call.context.limits.request(call.party(), call.context.clock.wall())?;
-    let outcome = async {
+    let outcome = async move {
         operator.transpose()?;
+        call.is_moderator = moderator::authenticate(&call.context, &call.head, nsid).await?;
         if proxy::handles(&call, nsid, method.is_some())? {
             return Box::pin(proxy::forward(call, nsid)).await;
         }

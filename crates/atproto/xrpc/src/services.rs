@@ -7,8 +7,8 @@ use highwater_http::outbound::{Limits, Outbound};
 use highwater_repo::key::SigningKey;
 use highwater_repo::lexicon::Catalog;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 /// The default destination of `app.bsky.*` requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +49,10 @@ pub struct Services {
     pub mailer: Option<Mailer>,
     /// The `<did>#<service>` that receives reports which name no service.
     pub report_service: Option<String>,
+    /// The DID of the moderation service whose tokens may call the moderation methods.
+    pub moderation_service: Option<String>,
+    /// The PLC directory's last request to slow down.
+    pub(crate) plc_retry_at: Arc<Mutex<Option<Instant>>>,
     /// Whether a sign-up needs an invite code.
     pub invite_required: bool,
     /// The `links` of `describeServer`.
@@ -71,6 +75,8 @@ impl Default for Services {
             recovery_key: None,
             mailer: None,
             report_service: None,
+            moderation_service: None,
+            plc_retry_at: Arc::default(),
             invite_required: true,
             links: BTreeMap::new(),
         }

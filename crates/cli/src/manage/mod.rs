@@ -3,7 +3,7 @@
 
 mod account;
 pub mod arguments;
-mod key;
+pub(crate) mod key;
 mod plan;
 
 use crate::exit::{self, Status};

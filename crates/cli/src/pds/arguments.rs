@@ -10,6 +10,11 @@ pub enum PdsCommand {
     /// Manage PDS accounts
     #[command(subcommand)]
     Account(PdsAccountCommand),
+    /// Copy a stopped Bluesky reference PDS, to serve its accounts at the same address
+    ///
+    /// The reference's files are only read. Run the command again to resume it. Exit status: 0 if every account was
+    /// copied, 4 if one is corrupt or lacks blobs, 5 if the reference is running, 6 if something was skipped on request.
+    Takeover(TakeoverArguments),
     /// Create an invite code, with which a person can sign up or move here
     Invite {
         /// How many accounts the code can create
@@ -317,4 +322,36 @@ pub struct RecoverArguments {
     /// Which server.
     #[command(flatten)]
     pub target: Target,
+}
+
+/// The arguments of `highwater pds takeover`.
+#[derive(Debug, Args)]
+pub struct TakeoverArguments {
+    /// The reference's data directory, such as /pds
+    #[arg(value_name = "REFERENCE_DIR")]
+    pub reference: PathBuf,
+    /// New data directory
+    #[arg(long, value_name = "DIR")]
+    pub data: PathBuf,
+    /// Verify everything in a temporary directory, and keep nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// The reference's settings; defaults to pds.env in its directory
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Option<PathBuf>,
+    /// Where to write highwater.toml and its secrets; defaults to the data directory's path followed by -config
+    #[arg(long, value_name = "DIR")]
+    pub config_dir: Option<PathBuf>,
+    /// Key file from `highwater pds new-key`, to encrypt the signing keys
+    #[arg(long, value_name = "FILE")]
+    pub encryption_file: Option<PathBuf>,
+    /// Leave out an account; can be repeated
+    #[arg(long, value_name = "DID")]
+    pub skip_account: Vec<String>,
+    /// Continue without blobs that the reference has lost
+    #[arg(long)]
+    pub skip_missing_blobs: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
 }

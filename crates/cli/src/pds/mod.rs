@@ -9,6 +9,7 @@ mod import;
 mod repair;
 mod restored;
 mod status;
+mod takeover;
 
 pub use backups::check;
 
@@ -51,6 +52,7 @@ pub fn run(command: PdsCommand) -> Result<()> {
             backups::verify(&directory, encryption_file.as_deref(), json)
         }
         PdsCommand::NewKey { file, json } => new_key(&file, json),
+        PdsCommand::Takeover(arguments) => takeover::run(&arguments),
         PdsCommand::Follow(arguments) => follow::run(&arguments),
     }
 }

@@ -23,7 +23,7 @@ pub fn load_cipher(path: &Path) -> Result<Arc<dyn SecretCipher>> {
 }
 
 /// The settings of the table `[pds]`.
-pub const KEYS: [Key; 37] = [
+pub const KEYS: [Key; 38] = [
     Key { name: "pds.enabled", default: "true", help: "Enable the AT Protocol PDS: true or false" },
     Key {
         name: "pds.zone",
@@ -97,6 +97,11 @@ pub const KEYS: [Key; 37] = [
                operator prints tokens",
     },
     Key { name: "pds.email_from", default: "", help: "Sender of emails; defaults to pds.contact" },
+    Key {
+        name: "pds.moderation_service",
+        default: "",
+        help: "DID of a moderation service, such as Ozone, that may inspect and take down accounts",
+    },
     Key { name: "pds.report_service", default: "", help: "DID of the moderation service for reports that name none" },
     Key {
         name: "pds.name_servers",
@@ -454,7 +459,13 @@ impl Settings {
                 set("pds.email_from").or(set("pds.contact")).context("pds.smtp_url_file needs pds.email_from")?;
             services.mailer = Some(Mailer::new(&url, from).map_err(anyhow::Error::msg).context("pds.smtp_url_file")?);
         }
-        if let Some(service) = set("pds.report_service") {
+        if let Some(did) = set("pds.moderation_service") {
+            if !highwater_repo::syntax::is_did(did) {
+                bail!("pds.moderation_service = {did:?} is not a DID");
+            }
+            services.moderation_service = Some(did.to_owned());
+        }
+        if let Some(service) = set("pds.report_service").or(set("pds.moderation_service")) {
             let (did, id) = service.split_once('#').unwrap_or((service, "atproto_labeler"));
             if !highwater_repo::syntax::is_did(did) {
                 bail!("pds.report_service = {service:?} is not a DID");

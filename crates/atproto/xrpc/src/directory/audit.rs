@@ -1,17 +1,22 @@
 //! Background work: retries pending changes, and compares each `did:plc` account with its document for the status.
 
-use super::{IMPORTED, is_copy, is_pending, locate, reconcile};
+use super::{IMPORTED, confirm_restored, is_copy, is_pending, locate, reconcile};
 use crate::context::Context;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::findings::{Finding, Location};
 use crate::handles::{self, MISMATCH};
 use crate::plc;
+use futures_util::future::join_all;
 use highwater_pds::{Account, AccountId, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 const ROUND: Duration = Duration::from_secs(5);
+/// Restored accounts are looked up this many at a time, and at most 100 per second.
+const BATCH: usize = 20;
+const BATCH_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Comparisons in a round, which limits the load on the directory to ten a second.
 const COMPARISONS_MAX: usize = 50;
 /// The pause between comparisons of an account that has a finding or is moving here.
@@ -44,12 +49,26 @@ pub async fn check_identities(context: &Context) {
             pending.insert(row.id);
         }
     }
-    for id in pending {
-        if let Err(error) = reconcile(context, id).await
-            && context.host.state(|state| is_pending(state, id))
-            && let Ok(row) = context.account(id)
-        {
-            record(context, &row, Some(Finding::Pending(error.message().to_owned())), 0);
+    let mut changed = Vec::new();
+    let pending = Vec::from_iter(pending);
+    for batch in pending.chunks(BATCH) {
+        let is_paced = batch.len() == BATCH && context.services.simulated_directory.is_none();
+        let pause = is_paced.then(|| tokio::time::sleep(BATCH_INTERVAL));
+        let outcomes = join_all(batch.iter().map(|id| confirm_restored(context, *id))).await;
+        for (id, outcome) in batch.iter().zip(outcomes) {
+            match outcome {
+                Ok(true) => {}
+                Ok(false) => changed.push(*id),
+                Err(error) => record_failure(context, *id, &error),
+            }
+        }
+        if let Some(pause) = pause {
+            pause.await;
+        }
+    }
+    for id in changed {
+        if let Err(error) = reconcile(context, id).await {
+            record_failure(context, id, &error);
         }
     }
     let due: BTreeSet<(u64, AccountId)> = context.host.state(|state| {
@@ -95,6 +114,14 @@ async fn diagnose(context: &Context, row: &Account) -> Result<Option<Finding>> {
     }
     let lacks_key = !row.standing.deactivated && current.document.signer(services).is_err();
     Ok(lacks_key.then_some(Finding::UnlistedRotationKey))
+}
+
+fn record_failure(context: &Context, id: AccountId, error: &Error) {
+    if context.host.state(|state| is_pending(state, id))
+        && let Ok(row) = context.account(id)
+    {
+        record(context, &row, Some(Finding::Pending(error.message().to_owned())), 0);
+    }
 }
 
 fn record(context: &Context, row: &Account, finding: Option<Finding>, pause_ms: u64) {

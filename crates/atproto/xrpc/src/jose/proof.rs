@@ -1,8 +1,10 @@
-//! ES256 tokens that clients sign: DPoP proofs and client assertions.
+//! ES256 and ES256K tokens that clients sign: DPoP proofs and client assertions.
 //!
-//! Source: RFC 7518, RFC 7638 (thumbprints), RFC 9449.
+//! Source: RFC 7518, RFC 7638 (thumbprints), RFC 8812, RFC 9449.
 
 use super::{decode, decode_json, digest, split};
+use highwater_repo::key::PublicKey;
+use k256::ecdsa::{Signature, VerifyingKey};
 use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use serde_json::Value;
 
@@ -18,7 +20,7 @@ impl<'a> ClientToken<'a> {
     pub fn parse(token: &'a str) -> Option<Self> {
         let parts = split(token)?;
         let header: Value = decode_json(parts.header)?;
-        if header["alg"] != "ES256" || !header["crit"].is_null() {
+        if !matches!(header["alg"].as_str(), Some("ES256" | "ES256K")) || !header["crit"].is_null() {
             return None;
         }
         Some(Self {
@@ -33,11 +35,24 @@ impl<'a> ClientToken<'a> {
     pub fn verify(&self, jwk: &Value) -> Option<String> {
         let (x, y) = (jwk["x"].as_str()?, jwk["y"].as_str()?);
         let coordinate = |text| decode(text).filter(|bytes| bytes.len() == 32);
-        if jwk["kty"] != "EC" || jwk["crv"] != "P-256" || !jwk["d"].is_null() {
+        if jwk["kty"] != "EC" || !jwk["d"].is_null() {
             return None;
         }
         let point = [vec![4], coordinate(x)?, coordinate(y)?].concat();
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(self.signed.as_bytes(), &self.signature).ok()?;
+        match (self.header["alg"].as_str()?, jwk["crv"].as_str()?) {
+            ("ES256", "P-256") => {
+                UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point)
+                    .verify(self.signed.as_bytes(), &self.signature)
+                    .ok()?;
+            }
+            ("ES256K", "secp256k1") => {
+                let signature = Signature::from_slice(&self.signature).ok()?.normalize_s().to_bytes();
+                PublicKey::K256(VerifyingKey::from_sec1_bytes(&point).ok()?)
+                    .verify(self.signed.as_bytes(), &signature)
+                    .ok()?;
+            }
+            _ => return None,
+        }
         thumbprint(jwk)
     }
 
@@ -47,8 +62,9 @@ impl<'a> ClientToken<'a> {
     }
 }
 
-/// The thumbprint of a P-256 key.
+/// The thumbprint of an elliptic curve key.
 pub(crate) fn thumbprint(jwk: &Value) -> Option<String> {
     let (x, y) = (jwk["x"].as_str()?, jwk["y"].as_str()?);
-    Some(digest(&format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#)))
+    let curve = jwk["crv"].as_str()?;
+    Some(digest(&format!(r#"{{"crv":"{curve}","kty":"EC","x":"{x}","y":"{y}"}}"#)))
 }

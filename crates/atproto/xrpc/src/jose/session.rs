@@ -30,6 +30,9 @@ pub enum TokenScope {
     /// A refresh token, which can only be exchanged for new tokens.
     #[serde(rename = "com.atproto.refresh")]
     Refresh,
+    /// The owner of a taken-down account, who may only appeal and export.
+    #[serde(rename = "com.atproto.takendown")]
+    TakenDown,
 }
 
 impl TokenScope {

@@ -2,18 +2,20 @@
 
 use super::login::{self, Incomplete};
 use super::{Failure, Outcome, page, sessions};
+use crate::auth::{Access, Scope};
 use crate::call::{Call, Received};
 use crate::context::Context;
 use crate::email::{self, EmailUpdate};
 use crate::error::{Error, Result};
+use crate::limits::Points;
 use crate::query::Query;
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::tokens::Purpose;
-use crate::{response, server, sync, two_factor};
+use crate::{directory, response, server, sync, two_factor};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use highwater_pds::credentials::Change;
-use highwater_pds::{Authority, Caller};
+use highwater_pds::{Authority, Caller, lifecycle};
 use serde_json::json;
 
 const TICKET: &str = "account";
@@ -47,6 +49,10 @@ pub(super) async fn submit(mut call: Call) -> Outcome {
     let outcome = match (form.optional("action")?, form.optional("revoke")?) {
         (Some("download"), _) => return Ok(download(&call, &visitor.caller).await?),
         (Some("change-password"), _) => change_password(&call, &mut visitor, &form).await,
+        (Some(action @ ("log-out" | "delete-account")), _) => match leave(&call, &visitor, action, &form).await {
+            Ok(response) => return Ok(response),
+            Err(error) => Err(error),
+        },
         (Some(action), _) => act(&call, visitor.caller.clone(), action, &form).await,
         (None, Some(session)) => {
             let revoked = sessions::revoke(&call.context, visitor.caller.clone(), session).await;
@@ -90,6 +96,7 @@ fn overview(context: &Context, visitor: &Visitor, outcome: Outcome<String>) -> O
         "notice": outcome.as_ref().ok(),
         "error": failure.map(|failure| &failure.description),
         "ticket": visitor.ticket,
+        "domain": context.host.zone().offered_domains().first(),
         "did": row.did.as_str(),
         "deactivated": row.standing.deactivated && !context.is_active_after_wait(&row),
         "sessions": sessions,
@@ -125,11 +132,26 @@ async fn act(call: &Received, caller: Caller, action: &str, form: &Query) -> Res
             context.commit_credentials(caller, [Change::AppPasswordRevoked(form.required("name")?.to_owned())]).await?;
             "The app password is deleted, and its sessions have ended.".into()
         }
-        "send-code" => {
-            let is_confirmed = context.private_text(id, EMAIL_CONFIRMED).is_some();
-            email::request(context, caller, if is_confirmed { Purpose::UpdateEmail } else { Purpose::ConfirmEmail })
-                .await?;
+        "change-handle" => {
+            charge(context, &caller)?;
+            let _permit = context.lookups.take(call.party, 1)?;
+            directory::change_handle(context, caller, form.required("handle")?).await?;
+            "The handle is changed.".into()
+        }
+        "reactivate" => {
+            charge(context, &caller)?;
+            directory::change_status(context, caller, lifecycle::Change::Reactivate).await?;
+            "The account is active.".into()
+        }
+        "send-code" | "request-deletion" => {
+            let purpose = match context.private_text(id, EMAIL_CONFIRMED) {
+                _ if action == "request-deletion" => Purpose::DeleteAccount,
+                Some(_) => Purpose::UpdateEmail,
+                None => Purpose::ConfirmEmail,
+            };
+            email::request(context, caller, purpose).await?;
             match context.services.mailer {
+                Some(_) if address.is_empty() => "Add an email address first.".into(),
                 Some(_) => format!("A code was sent to {address}. Enter it below."),
                 None => "This server sends no email. Ask its operator for the code.".into(),
             }
@@ -154,6 +176,26 @@ async fn act(call: &Received, caller: Caller, action: &str, form: &Query) -> Res
         }
         _ => return Err(Error::invalid("unknown action")),
     })
+}
+
+/// Counts a change that sends firehose events against the account's write rate limit.
+fn charge(context: &Context, caller: &Caller) -> Result<()> {
+    let access = Access { account: caller.account, scope: Scope::Full, authority: caller.authority.clone() };
+    context.charge(&access, [Points::Stand]).map(drop)
+}
+
+/// Logs out or deletes the account, and shows the login form.
+async fn leave(call: &Received, visitor: &Visitor, action: &str, form: &Query) -> Result {
+    let notice = if action == "log-out" {
+        login::revoke_ticket(&call.context, &visitor.ticket).await?;
+        "You are logged out."
+    } else {
+        let did = call.context.account(visitor.caller.account)?.did;
+        email::erase(call, did.as_str(), form.required("password")?, form.required("code")?).await?;
+        "The account is deleted."
+    };
+    let title = format!("Your account at {}", call.context.host.zone().host());
+    Ok(page::render(StatusCode::OK, &json!({ "title": title, "action": "/account", "notice": notice })))
 }
 
 async fn change_password(call: &Received, visitor: &mut Visitor, form: &Query) -> Result<String> {

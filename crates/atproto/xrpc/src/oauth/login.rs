@@ -5,9 +5,12 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::limits::Requester;
 use crate::query::Query;
+use crate::request::values;
 use crate::{jose, two_factor};
+use highwater_pds::values::SINGLE_USE;
 use highwater_pds::{AccountId, Authority, Caller};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 const TICKET_SECONDS: u64 = 15 * 60;
 
@@ -18,6 +21,9 @@ struct Ticket {
     /// A digest of the password hash, so that a new password voids the ticket.
     password: String,
     expires: u64,
+    /// Tells apart two logins in one second, so that a logout ends only one.
+    #[serde(default)]
+    nonce: u64,
 }
 
 pub(super) fn password_digest(caller: &Caller) -> Result<String> {
@@ -29,17 +35,34 @@ pub(super) fn password_digest(caller: &Caller) -> Result<String> {
 
 pub(super) fn issue_ticket(context: &Context, purpose: &str, caller: &Caller) -> Result<String> {
     let expires = context.seconds() + TICKET_SECONDS;
-    context.sign(purpose, &Ticket { account: caller.account.0, password: password_digest(caller)?, expires })
+    context.sign(
+        purpose,
+        &Ticket { account: caller.account.0, password: password_digest(caller)?, expires, nonce: context.draw() },
+    )
 }
 
 pub(super) fn verify_ticket(context: &Context, purpose: &str, text: &str) -> Result<Caller> {
     let expired = || Error::new(Name::ExpiredToken, "This page has expired. Log in again.");
-    let ticket = context.verified::<Ticket>(purpose, text);
+    let ticket =
+        context.verified::<Ticket>(purpose, text).filter(|_| context.value::<bool>(&logout_name(text)).is_none());
     let ticket = ticket.filter(|ticket| context.is_unexpired(ticket.expires, TICKET_SECONDS)).ok_or_else(expired)?;
     let row = context.account(AccountId(ticket.account))?;
     row.may_have_sessions()?;
     let hash = row.credentials.password.filter(|hash| jose::digest(hash) == ticket.password).ok_or_else(expired)?;
     Ok(Caller { account: row.id, authority: Authority::Password(hash) })
+}
+
+fn logout_name(ticket: &str) -> String {
+    format!("{SINGLE_USE}logout.{}", jose::digest(ticket.split('.').next().unwrap_or_default()))
+}
+
+/// Invalidates a ticket, which the browser's history may still hold.
+pub(super) async fn revoke_ticket(context: &Arc<Context>, ticket: &str) -> Result<()> {
+    if !context.host.supports_v8() {
+        return Err(Error::invalid("This server is being upgraded and cannot log you out. Close the browser instead."));
+    }
+    let value = values::stored(logout_name(ticket), &true, Some(context.host.now().plus_seconds(TICKET_SECONDS)));
+    context.exclusively(|context| Ok(context.host.store_values(vec![value])?)).await
 }
 
 /// Why the form must be shown again.

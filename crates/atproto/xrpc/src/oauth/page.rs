@@ -18,6 +18,10 @@ pub(super) fn account(status: StatusCode, values: &Value) -> Response {
     render_template(concat!(include_str!("head.html"), include_str!("account.html")), status, values)
 }
 
+pub(super) fn reset(status: StatusCode, values: &Value) -> Response {
+    render_template(concat!(include_str!("head.html"), include_str!("reset.html")), status, values)
+}
+
 fn render_template(template: &str, status: StatusCode, values: &Value) -> Response {
     let mut templates = Environment::empty();
     templates.set_auto_escape_callback(|_| AutoEscape::Html);

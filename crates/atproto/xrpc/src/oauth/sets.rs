@@ -3,12 +3,11 @@
 
 use super::stored_sets::{self, Set};
 use super::{Outcome, failure};
-use crate::call::Received;
+use crate::call::{self, Received};
+use crate::context::Context;
 use crate::identity::{self, Resolved};
 use crate::lookup_error::LookupError;
-use crate::plc;
 use crate::scope::Permission;
-use crate::services::Services;
 use bytes::Bytes;
 use highwater_repo::data::Encoded;
 use highwater_repo::key::PublicKey;
@@ -52,7 +51,7 @@ pub(super) async fn expand(call: &Received, scopes: &str) -> Outcome<Expanded> {
 async fn resolve(call: &Received, nsid: &str) -> Outcome<String> {
     let context = &call.context;
     let _permit = context.lookups.take(call.party, 1)?;
-    let fetching = async { definition(nsid, &schema(&context.services, nsid).await?) };
+    let fetching = async { definition(nsid, &schema(context, nsid).await?) };
     let fetched = context.identities.get(&format!("include:{nsid}"), context.clock.monotonic(), fetching).await;
     let found = fetched.or_else(|why| stored_sets::newest(context, nsid).ok_or(why));
     found
@@ -106,14 +105,24 @@ fn summary(permissions: &[Permission]) -> String {
 }
 
 /// Fetches a schema from the repository that its domain names.
-async fn schema(services: &Services, nsid: &str) -> Result<Value, LookupError> {
+async fn schema(context: &Context, nsid: &str) -> Result<Value, LookupError> {
+    let services = &context.services;
     let domain = nsid.rsplit('.').skip(1).collect::<Vec<_>>().join(".").to_ascii_lowercase();
     let records = services.dns.txt(&format!("_lexicon.{domain}")).await.map_err(Arc::new)?;
     let dids: Vec<&str> = records.iter().filter_map(|text| text.trim().strip_prefix("did=")).collect();
     let [did] = dids[..] else { return Err(LookupError::NoPublisher { domain }) };
     let document = identity::document(services, did).await?;
-    let key = signing_key(services, did, &document).await?;
+    let key = identity::key(services, did, "atproto").await?;
     let pds = identity::service(&document, did, "atproto_pds")?;
+    // This server's own name may resolve to a private address, which lookups must not reach.
+    if pds == context.options.public_url
+        && let Some(row) = context.find_account(did).filter(|row| row.key.public == key)
+    {
+        let (host, path) = (context.host.clone(), format!("{SCHEMAS}/{nsid}"));
+        let found = call::reading(context, move || Ok(host.record(row.id, &path)?)).await;
+        let (_, record) = found.ok().flatten().ok_or(LookupError::NoProof)?;
+        return serde_json::to_value(Encoded(record)).map_err(|_| LookupError::NotJson);
+    }
     let query = form_urlencoded::Serializer::new(String::new())
         .extend_pairs([("did", did), ("collection", SCHEMAS), ("rkey", nsid)])
         .finish();
@@ -122,19 +131,6 @@ async fn schema(services: &Services, nsid: &str) -> Result<Value, LookupError> {
     let record = proven_record(response.body(), did, &key, &format!("{SCHEMAS}/{nsid}"));
     let record = record.ok_or(LookupError::NoProof)?;
     serde_json::to_value(Encoded(record)).map_err(|_| LookupError::NotJson)
-}
-
-async fn signing_key(services: &Services, did: &str, document: &Value) -> Resolved {
-    // Older directories render keys in a legacy form. An operation always has a did:key.
-    if plc::is_plc(did) {
-        let current =
-            plc::current(services, did).await.map_err(|error| LookupError::Directory(error.message().to_owned()))?;
-        return current.document.key().map(str::to_owned).ok_or(LookupError::NoSigningKey);
-    }
-    let mut methods = document["verificationMethod"].as_array().into_iter().flatten();
-    let method = methods.find(|method| method["id"].as_str().is_some_and(|id| id.ends_with("#atproto")));
-    let key = method.and_then(|method| method["publicKeyMultibase"].as_str());
-    key.map(str::to_owned).ok_or(LookupError::NoSigningKey)
 }
 
 /// The record at `path`, if the CAR file proves that the DID's key signed it.

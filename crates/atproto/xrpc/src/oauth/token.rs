@@ -7,6 +7,7 @@ use super::{Failure, Outcome, failure, json_response, proof_key, sets, stored_se
 use crate::call::{Call, Received};
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
+use crate::passwords::inherited::short_digest;
 use crate::query::Query;
 use crate::request::oauth::{ACCESS_SECONDS, ACCESS_TOKEN, Consent, Handle};
 use crate::request::values;
@@ -136,9 +137,30 @@ async fn redeem(call: &Received, form: &Query, dpop_key: String) -> Outcome {
     tokens(context, Handle { generation: 1, expires: context.seconds() + lifetime, ..handle }, &consent, may_refresh)
 }
 
+/// Reads a refresh token. One from before a takeover is opaque, and its digest is the ID of its session.
+fn refresh_handle(context: &Context, token: &str) -> Option<Handle> {
+    if !token.starts_with("ref-") {
+        return context.verified(REFRESH_TOKEN, token);
+    }
+    let id = SessionId(short_digest(token));
+    context.host.state(|state| {
+        let mut inherited = state.accounts.range(..=highwater_pds::takeover::last_account(state)?);
+        let (account, session) =
+            inherited.find_map(|(account, row)| Some((account, row.credentials.sessions.get(&id)?)))?;
+        let lifetime =
+            if Consent::of(session)?.client_key.is_some() { REFRESH_SECONDS } else { PUBLIC_SESSION_SECONDS };
+        Some(Handle {
+            account: account.0,
+            session: id.0,
+            generation: 1,
+            expires: session.opened.0 / 1_000_000 + lifetime,
+        })
+    })
+}
+
 async fn refresh(call: &Received, form: &Query, dpop_key: &str) -> Outcome {
     let context = &call.context;
-    let handle = context.verified::<Handle>(REFRESH_TOKEN, form.required("refresh_token")?);
+    let handle = refresh_handle(context, form.required("refresh_token")?);
     let handle = handle.ok_or_else(|| invalid_grant("invalid refresh token"))?;
     let consent = context.session(&handle).as_ref().and_then(Consent::of);
     let mut consent = consent.ok_or_else(|| invalid_grant("the session has ended"))?;
@@ -220,7 +242,7 @@ pub(super) async fn revoke(mut call: Call) -> Outcome {
     let form = call.form().await?;
     let call = call.received();
     let token = form.required("token")?;
-    if let Some(handle) = [ACCESS_TOKEN, REFRESH_TOKEN].iter().find_map(|kind| call.context.verified(kind, token)) {
+    if let Some(handle) = call.context.verified(ACCESS_TOKEN, token).or_else(|| refresh_handle(&call.context, token)) {
         end_session(&call, handle).await?;
     }
     Ok(json_response(StatusCode::OK, &json!({})))

@@ -83,10 +83,11 @@ pub async fn get_record(call: Call) -> Result {
     }
     let wanted: Option<Cid> = call.query.parsed_optional("cid")?;
     let path = format!("{collection}/{rkey}");
+    let is_hidden = hides_record(&host, account.id, &path) && !call.is_admin();
     let read = call::reading(&call.context, move || {
         let found = host.record(account.id, &path)?.filter(|(cid, _)| wanted.is_none_or(|wanted| wanted == *cid));
         let not_found = || Error::new(Name::RecordNotFound, format!("{NO_RECORD} at://{}/{path}", account.did));
-        let (cid, record) = found.filter(|_| !hides_record(&host, account.id, &path)).ok_or_else(not_found)?;
+        let (cid, record) = found.filter(|_| !is_hidden).ok_or_else(not_found)?;
         to_json(&record_view(&account.did, &path, &cid, record))
     });
     let read = read.await?;

@@ -15,7 +15,7 @@ use axum::http::request::Parts;
 use bytes::Bytes;
 use highwater_host::Host;
 use highwater_http::bounded::{BodyError, Bounded, Pace};
-use highwater_pds::{Account, Status, Unserved};
+use highwater_pds::{Account, Authority, Status, Unserved};
 use serde::de::DeserializeOwned;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,6 +54,8 @@ pub struct Call {
     pub(super) oauth: OnceLock<Delegated>,
     /// Whether the admin password has been verified.
     operator: AtomicBool,
+    /// Whether the moderation service has sent a valid token for this method.
+    pub(crate) is_moderator: bool,
 }
 
 /// A request without its body. Unlike a [`Call`], it can be borrowed across an await.
@@ -83,6 +85,7 @@ impl Call {
             party: OnceLock::new(),
             oauth: OnceLock::new(),
             operator: AtomicBool::new(false),
+            is_moderator: false,
         })
     }
 
@@ -108,12 +111,19 @@ impl Call {
         self.operator.store(true, Ordering::Relaxed);
     }
 
-    /// Returns a handle for reading `account`. A deactivated account is readable only with its owner's session.
+    /// Returns a handle for reading `account`. An inactive one is readable only by the administrator and its owner.
     /// # Errors
     /// `RepoNotFound`, `RepoTakendown`, `RepoSuspended`, `RepoDeactivated`; as [`Self::access`] for an invalid session.
     pub fn reads(&self, account: &Account) -> Result<Host> {
         let host = &self.context.host;
         let Err(unserved) = account.served() else { return Ok(host.clone()) };
+        let is_appellant = || {
+            account.standing.taken_down
+                && self.access().is_ok_and(|access| access.account == account.id && access.authority == Authority::Key)
+        };
+        if !account.standing.erased && (self.is_admin() || is_appellant()) {
+            return Ok(host.for_admin());
+        }
         let shows = self.head.headers.contains_key(header::AUTHORIZATION);
         if account.owner_reads() && shows && self.access_for(RequiredScope::Session)?.account == account.id {
             return Ok(host.for_owner());

@@ -7,11 +7,13 @@
 //! token that the client already holds.
 
 use crate::app_texts::{WRONG_LOGIN, WRONG_SCOPE};
+use crate::appeal;
 use crate::auth::{Access, Authenticator, Scope};
 use crate::call::{self, Call, Received};
 use crate::context::{Context, server_did};
 use crate::error::{Error, Name, Result};
 use crate::holder::{self, Holder};
+use crate::jose::inherited::{ISSUER, Issuer};
 use crate::jose::{SessionClaims, SessionKey, TokenError, TokenScope};
 use crate::limits::{Points, Rate, Requester};
 use crate::passwords::{Cost, Passwords};
@@ -176,7 +178,14 @@ impl Auth {
 
     /// Verifies the request's access or refresh token.
     fn claims(&self, context: &Context, head: &Parts) -> Result<SessionClaims> {
-        Ok(self.key.verify(bearer(head)?, &self.audience, context.clock.wall().0 / 1_000)?)
+        let (token, now) = (bearer(head)?, context.seconds());
+        let verified = self.key.verify(token, &self.audience, now);
+        if matches!(verified, Err(TokenError::Form | TokenError::Signature))
+            && let Some(issuer) = context.value::<Issuer>(ISSUER)
+        {
+            return Ok(issuer.verify(&context.host, token, now)?);
+        }
+        Ok(verified?)
     }
 
     /// Verifies the request's refresh token.
@@ -204,6 +213,22 @@ impl Auth {
             access: mint(TokenScope::of(&session.grant), now),
             refresh: mint(TokenScope::Refresh, issued.at.0 / 1_000_000),
         })
+    }
+
+    /// Issues the tokens of a taken-down account. The lexicon requires a refresh token, but it has no session to refresh.
+    pub(crate) fn appeal_tokens(&self, context: &Context, account: &Account, grant: &Grant) -> Tokens {
+        let session = appeal::password_id(account, grant.app_password());
+        let mint = |scope| {
+            let claims = SessionClaims {
+                scope,
+                subject: account.did.to_string(),
+                session,
+                generation: 1,
+                issued: context.seconds(),
+            };
+            self.key.mint(&claims, &self.audience)
+        };
+        Tokens { access: mint(TokenScope::TakenDown), refresh: mint(TokenScope::Refresh) }
     }
 
     /// Verifies the admin password. Failures are rate-limited per address.
@@ -236,7 +261,7 @@ impl Authenticator for Auth {
         }
         let scope = match claims.scope {
             TokenScope::Access => Scope::Full,
-            TokenScope::AppPass => Scope::AppPassword,
+            TokenScope::AppPass | TokenScope::TakenDown => Scope::AppPassword,
             TokenScope::AppPassPrivileged => Scope::AppPasswordPrivileged,
             TokenScope::Refresh => {
                 return Err(Error::new(
@@ -247,6 +272,10 @@ impl Authenticator for Auth {
         };
         context.host.state(|state| {
             let account = state.by_did(&claims.subject).ok_or_else(ended)?;
+            if claims.scope == TokenScope::TakenDown {
+                let authority = appeal::authorize(account, claims.session, head.uri.path())?;
+                return Ok(Access { account: account.id, scope, authority });
+            }
             let authority = Authority::Session(claims.session);
             authority.check(account)?;
             let session = account.credentials.sessions.get(&claims.session).ok_or_else(ended)?;
@@ -284,13 +313,21 @@ impl Call {
         ))
     }
 
-    /// Authenticates the administrator.
+    /// Authenticates the administrator, or the moderation service on one of its methods.
     /// # Errors
     /// `AuthMissing`, `AuthenticationRequired`, `RateLimitExceeded`, `Forbidden`.
     pub(crate) fn admin(&self) -> Result<()> {
+        if self.is_moderator {
+            return Ok(());
+        }
         self.auth()?.admin(self)?;
         self.mark_as_operator();
         Ok(())
+    }
+
+    /// Whether a request to a public method has the admin password, which reveals what was taken down.
+    pub(crate) fn is_admin(&self) -> bool {
+        self.uses_basic_auth() && self.admin().is_ok()
     }
 
     /// Whether the request uses Basic authentication, as the administrator does.

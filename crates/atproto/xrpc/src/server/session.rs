@@ -1,6 +1,7 @@
 //! Session methods: create, refresh, get and delete.
 
 use crate::app_texts::WRONG_LOGIN;
+use crate::appeal;
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
 use crate::holder::Holder;
@@ -20,7 +21,8 @@ use std::collections::BTreeMap;
 
 /// The fields common to session responses: the account's names and status.
 fn session_json(call: &Call, account: &Account) -> Json {
-    let is_active = !account.standing.deactivated || call.context.is_active_after_wait(account);
+    let flags = account.standing;
+    let is_active = !flags.taken_down && (!flags.deactivated || call.context.is_active_after_wait(account));
     let mut body = json!({
         "did": account.did.as_str(),
         "handle": account.handle.as_str(),
@@ -35,7 +37,7 @@ fn session_json(call: &Call, account: &Account) -> Json {
         body["emailAuthFactor"] = two_factor::is_on(&call.context, account.id).into();
     }
     if !is_active {
-        body["status"] = "deactivated".into();
+        body["status"] = if flags.taken_down { "takendown" } else { "deactivated" }.into();
     }
     body
 }
@@ -53,6 +55,7 @@ struct Login {
     identifier: String,
     password: String,
     auth_factor_token: Option<String>,
+    allow_takendown: Option<bool>,
 }
 
 /// The stored credentials that a login is checked against.
@@ -82,10 +85,16 @@ fn stored_credentials(call: &Call, identifier: &str) -> StoredCredentials {
 /// password is verified.
 pub async fn create_session(mut call: Call) -> Result {
     let login: Login = call.json().await?;
+    // This row is read first, so that a token never names a newer password than the one that is verified.
+    let appellant = login
+        .allow_takendown
+        .filter(|is_allowed| *is_allowed)
+        .and_then(|_| call.context.find_account(&login.identifier));
     let kept = stored_credentials(&call, &login.identifier);
+    let appellant = appellant.filter(|row| appeal::is_possible(row) && Some(row.id) == kept.id);
     let requester = Requester::named(&login.identifier, kept.id);
     let looked_like = is_app_password(&login.password);
-    let app_password =
+    let mut app_password =
         kept.app_passwords.iter().find(|(_, kept)| looked_like && verify_app_password(&login.password, kept));
     let holder = match app_password {
         Some((name, _)) => Holder::AppPassword(name.clone()),
@@ -94,6 +103,10 @@ pub async fn create_session(mut call: Call) -> Result {
         None => Holder::Owner,
     };
     call.context.limits.session_as(call.peer, requester, holder, call.context.clock.wall())?;
+    if looked_like && app_password.is_none() {
+        let passwords = &call.auth()?.passwords;
+        app_password = passwords.find_inherited(call.party(), &kept.did, &login.password, &kept.app_passwords).await?;
+    }
     let (grant, authority) = match app_password {
         Some((name, kept)) => (
             Grant::AppPassword { name: name.clone(), privileged: kept.privileged },
@@ -106,10 +119,15 @@ pub async fn create_session(mut call: Call) -> Result {
             let wrong = || Error::new(Name::AuthenticationRequired, WRONG_LOGIN);
             let (account, hash) = kept.id.zip(hash).ok_or_else(wrong)?;
             let caller = Caller { account, authority: Authority::Password(hash) };
-            two_factor::verify(&call.context, caller.clone(), login.auth_factor_token.as_deref()).await?;
+            // A taken-down account cannot store the code on its own authority.
+            let sender = if appellant.is_some() { account.into() } else { caller.clone() };
+            two_factor::verify(&call.context, sender, login.auth_factor_token.as_deref()).await?;
             (Grant::Full, caller.authority)
         }
     };
+    if let Some(account) = appellant {
+        return session_response(&call, &account, &call.auth()?.appeal_tokens(&call.context, &account, &grant));
+    }
     let (account, tokens) = call.context.open_session(&kept.did, grant, authority).await?;
     session_response(&call, &account, &tokens)
 }

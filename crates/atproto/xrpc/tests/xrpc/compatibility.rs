@@ -189,3 +189,16 @@ fn imported_two_factor_login_needs_the_same_address_and_a_mail_server() {
         }
     }
 }
+
+#[test]
+fn directory_gets_no_requests_until_its_retry_after_has_passed() {
+    let network = Network::start();
+    let home = network.server();
+    network.contents().throttled = Some(0);
+    for name in ["alice", "bob"] {
+        assert_eq!(home.try_sign_up(name, &home.invite()).status, 502);
+    }
+    home.check_identities();
+    assert_eq!(network.contents().throttled, Some(1));
+    assert!(home.warnings().contains("429"));
+}

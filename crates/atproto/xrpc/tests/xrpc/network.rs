@@ -25,6 +25,8 @@ pub struct Contents {
     /// Each DID's operations.
     pub logs: BTreeMap<String, Vec<Value>>,
     pub is_down: bool,
+    /// If set, lookups get 429 and are counted here.
+    pub throttled: Option<usize>,
     /// Whether to store operations but respond with an error, as if the response were lost.
     pub loses_responses: bool,
     /// The AppView's `atproto-repo-rev`, status and body.
@@ -39,12 +41,16 @@ pub struct Network {
     _runtime: Runtime,
 }
 
-async fn last(State(contents): Shared, Path(did): Path<String>) -> Result<Json<Value>, StatusCode> {
-    let contents = contents.lock().expect("a lock");
-    if contents.is_down {
-        return Err(StatusCode::SERVICE_UNAVAILABLE);
+async fn last(State(contents): Shared, Path(did): Path<String>) -> axum::response::Result<Json<Value>> {
+    let mut contents = contents.lock().expect("a lock");
+    if let Some(count) = &mut contents.throttled {
+        *count += 1;
+        return Err((StatusCode::TOO_MANY_REQUESTS, [("retry-after", "300")]).into());
     }
-    contents.logs.get(&did).and_then(|log| log.last()).cloned().map(Json).ok_or(StatusCode::NOT_FOUND)
+    if contents.is_down {
+        return Err(StatusCode::SERVICE_UNAVAILABLE.into());
+    }
+    contents.logs.get(&did).and_then(|log| log.last()).cloned().map(Json).ok_or(StatusCode::NOT_FOUND.into())
 }
 
 async fn log(State(contents): Shared, Path(did): Path<String>) -> Json<Vec<Value>> {

@@ -28,9 +28,11 @@ pub fn key(seed: u8) -> SigningKey {
 }
 
 pub fn jwk(key: &SigningKey) -> Value {
-    let PublicKey::P256(public) = key.public() else { panic!("not a P-256 key") };
-    let point = public.to_sec1_point(false);
-    json!({ "kty": "EC", "crv": "P-256", "kid": "one", "x": BASE64.encode(&point.as_bytes()[1..33]), "y": BASE64.encode(&point.as_bytes()[33..]) })
+    let (curve, point) = match key.public() {
+        PublicKey::P256(public) => ("P-256", public.to_sec1_point(false)),
+        PublicKey::K256(public) => ("secp256k1", public.to_sec1_point(false)),
+    };
+    json!({ "kty": "EC", "crv": curve, "kid": "one", "x": BASE64.encode(&point.as_bytes()[1..33]), "y": BASE64.encode(&point.as_bytes()[33..]) })
 }
 
 /// Signs `{ header, claims }`.
@@ -79,8 +81,9 @@ impl<'a> Client<'a> {
     /// A valid DPoP proof, before it is signed.
     pub fn proof(&self, method: &str, path: &str, token: Option<&str>) -> Value {
         let nonce = self.home.server.get("/oauth/sessions").header("dpop-nonce").map(str::to_owned);
+        let algorithm = if matches!(self.dpop, SigningKey::K256(_)) { "ES256K" } else { "ES256" };
         json!({
-            "header": { "typ": "dpop+jwt", "alg": "ES256", "jwk": jwk(&self.dpop) },
+            "header": { "typ": "dpop+jwt", "alg": algorithm, "jwk": jwk(&self.dpop) },
             "claims": {
                 "htm": method, "htu": format!("{ISSUER}{path}"), "iat": self.home.clock.seconds(), "jti": unique(),
                 "nonce": nonce, "ath": token.map(digest),

@@ -12,6 +12,7 @@ mod restored;
 mod running;
 mod settings;
 mod status;
+mod takeover;
 
 use crate::fixture::{Server, highwater};
 use serde_json::{Value, json};

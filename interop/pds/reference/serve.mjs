@@ -1,0 +1,10 @@
+// Runs the reference PDS on loopback, with the settings in its environment.
+
+import { PDS } from "@atproto/pds"
+
+const pds = await PDS.fromEnv()
+// It has no setting for the listen address.
+const listen = pds.app.listen.bind(pds.app)
+pds.app.listen = (port) => listen(port, "127.0.0.1")
+await pds.start()
+console.log("ready")

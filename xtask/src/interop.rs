@@ -75,10 +75,33 @@ pub fn compare_pds() -> Result<()> {
 }
 
 /// Runs OAuth clients in Chromium, and moves an account from `@atproto/pds` and back.
-pub fn pds_identity() -> Result<()> {
+pub fn pds_identity(arguments: &[&str]) -> Result<()> {
+    test_with_reference("*.test.mjs", arguments)
+}
+
+/// Replaces a running `@atproto/pds`, grows to three nodes and kills the first.
+pub fn pds_takeover(arguments: &[&str]) -> Result<()> {
+    test_with_reference("takeover.test.mjs", arguments)
+}
+
+fn test_with_reference(pattern: &str, arguments: &[&str]) -> Result<()> {
+    let mut rest = arguments.to_vec();
+    let built = process::take_from(&mut rest)?;
+    ensure!(rest.is_empty(), "the only option is --from DIRECTORY");
+    if built.is_none() {
+        run("cargo", &["build", "--locked", "--package=highwater", "--features=highwater/s3"])?;
+    }
+    let built = built.unwrap_or_else(|| root().join(target()).join("debug"));
+    run_with_reference(&built, &["--test", "--test-force-exit", &format!("interop/pds/reference/{pattern}")])
+}
+
+/// Runs Node.js with `@atproto/pds` installed, on the program in the directory `built`.
+pub fn run_with_reference(built: &Path, arguments: &[&str]) -> Result<()> {
     install_reference_pds()?;
-    let tests = text(&folder().join("pds/reference/*.test.mjs"))?;
-    run("node", &["--test", "--test-force-exit", &tests])
+    let status = process::command("node").args(arguments).env("HIGHWATER_BIN", built.join("highwater")).status();
+    let status = status.context("cannot start node")?;
+    ensure!(status.success(), "node ended with {status}");
+    Ok(())
 }
 
 /// Measures what DPoP costs, and the time and memory of large imports.

@@ -61,6 +61,7 @@ usage: cargo xtask <command>
           capture [--from DIRECTORY] [ROW...]: db exec --capture and --gate beside stock SQLite and Litestream
           replicas [--from DIRECTORY]: lag, takeover and read rate, beside stock SQLite and Litestream
           offsite [--from DIRECTORY]: the off-site backup beside Litestream, on SeaweedFS
+          takeover [--from DIRECTORY] [ACCOUNTS [RECORDS_EACH]]: a takeover of @atproto/pds, and a restore
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
   cost    count instructions, allocations and system calls against bench/cost.json; --record updates that
   dist    build the packages for this machine, or for each --target TRIPLE; --from DIRECTORY packages an existing
@@ -77,6 +78,7 @@ usage: cargo xtask <command>
   monitoring   check the alert rules and the dashboard's queries with promtool
   compare-pds  compare responses with those of @atproto/pds
   pds-identity  run OAuth clients in Chromium, and move an account from @atproto/pds and back
+  pds-takeover  [--from DIRECTORY]: replace a running @atproto/pds, grow to three nodes and kill the first
   sqlite-newest  run the VFS and host tests on the SQLite of the newest apsw, better-sqlite3 and libsqlite3-sys
   semver  compare the Rust API of the library crates with a revision, the latest release by default
   fix     format and apply the lints' suggestions
@@ -137,6 +139,7 @@ fn run() -> Result<()> {
             &process::python()?,
             &["interop/s3/offsite_bench.py", &dist::artifacts(rest)?.to_string_lossy()],
         ),
+        ["bench", "takeover", rest @ ..] => bench_takeover(rest.to_vec()),
         ["bench", "install"] => dist::install_job_benchmarks(),
         ["bench", "bindings", rest @ ..] => packages::bench(rest),
         ["bench", rest @ ..]
@@ -154,12 +157,19 @@ fn run() -> Result<()> {
         ["s3"] => interop::s3(&dist::python()?),
         ["monitoring"] => tools::check(&["monitoring"]).and_then(|()| monitoring::check()),
         ["compare-pds"] => process::build().and_then(|()| interop::compare_pds()),
-        ["pds-identity"] => process::build().and_then(|()| interop::pds_identity()),
+        ["pds-identity", rest @ ..] => interop::pds_identity(rest),
+        ["pds-takeover", rest @ ..] => interop::pds_takeover(rest),
         ["sqlite-newest"] => tools::check(&["build", "tests", "sqlite"]).and_then(|()| sqlite::newest()),
         ["fix"] => gate::fix(),
         ["sizes"] => sizes::report(),
         _ => bail!("{USAGE}"),
     }
+}
+
+fn bench_takeover(mut arguments: Vec<&str>) -> Result<()> {
+    let built = process::take_from(&mut arguments)?.map_or_else(|| dist::artifacts(&[]), Ok)?;
+    arguments.insert(0, "interop/pds/reference/measure-takeover.mjs");
+    interop::run_with_reference(&built, &arguments)
 }
 
 fn bench_capture(mut arguments: Vec<&str>) -> Result<()> {

@@ -21,6 +21,8 @@ pub struct Host {
     pub(crate) shared: Arc<Shared>,
     /// Whether reads are made as the account's owner.
     pub(crate) owner: bool,
+    /// Whether reads ignore the account's status, unless it is erased.
+    pub(crate) admin: bool,
 }
 
 impl std::fmt::Debug for Host {
@@ -34,6 +36,12 @@ impl Host {
     #[must_use]
     pub fn for_owner(&self) -> Self {
         Self { owner: true, ..self.clone() }
+    }
+
+    /// Returns a handle that can also read an account that is taken down or locked.
+    #[must_use]
+    pub fn for_admin(&self) -> Self {
+        Self { admin: true, ..self.clone() }
     }
 
     /// Calls `read` with the durable state. Writes are blocked meanwhile, so it must be brief and must not call this
@@ -148,6 +156,9 @@ impl Host {
         let Some(link) = self.shared.storage.link().filter(|link| link.may_replicate() && !link.is_replicated()) else {
             return Ok(());
         };
+        if !self.supports_v8() && self.state(highwater_pds::takeover::last_account).is_some() {
+            return Err("a PDS that was taken over needs peer protocol 8; upgrade every node".into());
+        }
         let ready = self.shared.storage.inspect(|machine, _| machine.group.is_ready.then_some(machine.group.lineage));
         let Some(lineage) = ready.flatten() else { return Ok(()) };
         // Checkpoint first. After a restart the replica must know its lineage (the ID of its history) at once, or the
@@ -156,6 +167,12 @@ impl Host {
         link.set_lineage(lineage, Lineage::NONE).map_err(|error| error.to_string())?;
         tracing::info!(event = "pds_replicated", "the cluster now replicates the PDS");
         Ok(())
+    }
+
+    /// Whether every node speaks peer protocol 8, and so can serve the values that `docs/formats/pds.md` lists for it.
+    #[must_use]
+    pub fn supports_v8(&self) -> bool {
+        self.shared.storage.link().is_some_and(|link| link.supports_v8())
     }
 
     /// The reason why the PDS stopped accepting writes, if it has.

@@ -9,10 +9,11 @@
 //! - [`options`], [`types`], [`error`], [`pending`]: configuration, requests, errors and pending results
 //! - [`host`]: the handle; [`change`], [`mod@write`], [`read`]: account changes, record writes and reads
 //! - [`identity`], `key_cache`: sign-ups, handle changes and signing keys; [`import`]: repository imports
+//! - [`takeover`]: filling a new PDS from the server that it replaces
 //! - [`export`], `export_registry`: repository exports; [`fair_share`]: per-client quotas
 //! - [`subscription`], `ring`: firehose subscriptions
 //! - `transaction`, `slot`, `queue`, [`worker`]: building, queueing and committing transactions
-//! - `blocks`, `index`, `read_cache`, `compaction`: repository block storage
+//! - `blocks`, `index`, `read_cache`, `compaction`: repository block storage; `backlinks`: records by subject
 //! - `maintenance`, `background`: retention, compaction and their threads; `storage`, `clock`: the replica and its time
 //! - `directory`, `legacy`, `blob_import`: checks of the PDS directory, and migration from its old layout 1
 //! - [`open`], [`boot`]: opening the PDS, startup announcements and restores
@@ -35,6 +36,7 @@
 
 mod account_blobs;
 mod background;
+mod backlinks;
 pub mod backup;
 mod backup_copy;
 mod blob_import;
@@ -76,6 +78,7 @@ pub mod snapshot;
 pub mod status;
 mod storage;
 pub mod subscription;
+pub mod takeover;
 mod transaction;
 pub mod types;
 pub mod verify;

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use highwater_pds::account::StoredKey;
 use highwater_pds::identity::{RESTORED, Update, WAS_ACTIVE};
 use highwater_pds::lifecycle::Change;
-use highwater_pds::{Account, AccountId, Caller};
+use highwater_pds::{Account, AccountId, Authority, Caller};
 use highwater_repo::syntax::Handle;
 use serde_json::json;
 
@@ -74,6 +74,27 @@ pub(crate) async fn reconcile(context: &Context, id: AccountId) -> Result<()> {
     }
     let _exclusive = context.lock_account(id).await;
     reconcile_locked(context, id).await
+}
+
+/// Finishes a restored account whose document has not changed, and returns whether it did. This takes one lookup and
+/// involves no other account, so many can run at once.
+async fn confirm_restored(context: &Context, id: AccountId) -> Result<bool> {
+    let _exclusive = context.lock_account(id).await;
+    let has_more = [GENESIS, NEXT_KEY, NEXT_HANDLE, MISMATCH, IMPORTED]
+        .iter()
+        .any(|name| context.private_text(id, name).is_some());
+    let Some(before) = context.private_text(id, RESTORED).filter(|_| !has_more) else { return Ok(false) };
+    let row = context.account(id)?;
+    let document = plc::current(&context.services, row.did.as_str()).await?.document;
+    let is_unchanged = document.is_hosted_at(&context.options.public_url)
+        && document.key() == Some(&row.key.public)
+        && document.handle().as_ref() == Some(&row.handle);
+    if is_unchanged {
+        let update =
+            Update { deactivated: Some(before != WAS_ACTIVE), private: cleared(&[RESTORED]), ..Update::default() };
+        context.update_identity(id.into(), update).await?;
+    }
+    Ok(is_unchanged)
 }
 
 async fn reconcile_locked(context: &Context, id: AccountId) -> Result<()> {
@@ -196,7 +217,11 @@ pub(crate) async fn rotate_key(context: &Context, id: AccountId) -> Result<()> {
 /// Verifies, publishes, stores and announces a new handle.
 pub(crate) async fn change_handle(context: &Context, caller: Caller, text: &str) -> Result<()> {
     let id = caller.account;
-    let handle = handles::parse_and_check(context, text, Some(context.account(id)?.did.as_str())).await?;
+    let did = context.account(id)?.did;
+    let handle = match caller.authority {
+        Authority::Server => handles::parse_as_admin(context, text, Some(did.as_str())).await?,
+        _ => handles::parse_and_check(context, text, Some(did.as_str())).await?,
+    };
     let _exclusive = context.lock_account(id).await;
     reconcile_locked(context, id).await?;
     let row = context.account(id)?;

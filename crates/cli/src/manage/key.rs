@@ -59,7 +59,7 @@ fn id_of(text: &str) -> &str {
     text.strip_prefix("hw_").map_or(text, |rest| rest.split('_').next().unwrap_or(rest))
 }
 
-pub(crate) fn random_credential() -> Credential {
+pub fn random_credential() -> Credential {
     let secret_words = std::array::from_fn(|_| SystemRandom.next_u64());
     Credential::new(KeyId::new(SystemRandom.next_u64()), secret_words)
 }

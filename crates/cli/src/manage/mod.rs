@@ -3,7 +3,7 @@
 
 mod account;
 pub mod arguments;
-pub(crate) mod key;
+mod key;
 mod plan;
 
 use crate::exit::{self, Status};

@@ -1,7 +1,7 @@
 //! Translates the reference's settings to a configuration file and its secret files.
 
 use super::source::Source;
-use crate::manage::key::random_credential;
+use crate::manage::random_credential;
 use anyhow::{Context as _, Result, bail, ensure};
 use highwater_disk::{OsDisk, create_directory_durably};
 use highwater_host::files;

@@ -197,7 +197,7 @@ fn prepare_file(
     loop {
         let mut progress = Progress::new("restoring");
         let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
-        let prepared = handover::prepare_with(&disk(), file, &arguments.url, options, client, &mut report);
+        let prepared = handover::prepare_with_cause(&disk(), file, &arguments.url, options, client, &mut report);
         drop(progress);
         let lost_race = match &prepared {
             Ok((Prepared::Bound(Bound::Created), _)) => push::send(file, Some(timeout_s), client()).is_err(),

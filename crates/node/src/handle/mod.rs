@@ -2,8 +2,8 @@
 
 mod chunks;
 pub mod cluster;
-mod export;
 mod databases;
+mod export;
 pub(crate) mod fork;
 pub(crate) mod forward;
 mod inherited;

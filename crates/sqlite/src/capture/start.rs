@@ -135,7 +135,7 @@ fn catch_up(context: &Context, url: &str) -> Result<bool> {
         let prepared = handover::prepare_with(&context.disk, path, url, options, &|| context.client(), &mut |at| {
             context.progress("restoring", at.bytes, at.bytes_total);
         });
-        match prepared.map(|(prepared, _)| prepared) {
+        match prepared {
             // Another machine has claimed a new stream, and is sending the database.
             Err(StreamError::Empty { .. }) if started.elapsed() < options.timeout => std::thread::sleep(UPLOAD_PAUSE),
             Err(error) => return Err(error.into()),

@@ -133,7 +133,8 @@ pub(crate) fn prepare(path: &Path, url: &str, options: Options) -> Result<&'stat
     }
     let wanted = PrepareOptions { bind: options.bind(), timeout: Duration::ZERO, role: options.role };
     let client = || options.clone().client();
-    let (prepared, check_error) = handover::prepare_with(registry.disk(), path, url, wanted, &client, &mut |_| ())?;
+    let (prepared, check_error) =
+        handover::prepare_with_cause(registry.disk(), path, url, wanted, &client, &mut |_| ())?;
     let done = match prepared {
         Prepared::Bound(bound) => describe(bound),
         Prepared::Unchecked(why) => {

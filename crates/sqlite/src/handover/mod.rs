@@ -78,7 +78,6 @@ pub fn prepare(
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Prepared, StreamError> {
     prepare_with(disk, path, url, PrepareOptions { bind: options, timeout, role: None }, client, progress)
-        .map(|(prepared, _)| prepared)
 }
 
 /// The options of [`prepare_with`].
@@ -94,10 +93,24 @@ pub struct PrepareOptions {
 }
 
 /// Like [`prepare`], and gives the file a role. A replica is only ever restored, so it creates no stream.
-/// With [`Prepared::Unchecked`], it also returns the error.
 /// # Errors
 /// As [`prepare`] and [`set_role`].
 pub fn prepare_with(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    url: &str,
+    options: PrepareOptions,
+    client: &dyn Fn() -> ConnectOptions,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<Prepared, StreamError> {
+    prepare_with_cause(disk, path, url, options, client, progress).map(|(prepared, _)| prepared)
+}
+
+/// Like [`prepare_with`]. With [`Prepared::Unchecked`], it also returns the error.
+/// # Errors
+/// As [`prepare_with`].
+#[doc(hidden)]
+pub fn prepare_with_cause(
     disk: &Arc<dyn Disk>,
     path: &Path,
     url: &str,

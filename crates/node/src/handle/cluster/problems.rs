@@ -33,6 +33,16 @@ impl Handle {
         *self.shared.service_facts.lock().unwrap_or_else(PoisonError::into_inner) = facts;
     }
 
+    /// Has no effect, because the leader of a database's stream counts its claims.
+    #[doc(hidden)]
+    pub fn record_claim(&self, _path: String, _epoch: u64, _lineage: [u8; 16]) {}
+
+    /// The paths of the databases whose owner keeps changing, as of the last [`Self::set_service_facts`].
+    #[must_use]
+    pub fn contested_databases(&self) -> Vec<String> {
+        self.service_facts().contested_databases
+    }
+
     pub(super) fn service_facts(&self) -> ServiceFacts {
         self.shared.service_facts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

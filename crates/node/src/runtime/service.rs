@@ -46,7 +46,7 @@ impl<T> Context<'_, T> {
 pub(crate) enum Applied {
     /// The command was applied. Holds the response, if a caller on this node wants one.
     Done(Option<Answer>),
-    /// State must be loaded first. The entry will be passed to `apply` again.
+    /// State must be loaded first, or the turn has done enough. The entry will be passed to `apply` again.
     Later,
 }
 

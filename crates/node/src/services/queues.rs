@@ -18,7 +18,7 @@ use highwater_consensus::Entry;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_queue::api::Receive;
 use highwater_queue::format::Version;
-use highwater_queue::{Effect, Error, Handled, Machine, Record, Request, Response};
+use highwater_queue::{Effect, Error, Handled, Machine, Record, Request, Response, cost};
 use highwater_store::{Keep, Opening, Store};
 use highwater_wal::Location;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,6 +26,9 @@ use std::collections::{BTreeMap, VecDeque};
 /// Bytes and number of one spool's writes that may wait for confirmations, so that it cannot use up the node's budget.
 const WAITING_BYTES_MAX: u64 = 32 << 20;
 const WAITING_WRITES_MAX: usize = 65_536;
+
+/// The work, in [`cost::units`], after which a replica that is catching up lets other partitions run.
+const CATCH_UP_UNITS_MAX: u64 = 10_000;
 
 const EXPIRY_LOG_INTERVAL_MS: u64 = 60_000;
 
@@ -125,6 +128,9 @@ pub(crate) struct Queues<T> {
     upkeep_lsn: u64,
     /// Monotonic time before which no further expiry is logged.
     next_expiry_log: u64,
+    /// The monotonic time of the last turn that applied a record, and the work that it did.
+    applied_at: u64,
+    applied_units: u64,
 }
 
 impl<T> Queues<T> {
@@ -139,6 +145,8 @@ impl<T> Queues<T> {
             unapplied: Unapplied::default(),
             upkeep_lsn: 0,
             next_expiry_log: 0,
+            applied_at: 0,
+            applied_units: 0,
         }
     }
 
@@ -346,10 +354,19 @@ impl<T: Token> Service<T> for Queues<T> {
         matches!(request, ServiceRequest::Queue { queue, request, .. } if self.accepts_as_last_primary(queue, request))
     }
 
-    fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
+    fn apply(&mut self, entry: &Entry, location: Location, cx: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
+        if self.applied_at != cx.now.monotonic {
+            self.applied_at = cx.now.monotonic;
+            self.applied_units = 0;
+        }
+        if self.applied_units > CATCH_UP_UNITS_MAX && self.partition.serving.is_none() {
+            return Ok(Applied::Later);
+        }
+        let units_before = cost::units();
         let record = decode(entry)?;
         self.partition.heartbeats += u64::from(record.is_heartbeat());
         let result = apply(&mut self.machine, record, location, &mut self.partition.store);
+        self.applied_units += cost::units() - units_before;
         self.unapplied.remove_up_to(entry.index);
         let durability = self.partition.replication.durability(entry.index);
         Ok(Applied::Done(Some(self.answer(result, Some(durability)))))
@@ -413,6 +430,7 @@ impl<T: Token> Service<T> for Queues<T> {
     }
 
     fn waiting(&self) -> (usize, Option<u64>) {
-        (self.receivers.values().map(VecDeque::len).sum(), None)
+        let resume_at = (!self.partition.committed.is_empty()).then_some(self.applied_at + 1);
+        (self.receivers.values().map(VecDeque::len).sum(), resume_at)
     }
 }

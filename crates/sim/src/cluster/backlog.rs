@@ -107,18 +107,17 @@ fn compact(cluster: &mut Cluster) -> Checked {
     Ok(())
 }
 
-/// No node fails during the expiry, because a replica that catches up applies many expiry records in one step.
 fn empty(cluster: &mut Cluster) -> Checked {
     if cluster.chance(50) {
         cluster.note("backlog purged", 0);
         queue(cluster, &Request::Manage(Manage::Purge { clear_dedup: false }))?;
-        cluster.run_between(0..200, &mut NoClients)?;
-        lose_primary(cluster)?;
     } else {
         cluster.run_for(60_000, &mut NoClients)?;
         cluster.note("backlog expired", 0);
         queue(cluster, &Request::Manage(Manage::Patch(vec![Setting::RetentionSeconds(60)])))?;
     }
+    cluster.run_between(0..200, &mut NoClients)?;
+    lose_primary(cluster)?;
     cluster.run_for(60_000, &mut NoClients)?;
     check_ready(cluster, 0)
 }

@@ -1,7 +1,7 @@
 //! Fuzz targets for untrusted AT Protocol repository data: CAR files, values, commits and tree nodes.
 
 use bytes::Bytes;
-use highwater_repo::data::{decode, encode};
+use highwater_repo::data::{decode, decode_lenient, encode};
 use highwater_repo::mst::{Order, Walk, invert};
 use highwater_repo::write::Operation;
 use highwater_repo::{Cid, Codec, Commit, Tree, Value, car, record};
@@ -42,6 +42,10 @@ pub fn repo_archive(data: &[u8]) {
 
 /// A value in the canonical CBOR encoding.
 pub fn repo_data(data: &[u8]) {
+    let lenient = decode_lenient(Bytes::copy_from_slice(data));
+    if let Ok(strict) = decode(Bytes::copy_from_slice(data)) {
+        assert_eq!(lenient, Ok(strict), "both modes agree on canonical input");
+    }
     if let Ok(value) = decode(Bytes::copy_from_slice(data)) {
         assert_eq!(encode(&value), data, "one value has one encoding");
         drop(record::check(&value, "com.example.kind"));

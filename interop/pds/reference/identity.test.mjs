@@ -117,6 +117,11 @@ test("a move resumes after a password reset, and a repeat reports the blobs that
   assert.equal((await verifiedRecords(moved)).length, 1)
   await moved.post("server.resetPassword", { password: PASSWORD, token: (await world.cli(["account", "token", email, "reset-password"])).json.token })
   assert.equal((await world.cli(command)).status, 6)
+
+  const body = JSON.stringify({ email, two_factor: true })
+  const applied = await fetch(`${world.server.baseUrl}/v1/pds/accounts/${old.did}/import-email`, { method: "POST", body })
+  assert.equal((await applied.json()).two_factor, true)
+  assert.equal((await world.cli(command)).status, 6)
 })
 
 test(`${RECORDS} records and ${BLOBS} blobs move from @atproto/pds, killed at each step, and back`, async () => {

@@ -12,8 +12,10 @@ use crate::scope::Permission;
 pub fn fuzz_request(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
     match kind % 3 {
-        0 => std::str::from_utf8(data)
-            .is_ok_and(|text| Permission::parse(text).is_some() | Query::parse(Some(text)).is_ok()),
+        0 => std::str::from_utf8(data).is_ok_and(|text| {
+            assert!(crate::takeover::parse_env(text).values().all(|value| text.contains(value)));
+            Permission::parse(text).is_some() | Query::parse(Some(text)).is_ok()
+        }),
         1 => repo::fuzz_write(data),
         _ => {
             let read = |chunk: usize| {

@@ -15,6 +15,22 @@ use highwater_pds::credentials::{AppPassword, Change, Credentials, Grant, REFRES
 use highwater_pds::values::ServerValue;
 use highwater_repo::Cid;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Reads `pds.env`. Quotes and comments are removed as Docker Compose does, and an empty value is unset.
+#[must_use]
+pub fn parse_env(text: &str) -> BTreeMap<String, String> {
+    let mut env = BTreeMap::new();
+    for (name, value) in
+        text.lines().map(str::trim).filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='))
+    {
+        let quoted = ['"', '\''].into_iter().find_map(|quote| value.trim().strip_prefix(quote)?.split_once(quote));
+        let value = quoted.map_or_else(|| value.split(" #").next().unwrap_or_default().trim(), |(inside, _)| inside);
+        env.insert(name.trim_start_matches("export ").trim().to_owned(), value.to_owned());
+    }
+    env.retain(|_, value| !value.is_empty());
+    env
+}
 
 /// An account password's hash, from the reference's `salt:hash`.
 #[must_use]

@@ -137,7 +137,7 @@ fn reclaim(
     let lost = json!({ "did": session["did"], "from": old.url, "handle": handle, "email": session["email"], "password": password });
     let response: Reclaimed = response::parse(&server.change(Verb::Post, "/v1/pds/reclaim", &lost)?)?;
     if let Some(session) = response.session {
-        eprintln!("the account has another password here, and keeps it");
+        eprintln!("the account already exists here, and keeps its password");
         return Ok(Some(json!(session)));
     }
     if !response.reclaimed {

@@ -4,6 +4,7 @@ use super::accounts::{self, find};
 use super::{Failure, Operator, Outcome, json_response, read};
 use crate::context::Context;
 use crate::directory::lost::{self, LostAccount};
+use crate::quota::Party;
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::{directory, plc, two_factor};
 use axum::body::Body;
@@ -56,7 +57,8 @@ struct Lost {
 }
 
 /// `POST /v1/pds/reclaim`: creates a deactivated account for a DID that moved here and was lost in a restore. If
-/// the account exists and its move is unfinished, it opens a session instead. Does nothing if the DID names another server.
+/// the account exists and has this password or an unfinished move, it opens a session instead.
+/// Does nothing if the DID names another server.
 pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, body: Body) -> Outcome {
     let lost: Lost = read(body).await?;
     let (services, url) = (&context.services, &context.options.public_url);
@@ -68,7 +70,12 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
         return Ok(json_response(&Reclaimed { reclaimed: false, session: None }));
     }
     let existing = context.find_account(&lost.did);
-    if let Some(row) = existing.as_ref().filter(|row| row.standing.erased || !directory::is_copy(&context, row)) {
+    // A move turns on two-factor login, which must not lock out a repeat of the command.
+    let hash = existing.as_ref().and_then(|row| row.credentials.password.as_deref());
+    let has_password = context.auth()?.passwords.verify(Party::Operator, &lost.password, hash).await?;
+    if let Some(row) = &existing
+        && (row.standing.erased || !(has_password || directory::is_copy(&context, row)))
+    {
         let what = if row.standing.erased { "its account was erased" } else { "its account has another password" };
         return Err(Failure::new(Code::AlreadyExists, format!("{did} has already moved here, and {what}")));
     }

@@ -3,6 +3,7 @@
 use super::sqlite::{self, Database};
 use crate::exit::{self, Status};
 use anyhow::{Context as _, Result};
+use highwater_xrpc::takeover::parse_env;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,20 +16,6 @@ const STORE_SCHEMA: &[&str] = &["001"];
 pub(super) struct Source {
     pub directory: PathBuf,
     pub env: BTreeMap<String, String>,
-}
-
-/// Reads `NAME=value` lines. Quotes and comments are removed as Docker Compose does, and an empty value is unset.
-fn parse_env(text: &str) -> BTreeMap<String, String> {
-    let mut env = BTreeMap::new();
-    for (name, value) in
-        text.lines().map(str::trim).filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='))
-    {
-        let quoted = ['"', '\''].into_iter().find_map(|quote| value.trim().strip_prefix(quote)?.split_once(quote));
-        let value = quoted.map_or_else(|| value.split(" #").next().unwrap_or_default().trim(), |(inside, _)| inside);
-        env.insert(name.trim_start_matches("export ").trim().to_owned(), value.to_owned());
-    }
-    env.retain(|_, value| !value.is_empty());
-    env
 }
 
 impl Source {

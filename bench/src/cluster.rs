@@ -1,5 +1,7 @@
 //! Benchmarks streams, databases and the PDS on three nodes, compared with one node and with Ursula, another stream server.
 
+mod footprint;
+
 use crate::cell::Row;
 use crate::daemon::{block_on, retry};
 use crate::load::{self, Repeat, Report, Until};
@@ -8,7 +10,7 @@ use crate::peers::ursula;
 use crate::process::{Usage, peak_mib};
 use crate::repositories::replicated;
 use crate::subject::{Subject, request};
-use crate::{bounds, database, footprint};
+use crate::{bounds, database};
 use anyhow::{Context as _, Result};
 use std::net::SocketAddr;
 use std::time::Instant;

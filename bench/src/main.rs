@@ -14,7 +14,6 @@ mod cluster;
 mod cost;
 mod daemon;
 mod database;
-mod footprint;
 mod growth;
 mod jobs;
 mod large;

@@ -1,7 +1,7 @@
 //! What three nodes cost while idle and under large writes, and how long a silent node stops writes.
 
+use super::appends;
 use crate::cell::Row;
-use crate::cluster::appends;
 use crate::daemon::Daemon;
 use crate::load::{self, Until};
 use crate::nodes::{Nodes, Retry, Setup};

@@ -42,6 +42,18 @@ fn manifest(path: &str) -> Manifest {
 }
 
 #[test]
+fn draft_1_matches_its_golden_file() {
+    let files = manifest("store/g0/data-00000001").parts.remove("g0").unwrap().files;
+    let object = cipher(KEY).frame_object("draft", &[3; 16], &wire::encode(&[], &files));
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/offsite-draft-1.bin");
+    if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden.exists() {
+        std::fs::write(&golden, &object).unwrap();
+    }
+    let stored = std::fs::read(golden).unwrap();
+    assert_eq!(wire::decode(&cipher(KEY).open_object("draft", &stored).unwrap()), Ok(files));
+}
+
+#[test]
 fn version_1_matches_its_golden_file_and_rejects_changes() {
     let manifest = manifest("store/g0/data-00000001");
     let object = cipher(KEY).frame_object("name", &[3; 16], &wire::encode(&[], &manifest));

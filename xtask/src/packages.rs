@@ -23,8 +23,9 @@ pub fn test() -> Result<()> {
             let options = ["--test", "--test-skip-pattern=better-sqlite3|worker", "database.test.js", "jobs.test.js"];
             site.with_server(&mut site.node("oldest")?, |node, _| node.args(options))
         });
+        let tutorials = scope.spawn(|| site.follow_tutorials());
         site.test_python(None)?;
-        [node, oldest].into_iter().try_for_each(|thread| thread.join().ok().context("a step panicked")?)
+        [node, oldest, tutorials].into_iter().try_for_each(|thread| thread.join().ok().context("a step panicked")?)
     })?;
     site.measure("2")
 }
@@ -97,7 +98,7 @@ impl Site {
         checked(command(&process::python()?).args(["-m", "venv", "--without-pip"]).arg(site.path("")))?;
         checked(
             command("cp")
-                .args(["-R", "clients/python/tests", "clients/python/bench.py", "clients/contract"])
+                .args(["-R", "clients/python/tests", "clients/python/bench.py", "clients/contract", "docs/tutorials"])
                 .arg(site.path("")),
         )?;
         Ok(site)
@@ -182,6 +183,13 @@ impl Site {
             python.env("PYTEST_PLUGINS", "highwater_db._pytest_plugin");
         }
         self.with_server(&mut python, |python, _| python.args(["-m", "unittest", "discover", "-v", "-s", "tests"]))
+    }
+
+    fn follow_tutorials(&self) -> Result<()> {
+        let frameworks = site_packages(Path::new(&dist::python()?))?;
+        let arguments = ["-m", "unittest", "discover", "-v", "-s", "tests", "-p", "tutorials.py"];
+        print!("{}", checked(self.command("python").env("PYTHONPATH", &frameworks).args(arguments))?);
+        Ok(())
     }
 
     fn test_oldest_django(&self) -> Result<()> {

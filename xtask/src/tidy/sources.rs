@@ -109,7 +109,7 @@ fn named_tests(page: &str) -> usize {
 
 #[test]
 fn documented_guarantees_name_existing_tests() {
-    let named = named_tests("docs/durability.md");
+    let named = named_tests("docs/internals/durability-tests.md");
     assert!(named > 30, "only {named} promises name a test");
 }
 

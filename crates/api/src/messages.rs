@@ -92,6 +92,10 @@ pub struct Message {
     pub origin: Option<Origin>,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub sent_at: String,
+    /// For a delayed message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(format = DateTime))]
+    pub due_at: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -305,6 +305,9 @@ pub struct Delivery {
     /// Log time of the first delivery that this primary knows of.
     #[serde(with = "since_2")]
     pub first_received_at: Option<u64>,
+    /// For a delayed message: the milliseconds until it is due.
+    #[serde(with = "since_5")]
+    pub due_in_ms: Option<u64>,
 }
 
 /// A queue's settings and statistics.

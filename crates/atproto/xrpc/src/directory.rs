@@ -85,10 +85,13 @@ async fn confirm_restored(context: &Context, id: AccountId) -> Result<bool> {
         .any(|name| context.private_text(id, name).is_some());
     let Some(before) = context.private_text(id, RESTORED).filter(|_| !has_more) else { return Ok(false) };
     let row = context.account(id)?;
-    let document = plc::current(&context.services, row.did.as_str()).await?.document;
-    let is_unchanged = document.is_hosted_at(&context.options.public_url)
-        && document.key() == Some(&row.key.public)
-        && document.handle().as_ref() == Some(&row.handle);
+    // A rehearsal cannot ask the directory, and no relay hears from it.
+    let is_unchanged = highwater_http::outbound::rehearsal::is_on() || {
+        let document = plc::current(&context.services, row.did.as_str()).await?.document;
+        document.is_hosted_at(&context.options.public_url)
+            && document.key() == Some(&row.key.public)
+            && document.handle().as_ref() == Some(&row.handle)
+    };
     if is_unchanged {
         let update =
             Update { deactivated: Some(before != WAS_ACTIVE), private: cleared(&[RESTORED]), ..Update::default() };

@@ -10,14 +10,15 @@ use anyhow::Result;
 use highwater_client::Verb;
 use serde_json::{Map, Value, json};
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// How long the restored spool may take to elect its primary.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The limit on the messages of one batch. Their JSON is never smaller than they are.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The settings that a new queue takes over. The spool and the dead-letter queue may not exist on its server.
-const SETTINGS: &str = "ordered leaseSeconds retentionSeconds delaySeconds maxAttempts dedupWindowSeconds retryDelay maxMessages maxBytes deadLetterExpired";
+const SETTINGS: &str = "ordered leaseSeconds retentionSeconds delaySeconds maxAttempts dedupWindowSeconds retryDelay maxMessages maxBytes deadLetterExpired \
+    maxInFlight maxInFlightPerGroup maxDeliveriesPerSecond";
 
 struct Queue<'a> {
     server: Server,
@@ -77,7 +78,12 @@ pub(super) fn write(staged: &Staged, name: &str, arguments: &RestoreArguments, o
     })
 }
 
-/// Sends the messages that are due to another queue. Each has an origin, so that a repeated command adds none twice.
+fn delay_seconds(message: &Value) -> u64 {
+    let due = message["dueAt"].as_str().and_then(|text| humantime::parse_rfc3339(text).ok());
+    due.and_then(|due| due.duration_since(SystemTime::now()).ok()).map_or(0, |left| left.as_secs() + 1)
+}
+
+/// Sends all but the dead letters to another queue. Each has an origin, so that a repeated command adds none twice.
 pub(super) fn copy(
     staged: &Staged,
     (name, into): (&str, &str),
@@ -97,12 +103,12 @@ pub(super) fn copy(
     source.for_each_page(&mut |page| {
         let mut messages = Vec::new();
         for stored in page {
-            if stored["state"] == "dead" || stored["state"] == "delayed" {
+            if stored["state"] == "dead" {
                 skipped += 1;
                 continue;
             }
             let mut message = pick(stored, "body encoding attributes group priority");
-            message["delaySeconds"] = 0.into();
+            message["delaySeconds"] = delay_seconds(stored).into();
             message["origin"] = json!({ "source": origin, "sequence": [stored["sequence"], 0] });
             messages.push(message);
         }
@@ -122,9 +128,8 @@ pub(super) fn copy(
         println!("{sent} messages sent to {into}; an earlier run had sent {duplicates}");
     }
     if skipped > 0 {
-        let text = format!(
-            "{skipped} dead or delayed messages were not sent, since they would run now; --to FILE writes them too"
-        );
+        let text =
+            format!("{skipped} dead letters were not sent, since they would run again; --to FILE writes them too");
         return Err(exit::with(Status::Partly, text));
     }
     Ok(())

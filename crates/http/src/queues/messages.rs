@@ -148,7 +148,7 @@ impl NewMessage {
 }
 
 pub(super) fn render_message(delivery: Delivery, now: Millis) -> Message {
-    let Delivery { id, state, attempts, reason, lease, content, failure, .. } = delivery;
+    let Delivery { id, state, attempts, reason, lease, content, failure, due_in_ms, .. } = delivery;
     let (body, encoding) = encode_body(&content);
     let (lease, lease_expires_at) = lease.map(|(token, ms)| (token, date::render(Millis(now.0 + ms)))).unzip();
     let state = match state {
@@ -178,6 +178,7 @@ pub(super) fn render_message(delivery: Delivery, now: Millis) -> Message {
         source_queue: failure.map(|failure| failure.queue),
         origin: origin.map(|origin| Origin { source: origin.source, sequence: origin.sequence.into() }),
         sent_at: date::render(sent_at),
+        due_at: due_in_ms.map(|ms| date::render(Millis(now.0 + ms))),
         lease,
         lease_expires_at,
     }

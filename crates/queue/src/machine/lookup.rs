@@ -75,9 +75,11 @@ impl Machine {
         if detail.queue != number || self.chunks.purges.hide(number, key) {
             return None;
         }
+        let state = queue.state(id, &detail, self.now);
         Some(Delivery {
             id: queue.public_id(id),
-            state: queue.state(id, &detail, self.now),
+            state,
+            due_in_ms: (state == State::Delayed).then(|| detail.not_before.saturating_sub(self.now)),
             attempts: queue.attempts(id, &detail),
             reason: detail.reason.map(String::from),
             lease: None,

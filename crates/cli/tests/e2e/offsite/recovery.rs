@@ -125,6 +125,7 @@ fn one_item_is_restored_into_a_running_server() {
     highwater(["db", "push", text(&original)]).ok();
     run(&["queue", "create", "jobs"]).ok();
     run(&["queue", "send", "jobs", "first"]).ok();
+    run(&["queue", "send", "jobs", "later", "--delay-seconds", "3600"]).ok();
     append(&url, "one");
     run(&["stream", "fork", "notes/one", "notes/fork"]).ok();
     server.terminate();
@@ -134,10 +135,11 @@ fn one_item_is_restored_into_a_running_server() {
     restore(&["--stream", "notes/none", "--into", "notes/back"]).fails(3, &["not in this backup"]);
     for repeated in [0, 1] {
         restore(&["--stream", "notes/fork", "--into", "notes/back"]).ok();
-        assert_eq!(restore(&["--queue", "jobs", "--into", "back"]).json()["duplicates"], repeated);
+        assert_eq!(restore(&["--queue", "jobs", "--into", "back"]).json()["duplicates"], 2 * repeated);
     }
     assert_eq!(run(&["stream", "read", "notes/back"]).ok(), "one");
-    assert_eq!(run(&["queue", "show", "back", "--json"]).json()["stats"]["ready"], 1);
+    let stats = &run(&["queue", "show", "back", "--json"]).json()["stats"];
+    assert_eq!([&stats["ready"], &stats["delayed"]], [1, 1]);
     restore(&["--queue", "jobs", "--to", text(&lines)]).ok();
     assert!(fs::read_to_string(lines).unwrap().contains(r#""body":"first""#));
     restore(&["--database", "apps/shop", "--to", text(&original)]).fails(1, &["exists"]);

@@ -214,6 +214,21 @@ class Costs(Machines):
         eventually(lambda: replica.position() == writer.position())
         self.assertLess(proxy.response_bytes, 1.25 * size)
 
+    def test_a_rollback_sends_only_the_pages_that_differ(self):
+        db = self.writer()
+        write(db, os.urandom(2_000_000))
+        expected = values(db)
+        commit = json.loads(highwater("db", "promote", db.path, "--json"))["commit"]
+        write(db, os.urandom(50_000))
+
+        def stream_end():
+            return int(json.loads(highwater("stream", "head", self.url, "--json"))["next_offset"])
+
+        before = stream_end()
+        highwater("db", "rollback", self.url, "--commit", str(commit), "--yes")
+        self.assertLess(stream_end() - before, 50_000)
+        eventually(lambda: values(db) == expected)
+
     def test_idle_replicas_share_their_requests(self):
         proxy, url = self.proxy()
         for number in range(30):

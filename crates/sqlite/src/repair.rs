@@ -3,6 +3,8 @@
 //!
 //! A reset is a permanent stop of a database, for example after another owner fenced it.
 
+mod changes;
+
 use crate::bind::existing::{FileGeometry, roll_back_journal};
 use crate::bind::{BindError, BindProgress, Restoring, check_stream};
 use crate::engine::file_locks::{lock_database, lock_process};
@@ -15,6 +17,7 @@ use crate::replicator::connect::Remote;
 use crate::replicator::nodes::remember;
 use crate::replicator::{ConnectOptions, StreamError};
 use crate::wal_format::{self, Chain};
+use changes::Changes;
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::path::Path;
@@ -61,6 +64,17 @@ impl<E: Into<BindError>> From<E> for RepairError {
 pub fn adopt(
     disk: &Arc<dyn Disk>,
     path: &Path,
+    force: bool,
+    progress: BindProgress<'_>,
+) -> Result<Option<u64>, RepairError> {
+    adopt_changes(disk, path, None, force, progress)
+}
+
+/// Like [`adopt`]. If `before` holds the last commit's state, only the pages that differ from it are logged.
+pub(crate) fn adopt_changes(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    before: Option<&dyn File>,
     force: bool,
     progress: BindProgress<'_>,
 ) -> Result<Option<u64>, RepairError> {
@@ -112,11 +126,18 @@ pub fn adopt(
     meta_file.save(&meta, true)?;
     let log = Log::open(disk.clone(), &layout, meta.binding.lineage, scanned)?;
     let mut record = log.begin()?;
-    let checksum = shape.encode(&*file, (last + 1, Some(wall())), &mut |bytes| record.write(bytes), progress)?;
+    let changes = match before.filter(|_| last == meta.checkpoint.lsn) {
+        Some(before) => Changes::find(&*file, &shape, before, (meta.checkpoint.pages, meta.checkpoint.checksum))?,
+        None => None,
+    };
+    let checksum = match changes {
+        Some(changes) => changes.encode(last + 1, &mut |bytes| record.write(bytes))?,
+        None => shape.encode(&*file, (last + 1, Some(wall())), &mut |bytes| record.write(bytes), progress)?,
+    };
     log.finish(&record, Entry { start: record.start, pages_after: shape.pages, checksum });
     log.sync()?;
     remove_if_exists(&**disk, &layout.shared())?;
-    // The next open recovers as after any crash, and the new record covers every page.
+    // The next open recovers as after any crash, and the new record covers every changed page.
     meta_file.save(&Meta { image_end: record.end, ..meta }, true)?;
     Ok(Some(last + 1))
 }

@@ -146,15 +146,16 @@ impl Rollback {
     ) -> Result<RolledBack, RepairError> {
         // Recovery writes the commits that were applied meanwhile into the file.
         self.with_engine(|_| Ok(()))?;
+        let undone = self.current.with_file_name("undone.db");
+        self.disk.rename(&self.current, &undone)?;
         if let Some(api) = self.has_outbox.then(system_sqlite).flatten() {
-            let undone = self.current.with_file_name("undone.db");
-            self.disk.rename(&self.current, &undone)?;
             jobs::cancel(api, remote, (&self.earlier, &undone), self.target + 1..=previous)?;
         }
         let bytes = self.disk.open(&self.earlier, OpenMode::Read)?.length()?;
         self.disk.rename(&self.earlier, &self.current)?;
         let mut report = |done: u64, pages: u64| progress("logging", bytes / pages.max(1) * done, bytes);
-        let Some(commit) = repair::adopt(&self.disk, &self.current, false, &mut report)? else {
+        let undone = self.disk.open(&undone, OpenMode::Read)?;
+        let Some(commit) = repair::adopt_changes(&self.disk, &self.current, Some(&*undone), false, &mut report)? else {
             return Ok(RolledBack { commit: previous, previous });
         };
         let engine = Engine::attach_for_command(&self.disk, &self.current)?;

@@ -89,6 +89,14 @@ impl FileGeometry {
             .map_err(|why| BindError::NotADatabase { path: layout.database.display().to_string(), why })
     }
 
+    pub fn read_page(&self, database: &dyn File, number: u32, page: &mut [u8]) -> io::Result<()> {
+        database.read_exact_at(page, u64::from(number - 1) * u64::from(self.page_size))?;
+        if number == 1 {
+            page[..100].copy_from_slice(&self.header);
+        }
+        Ok(())
+    }
+
     /// Encodes all pages as one commit. Returns the database checksum.
     pub fn encode(
         &self,
@@ -98,10 +106,7 @@ impl FileGeometry {
         progress: BindProgress<'_>,
     ) -> io::Result<u64> {
         let mut read = |number: u32, page: &mut [u8]| {
-            database.read_exact_at(page, u64::from(number - 1) * u64::from(self.page_size))?;
-            if number == 1 {
-                page[..100].copy_from_slice(&self.header);
-            }
+            self.read_page(database, number, page)?;
             if number.is_multiple_of(PROGRESS_PAGES) || number == self.pages {
                 progress(number.into(), self.pages.into());
             }

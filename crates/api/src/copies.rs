@@ -66,6 +66,8 @@ pub struct Report {
     pub incarnation: u64,
     pub role: Role,
     pub intent: Intent,
+    /// An operator requests the change of writer, so it can wait longer, and is no sign of trouble.
+    pub planned: bool,
     /// 0 for a standby.
     pub epoch: u64,
     /// It is taking over or stepping down, so `epoch` is not final.
@@ -104,7 +106,7 @@ pub struct View {
     pub epoch: u64,
     /// The ID of the copy whose request to write is the oldest.
     pub next_writer: Option<String>,
-    /// The leader is new, and a live writer may not have reported yet.
+    /// A live writer may not have reported yet, as when the leader is new.
     pub settling: bool,
     /// It has had no live writer for several seconds.
     pub vacant: bool,
@@ -135,5 +137,7 @@ pub struct CopyStatus {
     pub live: bool,
     pub commit: u64,
     pub lag_bytes: u64,
+    /// Whether it has commits or outbox rows to send.
+    pub unsent: bool,
     pub error: Option<String>,
 }

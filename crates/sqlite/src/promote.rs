@@ -41,7 +41,7 @@ pub fn promote(path: &Path) -> Result<Promoted, RepairError> {
     };
     let standby = Standby::new(engine.clone(), Box::new(Options::from_environment));
     let result = run(&engine, &standby, || {
-        let identity = copies::identify(&engine);
+        let identity = Report { planned: true, ..copies::identify(&engine) };
         let _failed = standby.acquire(&identity);
         standby.announce(&Report { intent: Intent::Close, ..identity });
         Ok(())
@@ -95,7 +95,10 @@ fn run(
         let trouble = cause_suffix(&Trouble::load(&engine.shared).trouble());
         return Err(RepairError::Refused(
             "unavailable",
-            format!("cannot make this file the writer{trouble}; see `highwater db status`"),
+            format!(
+                "cannot make this file the writer{trouble}. If the current writer is still sending or keeps a \
+                 transaction open, try again or stop it; see `highwater db status`"
+            ),
         ));
     }
     let progress = engine.progress();

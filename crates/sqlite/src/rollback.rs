@@ -175,7 +175,7 @@ impl Rollback {
     /// Claims the stream, and returns the new owner's report. Claiming only when the commit is ready would never succeed
     /// against a busy owner.
     fn take_over(&self, engine: &Arc<Engine>) -> Result<Report, RepairError> {
-        let identity = Report { role: Role::Exclusive, ..copies::identify(engine) };
+        let identity = Report { role: Role::Exclusive, planned: true, ..copies::identify(engine) };
         match Standby::new(engine.clone(), Box::new(self.client)).acquire(&identity) {
             Ok(()) => return Ok(copies::report(engine, &identity)),
             Err(NotAcquired::Forbidden) => {

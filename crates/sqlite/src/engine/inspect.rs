@@ -85,8 +85,9 @@ pub(super) fn page(
         role => role,
     };
     // A second read, because the file is overwritten in place.
-    let copies =
-        (0..2).find_map(|_| read_json(disk, &layout.copies()).ok()).filter(Value::is_array).unwrap_or(json!([]));
+    let copies = (0..2).find_map(|_| read_json(disk, &layout.copies()).ok());
+    // A stopped database no longer hears of the others.
+    let copies = copies.filter(|copies| copies.is_array() && meta.stop.is_none()).unwrap_or(json!([]));
     let writer = copies.as_array().into_iter().flatten().find(|copy| copy["writer"] == true && copy["live"] == true);
     json!({
         "path": layout.database.display().to_string(),

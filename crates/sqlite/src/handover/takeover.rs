@@ -36,8 +36,10 @@ const OWNER_UNKNOWN: Stale = Stale(
     "stale: the server does not respond, and another machine was writing just before; the transaction was rolled back",
 );
 
-const NOT_CLAIMED: Stale =
-    Stale("stale: this machine is not the writer, so the transaction was rolled back; see its status");
+const NOT_CLAIMED: Stale = Stale(
+    "stale: this machine is not the writer, so the transaction was rolled back. The server is down, or another \
+     writer or a rollback is still sending; see its status",
+);
 
 /// Why a standby has not become the owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,7 +125,7 @@ impl Standby {
     ) -> Result<(Step, u64), StreamError> {
         let report = Report { intent: Intent::Write, ..copies::report(&self.engine, identity) };
         let view = copies::send(remote, report, TURN_POLL_MS)?;
-        let step = turn.next(&identity.id, identity.role, view.as_ref(), started.elapsed().as_millis() as u64);
+        let step = turn.next(identity, view.as_ref(), started.elapsed().as_millis() as u64);
         Ok((step, view.map_or(0, |view| view.epoch)))
     }
 

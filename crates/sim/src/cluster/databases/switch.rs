@@ -77,6 +77,7 @@ impl Switch {
             epoch: progress.epoch,
             switching: !self.is_steady(),
             offset: progress.stream_end.0,
+            unsent: progress.epoch > 0 && progress.acknowledged < progress.confirmed_end,
             ..Report::default()
         };
         Exchange { reports: vec![report], wait_ms: WAIT_MS_MAX, ..Exchange::default() }
@@ -145,6 +146,7 @@ impl Switch {
 
     fn take_reply(&mut self, reply: Reply, process: &mut Process, cx: &mut Context<'_>) -> Checked {
         let now = cx.cluster.now();
+        let request = self.exchange(process, Intent::Write, cx).reports.remove(0);
         match (&mut self.phase, reply) {
             (Phase::Proving, reply) => {
                 let read = if let Reply::Read(read) = reply { read.done() } else { None };
@@ -158,8 +160,10 @@ impl Switch {
             }
             (Phase::Asking(turn), Reply::Copies(update)) => {
                 let view = update.databases.first();
-                if turn.next(&id(process), Role::Failover, view, now) == Step::Claim {
-                    self.phase = Phase::Claiming(view.map_or(0, |view| view.epoch) + 1);
+                match turn.next(&request, view, now) {
+                    Step::Claim => self.phase = Phase::Claiming(view.map_or(0, |view| view.epoch) + 1),
+                    Step::GiveUp => self.phase = Phase::Steady,
+                    _ => {}
                 }
             }
             (Phase::Claiming(epoch), reply) => {

@@ -12,6 +12,7 @@ use crate::replicator::Replication;
 use crate::shared::Lock;
 use crate::vfs::failure::Failure;
 use crate::vfs::locks::ConnectionId;
+use highwater_api::copies::Report;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
@@ -120,7 +121,7 @@ impl Database {
         }
         if let Some(standby) = self.standby() {
             // The status has the reason for a failure.
-            let _failed = standby.acquire(&copies::identify(&self.engine));
+            let _failed = standby.acquire(&Report { planned: true, ..copies::identify(&self.engine) });
         }
         Ok(Applied::Done)
     }

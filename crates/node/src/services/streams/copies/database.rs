@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Silence after which a copy counts as dead. A watcher reports every second.
 pub(super) const LIVE_MS: u64 = 3_000;
+/// How much longer a planned switch waits for a silent writer, which may be leaving a node that hangs.
+const DOUBT_MS: u64 = 10_000;
 /// The further time without a writer after which a worker may take over. It lets a writer restart.
 const VACANT_MS: u64 = 4_000;
 /// How long an owner that has not reported counts as live. The role `single` reports every ten seconds.
@@ -22,6 +24,8 @@ pub(super) struct Member {
     pub live_until: u64,
     /// When it first and last requested to write.
     requested: Option<(u64, u64)>,
+    /// Whether an operator made that request.
+    is_planned: bool,
 }
 
 /// Times are monotonic milliseconds.
@@ -86,6 +90,7 @@ impl Database {
         let requested = earlier.as_ref().and_then(|member| member.requested).filter(|(_, last)| now < last + LIVE_MS);
         let mut member = Member {
             host: host.to_owned(),
+            is_planned: requested.is_some() && earlier.as_ref().is_some_and(|member| member.is_planned),
             watcher: watcher.or(earlier.and_then(|member| member.watcher)),
             live_until: now + LIVE_MS + 2 * report.interval_ms,
             requested,
@@ -93,6 +98,7 @@ impl Database {
         };
         if member.report.intent == Intent::Write && is_current {
             member.requested = Some((requested.map_or(now, |(first, _)| first), now));
+            member.is_planned = member.report.planned;
         }
         self.members.insert(member.report.id.clone(), member);
     }
@@ -132,6 +138,24 @@ impl Database {
 
     pub fn writer(&self) -> Option<&Member> {
         self.members.get(self.owner.as_ref()?).filter(|_| !self.is_released)
+    }
+
+    /// Whether a writer that steps down on request may be alive, although it does not report.
+    pub fn is_writer_in_doubt(&self, now: u64) -> bool {
+        match self.writer() {
+            Some(Member { report, live_until, .. }) => {
+                report.role == Role::Failover
+                    && report.intent != Intent::Close
+                    && (*live_until..live_until + DOUBT_MS).contains(&now)
+            }
+            None => {
+                self.owner.is_none() && self.head.epoch > 0 && self.settles_at > 0 && now < self.settles_at + DOUBT_MS
+            }
+        }
+    }
+
+    pub fn is_switch_planned(&self, now: u64) -> bool {
+        self.next_writer(now).is_some_and(|id| self.members[id].is_planned)
     }
 
     pub fn forget_dead(&mut self, now: u64) {
@@ -178,6 +202,7 @@ impl Database {
                 live: *live_until > now,
                 commit: report.commit,
                 lag_bytes: if writer { 0 } else { self.head.next.0.saturating_sub(report.offset) },
+                unsent: report.unsent,
                 error: report.error.clone(),
             }
         };

@@ -105,6 +105,9 @@ impl Roster {
     }
 
     pub fn record_claim(&mut self, path: &str, epoch: u64, lineage: [u8; 16], now: u64) {
+        if self.entries.get(path).is_some_and(|entry| entry.database.is_switch_planned(now)) {
+            self.takeovers.expect_owner(path, lineage);
+        }
         self.takeovers.record_claim(path.to_owned(), epoch, lineage, Millis(now));
     }
 
@@ -155,7 +158,7 @@ impl Roster {
     pub fn is_urgent(&self, exchange: &Exchange, now: u64) -> bool {
         let Some(id) = exchange.watcher else {
             let is_free = |report: &Report| {
-                let view = self.view(&report.path, now);
+                let view = self.view_for(report, now);
                 view.is_none_or(|view| view.is_free_for(&report.id) && (!view.settling || report.role == Role::Single))
             };
             return exchange.reports.first().is_none_or(is_free);
@@ -168,7 +171,7 @@ impl Roster {
         if self.has_lost(exchange) {
             update.lost.push(self.group);
         } else if exchange.watcher.is_none() {
-            update.databases.extend(exchange.reports.iter().filter_map(|report| self.view(&report.path, now)));
+            update.databases.extend(exchange.reports.iter().filter_map(|report| self.view_for(report, now)));
         } else if let Some(watcher) = exchange.watcher.and_then(|id| self.watchers.get(&id)) {
             let has_changed =
                 |path: &&String| self.entries.get(*path).is_some_and(|entry| entry.version > seen(exchange));
@@ -176,6 +179,12 @@ impl Roster {
             update.cursors.push(Cursor { group: self.group, term: self.term, version: self.version });
         }
         update
+    }
+
+    fn view_for(&self, report: &Report, now: u64) -> Option<View> {
+        let mut view = self.view(&report.path, now)?;
+        view.settling |= report.planned && self.entries[&report.path].database.is_writer_in_doubt(now);
+        Some(view)
     }
 
     pub fn view(&self, path: &str, now: u64) -> Option<View> {

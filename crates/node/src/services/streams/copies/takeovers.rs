@@ -41,6 +41,13 @@ impl Takeovers {
         owner.claimed_at = now;
     }
 
+    /// The next claim of this commit log does not count.
+    pub(crate) fn expect_owner(&mut self, path: &str, lineage: [u8; 16]) {
+        if let Some(owner) = self.0.get_mut(path) {
+            owner.lineage = lineage;
+        }
+    }
+
     pub(crate) fn has_claim(&self, path: &str) -> bool {
         self.0.contains_key(path)
     }

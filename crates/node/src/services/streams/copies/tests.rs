@@ -75,3 +75,32 @@ fn busy_stream_wakes_a_watcher_once_per_report() {
     }
     assert_eq!(Roster::new(0, 2, 0).update(&watch, 0).lost, [0]);
 }
+
+fn request(copy: u128, planned: bool) -> Exchange {
+    let mut request = exchange(copy, Intent::Write, 0, 100);
+    request.reports[0].planned = planned;
+    request
+}
+
+#[test]
+fn planned_switch_waits_longer_for_a_silent_writer() {
+    let roster = roster();
+    let may_claim = |planned| [4_000, 13_000].map(|now| roster.is_urgent(&request(2, planned), now));
+    assert_eq!([may_claim(false), may_claim(true)], [[true, true], [false, true]]);
+}
+
+#[test]
+fn planned_switches_do_not_make_a_database_contested() {
+    for planned in [false, true] {
+        let mut roster = roster();
+        for epoch in 2..10 {
+            let copy = u128::from(epoch % 2);
+            roster.record(&request(copy, planned), 0);
+            roster.record_claim("db", epoch, copy.to_be_bytes(), 0);
+            roster.advance("db", Some(head(epoch, 100 * epoch)), Some(copy.to_be_bytes()), 0);
+        }
+        let mut facts = crate::api::databases::DatabaseFacts::default();
+        roster.add_facts(&mut facts);
+        assert_eq!(facts.contested.is_empty(), planned);
+    }
+}

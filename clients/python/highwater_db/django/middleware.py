@@ -34,7 +34,7 @@ class SyncedMiddleware:
             self._wait(request)
         except Error as error:
             return _failure(error)
-        return self._gate_chunks(request, response)
+        return self._gate_chunks(request, response, None)
 
     async def _acall(self, request: HttpRequest) -> HttpResponse:
         # The extension tracks reads by thread, and concurrent requests share this one.
@@ -42,11 +42,10 @@ class SyncedMiddleware:
         response = await self.get_response(request)
         try:
             await self._await(request)
-            if before and not before.items() <= _depositions().items():
-                raise Fenced("fenced: another machine had taken the database over during this request")
+            _check_depositions(before)
         except Error as error:
             return _failure(error)
-        return self._gate_chunks(request, response)
+        return self._gate_chunks(request, response, before)
 
     def _proves_ownership(self, request: HttpRequest) -> bool:
         return True
@@ -62,24 +61,37 @@ class SyncedMiddleware:
         for db in held():
             await self._begin_wait(request, db).afinish()
 
-    def _gate_chunks(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
-        """A generator can use the database after the view has returned. A file cannot."""
+    def _gate_chunks(self, request: HttpRequest, response: HttpResponse, before: dict[str, int] | None) -> HttpResponse:
+        """A generator can use the database after the view has returned, and on another thread. A file cannot."""
         if response.streaming and getattr(response, "file_to_stream", None) is None:
+            if before is None:
+                before = _depositions() if self._proves_ownership(request) else {}
             gate = self._achunks if response.is_async else self._chunks
-            response.streaming_content = gate(request, response.streaming_content)
+            response.streaming_content = gate(request, response.streaming_content, before)
         return response
 
-    def _chunks(self, request: HttpRequest, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    def _chunks(self, request: HttpRequest, chunks: Iterator[bytes], before: dict[str, int]) -> Iterator[bytes]:
         for chunk in chunks:
             self._wait(request)
+            _check_depositions(before)
             yield chunk
         self._wait(request)
+        _check_depositions(before)
 
-    async def _achunks(self, request: HttpRequest, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    async def _achunks(
+        self, request: HttpRequest, chunks: AsyncIterator[bytes], before: dict[str, int]
+    ) -> AsyncIterator[bytes]:
         async for chunk in chunks:
             await self._await(request)
+            _check_depositions(before)
             yield chunk
         await self._await(request)
+        _check_depositions(before)
+
+
+def _check_depositions(before: dict[str, int]) -> None:
+    if before and not before.items() <= _depositions().items():
+        raise Fenced("fenced: another machine had taken the database over during this request")
 
 
 def _depositions() -> dict[str, int]:

@@ -9,10 +9,12 @@ use crate::error::{Code, Error};
 use crate::streams::head::DATABASE_CONTENT_TYPE;
 use axum::extract::Query;
 use axum::http::request::Parts;
+use futures_util::future::try_join_all;
 use highwater_api::databases::{Database, DatabasePage};
 use highwater_control::Scope;
 use highwater_node::Handle;
 use serde::Deserialize;
+use std::time::{Duration, Instant};
 
 /// Databases in one page. Each takes up to three reads.
 const LIMIT_MAX: usize = 100;
@@ -22,6 +24,12 @@ const SCANS_MAX: usize = 200;
 
 /// Databases in one request whose sources are looked up, whether or not they are listed themselves.
 const LOOKUPS_MAX: usize = 1_000;
+
+/// Databases that are looked up at once, because each takes several round trips between nodes.
+const CONCURRENCY: usize = 16;
+
+/// A page ends early after this time, well before a client gives up.
+const PAGE_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -58,16 +66,30 @@ pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Pa
     let mut listed = Vec::new();
     let mut scans = 0;
     let mut lookups = 0;
+    let started = Instant::now();
+    let entries_of = |path: String| async move {
+        let mut entries = Vec::new();
+        let sources = deleted_sources(&app.service, &path).await?;
+        for path in [path].into_iter().chain(sources) {
+            if is_wanted(&path) {
+                entries.extend(entry(&app.service, databases, authority, &path).await?);
+            }
+        }
+        Ok::<_, Error>(entries)
+    };
     while let Some(from) = next.filter(|_| listed.len() < limit && scans < SCANS_MAX && lookups < LOOKUPS_MAX) {
         let (streams, after) = app.service.list_streams(from, limit - listed.len()).await?;
         next = after;
         scans += 1;
-        for stream in streams.into_iter().filter(|stream| stream.content_type == DATABASE_CONTENT_TYPE) {
-            lookups += 1;
-            let sources = deleted_sources(&app.service, &stream.path).await?;
-            for path in [stream.path].iter().chain(&sources).filter(|path| is_wanted(path)) {
-                listed.extend(entry(&app.service, databases, authority, path).await?);
-            }
+        let found = streams.into_iter().filter(|stream| stream.content_type == DATABASE_CONTENT_TYPE);
+        let paths = Vec::from_iter(found.map(|stream| stream.path));
+        lookups += paths.len();
+        for paths in paths.chunks(CONCURRENCY) {
+            let entries = Vec::from_iter(paths.iter().cloned().map(entries_of));
+            listed.extend(try_join_all(entries).await?.into_iter().flatten());
+        }
+        if started.elapsed() > PAGE_TIME {
+            break;
         }
     }
     Ok(DatabasePage { databases: listed, cursor: next.map(page_cursor::render) })

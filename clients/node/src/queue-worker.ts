@@ -204,7 +204,7 @@ export class QueueWorker {
     const batch = this.#unsettled;
     this.#unsettled = [];
     try {
-      const results = await settle(this.transport, batch, { cancel: this.#ended.signal });
+      const results = await this.settleBatch(batch);
       for (const { message, op } of batch.filter((_, index) => !results[index])) {
         const detail = `cannot ${op} message ${(message as LeasedMessage).id}: its lease has ended`;
         this.report(new QueueError("stale_token", detail, 410, false));
@@ -214,6 +214,17 @@ export class QueueWorker {
     }
     this.#slotsUsed -= batch.length;
     this.#onSlotFreed();
+  }
+
+  private async settleBatch(batch: Settlement[]): Promise<boolean[]> {
+    try {
+      return await settle(this.transport, batch, { cancel: this.#ended.signal });
+    } catch (error) {
+      // An older server rejects the whole batch for one snooze.
+      if (!(error instanceof QueueError && [400, 409].includes(error.status) && batch.some(({ op }) => op === "snooze"))) throw error;
+      this.report(error);
+      return this.settleBatch(batch.map((one) => (one.op === "snooze" ? { ...one, op: "nack" } : one)));
+    }
   }
 
   private slotFreed(): Promise<void> {

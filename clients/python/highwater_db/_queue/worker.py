@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 from .batches import BATCH_MAX
@@ -285,7 +285,15 @@ class Worker:
 
     def _settle(self, settlements: list[Settlement], give_up: Callable[[], bool]) -> list[bool]:
         body = {"operations": [encode_settlement(settlement) for settlement in settlements]}
-        settled = complete(self._transport.request("POST", "/settle", body, give_up=give_up))
+        try:
+            settled = complete(self._transport.request("POST", "/settle", body, give_up=give_up))
+        except QueueError as error:
+            # An older server rejects the whole batch for one snooze.
+            fallback = [replace(one, op="nack") if one.op == "snooze" else one for one in settlements]
+            if error.status not in (400, 409) or fallback == settlements:
+                raise
+            _log.warning("cannot snooze, so the attempt counts: %s", error)
+            return self._settle(fallback, give_up)
         return [result["status"] == 204 for result in settled["results"]]
 
     def _settle_loop(self) -> None:

@@ -78,6 +78,10 @@ pub(super) struct Session {
     stale: BTreeSet<u64>,
     /// The search for stale chunks is round-robin, so that those that keep changing do not starve the rest.
     next_chunk: u64,
+    /// The stale chunks when that search last started over.
+    stale_at_last_pass: usize,
+    /// Deliveries wait until this many more chunks are copied, because workers change them too fast.
+    held_for_chunks: usize,
     /// The bytes and messages of each chunk that the target has.
     copied: BTreeMap<u64, (u64, u64)>,
     cursors: Cursors,
@@ -89,6 +93,10 @@ pub(super) struct Session {
 impl Session {
     pub fn mark_changed(&mut self, chunk: u64) {
         self.stale.insert(chunk);
+    }
+
+    pub fn holds_deliveries(&self, monotonic: u64) -> bool {
+        self.held_for_chunks > 0 && monotonic < self.last_request_at + FROZEN_IDLE_MS
     }
 
     pub fn copied_messages(&self) -> u64 {
@@ -113,6 +121,15 @@ impl Session {
 
     fn take_stale(&mut self) -> Option<u64> {
         let key = *self.stale.range(self.next_chunk..).next().or(self.stale.first())?;
+        self.held_for_chunks = self.held_for_chunks.saturating_sub(1);
+        if key < self.next_chunk {
+            let stale = self.stale.len();
+            let is_shrinking = stale < std::mem::replace(&mut self.stale_at_last_pass, stale) / 4 * 3;
+            if !is_shrinking && self.held_for_chunks == 0 {
+                // Jobs that are running change some chunks once more.
+                self.held_for_chunks = 2 * stale;
+            }
+        }
         self.stale.remove(&key);
         self.next_chunk = key + 1;
         Some(key)
@@ -188,7 +205,11 @@ impl Machine {
                 self.session(attempt)?;
                 let mut session = self.exports.remove(&attempt.task).expect("found above");
                 let reply = self.read_page(&mut session, &translation, page)?;
+                self.woken.extend(&session.queues);
                 self.exports.insert(attempt.task, session);
+                if page > 0 {
+                    self.export_failures.remove(&attempt.task);
+                }
                 Ok(reply)
             }
             ExportStep::Freeze(attempt) => {
@@ -251,6 +272,8 @@ impl Machine {
             ids_end: self.meta.last_id + SPARE_IDS,
             stale,
             next_chunk: 0,
+            stale_at_last_pass: usize::MAX,
+            held_for_chunks: 0,
             copied: BTreeMap::new(),
             cursors: Cursors::default(),
             unconfirmed: None,

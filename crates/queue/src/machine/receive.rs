@@ -41,7 +41,9 @@ impl Machine {
             return Ok(repeated);
         }
         let queue = &self.queues[&number];
-        if queue.stored.paused || queue.delivery.has_stale_leases {
+        let export = queue.stored.moving.and_then(|task| self.exports.get(&task));
+        let is_held = export.is_some_and(|session| session.holds_deliveries(self.monotonic));
+        if queue.stored.paused || queue.delivery.has_stale_leases || is_held {
             return Ok(Vec::new());
         }
         if queue.delivery.leased >= LEASES_MAX {

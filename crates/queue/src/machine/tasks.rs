@@ -25,6 +25,9 @@ impl Machine {
         let mut task = self.meta.tasks.get(&id).cloned().ok_or(Error::TaskNotFound)?;
         if let Some(session) = self.exports.get(&id) {
             task.moved = session.copied_messages().min(task.details.total);
+            if session.holds_deliveries(self.monotonic) {
+                task.details.reason = Some("deliveries wait until the copy has caught up with the workers".to_owned());
+            }
         }
         if let Some(failure) = self.export_failures.get(&id) {
             task.details.reason = Some(format!("trying again after: {failure}"));

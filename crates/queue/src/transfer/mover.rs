@@ -56,12 +56,17 @@ enum State {
     Done,
 }
 
+/// How often a page is sent again before the copy starts over.
+const REPEATS_MAX: u32 = 12;
+
 /// The coordinator of one live move.
 #[derive(Debug)]
 pub struct Mover {
     task: Task,
     attempt: Attempt,
     frozen: bool,
+    /// How often the current step has had no response.
+    repeats: u32,
     state: State,
 }
 
@@ -79,7 +84,7 @@ impl Mover {
     pub fn new(spool: u32, task: Task) -> Self {
         let attempt = Attempt { spool, task: task.id, ..Attempt::default() };
         let state = if task.state == TaskState::Running { State::Open } else { State::Confirm };
-        Self { task, attempt, frozen: false, state }
+        Self { task, attempt, frozen: false, repeats: 0, state }
     }
 
     /// Whether the next step needs a listing with every change that the control group has committed so far. With an
@@ -154,12 +159,23 @@ impl Mover {
         }
     }
 
+    /// The last step had no response. Returns whether to repeat it. If not, the driver calls [`Self::give_up`].
+    pub fn may_repeat(&mut self) -> bool {
+        self.repeats += 1;
+        matches!(self.state, State::Write { .. }) && !self.frozen && self.repeats <= REPEATS_MAX
+    }
+
     /// Takes the result of the last step. A successful [`Step::Bind`] is `Response::Done`.
     /// # Errors
     /// A rejection that may be temporary. The driver then calls [`Self::give_up`].
     pub fn advance(&mut self, result: Result<Response, Error>) -> Result<(), Error> {
         let state = std::mem::replace(&mut self.state, State::Done);
+        let is_repeat = std::mem::take(&mut self.repeats) > 0;
         self.state = match (state, result) {
+            // The target probably has the page already. If not, it rejects the next one too.
+            (State::Write { translation, page, .. }, Err(Error::Conflict(_))) if is_repeat => {
+                State::Read(translation, page.number + 1)
+            }
             (State::Begin(_), Err(Error::QueueExists)) => {
                 State::Fail("the target spool holds another queue with the same name".to_owned())
             }

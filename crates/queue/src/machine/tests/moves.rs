@@ -178,6 +178,45 @@ fn move_carries_delays_keys_and_leases() {
 }
 
 #[test]
+fn page_without_a_response_is_repeated_in_the_same_attempt() {
+    for has_arrived in [false, true] {
+        let mut world = World::new(1, true);
+        world.source.fill(100);
+        world.start();
+        for _ in 0..3 {
+            world.step(&mut Vec::new());
+        }
+        let page = world.next_step().expect("the first page");
+        if has_arrived {
+            world.perform(page, &mut Vec::new()).expect("stored");
+        }
+        assert!(world.mover.as_mut().expect("running").may_repeat());
+        world.finish();
+        assert_eq!((world.source.primary.attempts_started, world.target.counts("q")), (1, [100, 0, 0, 0]));
+    }
+}
+
+#[test]
+fn move_ends_although_workers_keep_changing_every_chunk() {
+    let mut world = World::new(1, true);
+    for batch in 0..300 {
+        let content = Content { group: Some((batch / 10).to_string()), ..Content::default() };
+        world.source.send(&vec![Message { content, ..Message::default() }; 100]).expect("sent");
+    }
+    world.start();
+    for _ in 0..30 {
+        if world.is_frozen() {
+            return world.finish();
+        }
+        for message in world.source.receive("q", 30) {
+            assert!(world.source.settle(&message, Settle::Ack));
+        }
+        world.step(&mut Vec::new());
+    }
+    panic!("the copy does not catch up");
+}
+
+#[test]
 fn target_stores_pages_in_the_version_of_their_source() {
     for version in [Version::Two, Version::Four, Version::Five] {
         let mut world = World::new(1, true);

@@ -79,6 +79,7 @@ impl<E: Environment> Move<'_, E> {
             match result {
                 Ok(response) => mover.advance(Ok(response))?,
                 Err(QueueError::Queue(rejection)) => mover.advance(Err(rejection))?,
+                Err(_) if mover.may_repeat() => {}
                 Err(no_response) => return Err(no_response),
             }
         }

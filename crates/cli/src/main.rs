@@ -28,6 +28,7 @@ mod platform;
 mod queue;
 mod response;
 mod restore;
+mod scratch;
 mod setup;
 mod status;
 mod stream;

@@ -3,7 +3,7 @@
 use super::local::disk;
 use super::times;
 use crate::output::{self, Progress};
-use crate::{confirm, exit};
+use crate::{confirm, exit, scratch};
 use anyhow::{Context as _, Result};
 use highwater_base::Millis;
 use highwater_client::{Nodes, Options};
@@ -11,11 +11,7 @@ use highwater_sqlite::repair::RepairError;
 use highwater_sqlite::restore::RestoreMode;
 use highwater_sqlite::rollback::Rollback;
 use serde_json::json;
-use std::fs::Permissions;
 use std::num::NonZeroU64;
-use std::os::unix::fs::PermissionsExt as _;
-use tempfile::TempDir;
-use tokio::signal::unix::{SignalKind, signal};
 
 const OWNER: &str = "An application with the role failover keeps running, and its writes wait for the rollback. Any other \
                      owner is fenced: restart it, and it catches up. Standbys and followers catch up by themselves.";
@@ -50,7 +46,10 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
     let url = &arguments.url;
     let mode = arguments.commit.map(RestoreMode::Commit).or(arguments.at.map(RestoreMode::At));
     let mode = mode.context("give --commit or --at")?;
-    let scratch = scratch_directory()?;
+    let scratch = scratch::directory(
+        "highwater-rollback-",
+        "a rollback takes effect completely or not at all, and can be repeated",
+    )?;
     let rollback =
         Rollback::prepare(disk(), url, mode, scratch.path(), Options::from_environment, nodes, &mut progress())
             .map_err(exit::of(RepairError::code))?;
@@ -107,33 +106,4 @@ fn progress() -> impl FnMut(&'static str, u64, u64) {
         }
         shown.get_or_insert_with(|| Progress::new(step)).set(done, total);
     }
-}
-
-/// A private directory for the copies of the database. It is also removed when a signal ends the command.
-fn scratch_directory() -> Result<TempDir> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let _entered = runtime.enter();
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let directory = tempfile::Builder::new()
-        .prefix("highwater-rollback-")
-        .permissions(Permissions::from_mode(0o700))
-        .tempdir_in(std::env::temp_dir().canonicalize().context("cannot use the temporary directory; set TMPDIR")?)
-        .context("cannot create a temporary directory; set TMPDIR")?;
-    let path = directory.path().to_owned();
-    std::thread::Builder::new().name("signals".into()).spawn(move || {
-        let number = runtime.block_on(async {
-            tokio::select! {
-                _ = interrupt.recv() => libc::SIGINT,
-                _ = terminate.recv() => libc::SIGTERM,
-            }
-        });
-        eprintln!("highwater: interrupted; a rollback takes effect completely or not at all, and can be repeated");
-        // The command may create another file meanwhile.
-        if std::fs::remove_dir_all(&path).is_err() {
-            drop(std::fs::remove_dir_all(&path));
-        }
-        std::process::exit(128 + number);
-    })?;
-    Ok(directory)
 }

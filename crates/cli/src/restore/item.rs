@@ -8,7 +8,7 @@ use super::staged::Staged;
 use crate::db::arguments::DbCommand;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
-use crate::{addresses, db, stream};
+use crate::{addresses, db, scratch, stream};
 use anyhow::{Context as _, Result};
 use highwater_client::{Client, Nodes, Options, Stream, StreamUrl};
 use highwater_disk::{Disk, OsDisk, SystemRandom};
@@ -22,6 +22,8 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
+const UNFINISHED: &str = "if an unfinished restore has created the new database, delete that before the next attempt";
+
 pub(super) fn run(source: &Source, arguments: &RestoreArguments) -> Result<()> {
     let RestoreArguments { database, stream, queue, account, to, into, json, .. } = arguments;
     let name = [database, stream, queue].into_iter().flatten().next().context("nothing to restore")?.trim_matches('/');
@@ -32,7 +34,13 @@ pub(super) fn run(source: &Source, arguments: &RestoreArguments) -> Result<()> {
     if let Some(to) = to.as_ref().filter(|to| to.exists()) {
         return Err(exit::with(Status::Failed, format!("{} exists; choose a new file", to.display())));
     }
-    let scratch = tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")?;
+    if let Some(point) = source.point().filter(|_| queue.is_some() && into.is_some() && arguments.point.point.is_none())
+    {
+        let text = format!("add --point {}, so that repeating the command sends no message twice", point.id());
+        return Err(exit::with(Status::Wrong, text));
+    }
+    let advice = if database.is_some() && into.is_some() { UNFINISHED } else { "the command can be repeated" };
+    let scratch = scratch::directory("highwater-restore-", advice)?;
     let data = scratch.path().join("data");
     let losses = stage(source, item, name, &data).with_context(|| format!("{name} was not restored"))?;
     let incomplete = format!("{name} may be incomplete in this backup:{}", list_losses(&losses));
@@ -42,13 +50,20 @@ pub(super) fn run(source: &Source, arguments: &RestoreArguments) -> Result<()> {
     let staged = Staged::serve(&data)?;
     let url = addresses::stream_url(name, &staged.url);
     let open = || anyhow::Ok(Stream::new(Arc::new(Client::new(staged.client_options())?), StreamUrl::parse(&url)?));
+    let end = if stream.is_some() && !losses.is_empty() { stream::copy::first_unreadable(&open()?)? } else { None };
+    if let Some(end) = end {
+        eprintln!(
+            "highwater: the copy ends at offset {}; a restore with --data also serves what follows the damage",
+            end.0
+        );
+    }
     if let Some(to) = to {
         if database.is_some() {
             restore_database(&staged, &url, &std::path::absolute(to)?)?;
         } else if queue.is_some() {
             write_file(to, &|out| queue::write(&staged, name, arguments, out))?;
         } else {
-            write_file(to, &|out| stream::copy::write(&open()?, out))?;
+            write_file(to, &|out| stream::copy::write(&open()?, end, out))?;
         }
         print_file(source, name, to, *json)?;
     }
@@ -61,7 +76,7 @@ pub(super) fn run(source: &Source, arguments: &RestoreArguments) -> Result<()> {
         } else if queue.is_some() {
             queue::copy(&staged, (name, into), source.reader().describe().began_ms, arguments)?;
         } else {
-            stream::copy::run(&open()?, &stream::open(&target, &Nodes::default())?, None, *json)?;
+            stream::copy::run(&open()?, &stream::open(&target, &Nodes::default())?, None, end, *json)?;
         }
     }
     if losses.is_empty() { Ok(()) } else { Err(exit::with(Status::Partly, incomplete)) }
@@ -102,7 +117,8 @@ fn push_database(file: &Path, url: &str, arguments: &RestoreArguments) -> Result
     }
     let client = ConnectOptions { client: Options::from_environment(), nodes: None };
     replicator::bind_with(&disk(), file, url, BindOptions::default(), client, &mut |_, _| {})
-        .map_err(exit::of(StreamError::code))?;
+        .map_err(exit::of(StreamError::code))
+        .with_context(|| format!("nothing was restored ({UNFINISHED})"))?;
     db::run(DbCommand::Push { file: file.to_owned(), timeout_s: None, json: arguments.json }, None)
 }
 

@@ -18,8 +18,8 @@ const BASE_HINT: &str = " (a copy that began after offset 0 needs --offset)";
 
 /// Copies the source's current data. If the destination already holds a prefix of it, the copy resumes from there.
 /// `base` is the source's offset of the copy's first byte.
-pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, json: bool) -> Result<()> {
-    let from = fetch_head(source)?;
+pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, end: Option<Offset>, json: bool) -> Result<()> {
+    let from = head_until(source, end)?;
     if from.retained > Offset(0) && from.content_type == highwater_sqlite::batch::CONTENT_TYPE {
         let text = "this database cannot be restored without its snapshot; use `highwater db restore` and `db bind`";
         return Err(exit::with(Status::Wrong, text));
@@ -76,8 +76,8 @@ pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, json: bo
 }
 
 /// Writes the source's current data. JSON messages are written as one array per line.
-pub fn write(source: &Stream, out: &mut dyn std::io::Write) -> Result<()> {
-    let head = fetch_head(source)?;
+pub fn write(source: &Stream, end: Option<Offset>, out: &mut dyn std::io::Write) -> Result<()> {
+    let head = head_until(source, end)?;
     let mut at = head.retained;
     while at < head.next {
         let chunk = read(source, &head, at)?;
@@ -90,6 +90,30 @@ pub fn write(source: &Stream, out: &mut dyn std::io::Write) -> Result<()> {
     Ok(())
 }
 
+/// Where the first read of a damaged stream fails.
+pub fn first_unreadable(source: &Stream) -> Result<Option<Offset>> {
+    let head = fetch_head(source)?;
+    let mut at = head.retained;
+    while at < head.next {
+        match into_result(source, source.read(&read_request(&head, at)).1) {
+            Ok(chunk) if chunk.next > at => at = chunk.next,
+            _ => return Ok(Some(at)),
+        }
+    }
+    Ok(None)
+}
+
+fn head_until(source: &Stream, end: Option<Offset>) -> Result<Head> {
+    let mut head = fetch_head(source)?;
+    head.next = end.unwrap_or(head.next);
+    head.closed &= end.is_none();
+    Ok(head)
+}
+
+fn read_request(head: &Head, at: Offset) -> Read {
+    Read { from: From::At(at), bytes_max: None, leader: true, incarnation: Some(head.incarnation), wait_ms: None }
+}
+
 fn create(stream: &Stream, like: &Head) -> Result<Head> {
     let create = Create { content_type: &like.content_type, expiry: like.expiry.clone(), close: false, body: None };
     into_result(stream, stream.create_with(&create).1)?;
@@ -98,8 +122,7 @@ fn create(stream: &Stream, like: &Head) -> Result<Head> {
 
 /// A chunk with data. It may reach past `head`'s end if the stream has grown.
 fn read(stream: &Stream, head: &Head, at: Offset) -> Result<ReadResponse> {
-    let request =
-        Read { from: From::At(at), bytes_max: None, leader: true, incarnation: Some(head.incarnation), wait_ms: None };
+    let request = read_request(head, at);
     let started = Instant::now();
     loop {
         let (_, answer) = stream.read(&request);

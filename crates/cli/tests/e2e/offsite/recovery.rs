@@ -133,9 +133,15 @@ fn one_item_is_restored_into_a_running_server() {
     server.restart();
     let restore = |flags: &[&str]| bucket.run(&["restore", "--url", &url], flags);
     restore(&["--stream", "notes/none", "--into", "notes/back"]).fails(3, &["not in this backup"]);
+    restore(&["--queue", "jobs", "--into", "back"]).fails(2, &["add --point"]);
+    let listed = highwater(["backup", "list", &format!("file://{}", text(&bucket.folder)), "--json"]).json();
+    let point = listed["points"].as_array().unwrap().last().unwrap()["id"].as_str().unwrap();
     for repeated in [0, 1] {
         restore(&["--stream", "notes/fork", "--into", "notes/back"]).ok();
-        assert_eq!(restore(&["--queue", "jobs", "--into", "back"]).json()["duplicates"], 2 * repeated);
+        assert_eq!(
+            restore(&["--queue", "jobs", "--into", "back", "--point", point]).json()["duplicates"],
+            2 * repeated
+        );
     }
     assert_eq!(run(&["stream", "read", "notes/back"]).ok(), "one");
     let stats = &run(&["queue", "show", "back", "--json"]).json()["stats"];

@@ -25,8 +25,8 @@ impl Copy {
 
     /// Fails after `appends_max` appends. Returns the bytes written to data files.
     fn follow(&mut self, replica: &mut World, mut appends_max: u64) -> io::Result<usize> {
-        replica.checkpoint().unwrap();
-        let pin = replica.store.pin().unwrap();
+        replica.checkpoint().expect("an intact store");
+        let pin = replica.store.pin().expect("an intact store");
         let files = pin.files().iter().map(|file| (file.name.clone(), file.bytes)).collect();
         let source = Source { files, read: &|name, offset, length| pin.read(name, offset, length) };
         let changes = self.mirror.read_changes(&source)?;
@@ -47,20 +47,23 @@ impl Copy {
         let files = self.files.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect();
         let read =
             |name: &str, at, length| Ok(Bytes::copy_from_slice(&self.files[name][at as usize..][..length as usize]));
-        self.mirror = Mirror::load(owner(), FILE_BYTES, &Source { files, read: &read }).unwrap();
+        self.mirror = Mirror::load(owner(), FILE_BYTES, &Source { files, read: &read }).expect("an intact store");
     }
 
     /// Opens its files as a store, which compares every state and byte with the model.
     fn open(&self, like: &World) -> World {
         let disk = disk(1);
-        create_directory_durably(&disk, Path::new(DIRECTORY)).unwrap();
+        create_directory_durably(&disk, Path::new(DIRECTORY)).expect("an intact store");
         for (name, bytes) in &self.files {
-            disk.open(&Path::new(DIRECTORY).join(name), OpenMode::Create).unwrap().write_at(bytes, 0).unwrap();
+            disk.open(&Path::new(DIRECTORY).join(name), OpenMode::Create)
+                .expect("an intact store")
+                .write_at(bytes, 0)
+                .expect("an intact store");
         }
-        let (_, loaded) =
-            highwater_store::Store::open(Arc::new(disk.clone()), Path::new(DIRECTORY), owner(), small()).unwrap();
+        let (_, loaded) = highwater_store::Store::open(Arc::new(disk.clone()), Path::new(DIRECTORY), owner(), small())
+            .expect("an intact store");
         assert_eq!(loaded.applied, like.commands.len() as u64);
-        World::open(Arc::new(disk), small(), like.log.clone(), like.commands.clone()).unwrap()
+        World::open(Arc::new(disk), small(), like.log.clone(), like.commands.clone()).expect("an intact store")
     }
 }
 

@@ -11,18 +11,24 @@ use std::path::{Path, PathBuf};
 /// The sizes and paths of all files below a folder, the largest last.
 fn files(folder: &Path) -> Vec<(u64, PathBuf)> {
     let mut found = Vec::new();
-    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-        found.extend(if path.is_dir() { files(&path) } else { vec![(path.metadata().unwrap().len(), path)] });
+    for path in
+        fs::read_dir(folder).expect("the test's files exist").map(|entry| entry.expect("the test's files exist").path())
+    {
+        found.extend(if path.is_dir() {
+            files(&path)
+        } else {
+            vec![(path.metadata().expect("the test's files exist").len(), path)]
+        });
     }
     found.sort();
     found
 }
 
 fn flip_bit_in_largest(folder: &Path) {
-    let (length, path) = files(folder).pop().unwrap();
-    let mut bytes = fs::read(&path).unwrap();
+    let (length, path) = files(folder).pop().expect("the test's files exist");
+    let mut bytes = fs::read(&path).expect("the test's files exist");
     bytes[length as usize / 2] ^= 1;
-    fs::write(path, bytes).unwrap();
+    fs::write(path, bytes).expect("the test's files exist");
 }
 
 fn write_large(url: &str, bytes: usize) {

@@ -21,7 +21,7 @@ struct Provider {
 
 impl Provider {
     fn respond(&mut self, method: &Method, uri: &Uri, headers: &HeaderMap, body: Bytes) -> Response {
-        let header = |name| headers.get(name).map_or("", |value| value.to_str().unwrap());
+        let header = |name| headers.get(name).map_or("", |value| value.to_str().expect("a valid header"));
         let name = uri.path().trim_start_matches("/bucket/");
         if !header("authorization").contains(&format!("Credential={}/", self.key))
             || (self.is_read_only && method != Method::GET)
@@ -47,8 +47,12 @@ impl Provider {
             }
             Method::GET => {
                 let Some(object) = self.objects.get(name) else { return StatusCode::NOT_FOUND.into_response() };
-                let (first, last) = header("range").trim_start_matches("bytes=").split_once('-').unwrap();
-                let (first, last) = (first.parse().unwrap(), (object.len() - 1).min(last.parse().unwrap()));
+                let (first, last) =
+                    header("range").trim_start_matches("bytes=").split_once('-').expect("a valid header");
+                let (first, last) = (
+                    first.parse().expect("a valid header"),
+                    (object.len() - 1).min(last.parse().expect("a valid header")),
+                );
                 let range = [("content-range", format!("bytes {first}-{last}/{}", object.len()))];
                 return (StatusCode::PARTIAL_CONTENT, range, object.slice(first..=last)).into_response();
             }

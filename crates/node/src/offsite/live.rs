@@ -1,6 +1,6 @@
 //! A running node as the uploader's source.
 
-use super::source::Source;
+use super::source::{Pinned, Source};
 use crate::api::Unavailable;
 use crate::api::backup::Files;
 use crate::api::offsite::{OffsiteStatus, Position};
@@ -8,6 +8,7 @@ use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
 use crate::shard::{Export, ShardCore};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use highwater_base::Millis;
 use highwater_cluster::PartitionId;
 use highwater_cluster::topology::Topology;
@@ -110,6 +111,21 @@ impl Source for Live {
         }
         let Some(provider) = self.handle.shared.backups.pds.get() else { return Ok(None) };
         Ok(provider().map_err(Unavailable::Internal)?.map(|files| Box::new(PdsFiles(files)) as _))
+    }
+
+    fn positions(&mut self, ids: &[PartitionId]) -> Vec<Result<Position, Unavailable>> {
+        if ids.contains(&PartitionId::Pds) {
+            return ids.iter().map(|id| self.position(*id)).collect();
+        }
+        self.runtime.block_on(join_all(ids.iter().map(|id| self.handle.position(self.handle.number_of(*id)))))
+    }
+
+    fn pins(&mut self, ids: &[PartitionId]) -> Vec<Pinned> {
+        if ids.contains(&PartitionId::Pds) {
+            return ids.iter().map(|id| self.pin(*id)).collect();
+        }
+        let exports = join_all(ids.iter().map(|id| self.handle.export(self.handle.number_of(*id))));
+        self.runtime.block_on(exports).into_iter().map(|export| export.map(Some)).collect()
     }
 
     fn is_corrupt(&mut self, id: PartitionId) -> Result<bool, Unavailable> {

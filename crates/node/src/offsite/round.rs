@@ -28,6 +28,8 @@ const IDLE_AUDIT_MS: u64 = 3_000_000;
 const RIVAL_CHECK_MS: u64 = 40_000;
 /// A partition that uploads more packs than this in one round gets a draft.
 const DRAFT_PACKS_MIN: u64 = 2;
+/// Partitions that are checkpointed together. Each takes about six round trips between nodes.
+const CONCURRENT_PINS: usize = 16;
 /// How long a partition may be unavailable before rounds go on without it. Longer than an election.
 const FAULT_GRACE_MS: u64 = 10_000;
 
@@ -390,37 +392,57 @@ impl Rounds {
         let may_lack_jobs = loop {
             match order.next(&source.topology(), source.monotonic())? {
                 Step::Begin => checkpoints.clear(),
-                Step::Pin(id) => drop(checkpoints.insert(id, self.pin(id, source))),
+                Step::Pin(id) if checkpoints.contains_key(&id) => {}
+                // The order among stream groups does not matter.
+                Step::Pin(PartitionId::Streams(first)) => {
+                    let groups = (first..self.manifest.groups).take(CONCURRENT_PINS).map(PartitionId::Streams);
+                    checkpoints.extend(self.pin(&Vec::from_iter(groups), source));
+                }
+                Step::Pin(id) => checkpoints.extend(self.pin(&[id], source)),
                 Step::Done => break false,
                 Step::TooSlow { .. } if !source.may_have_outbox() => break false,
                 Step::TooSlow { may_repeat: false } => break true,
                 Step::TooSlow { may_repeat: true } => {}
             }
         };
-        checkpoints.insert(PartitionId::Pds, self.pin(PartitionId::Pds, source));
+        checkpoints.extend(self.pin(&[PartitionId::Pds], source));
         // Without the control group, a spool that is not listed may still exist.
         if matches!(checkpoints[&PartitionId::Control], Checkpoint::Failed(_)) {
             for id in self.manifest.parts.keys().filter_map(|name| PartitionId::from_name(name)) {
-                checkpoints.entry(id).or_insert_with(|| self.pin(id, source));
+                if !checkpoints.contains_key(&id) {
+                    checkpoints.extend(self.pin(&[id], source));
+                }
             }
         }
         Ok((checkpoints, may_lack_jobs))
     }
 
-    fn pin(&self, id: PartitionId, source: &mut dyn Source) -> Checkpoint {
-        let name = name_of(id);
-        let pinned = source.position(id).and_then(|position| {
-            if self.has_saved(&name, &position) && !self.uses_any(&name, &self.packer.sparse) {
-                return Ok(Checkpoint::Unchanged);
+    fn pin(&self, ids: &[PartitionId], source: &mut dyn Source) -> Vec<(PartitionId, Checkpoint)> {
+        let mut checkpoints = Vec::new();
+        let mut changed = Vec::new();
+        for (id, position) in ids.iter().copied().zip(source.positions(ids)) {
+            let name = name_of(id);
+            match position {
+                Ok(position) if self.has_saved(&name, &position) && !self.uses_any(&name, &self.packer.sparse) => {
+                    checkpoints.push((id, Checkpoint::Unchanged));
+                }
+                Ok(position) => changed.push((id, position)),
+                Err(why) => checkpoints.push((id, Checkpoint::Failed(why.to_string()))),
             }
-            let export = source.pin(id)?;
-            // Only this shows which replica the checkpoint is from.
-            if source.position(id)?.origin != position.origin {
-                return Ok(Checkpoint::Failed("its leader changed".to_owned()));
-            }
-            Ok(Checkpoint::Pinned(position, export))
-        });
-        pinned.unwrap_or_else(|why| Checkpoint::Failed(why.to_string()))
+        }
+        let ids = Vec::from_iter(changed.iter().map(|(id, _)| *id));
+        let exports = source.pins(&ids);
+        // Only these show which replica each checkpoint is from.
+        let later = source.positions(&ids);
+        for ((id, position), results) in changed.into_iter().zip(exports.into_iter().zip(later)) {
+            let checkpoint = match results {
+                (Ok(export), Ok(later)) if later.origin == position.origin => Checkpoint::Pinned(position, export),
+                (Ok(_), Ok(_)) => Checkpoint::Failed("its leader changed".to_owned()),
+                (Err(why), _) | (_, Err(why)) => Checkpoint::Failed(why.to_string()),
+            };
+            checkpoints.push((id, checkpoint));
+        }
+        checkpoints
     }
 
     /// Uploads what the bucket lacks of one checkpoint.

@@ -8,6 +8,9 @@ use highwater_cluster::PartitionId;
 use highwater_cluster::topology::Topology;
 use std::sync::Arc;
 
+/// The result of [`Source::pin`].
+pub type Pinned = Result<Option<Box<dyn Export>>, Unavailable>;
+
 /// A real or simulated node. Calls block.
 pub trait Source {
     /// Milliseconds since an arbitrary start.
@@ -37,6 +40,16 @@ pub trait Source {
     /// # Errors
     /// The partition does not serve, or the checkpoint failed.
     fn pin(&mut self, id: PartitionId) -> Result<Option<Box<dyn Export>>, Unavailable>;
+
+    /// [`Self::position`] for each partition, concurrently if possible.
+    fn positions(&mut self, ids: &[PartitionId]) -> Vec<Result<Position, Unavailable>> {
+        ids.iter().map(|id| self.position(*id)).collect()
+    }
+
+    /// The same for [`Self::pin`].
+    fn pins(&mut self, ids: &[PartitionId]) -> Vec<Pinned> {
+        ids.iter().map(|id| self.pin(*id)).collect()
+    }
 
     /// Scrubs the leader's files.
     /// # Errors

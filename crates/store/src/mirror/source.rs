@@ -171,8 +171,13 @@ impl<'a> PayloadReader<'a> {
             }
         }
         let exact = at.end - at.start;
+        // Sequential reads grow, so that round trips matter less.
+        let continued = self.windows.back().filter(|(own, start, bytes)| {
+            *own == file && at.start.abs_diff(start + bytes.len() as u64) <= BLOCK_BYTES as u64
+        });
+        let wanted = (until - at.start).max(continued.map_or(0, |(.., bytes)| 2 * bytes.len() as u64));
         // A bad sector further on must not cost this block.
-        for length in [(until - at.start).clamp(READ_AHEAD_BYTES, READ_BYTES_MAX), exact] {
+        for length in [wanted.clamp(READ_AHEAD_BYTES, READ_BYTES_MAX), exact] {
             let bytes = match (self.source.read)(&names::file_name(file), at.start, length) {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => continue,
                 read => read?,

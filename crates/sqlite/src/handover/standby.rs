@@ -265,7 +265,7 @@ impl Standby {
         self.record(result) == Some(true) && self.engine.progress().last_lsn > before.last_lsn
     }
 
-    fn set_aside(&self, download: &Download) -> Result<bool, StreamError> {
+    pub(super) fn set_aside(&self, download: &Download) -> Result<bool, StreamError> {
         Ok(fetch::set_aside(&self.engine, &mut lock(&self.unfinished), download).map_err(BindError::Io)?)
     }
 

@@ -97,8 +97,15 @@ impl Standby {
     /// Returns `Claim` once the database is the owner.
     fn acquire_once(&self, identity: &Report, turn: &mut Turn, started: Instant) -> Result<Step, NotFollowing> {
         let remote = self.remote(Duration::ZERO)?;
+        let download = self.has_partial_commit().then(|| self.download(false)).flatten();
+        let download = download.as_ref().filter(|download| !download.bytes.is_empty());
+        if let Some(download) = download
+            && self.set_aside(download)?
+        {
+            return Ok(Step::Wait);
+        }
         // The owner keeps the stream until this file is current.
-        if !self.apply_up_to(&remote, self.head(&remote)?.next, None, ROUND_BYTES)? {
+        if !self.apply_up_to(&remote, self.head(&remote)?.next, download, ROUND_BYTES)? {
             return Ok(Step::Wait);
         }
         let (step, epoch) = self.request_turn(&remote, identity, turn, started)?;

@@ -6,7 +6,7 @@ use crate::ffi::{Api, code};
 use crate::handover::fetch::Download;
 use crate::handover::standby::Standby;
 use crate::relay;
-use crate::shared::Word;
+use crate::shared::{Lock, Word};
 use crate::spawn::spawn;
 use crate::vfs::database::{Applied, Database};
 use crate::vfs::registry::{Registry, Use};
@@ -74,6 +74,11 @@ impl Follower {
     pub fn fetch(&self, reader: &Standby, waits: bool, known_gap_bytes: u64) -> bool {
         if !reader.pause().is_zero() {
             return false;
+        }
+        // A takeover downloads the commits itself.
+        if self.database.engine.shared.is_locked(Lock::Handover) {
+            sleep(LOCAL_POLL);
+            return true;
         }
         let since = self.database.engine.shared.word(Word::DownloadingSince);
         let now = wall().0;

@@ -167,5 +167,5 @@ export class Batcher {
 }
 
 function oneCallMayCause({ status, code, unconfirmed }: QueueError): boolean {
-  return !unconfirmed && ([400, 413, 422].includes(status) || ["plan_limit", "queue_full"].includes(code));
+  return !unconfirmed && ([400, 413, 422].includes(status) || ["plan_limit", "queue_full", "conflict"].includes(code));
 }

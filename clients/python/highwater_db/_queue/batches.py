@@ -152,4 +152,5 @@ class Batches:
 
 
 def _one_call_may_cause(error: QueueError) -> bool:
-    return not error.unconfirmed and (error.status in (400, 413, 422) or error.code in ("plan_limit", "queue_full"))
+    codes = ("plan_limit", "queue_full", "conflict")
+    return not error.unconfirmed and (error.status in (400, 413, 422) or error.code in codes)

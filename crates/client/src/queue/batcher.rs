@@ -165,7 +165,8 @@ impl<T> Drop for Turn<'_, T> {
 
 fn one_call_may_cause(error: &QueueError) -> bool {
     let QueueError::Rejected(problem) = error else { return false };
-    matches!(problem.status, 400 | 413 | 422) || matches!(problem.code.as_str(), "plan_limit" | "queue_full")
+    matches!(problem.status, 400 | 413 | 422)
+        || matches!(problem.code.as_str(), "plan_limit" | "queue_full" | "conflict")
 }
 
 #[cfg(test)]

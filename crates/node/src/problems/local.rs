@@ -21,6 +21,8 @@ pub struct NodeFacts {
     pub is_unready: bool,
     /// In how many of its partitions a member does not count yet, if only that keeps it from being ready.
     pub partitions_behind: u32,
+    /// The entries of its `peers` setting that have not joined.
+    pub unjoined_peers: Vec<String>,
     /// Why it has stopped.
     pub failed: Option<String>,
     /// Why its cluster does not accept it.

@@ -47,6 +47,10 @@ pub fn assess(node: &NodeFacts, services: &ServiceFacts, cluster: Option<&Cluste
         Some(cluster) => cluster::add_problems(cluster, has_majority, &mut list),
         None => local::add_leaderless_groups(node, &mut list),
     }
+    if !node.unjoined_peers.is_empty() {
+        let message = format!("these entries of `peers` have not joined: {}", node.unjoined_peers.join(", "));
+        list.add(&kind::REPLICAS_MISSING, "peers", message);
+    }
     local::add_unreadiness(node, &mut list);
     list.finish()
 }

@@ -17,8 +17,20 @@ impl Handle {
         NodeFacts {
             dismissal: self.shared.dismissal.get().copied(),
             partitions_behind: self.shared.partitions_behind(),
+            unjoined_peers: self.unjoined_peers(),
             ..facts
         }
+    }
+
+    fn unjoined_peers(&self) -> Vec<String> {
+        let Some(declared) = self.shared.declared.get() else { return Vec::new() };
+        let peers = &declared.declaration.peers;
+        let topology = &self.routes().topology;
+        // Members may have joined under other names.
+        if topology.members().count() >= peers.len() {
+            return Vec::new();
+        }
+        peers.iter().filter(|peer| topology.nodes.values().all(|node| node.peer_address != **peer)).cloned().collect()
     }
 
     pub(super) async fn node_facts(&self) -> Result<NodeFacts, Unavailable> {

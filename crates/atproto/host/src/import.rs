@@ -194,6 +194,7 @@ impl Import {
             self.flush()?;
         }
         let (tree, references) = self.verify(commit.data)?;
+        while references.len() > REFERENCES_MAX && self.store_some_references(&references, commit.rev)? {}
         let id = self.caller.account;
         let switching = run_transaction(&self.host.shared, &self.caller, Refused::NoAccount, |open_transaction| {
             if importable(open_transaction.row(), self.purpose)?.commit != self.base.commit {
@@ -208,6 +209,23 @@ impl Import {
             Ok(Built { draft, submission, output: () })
         });
         self.host.wait(switching)
+    }
+
+    /// Only for an account that is still hidden. Returns whether more references are missing.
+    fn store_some_references(&self, references: &BTreeSet<(Cid, String)>, rev: Tid) -> Result<bool, Refused> {
+        let id = self.caller.account;
+        let storing = run_transaction(&self.host.shared, &self.caller, Refused::NoAccount, |open_transaction| {
+            let mut changes = open_transaction.blobs().imported(references, rev).map_err(invalid)?;
+            if changes.len() <= REFERENCES_MAX {
+                return Ok(Built::nothing(open_transaction, false));
+            }
+            changes.truncate(REFERENCES_MAX);
+            changes.pop_if(|change| matches!(change, blob::Change::Awaited(_)));
+            let facts = changes.into_iter().map(|change| Fact::Blob(id, change));
+            let draft = facts.fold(Draft::new(open_transaction.at), Draft::fact);
+            Ok(Built { draft, submission: Submission::default(), output: true })
+        });
+        self.host.wait(storing)
     }
 
     /// A takeover keeps the commit if the account's key signed it. Otherwise the same tree is signed again.
@@ -252,7 +270,7 @@ impl Import {
                 return Err(invalid(format!("{path} is not a record")));
             }
             references.extend(blob::referenced(&record).into_iter().map(|blob| (blob, path.to_string())));
-            if references.len() > REFERENCES_MAX || bytes > IMPORT_BYTES_MAX {
+            if (references.len() > REFERENCES_MAX && self.purpose == Purpose::Move) || bytes > IMPORT_BYTES_MAX {
                 return Err(invalid(format!(
                     "it exceeds {REFERENCES_MAX} blob references or {IMPORT_BYTES_MAX} bytes"
                 )));

@@ -21,7 +21,7 @@ pub enum OpenError {
     )]
     NoClusterFile(PathBuf),
     /// The directory contains unrelated files.
-    #[error("{} is not empty (it holds `{name}`) and is not a data directory: choose an empty one", directory.display())]
+    #[error("{} is not empty (it holds `{name}`) and is not a data directory: choose an empty one, or finish the command that was filling it", directory.display())]
     NotEmpty {
         /// The directory.
         directory: PathBuf,

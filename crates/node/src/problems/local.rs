@@ -143,6 +143,7 @@ impl NodeFacts {
             is_member,
             is_unready: !status.ready,
             partitions_behind: 0,
+            unjoined_peers: Vec::new(),
             failed: status.failed.clone(),
             dismissal: None,
             is_disk_full,

@@ -285,10 +285,14 @@ impl Rounds {
     /// Whether the bucket has every write that was acknowledged before this call. Sends nothing to the bucket.
     pub fn is_current(&mut self, source: &mut dyn Source) -> bool {
         let spools = active_spools(&source.topology()).into_iter().map(PartitionId::Spool);
-        let mut ids = PartitionId::permanent(self.manifest.groups).chain(spools).chain([PartitionId::Pds]);
+        let ids = Vec::from_iter(PartitionId::permanent(self.manifest.groups).chain(spools));
+        let are_saved = |ids: &[PartitionId]| {
+            let mut positions = ids.iter().zip(source.positions(ids));
+            positions.all(|(id, position)| position.is_ok_and(|position| self.has_saved(&name_of(*id), &position)))
+        };
         let is_current = !self.is_manifest_lost
             && self.manifest.defects().is_empty()
-            && ids.all(|id| source.position(id).is_ok_and(|position| self.has_saved(&name_of(id), &position)));
+            && ids.chunks(CONCURRENT_PINS).chain([&[PartitionId::Pds][..]]).all(are_saved);
         if is_current {
             self.fault_since = None;
         }

@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 
 /// How long a call to a directory may make no progress.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a shutdown waits for the last round.
-const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a shutdown waits for the running round and the last one. The systemd unit allows 45 s.
+const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long it waits for leaders. Without a majority there will be none.
 const LAST_ELECTION_MS: u64 = 3_000;
 /// How long a member that stops goes on serving the last rounds of others that stop with it.
@@ -61,7 +61,7 @@ impl Service {
             loop {
                 let pause_ms = uploader.step(&mut live).unwrap_or_else(|| follow_leader(&mut uploader, &mut live));
                 match requests.recv_timeout(Duration::from_millis(pause_ms)) {
-                    Ok(OffsiteRequest::Flush(reply)) => flush_for(reply, &mut uploader, &mut live),
+                    Ok(OffsiteRequest::Flush(reply)) => _ = flush_for([reply], &mut uploader, &mut live),
                     Ok(OffsiteRequest::Stop) | Err(RecvTimeoutError::Disconnected) => break,
                     Err(RecvTimeoutError::Timeout) => {}
                 }
@@ -73,7 +73,7 @@ impl Service {
         Ok(Self { stop, stopped })
     }
 
-    /// Runs a last round, and blocks for twenty seconds at most.
+    /// Runs a last round, and blocks for forty seconds at most.
     pub fn stop(self) {
         drop(self.stop);
         if self.stopped.recv_timeout(LAST_ROUND_TIMEOUT) != Ok(true) {
@@ -94,10 +94,25 @@ impl Handle {
     }
 }
 
-fn flush_for(reply: oneshot::Sender<bool>, uploader: &mut Uploader, live: &mut Live) {
-    if let Some(is_complete) = uploader.flush(live) {
+fn waiting(requests: &Receiver<OffsiteRequest>) -> impl Iterator<Item = oneshot::Sender<bool>> {
+    requests.try_iter().filter_map(|request| match request {
+        OffsiteRequest::Flush(reply) => Some(reply),
+        OffsiteRequest::Stop => None,
+    })
+}
+
+/// One round serves all who asked before it began.
+fn flush_for(
+    replies: impl IntoIterator<Item = oneshot::Sender<bool>>,
+    uploader: &mut Uploader,
+    live: &mut Live,
+) -> Option<bool> {
+    let replies = Vec::from_iter(replies);
+    let is_complete = uploader.flush(live)?;
+    for reply in replies {
         reply.send(is_complete).unwrap_or_default();
     }
+    Some(is_complete)
 }
 
 /// Returns whether the bucket has every write so far. All members may be stopping, so each one waits for that, and
@@ -108,9 +123,13 @@ fn finish(uploader: &mut Uploader, live: &mut Live, requests: &Receiver<OffsiteR
     }
     let deadline = live.monotonic() + LAST_ELECTION_MS;
     loop {
-        let flushed = if live.term().is_some() { uploader.flush(live) } else { live.flush_on_leader().ok() };
+        let flushed = if live.term().is_some() {
+            flush_for(waiting(requests), uploader, live)
+        } else {
+            live.flush_on_leader().ok()
+        };
         while let Ok(OffsiteRequest::Flush(reply)) = requests.recv_timeout(LINGER) {
-            flush_for(reply, uploader, live);
+            flush_for(waiting(requests).chain([reply]), uploader, live);
         }
         if flushed.is_some() || live.monotonic() >= deadline {
             return flushed == Some(true);

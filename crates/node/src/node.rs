@@ -68,6 +68,7 @@ impl Node {
         let readers = readers.chain(core.pds_reader().map(|reader| (GroupId(core.pds_number()), Arc::new(reader))));
         let log_reader = log.reader();
         let writer = Writer::spawn(log);
+        let storage = Faults::new(config.scrub_bytes_per_second).on_disk(Arc::clone(&disk));
         let shared = Arc::new(Shared {
             identity: Identity { cluster_id: cluster.cluster_id, node_id: cluster.node.0, protocol: PROTOCOL },
             time_offset: AtomicI64::new(clock.wall().0.wrapping_sub(clock.monotonic()).cast_signed()),
@@ -110,7 +111,7 @@ impl Node {
             stale_control: Mutex::new(core.stored_keys()),
             control_queries: Default::default(),
             spool_activation: Default::default(),
-            storage: Faults::new(config.scrub_bytes_per_second),
+            storage,
             backups: Default::default(),
             cleanups: broadcast::Sender::new(64),
             cold: cold.map(|cold| cold.status),

@@ -3,9 +3,10 @@
 use crate::api::{ScrubPass, ScrubStatus, StorageFault};
 use crate::shard::{ShardCore, Token};
 use highwater_base::GroupId;
-use highwater_store::{Fault, IndexSlice, ScrubCursor, ScrubSlice, StoreReader};
+use highwater_disk::Disk;
+use highwater_store::{Fault, IndexSlice, ScrubCursor, ScrubSlice, StoreReader, losses};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Limit on listed faults; further ones are only counted. A missing file is one fault per stream in it.
 const FAULTS_MAX: usize = 256;
@@ -16,6 +17,8 @@ struct FaultOrigin {
     pass: u64,
     /// The object whose bytes are corrupt, if that is known.
     object: Option<u64>,
+    /// Whether a restore has lost these bytes, so that no replica has them.
+    is_accepted: bool,
 }
 
 struct FaultList {
@@ -28,7 +31,11 @@ struct FaultList {
 }
 
 /// The node's known corruption, shared between the threads that find it and the status page.
-pub(crate) struct Faults(Mutex<FaultList>);
+pub(crate) struct Faults {
+    list: Mutex<FaultList>,
+    /// Without one, no fault counts as a restore's loss.
+    disk: Option<Arc<dyn Disk>>,
+}
 
 impl FaultList {
     /// Keeps the faults for which `keep` holds.
@@ -46,11 +53,25 @@ impl FaultList {
 impl Faults {
     pub fn new(bytes_per_second: u64) -> Self {
         let status = ScrubStatus { bytes_per_second, ..ScrubStatus::default() };
-        Self(Mutex::new(FaultList { status, origins: Vec::new(), pass: 0, groups: BTreeMap::new() }))
+        Self {
+            list: Mutex::new(FaultList { status, origins: Vec::new(), pass: 0, groups: BTreeMap::new() }),
+            disk: None,
+        }
+    }
+
+    pub fn on_disk(self, disk: Arc<dyn Disk>) -> Self {
+        Self { disk: Some(disk), ..self }
+    }
+
+    /// The faults that a rebuild from another replica could repair.
+    pub fn repairable(&self) -> Vec<StorageFault> {
+        let known = self.lock();
+        let faults = known.status.faults.iter().zip(&known.origins);
+        faults.filter(|(_, origin)| !origin.is_accepted).map(|(fault, _)| fault.clone()).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, FaultList> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn status(&self) -> ScrubStatus {
@@ -118,6 +139,8 @@ impl Faults {
 
     /// Like [`Self::note`], for a fault that is dropped when `object` is deleted.
     pub fn note_in(&self, object: Option<u64>, fault: StorageFault) {
+        let is_accepted =
+            self.disk.as_ref().is_some_and(|disk| losses::is_accepted(&**disk, fault.file.as_ref(), fault.position));
         let mut known = self.lock();
         let pass = known.pass;
         // WAL faults have no position here, so their descriptions distinguish them.
@@ -126,7 +149,7 @@ impl Faults {
                 && (fault.position > 0 || known.what == fault.what)
         };
         if let Some(index) = known.status.faults.iter().position(same) {
-            known.origins[index] = FaultOrigin { pass, object: object.or(known.origins[index].object) };
+            known.origins[index] = FaultOrigin { pass, object: object.or(known.origins[index].object), is_accepted };
             return;
         }
         let StorageFault { group, file, position, what, stream, snapshot, from, to } = &fault;
@@ -145,11 +168,12 @@ impl Faults {
         if let Some(running) = &mut known.status.running {
             running.faults += 1;
         }
-        if known.status.faults.len() == FAULTS_MAX {
+        // Losses leave space for the faults that need a rebuild.
+        if known.status.faults.len() >= if is_accepted { FAULTS_MAX / 2 } else { FAULTS_MAX } {
             known.status.faults_unlisted += 1;
         } else {
             known.status.faults.push(fault);
-            known.origins.push(FaultOrigin { pass, object });
+            known.origins.push(FaultOrigin { pass, object, is_accepted });
         }
     }
 }

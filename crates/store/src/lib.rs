@@ -50,6 +50,7 @@ mod extent;
 mod files;
 mod index;
 pub mod log;
+pub mod losses;
 pub mod mirror;
 mod names;
 pub mod open;

@@ -1,5 +1,6 @@
 //! Verifies a store that is not open.
 
+use crate::extent::FileExtent;
 use crate::files::Files;
 use crate::index;
 use crate::open::{Listing, OpenError, io_error, scan_error};
@@ -33,6 +34,13 @@ pub fn verify(disk: Arc<dyn Disk>, directory: &Path, owner: OwnerId, pace: Pace<
 }
 
 pub(crate) fn verify_files(files: &Arc<Files>, pace: Pace<'_>) -> Result<Verified, OpenError> {
+    walk(files, &mut |extents, verified| verified.bytes += check_extents(files, extents, pace, &mut verified.faults))
+}
+
+/// Receives the extents of one object, each with the object's key.
+type Visit<'a> = &'a mut dyn FnMut(&[(u64, FileExtent)], &mut Verified);
+
+pub(crate) fn walk(files: &Files, visit: Visit<'_>) -> Result<Verified, OpenError> {
     let (disk, directory, owner) = (&files.disk, files.directory.as_path(), files.owner);
     let listing = Listing::of(&**disk, directory)?;
     let Some(generation) = listing.generations.last().copied() else {
@@ -57,7 +65,7 @@ pub(crate) fn verify_files(files: &Arc<Files>, pace: Pace<'_>) -> Result<Verifie
         for (_, extent) in extents.iter() {
             files.mark_referenced(extent.file);
         }
-        verified.bytes += check_extents(files, &extents, pace, &mut verified.faults);
+        visit(&extents, &mut verified);
         verified.objects.push((key, entry.state));
         Ok(())
     });

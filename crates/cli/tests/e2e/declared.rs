@@ -175,6 +175,29 @@ fn restored_and_initialized_nodes_adopt_the_settings() {
 }
 
 #[test]
+fn group_with_losses_from_a_restore_gets_its_replicas() {
+    let mut site = Site::new();
+    let backup = site.folder.path().join("backup");
+    let original = &mut site.nodes[3];
+    original.options = vec!["--groups=2".to_owned()];
+    original.restart();
+    assert_eq!(send("PUT", &original.url("a/large"), "", &"x".repeat(1 << 20)).status(), 201);
+    highwater(["backup", &base(original), text(&backup)]).ok();
+    original.kill();
+    crate::offsite::recovery::flip_bit_in_largest(&backup);
+    highwater(["restore", text(&backup), "--data", text(&site.nodes[0].data), "--except-damaged"])
+        .fails(6, &["a/large"]);
+    site.start(0, THREE);
+    site.start(1, THREE);
+    site.start(2, THREE);
+    site.await_ready(THREE);
+    assert_eq!(send("GET", &site.nodes[0].url("a/large"), &site.key, "").status(), 500);
+    site.nodes[0].kill();
+    let append = || send("POST", &site.nodes[1].url("a/large"), &site.key, "more").status();
+    wait_for("an append without the restored node", || append().is_success().then_some(()));
+}
+
+#[test]
 fn wrong_secret_or_list_is_named_and_creates_nothing() {
     let mut site = Site::new();
     site.start(0, &[0, 1]);

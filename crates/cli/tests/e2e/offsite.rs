@@ -1,6 +1,6 @@
 //! Tests the off-site backup on real processes, with a directory as the bucket. `interop/s3` does so over S3.
 
-mod recovery;
+pub mod recovery;
 #[cfg(feature = "s3")]
 mod s3;
 

@@ -133,6 +133,14 @@ pub fn restore_from(
             write_header(&**disk, data, &fault.file)?;
         }
     }
+    for id in partitions {
+        let folder = super::reader::store_folder(id);
+        if findings.faults.iter().any(|fault| fault.file.starts_with(&folder))
+            && let Err(error) = highwater_store::losses::accept(Arc::clone(disk), &data.join(folder), id.owner())
+        {
+            tracing::warn!(event = "bytes_damaged", group = %id.owner(), %error, "cannot record the restore's losses");
+        }
+    }
     forks::delete(disk, data, contents.groups, &findings.omitted_forks, cold)?;
     let has_control = contents.absent.iter().all(|absent| absent.group != OwnerId::CONTROL.to_string());
     create_wal(disk, &data.join("wal"), (!has_control).then_some(NodeId(contents.node)), random)?;

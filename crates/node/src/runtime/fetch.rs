@@ -74,8 +74,11 @@ pub(super) fn fetch(
         export = open()?;
     }
     stores.disk.sync_directory(&path)?;
+    let is_new = |fault: &&highwater_store::Fault| {
+        !highwater_store::losses::is_accepted(&*stores.disk, &fault.path, fault.position)
+    };
     let fault = match transfer.store.verify() {
-        Ok(verified) => match verified.faults.first() {
+        Ok(verified) => match verified.faults.iter().find(is_new) {
             None => return Meta::decode(verified.meta).map_err(io::Error::other),
             Some(fault) => fault.what.clone(),
         },

@@ -118,7 +118,7 @@ impl Scrub {
 
 /// Scrubs one group at full speed on the caller's thread, and returns whether it is corrupt.
 pub(crate) fn scrub_now(shared: &Shared, shard: Arc<Shard>, id: GroupId) -> bool {
-    let corrupt = || shared.storage.status().faults.iter().any(|fault| fault.group == id.0);
+    let corrupt = || shared.storage.repairable().iter().any(|fault| fault.group == id.0);
     if let Some(reader) = shared.reader(id) {
         let mut proceed = |_| !shared.closing.load(Ordering::Relaxed) && !corrupt();
         scrub_group(id, &reader, &Mailbox(shard), &mut proceed, &shared.storage);

@@ -495,7 +495,7 @@ impl Engine {
             }
             shard.shared.storage.forget_removed(|group, object| core.is_removed(group, object));
             if core.is_member() && self.ticks.is_multiple_of(5) {
-                let faults = shard.shared.storage.status().faults;
+                let faults = shard.shared.storage.repairable();
                 core.clear_corruption_except(&faults);
                 for fault in faults {
                     core.step(now, Input::Corrupt(GroupId(fault.group), fault.file.into()), out);

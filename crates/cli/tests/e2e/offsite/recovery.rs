@@ -24,7 +24,7 @@ fn files(folder: &Path) -> Vec<(u64, PathBuf)> {
     found
 }
 
-fn flip_bit_in_largest(folder: &Path) {
+pub fn flip_bit_in_largest(folder: &Path) {
     let (length, path) = files(folder).pop().expect("the test's files exist");
     let mut bytes = fs::read(&path).expect("the test's files exist");
     bytes[length as usize / 2] ^= 1;
@@ -108,6 +108,9 @@ fn damage_in_either_format_costs_only_the_streams_that_are_named() {
         restore(&["--stream", "logs/fork", "--to", text(&file)]).fails(4, &["inherits from logs/large"]);
         restore(&["--stream", "notes/one", "--to", text(&file)]).ok();
         assert_eq!(fs::read(file).unwrap(), b"one");
+        let start = backup.with_extension("start");
+        restore(&["--stream", "logs/large", "--to", text(&start), "--except-damaged"]).fails(6, &["the copy ends at"]);
+        assert!(fs::read(start).unwrap().iter().all(|byte| *byte == b'x'));
         assert!(restore(&["--data", text(&server.data)]).stderr.contains("--except-damaged"));
         let restored = restore(&["--data", text(&server.data), "--except-damaged"]);
         assert!(!restored.fails(6, &["stream logs/large: offsets", "stream logs/fork"]).contains("notes/one"));

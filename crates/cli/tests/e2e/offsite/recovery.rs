@@ -11,18 +11,24 @@ use std::path::{Path, PathBuf};
 /// The sizes and paths of all files below a folder, the largest last.
 fn files(folder: &Path) -> Vec<(u64, PathBuf)> {
     let mut found = Vec::new();
-    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-        found.extend(if path.is_dir() { files(&path) } else { vec![(path.metadata().unwrap().len(), path)] });
+    for path in
+        fs::read_dir(folder).expect("the test's files exist").map(|entry| entry.expect("the test's files exist").path())
+    {
+        found.extend(if path.is_dir() {
+            files(&path)
+        } else {
+            vec![(path.metadata().expect("the test's files exist").len(), path)]
+        });
     }
     found.sort();
     found
 }
 
-fn flip_bit_in_largest(folder: &Path) {
-    let (length, path) = files(folder).pop().unwrap();
-    let mut bytes = fs::read(&path).unwrap();
+pub fn flip_bit_in_largest(folder: &Path) {
+    let (length, path) = files(folder).pop().expect("the test's files exist");
+    let mut bytes = fs::read(&path).expect("the test's files exist");
     bytes[length as usize / 2] ^= 1;
-    fs::write(path, bytes).unwrap();
+    fs::write(path, bytes).expect("the test's files exist");
 }
 
 fn write_large(url: &str, bytes: usize) {
@@ -102,6 +108,9 @@ fn damage_in_either_format_costs_only_the_streams_that_are_named() {
         restore(&["--stream", "logs/fork", "--to", text(&file)]).fails(4, &["inherits from logs/large"]);
         restore(&["--stream", "notes/one", "--to", text(&file)]).ok();
         assert_eq!(fs::read(file).unwrap(), b"one");
+        let start = backup.with_extension("start");
+        restore(&["--stream", "logs/large", "--to", text(&start), "--except-damaged"]).fails(6, &["the copy ends at"]);
+        assert!(fs::read(start).unwrap().iter().all(|byte| *byte == b'x'));
         assert!(restore(&["--data", text(&server.data)]).stderr.contains("--except-damaged"));
         let restored = restore(&["--data", text(&server.data), "--except-damaged"]);
         assert!(!restored.fails(6, &["stream logs/large: offsets", "stream logs/fork"]).contains("notes/one"));
@@ -125,6 +134,7 @@ fn one_item_is_restored_into_a_running_server() {
     highwater(["db", "push", text(&original)]).ok();
     run(&["queue", "create", "jobs"]).ok();
     run(&["queue", "send", "jobs", "first"]).ok();
+    run(&["queue", "send", "jobs", "later", "--delay-seconds", "3600"]).ok();
     append(&url, "one");
     run(&["stream", "fork", "notes/one", "notes/fork"]).ok();
     server.terminate();
@@ -132,12 +142,19 @@ fn one_item_is_restored_into_a_running_server() {
     server.restart();
     let restore = |flags: &[&str]| bucket.run(&["restore", "--url", &url], flags);
     restore(&["--stream", "notes/none", "--into", "notes/back"]).fails(3, &["not in this backup"]);
+    restore(&["--queue", "jobs", "--into", "back"]).fails(2, &["add --point"]);
+    let listed = highwater(["backup", "list", &format!("file://{}", text(&bucket.folder)), "--json"]).json();
+    let point = listed["points"].as_array().unwrap().last().unwrap()["id"].as_str().unwrap();
     for repeated in [0, 1] {
         restore(&["--stream", "notes/fork", "--into", "notes/back"]).ok();
-        assert_eq!(restore(&["--queue", "jobs", "--into", "back"]).json()["duplicates"], repeated);
+        assert_eq!(
+            restore(&["--queue", "jobs", "--into", "back", "--point", point]).json()["duplicates"],
+            2 * repeated
+        );
     }
     assert_eq!(run(&["stream", "read", "notes/back"]).ok(), "one");
-    assert_eq!(run(&["queue", "show", "back", "--json"]).json()["stats"]["ready"], 1);
+    let stats = &run(&["queue", "show", "back", "--json"]).json()["stats"];
+    assert_eq!([&stats["ready"], &stats["delayed"]], [1, 1]);
     restore(&["--queue", "jobs", "--to", text(&lines)]).ok();
     assert!(fs::read_to_string(lines).unwrap().contains(r#""body":"first""#));
     restore(&["--database", "apps/shop", "--to", text(&original)]).fails(1, &["exists"]);

@@ -181,6 +181,57 @@ test("the backup's commands work, and a failing bucket is shown until it is back
   await card.locator(".badge.good").waitFor();
 });
 
+test("the overview counts the messages of a dead-letter queue as dead", async () => {
+  const { queues } = await get("/v1/queues");
+  const isTarget = ({ name }) => queues.some(({ deadLetter }) => deadLetter === name);
+  const total = (some, state) => some.reduce((sum, { stats }) => sum + stats[state], 0);
+  const moved = total(queues.filter(isTarget), "ready");
+  assert.ok(moved > 0);
+  await click("Overview", "link");
+  await see(new RegExp(`^${total(queues, "dead") + moved} dead messages`));
+  await see(new RegExp(`^${total(queues, "ready") - moved} ready messages`));
+});
+
+test("no form undoes a change that was made since its page opened", async () => {
+  const run = (line) => highwater(...line.split(" "));
+  const save = async (name, result) => {
+    await Promise.all([page.waitForResponse(/v1.(accounts|plans|queues).[a-z]+$/), click(name)]);
+    await see(result);
+  };
+  const shows = (name, value) => page.waitForFunction(([field, text]) => globalThis.document.getElementsByName(field)[0].value === text, [name, String(value)]);
+  ["plan create first", "plan create second", "account create team --plan first --bucket a", "queue create edited"].forEach(run);
+  await page.goto(`${url}/console#accounts/team`);
+  await page.getByLabel("Plan").selectOption("second");
+  run("account set team --bucket a --bucket b");
+  await save("Save account", "Saved.");
+  await shows("buckets", "a, b");
+  await fill("Buckets", "a, b, mine");
+  run("account set team --bucket a --bucket theirs");
+  await save("Save account", "buckets changed on the server");
+  await shows("buckets", "a, theirs");
+  assert.equal((await get("/v1/accounts/team")).plan, "second");
+
+  // A field that was saved earlier must not be sent again.
+  for (const [path, button, [first, second], change, field] of [
+    ["plans/first", "Save limits", ["Queues", "Spools"], "plan set first --queues-max 7", "queues_max"],
+    ["queues/edited", "Save settings", ["Max attempts", "Delay (s)"], "queue set edited --max-attempts 7", "maxAttempts"],
+  ]) {
+    await page.goto(`${url}/console#${path}`);
+    await fill(first, "3");
+    await save(button, "Saved.");
+    run(change);
+    await fill(second, "4");
+    await save(button, "Saved.");
+    await shows(field, 7);
+    assert.equal((await get(`/v1/${path}`))[field], 7);
+  }
+  await put("/v1/queues/edited/schedules/report", { cron: "@yearly" });
+  await fill("Schedule name", "report");
+  await fill("Cron", "@daily");
+  assert.match(await confirm("Save schedule", false), /exists, and runs at @yearly/);
+  ["account set team --no-buckets", "account delete team", "plan delete first", "plan delete second"].forEach(run);
+});
+
 test("a tenant gets a plan, an account and a key, and its usage is shown against each limit", async () => {
   await click("Plans", "link");
   await fill("Name", "small");

@@ -7,4 +7,5 @@ export type { LeasedMessage, Message, NewMessage, SendOptions, Settlement } from
 export { Queue } from "./queue.js";
 export type { Cancellable, Description, NewSchedule, RedriveOptions, Schedule, Settings, Stats, Task } from "./queue.js";
 export type { Handler, Job, WorkOptions } from "./queue-worker.js";
+export { streamToken, type StreamTokenOptions } from "./token.js";
 export { QueueError, type QueueOptions } from "./transport.js";

@@ -8,6 +8,8 @@ import { ADVICE, URL_SETTING, explainTls, readToken, trust } from "./settings.js
 /** How long the server may hold a write. A socket times out after twice that. */
 export const WAIT_SECONDS = 5;
 
+export const TOKENS = "/v1/tokens";
+
 /** The URLs of the running test servers. A client without a URL of its own uses the last, even if it is older. */
 export const testServers = new Set<string>();
 
@@ -134,7 +136,7 @@ export class Transport {
       throw new QueueError("unreachable", `${server}: ${message}${ADVICE.unreachable}`, 0, false);
     }
     if ([200, 501].includes(response.statusCode) && /^\s*</.test(data)) this.rejectUrl(server, "the response is a web page; check the port and path");
-    const value = decode(response, data, this.#servers.length > 1);
+    const value = decode(response, data, this.#servers.length > 1, this.root === TOKENS);
     this.#hasSucceeded = true;
     return value;
   }
@@ -170,7 +172,7 @@ function isTlsFailure({ code, syscall }: NodeJS.ErrnoException): boolean {
   return code === "EPROTO" || (!syscall && !!code && !/^(E[A-Z]+|UND_ERR_\w+|ERR_SOCKET_\w+)$/.test(code));
 }
 
-function decode({ statusCode: status, headers }: Dispatcher.ResponseData, data: string, hasOtherNodes: boolean): unknown {
+function decode({ statusCode: status, headers }: Dispatcher.ResponseData, data: string, hasOtherNodes: boolean, isStreamApi: boolean): unknown {
   let value: Record<string, string> | undefined;
   try {
     value = JSON.parse(data);
@@ -178,10 +180,12 @@ function decode({ statusCode: status, headers }: Dispatcher.ResponseData, data: 
     // A 204, or a proxy's error page.
   }
   if (status === 204 || (status < 300 && value)) return value;
-  const code = value?.requestId && value.code;
+  const inner = isStreamApi ? (value as { error?: { code?: string; message?: string } } | undefined)?.error : undefined;
+  const streamCode = inner && (status === 401 ? "unauthorized" : String(inner.code).toLowerCase());
+  const code = streamCode ?? (value?.requestId && value.code);
   // A proxy's 408 or 503 does not prove that nothing happened.
   const rejected = [408, 503, 507].includes(status) ? code : status >= 300 && status < 500;
-  const detail = value?.detail ?? `status ${status} is not from Highwater's queue API; check the port and path in ${URL_SETTING}`;
+  const detail = inner?.message ?? value?.detail ?? `status ${status} is not from Highwater's queue API; check the port and path in ${URL_SETTING}`;
   const error = new QueueError(code ?? "unknown", detail + (ADVICE[code ?? ""] ?? ""), status, !rejected);
   // Another node may be available at once, but a rate limit holds on all of them.
   if (status === 429 || !hasOtherNodes) error.retryAfterMs = Number(headers["retry-after"]) * 1000 || error.retryAfterMs;

@@ -16,6 +16,7 @@ from ._queue import (
     Settlement,
     Snooze,
 )
+from ._token import stream_token
 
 __all__ = [
     "AsyncQueue",
@@ -44,4 +45,5 @@ __all__ = [
     "load",
     "loadable_path",
     "open",
+    "stream_token",
 ]

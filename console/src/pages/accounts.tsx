@@ -1,6 +1,7 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { type Loaded, api, session, useApi } from "../api";
+import { type Draft, useDraft } from "../draft";
 import type { Spool } from "../durability";
 import { Badge, Card, Form, Link, Meter, Search, Table, commaList, listed, useSlice } from "../ui";
 import { Keys } from "./keys";
@@ -34,12 +35,11 @@ function NearestLimit({ account }: { account: string }): VNode {
   return nearest ? <><Meter {...nearest} /> {nearest.label}</> : <>{error?.message ?? "–"}</>;
 }
 
-function Fields({ plans, account }: { plans: Plan[]; account?: Account }): VNode {
-  const [plan, setPlan] = useState(account?.plan ?? plans[0]?.name);
+function Fields({ plans, draft }: { plans: Plan[]; draft?: Draft }): VNode {
   return (
     <>
-      <label>Plan <select name="plan" value={plan} onChange={(event) => setPlan(event.currentTarget.value)}>{plans.map(({ name }) => <option>{name}</option>)}</select></label>
-      <label class="wide">Buckets <input name="buckets" placeholder="first segments of its paths: a, b" defaultValue={account?.buckets.join(", ")} /></label>
+      <label>Plan <select name="plan" {...draft?.input("plan")}>{plans.map(({ name }) => <option key={name}>{name}</option>)}</select></label>
+      <label class="wide">Buckets <input name="buckets" placeholder="first segments of its paths: a, b" {...draft?.input("buckets")} /></label>
     </>
   );
 }
@@ -97,15 +97,16 @@ export function AccountPage({ name }: { name: string }): VNode {
   const loaded = useApi<Account>(path);
   const plans = useApi<{ plans: Plan[] }>("/v1/plans").data?.plans;
   const account = loaded.data;
+  const draft = useDraft(path, account, ({ plan, buckets }) => ({ plan, buckets: buckets.join(", ") }));
   if (!account) return <Card title={`Account ${name}`} of={loaded} />;
   const plan = plans?.find((plan) => plan.name === account.plan);
-  const save = async (field: (name: string) => string): Promise<string> => {
-    const buckets = commaList(field("buckets"));
-    const removed = account.buckets.filter((bucket) => !buckets.includes(bucket));
-    if (removed.length && !window.confirm(`The keys of ${name} will lose access to ${listed(removed)}. The data stays. Continue?`)) return "Nothing has changed.";
-    await api("PATCH", path, { plan: field("plan"), buckets });
-    return "Saved.";
-  };
+  const save = (): Promise<string> => draft.save((edited, current) => {
+    if (!("buckets" in edited)) return edited;
+    const buckets = commaList(edited.buckets);
+    const removed = commaList(current.buckets).filter((bucket) => !buckets.includes(bucket));
+    if (removed.length && !window.confirm(`The keys of ${name} will lose access to ${listed(removed)}. The data stays. Continue?`)) return null;
+    return { ...edited, buckets };
+  });
   const remove = async (): Promise<void> => {
     await api("DELETE", path);
     if (session.get("account") === name) session.set("account", "");
@@ -116,7 +117,7 @@ export function AccountPage({ name }: { name: string }): VNode {
     <>
       <Card title={`Account ${name}`} of={loaded}>
         <p>{state(account)} on the plan <Link page="plans" to={account.plan} /></p>
-        {plans && <Form submit="Save account" action={save}><Fields plans={plans} account={account} /></Form>}
+        {plans && <Form submit="Save account" action={save}><Fields plans={plans} draft={draft} /></Form>}
       </Card>
       {plan && <UsageTable account={name} plan={plan} />}
       <Keys account={name} />

@@ -18,6 +18,8 @@ interface Key {
 
 function SqsCredential({ of: key }: { of: Key }): VNode {
   const create = async (): Promise<string> => {
+    const current = await api<typeof key>("GET", `/v1/keys/${key.id}`);
+    if (current.sqs_access_key_id !== key.sqs_access_key_id) throw new Error("Nothing was changed, because this key got a new SQS credential since the page was loaded.");
     const created = await api<{ sqs_access_key_id: string; sqs_secret_access_key: string }>("POST", `/v1/keys/${key.id}/sqs`);
     return `Copy the secret now; it is not shown again: AWS_ACCESS_KEY_ID=${created.sqs_access_key_id} AWS_SECRET_ACCESS_KEY=${created.sqs_secret_access_key}`;
   };

@@ -1,5 +1,6 @@
 import type { VNode } from "preact";
 import { api, useApi } from "../api";
+import { useDraft } from "../draft";
 import { Card, Form, Link, Table, bytes, count, listed } from "../ui";
 
 export const LIMITS = {
@@ -78,19 +79,16 @@ export function PlanPage({ name }: { name: string }): VNode {
   const loaded = useApi<Plan>(path);
   const members = useMembers()(name);
   const plan = loaded.data;
+  const draft = useDraft(path, plan, (plan) => Object.fromEntries(LIMIT_NAMES.map((limit) => [limit, editable(limit, plan[limit])])));
   if (!plan) return <Card title={`Plan ${name}`} of={loaded} />;
-  const save = async (field: (name: string) => string): Promise<string> => {
-    const edited = LIMIT_NAMES.filter((limit) => field(limit) !== editable(limit, plan[limit]));
-    if (!edited.length) return "Nothing has changed.";
-    await api("PATCH", path, Object.fromEntries(edited.map((limit) => [limit, parseLimit(limit, field(limit))])));
-    return "Saved.";
-  };
+  const save = (): Promise<string> =>
+    draft.save((edited) => Object.fromEntries(Object.entries(edited).map(([limit, text]) => [limit, parseLimit(limit as Limit, text)])));
   return (
     <>
       <Card title={`Plan ${name}`} of={loaded}>
         <p class="muted">{members.length ? `Changes apply at once to ${listed(members)}.` : "No account has this plan."} An empty field means no limit.</p>
         <Form submit="Save limits" action={save}>
-          <div class="fields full">{LIMIT_NAMES.map((limit) => <label>{LIMITS[limit]} <input name={limit} placeholder="unlimited" defaultValue={editable(limit, plan[limit])} /></label>)}</div>
+          <div class="fields full">{LIMIT_NAMES.map((limit) => <label>{LIMITS[limit]} <input placeholder="unlimited" {...draft.input(limit)} /></label>)}</div>
         </Form>
       </Card>
       <Card title="Delete"><Form submit="Delete plan" confirm={`Delete the plan ${name}?`} action={() => api("DELETE", path).then(() => location.assign("#plans"))} /></Card>

@@ -1,5 +1,6 @@
 import type { VNode } from "preact";
 import { api, useApi } from "../api";
+import { type Texts, useDraft } from "../draft";
 import { Card, Form, Table, time } from "../ui";
 
 export interface Settings {
@@ -33,33 +34,38 @@ const LIMITS = {
 const SWITCHES = { deadLetterExpired: "Keep expired messages as dead", receiveWithoutMajority: "Deliver without a majority" } as const;
 const entries = <T extends object>(labels: T): [keyof T & string, string][] => Object.entries(labels) as [keyof T & string, string][];
 
+function toTexts(settings: Settings): Texts {
+  const { deadLetter, retryDelay } = settings;
+  const texts: Texts = { deadLetter: deadLetter ?? "", retryMin: String(retryDelay?.min ?? ""), retryMax: String(retryDelay?.max ?? "") };
+  for (const [name] of entries({ ...NUMBERS, ...LIMITS, ...SWITCHES })) texts[name] = String(settings[name] ?? "");
+  return texts;
+}
+
+function toPatch(edited: Texts, current: Texts): object {
+  const { retryMin, retryMax } = { ...current, ...edited };
+  return Object.fromEntries(Object.entries(edited).map(([name, text]) => {
+    if (name.startsWith("retry")) return ["retryDelay", retryMin || retryMax ? { min: +(retryMin || retryMax), max: +(retryMax || retryMin) } : null];
+    if (name in SWITCHES) return [name, text === "true"];
+    if (name === "deadLetter") return [name, text || null];
+    return [name, text ? +text : null];
+  }));
+}
+
 export function QueueSettings({ path, settings }: { path: string; settings: Settings }): VNode {
-  const save = async (field: (name: string) => string): Promise<string> => {
-    const entered: Record<string, unknown> = {
-      deadLetter: field("deadLetter") || null,
-      retryDelay: field("retryMin") || field("retryMax") ? { min: +(field("retryMin") || field("retryMax")), max: +(field("retryMax") || field("retryMin")) } : null,
-    };
-    for (const [name] of entries(NUMBERS)) entered[name] = +field(name);
-    for (const [name] of entries(LIMITS)) entered[name] = field(name) ? +field(name) : null;
-    for (const [name] of entries(SWITCHES)) entered[name] = Boolean(field(name));
-    const changes = Object.entries(entered).filter(([name, value]) => JSON.stringify(value) !== JSON.stringify(settings[name as keyof Settings]));
-    if (!changes.length) return "Nothing has changed.";
-    await api("PATCH", path, Object.fromEntries(changes));
-    return "Saved.";
-  };
-  const number = (name: string, label: string, value: number | null | undefined, required: boolean): VNode => (
-    <label>{label} <input name={name} type="number" min={0} step={name === "maxDeliveriesPerSecond" ? "any" : 1} required={required} placeholder="none" defaultValue={value?.toString() ?? ""} /></label>
+  const draft = useDraft(path, settings, toTexts);
+  const number = (name: string, label: string, required: boolean): VNode => (
+    <label>{label} <input type="number" min={0} step={name === "maxDeliveriesPerSecond" ? "any" : 1} required={required} placeholder="none" {...draft.input(name)} /></label>
   );
   return (
     <Card title="Settings">
       <p class="muted">In the spool {settings.spool}; {settings.ordered ? "each group is delivered in order" : "unordered"}.</p>
-      <Form submit="Save settings" action={save}>
-        {entries(NUMBERS).map(([name, label]) => number(name, label, settings[name], true))}
-        {number("retryMin", "First retry after (s)", settings.retryDelay?.min, false)}
-        {number("retryMax", "Longest retry delay (s)", settings.retryDelay?.max, false)}
-        {entries(LIMITS).map(([name, label]) => number(name, label, settings[name], false))}
-        <label>Dead-letter queue <input name="deadLetter" placeholder="none" defaultValue={settings.deadLetter ?? ""} /></label>
-        {entries(SWITCHES).map(([name, label]) => <label class="check"><input name={name} type="checkbox" defaultChecked={settings[name]} /> {label}</label>)}
+      <Form submit="Save settings" action={() => draft.save(toPatch)}>
+        {entries(NUMBERS).map(([name, label]) => number(name, label, true))}
+        {number("retryMin", "First retry after (s)", false)}
+        {number("retryMax", "Longest retry delay (s)", false)}
+        {entries(LIMITS).map(([name, label]) => number(name, label, false))}
+        <label>Dead-letter queue <input placeholder="none" {...draft.input("deadLetter")} /></label>
+        {entries(SWITCHES).map(([name, label]) => <label class="check"><input name={name} type="checkbox" checked={draft.texts[name] === "true"} onChange={(event) => draft.edit(name, String(event.currentTarget.checked))} /> {label}</label>)}
       </Form>
     </Card>
   );
@@ -85,8 +91,11 @@ export function Schedules({ path }: { path: string }): VNode {
     <pre>{schedule.body}</pre>,
     <Form key={schedule.name} submit="Delete" confirm={`Delete the schedule ${schedule.name}?`} action={() => api("DELETE", url(schedule.name))} />,
   ]);
-  const save = (field: (name: string) => string, all: FormData): Promise<unknown> =>
-    api("PUT", url(field("name")), { cron: field("cron"), timeZone: field("zone") || "UTC", body: all.get("body") });
+  const save = async (field: (name: string) => string, all: FormData): Promise<unknown> => {
+    const existing = (await api<{ schedules: Schedule[] }>("GET", `${path}/schedules`)).schedules.find(({ name }) => name === field("name"));
+    if (existing && !window.confirm(`The schedule ${existing.name} exists, and runs at ${existing.cron}. Replace it and all its settings?`)) return "Nothing has changed.";
+    return api("PUT", url(field("name")), { cron: field("cron"), timeZone: field("zone") || "UTC", body: all.get("body") });
+  };
   return (
     <Card title="Schedules" of={listed}>
       <Table head={["Name", "When", "Next", "Last", "Body", ""]} rows={rows} empty="No schedules." />

@@ -393,6 +393,40 @@ pub enum StreamCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Show or replace the policy that drops a stream's old data
+    Retention {
+        /// Stream URL or path
+        url: String,
+        /// Drop data that is older than this, such as 7d
+        #[arg(long = "max-age", value_name = "DURATION")]
+        max_age_s: Option<u64>,
+        /// Keep about this much of the newest data, such as 1GiB
+        #[arg(long, value_name = "SIZE")]
+        max_bytes: Option<u64>,
+        /// Remove the policy
+        #[arg(long, conflicts_with_all = ["max_age_s", "max_bytes"])]
+        off: bool,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Derive a short-lived token for a browser from your API key
+    Token {
+        /// Stream URL or path
+        url: String,
+        /// Also cover the streams below this path
+        #[arg(long)]
+        prefix: bool,
+        /// Comma-separated scopes: read, append, create, snapshot, delete
+        #[arg(long, value_delimiter = ',', default_value = "read")]
+        scopes: Vec<String>,
+        /// Expire after this duration, at most 24h
+        #[arg(long = "expires-in", value_name = "DURATION", default_value = "15m")]
+        expires_in_s: u64,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Close a stream to further appends
     Close {
         /// Stream URL or path

@@ -1,7 +1,7 @@
 //! Confirmation prompts for commands that cannot be undone.
 
 use crate::exit::{self, Status};
-use crate::values;
+use crate::{input, values};
 use anyhow::Result;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -44,7 +44,7 @@ pub fn at_terminal(matches: &ArgMatches) -> Result<()> {
     }
     let subject = ["name", "id"].into_iter().find_map(|id| matches.try_get_one::<String>(id).ok().flatten());
     eprintln!("{} [y/N]", question.replace("{}", subject.map_or("", String::as_str)));
-    let is_yes = ["y", YES].contains(&read_answer()?.to_lowercase().as_str());
+    let is_yes = ["y", YES].contains(&input::line()?.to_lowercase().as_str());
     if is_yes { Ok(()) } else { Err(exit::with(Status::Failed, "nothing was changed")) }
 }
 
@@ -55,7 +55,7 @@ pub fn by_typing(prompt: &str, word: &str, nothing_done: &str) -> Result<()> {
     if is_person {
         eprintln!("{prompt}");
     }
-    if read_answer()? == word {
+    if input::line()? == word {
         return Ok(());
     }
     let advice = if is_person { String::new() } else { format!(". Type {word} on standard input, or pass --yes") };
@@ -67,10 +67,4 @@ fn has_input() -> bool {
     let input = stdin();
     let mut polled = [PollFd::new(&input, PollFlags::IN)];
     poll(&mut polled, Some(&Timespec { tv_sec: 1, tv_nsec: 0 })).is_ok_and(|ready| ready > 0)
-}
-
-fn read_answer() -> Result<String> {
-    let mut line = String::new();
-    stdin().read_line(&mut line)?;
-    Ok(line.trim().to_owned())
 }

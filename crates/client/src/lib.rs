@@ -98,6 +98,8 @@ pub mod queue;
 pub mod retry_after;
 mod roots;
 mod server;
+#[doc(hidden)]
+pub mod settings_file;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod snapshot;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]

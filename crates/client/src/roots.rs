@@ -37,9 +37,12 @@ pub fn trusted_certificates() -> Vec<CertificateDer<'static>> {
 }
 
 pub(crate) fn system() -> Vec<CertificateDer<'static>> {
-    let mut roots = rustls_native_certs::load_native_certs().certs;
-    // The library skips a certificate that follows a byte-order mark.
-    roots.extend(std::env::var_os("SSL_CERT_FILE").and_then(|path| read(path.as_ref()).ok()).unwrap_or_default());
+    let Some(file) = std::env::var_os("SSL_CERT_FILE") else { return rustls_native_certs::load_native_certs().certs };
+    // The library would read this file without a limit, and skip a certificate that follows a byte-order mark.
+    let mut roots = read(file.as_ref()).unwrap_or_default();
+    for directory in std::env::split_paths(&std::env::var_os("SSL_CERT_DIR").unwrap_or_default()) {
+        roots.extend(rustls_native_certs::load_certs_from_paths(None, Some(&directory)).certs);
+    }
     roots
 }
 
@@ -49,7 +52,8 @@ pub(crate) fn built_in() -> impl Iterator<Item = CertificateDer<'static>> {
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetupError> {
-    let pem = std::fs::read(path).map_err(|source| SetupError::CaUnreadable { path: path.to_owned(), source })?;
+    let pem = crate::settings_file::read(path)
+        .map_err(|source| SetupError::CaUnreadable { path: path.to_owned(), source })?;
     let roots = Vec::from_iter(CertificateDer::pem_slice_iter(&without_bom(pem)).flatten());
     if roots.is_empty() { Err(SetupError::CaEmpty(path.to_owned())) } else { Ok(roots) }
 }

@@ -77,7 +77,7 @@ impl TokenSource {
         {
             return Ok(cached.token.clone());
         }
-        let text = highwater_base::text::decode(fs::read(path)?)?;
+        let text = highwater_base::text::decode(crate::settings_file::read(path)?)?;
         let token = Some(text.trim().to_owned()).filter(|token| !token.is_empty());
         *cached = Some(CachedToken { modified, length, token: token.clone() });
         Ok(token)

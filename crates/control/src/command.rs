@@ -3,7 +3,7 @@
 use crate::credential::{KeyId, SqsCredential};
 use crate::limits::{BUCKETS_MAX, PREFIXES_MAX};
 use crate::record::{
-    put_sqs, put_text, put_texts, put_time, put_version, take_scopes, take_sqs, take_texts, take_time, take_version,
+    oldest_version, put_sqs, put_text, put_texts, put_time, take_scopes, take_sqs, take_texts, take_time, take_version,
 };
 use crate::resource::{PerResource, Resource};
 use crate::scope::Scopes;
@@ -76,9 +76,31 @@ pub enum Operation {
         /// The random credential.
         credential: SqsCredential,
     },
+    /// Records the public key that verifies a key's tokens.
+    SetTokenKey {
+        /// The key.
+        id: KeyId,
+        /// An Ed25519 public key.
+        token_key: [u8; 32],
+    },
+    /// Removes a batch of the keys that expired first. The outcome is the last of them, or `KeyNotFound`.
+    RemoveExpiredKeys {
+        /// Only keys that had expired by this time.
+        by: Millis,
+    },
 }
 
 impl Operation {
+    /// Whether it is encoded in version 3, which every node must support before it is proposed.
+    #[must_use]
+    pub fn needs_version_3(&self) -> bool {
+        matches!(self, Self::SetTokenKey { .. } | Self::RemoveExpiredKeys { .. })
+    }
+
+    fn version(&self) -> u16 {
+        oldest_version(self.needs_version_2(), self.needs_version_3())
+    }
+
     /// Whether it is encoded in version 2, which every node must support before it is proposed.
     #[must_use]
     pub fn needs_version_2(&self) -> bool {
@@ -206,6 +228,8 @@ const PATCH_PLAN: u8 = 7;
 const DELETE_ACCOUNT: u8 = 8;
 const DELETE_PLAN: u8 = 9;
 const SET_SQS_CREDENTIAL: u8 = 10;
+const SET_TOKEN_KEY: u8 = 11;
+const REMOVE_EXPIRED_KEYS: u8 = 12;
 
 impl Command {
     /// Encodes the command for the log.
@@ -218,7 +242,7 @@ impl Command {
     #[must_use]
     pub fn encode_behind(&self, header: &[u8]) -> Vec<u8> {
         let mut w = Writer::new();
-        put_version(w.raw(header), self.operation.needs_version_2()).u64(self.at.0);
+        w.raw(header).u16(self.operation.version()).u64(self.at.0);
         match &self.operation {
             Operation::CreateKey(key) => {
                 w.u8(CREATE_KEY).u64(key.id.get()).raw(&key.secret.0).u16(key.scopes.bits());
@@ -255,6 +279,10 @@ impl Command {
             Operation::SetSqsCredential { id, credential } => {
                 put_sqs(w.u8(SET_SQS_CREDENTIAL).u64(id.get()), credential)
             }
+            Operation::SetTokenKey { id, token_key } => {
+                w.u8(SET_TOKEN_KEY).u64(id.get()).raw(token_key);
+            }
+            Operation::RemoveExpiredKeys { by } => put_time(w.u8(REMOVE_EXPIRED_KEYS), *by),
         }
         w.into_vec()
     }
@@ -265,7 +293,8 @@ impl Command {
     /// `Version` for a newer version, or another decoding error.
     pub fn decode(record: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(record);
-        let version_2 = take_version(&mut r)?;
+        let version = take_version(&mut r)?;
+        let version_2 = version == 2;
         let at = Millis(r.u64()?);
         let operation = match r.u8()? {
             CREATE_KEY => Operation::CreateKey(CreateKey {
@@ -299,9 +328,11 @@ impl Command {
             DELETE_ACCOUNT => Operation::DeleteAccount { name: r.string()? },
             DELETE_PLAN => Operation::DeletePlan { name: r.string()? },
             SET_SQS_CREDENTIAL => Operation::SetSqsCredential { id: take_id(&mut r)?, credential: take_sqs(&mut r)? },
+            SET_TOKEN_KEY => Operation::SetTokenKey { id: take_id(&mut r)?, token_key: r.array()? },
+            REMOVE_EXPIRED_KEYS => Operation::RemoveExpiredKeys { by: take_time(&mut r)? },
             _ => return Err(DecodeError::Invalid("operation")),
         };
-        if version_2 != operation.needs_version_2() {
+        if version != operation.version() {
             return Err(DecodeError::Invalid("version"));
         }
         r.finish()?;

@@ -4,8 +4,11 @@ use highwater_base::limits::PATH_BYTES_MAX;
 
 /// The limit on keys, including revoked ones. At about 300 bytes each they take 6 MiB.
 ///
-/// At the limit, a new key replaces the one revoked longest ago, and is rejected only if none is revoked.
+/// At the limit, a new key replaces the one revoked longest ago. If there is none, expired keys are removed early.
 pub const KEYS_MAX: usize = 20_000;
+
+/// How long an expired key stays, so that an operator can see why a client fails, and extend the key: 30 days.
+pub const EXPIRED_KEY_KEPT_MS: u64 = 30 * 86_400_000;
 
 /// The limit on accounts, and on plans. Each takes about 200 bytes plus its buckets.
 pub const ACCOUNTS_MAX: usize = 20_000;

@@ -1,12 +1,12 @@
 //! The control plane's state machine: applies the commands that change API keys, accounts and plans.
 
 mod invariants;
+mod removal;
 
 use crate::command::{Command, CreateAccount, CreateKey, Operation, PatchAccount, PlanChanges};
 use crate::credential::{KeyId, SqsCredential};
 use crate::limits::{
-    ACCOUNTS_MAX, BUCKETS_MAX, KEYS_MAX, NOTE_BYTES_MAX, PREFIXES_MAX, REQUEST_ID_BYTES_MAX, is_name, is_prefix,
-    is_segment,
+    ACCOUNTS_MAX, BUCKETS_MAX, NOTE_BYTES_MAX, PREFIXES_MAX, REQUEST_ID_BYTES_MAX, is_name, is_prefix, is_segment,
 };
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{Account, Key, Plan, PlanLimits, Record, account_object, key_object, plan_object};
@@ -111,6 +111,8 @@ impl Machine {
             Operation::DeleteAccount { name } => self.delete_account(name),
             Operation::DeletePlan { name } => self.delete_plan(name),
             Operation::SetSqsCredential { id, credential } => self.set_sqs_credential(*id, credential),
+            Operation::SetTokenKey { id, token_key } => self.set_token_key(*id, *token_key),
+            Operation::RemoveExpiredKeys { by } => self.remove_expired_keys(*by),
         };
         Applied { result, changed: self.updates != before }
     }
@@ -157,26 +159,12 @@ impl Machine {
             note: create.note.clone(),
             request: create.request.clone(),
             sqs: None,
+            token_key: None,
         };
         if let Some(request) = &key.request {
             self.requests.insert(request.clone(), id);
         }
         Ok(Outcome::Key(self.put_key(key)))
-    }
-
-    /// At the key limit, drops the key that was revoked longest ago.
-    fn evict_revoked_key(&mut self) -> Result<(), Rejection> {
-        if self.view.keys.len() < KEYS_MAX {
-            return Ok(());
-        }
-        let revoked = self.view.keys().filter_map(|key| key.revoked.map(|since| (since, key.id)));
-        let (_, id) = revoked.min().ok_or(Rejection::Full("keys"))?;
-        let view = Arc::make_mut(&mut self.view);
-        if let Some(request) = view.keys.remove(&id).and_then(|key| key.request.clone()) {
-            self.requests.remove(&request);
-        }
-        self.changed.insert(key_object(id), None);
-        Ok(())
     }
 
     fn revoke_key(&mut self, id: KeyId, last: bool, at: Millis) -> Result<Outcome, Rejection> {
@@ -218,6 +206,18 @@ impl Machine {
             return Err(Rejection::Exists(format!("the access key ID {}", credential.access_key_id)));
         }
         let key = Key { sqs: Some(credential.clone()), ..key.as_ref().clone() };
+        Ok(Outcome::Key(self.put_key(key)))
+    }
+
+    fn set_token_key(&mut self, id: KeyId, token_key: [u8; 32]) -> Result<Outcome, Rejection> {
+        let key = self.view.key(id).ok_or(Rejection::KeyNotFound)?;
+        if key.revoked.is_some() {
+            return Err(Rejection::KeyRevoked);
+        }
+        if key.token_key == Some(token_key) {
+            return Ok(Outcome::Key(Arc::clone(key)));
+        }
+        let key = Key { token_key: Some(token_key), ..key.as_ref().clone() };
         Ok(Outcome::Key(self.put_key(key)))
     }
 

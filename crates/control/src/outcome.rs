@@ -85,7 +85,7 @@ pub enum Rejection {
     /// A limit was reached.
     #[error("the limit on the number of {0} is reached")]
     Full(#[serde(deserialize_with = "intern")] StaticText),
-    /// The command needs protocol version 4. The node that received the request decides this, so it is never sent.
+    /// The command needs a newer protocol. The node that received the request decides this, so it is never sent.
     #[error("this needs a newer version of Highwater on every node; finish the upgrade first")]
     UpgradeFirst,
 }

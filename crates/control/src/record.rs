@@ -35,6 +35,9 @@ pub struct Key {
     /// Its credential for the SQS endpoint. Revocation removes it.
     #[serde(skip)]
     pub sqs: Option<SqsCredential>,
+    /// The Ed25519 public key that verifies its tokens, from its first token on.
+    #[serde(skip)]
+    pub token_key: Option<[u8; 32]>,
 }
 
 impl Key {
@@ -99,16 +102,19 @@ pub struct Plan {
     pub(crate) object: u64,
 }
 
-/// Version 2 adds SQS credentials and counted resources. Commands and records use the oldest version that holds them.
-pub(crate) fn put_version(w: &mut Writer, needs_version_2: bool) -> &mut Writer {
-    w.u16(if needs_version_2 { 2 } else { 1 })
+/// Version 2 adds SQS credentials and counted resources, and version 3 tokens and the removal of expired keys. Commands
+/// and records use the oldest version that holds them.
+pub(crate) fn oldest_version(needs_2: bool, needs_3: bool) -> u16 {
+    match (needs_2, needs_3) {
+        (_, true) => 3,
+        (true, false) => 2,
+        (false, false) => 1,
+    }
 }
 
-/// Whether the version is 2.
-pub(crate) fn take_version(r: &mut Reader) -> Result<bool, DecodeError> {
+pub(crate) fn take_version(r: &mut Reader) -> Result<u16, DecodeError> {
     match r.u16()? {
-        1 => Ok(false),
-        2 => Ok(true),
+        version @ 1..=3 => Ok(version),
         other => Err(DecodeError::Version(other)),
     }
 }
@@ -146,12 +152,17 @@ pub(crate) fn plan_object(number: u64) -> u64 {
 impl Key {
     pub(crate) fn encode(&self) -> Bytes {
         let mut w = Writer::new();
-        put_version(&mut w, self.sqs.is_some()).u8(KIND_KEY).raw(&self.secret.0).u16(self.scopes.bits());
+        w.u16(oldest_version(self.sqs.is_some(), self.token_key.is_some()))
+            .u8(KIND_KEY)
+            .raw(&self.secret.0)
+            .u16(self.scopes.bits());
         put_texts(&mut w, &self.prefixes);
         w.option(self.account.as_deref(), put_text).u64(self.created.0);
         w.option(self.expires, put_time).option(self.revoked, put_time);
         w.bytes(self.note.as_bytes()).option(self.request.as_deref(), put_text);
-        if let Some(sqs) = &self.sqs {
+        if let Some(token_key) = &self.token_key {
+            w.option(self.sqs.as_ref(), put_sqs).raw(token_key);
+        } else if let Some(sqs) = &self.sqs {
             put_sqs(&mut w, sqs);
         }
         w.into_vec().into()
@@ -161,7 +172,7 @@ impl Key {
 impl Account {
     pub(crate) fn encode(&self) -> Bytes {
         let mut w = Writer::new();
-        put_version(&mut w, false).u8(KIND_ACCOUNT).bytes(self.name.as_bytes()).bytes(self.plan.as_bytes());
+        w.u16(1).u8(KIND_ACCOUNT).bytes(self.name.as_bytes()).bytes(self.plan.as_bytes());
         put_texts(&mut w, &self.buckets);
         w.u64(self.created.0).option(self.revoked, put_time);
         w.into_vec().into()
@@ -171,7 +182,7 @@ impl Account {
 impl Plan {
     pub(crate) fn encode(&self) -> Bytes {
         let mut w = Writer::new();
-        put_version(&mut w, self.limits.sets_counts()).u8(KIND_PLAN).bytes(self.name.as_bytes());
+        w.u16(oldest_version(self.limits.sets_counts(), false)).u8(KIND_PLAN).bytes(self.name.as_bytes());
         for limit in self.limits.all() {
             w.option(limit, put_limit);
         }
@@ -214,7 +225,7 @@ impl Record {
     /// Decodes a record, whose kind must match its object key.
     pub(crate) fn decode(object: u64, record: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(record);
-        let version_2 = take_version(&mut r)?;
+        let version = take_version(&mut r)?;
         let kind = r.u8()?;
         if object >> KIND_SHIFT != u64::from(kind) {
             return Err(DecodeError::Invalid("object"));
@@ -231,9 +242,14 @@ impl Record {
                 revoked: r.option(take_time)?,
                 note: r.string()?,
                 request: r.option(Reader::string)?,
-                sqs: if version_2 { Some(take_sqs(&mut r)?) } else { None },
+                sqs: match version {
+                    1 => None,
+                    2 => Some(take_sqs(&mut r)?),
+                    _ => r.option(take_sqs)?,
+                },
+                token_key: if version == 3 { Some(r.array()?) } else { None },
             }),
-            KIND_ACCOUNT if !version_2 => Self::Account(Account {
+            KIND_ACCOUNT if version == 1 => Self::Account(Account {
                 name: r.string()?,
                 plan: r.string()?,
                 buckets: take_texts(&mut r, BUCKETS_MAX, "buckets")?,
@@ -249,13 +265,13 @@ impl Record {
                 }
                 let created = Millis(r.u64()?);
                 let mut counts = PerResource::default();
-                if version_2 {
+                if version == 2 {
                     for resource in Resource::ALL {
                         counts[*resource] = r.option(Reader::u64)?;
                     }
                 }
                 let limits = PlanLimits::of(all, counts);
-                if version_2 != limits.sets_counts() {
+                if version != oldest_version(limits.sets_counts(), false) {
                     return Err(DecodeError::Invalid("version"));
                 }
                 Self::Plan(Plan { name, limits, created, object })

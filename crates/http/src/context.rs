@@ -14,8 +14,13 @@ use axum::http::request::Parts;
 use highwater_control::View;
 use highwater_node::Handle;
 use highwater_node::read_budget::ReadBudget;
+use hyper::body::Body as _;
+use serde::de::DeserializeOwned;
 use std::any::Any;
 use std::sync::Arc;
+
+/// The limit on a JSON body. It fits an account with 256 buckets of the longest names.
+const JSON_BYTES_MAX: u64 = 512 << 10;
 
 /// The node, limits, authentication and counters of one server.
 #[derive(Debug, Clone)]
@@ -74,5 +79,19 @@ impl<S: Service> Context<S> {
         let whole = body::read(body, |bytes| Ok(self.service.admit(bytes)?), node, &self.options).await?;
         auth::reauthorize(&self.guard, &self.service, head)?;
         Ok(whole)
+    }
+
+    /// Reads the JSON body of a management request.
+    pub(crate) async fn read_json<T: DeserializeOwned>(&self, head: &Parts, body: Body) -> Result<T, Error> {
+        let invalid = |message: String| Error::new(Code::InvalidRequest, message);
+        let too_long = || invalid(format!("the request body exceeds the limit of {JSON_BYTES_MAX} bytes"));
+        if body.size_hint().lower() > JSON_BYTES_MAX {
+            return Err(too_long());
+        }
+        let whole = self.read_body(body, head).await?;
+        if whole.bytes.len() as u64 > JSON_BYTES_MAX {
+            return Err(too_long());
+        }
+        serde_json::from_slice(&whole.bytes).map_err(|error| invalid(format!("invalid request body: {error}")))
     }
 }

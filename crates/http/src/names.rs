@@ -63,6 +63,8 @@ names! {
     STREAM_UP_TO_DATE = "stream-up-to-date";
     /// Stops shared caches from serving a live reader a response it already has.
     STREAM_CURSOR = "stream-cursor";
+    /// The ID of the last SSE event that a reconnecting client received; request.
+    LAST_EVENT_ID = "last-event-id";
     /// The encoding of binary data in SSE events.
     STREAM_SSE_DATA_ENCODING = "stream-sse-data-encoding";
     /// Stops nginx and similar proxies from buffering the response.

@@ -89,7 +89,11 @@ impl<S: Service> App<S> {
                     response = Box::pin(exchange.confirm_rejection(&app.context, &head, response)).await;
                 }
                 exchange.end(&app.context, &mut response).await;
-                Ok(if head.method == Method::HEAD { without_body(response) } else { response })
+                Ok(match head.method {
+                    Method::HEAD => without_body(response),
+                    Method::GET if exchange.streams => streams::event_source::keep_reconnecting(&head, response),
+                    _ => response,
+                })
             })
         };
         Routes { others: routes(self), direct: Some(Arc::new(direct)) }
@@ -189,7 +193,7 @@ impl Exchange {
     /// Replaces a 401 or 403 by a retryable error unless this node's keys are current: another node may just have
     /// created the key, or given its account a bucket.
     async fn confirm_rejection<S: Service>(&self, context: &Context<S>, head: &Parts, response: Response) -> Response {
-        let has_key = head.headers.contains_key(header::AUTHORIZATION);
+        let has_key = head.headers.contains_key(header::AUTHORIZATION) || auth::token::in_url(head).is_some();
         // Monitoring must also respond without a majority.
         if !auth::is_auth_failure(&response) || !has_key || is_public(head) || is_monitoring(head) {
             return response;
@@ -276,7 +280,7 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
         if is_public(head) || !open && is_sqs(head) {
             return Ok(None);
         }
-        let mut authority = match Guard::authenticate(view.clone()?, &head.headers, context.service.wall(), open) {
+        let mut authority = match Guard::authenticate(view.clone()?, head, context.service.wall(), open) {
             // The key may be newer than this node's list, and work on another node.
             Err(_) if is_stale && is_delivery(head) => return Err(auth::unavailable()),
             result => result?,
@@ -338,6 +342,7 @@ fn scope(path: &str) -> Option<Scope> {
     match path {
         "/metrics" | "/v1/admin/status" => Some(Scope::Metrics),
         path if below_streams(path).is_some() || is_queues(path) || paths::is_databases(path) => None,
+        paths::TOKENS => None,
         _ => Some(Scope::Admin),
     }
 }
@@ -372,6 +377,9 @@ async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Res
     if below_streams(head.uri.path()).is_none() {
         if let Some(queues) = app.queues.as_ref().filter(|_| is_queue_api(head.uri.path())) {
             return Box::pin(queues::dispatch(queues, head, body)).await;
+        }
+        if head.uri.path() == paths::TOKENS {
+            return Box::pin(streams::tokens::create(&app.context, head, body)).await.into_response();
         }
         return Error::new(Code::NotFound, "unknown path; streams are under /v1/stream/ and queues under /v1/queues")
             .into_response();

@@ -13,6 +13,7 @@ pub use pds::{PdsSettings, load_cipher};
 use crate::memory::{self, Memory};
 use crate::object_store;
 use anyhow::{Context as _, Result, bail};
+use highwater_client::settings_file;
 use highwater_node::ColdOptions;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -217,7 +218,7 @@ impl Settings {
     /// # Errors
     /// If it cannot be read or is not TOML.
     pub fn load_file(path: &Path) -> Result<toml::Table> {
-        let text = std::fs::read(path).and_then(highwater_base::text::decode);
+        let text = settings_file::read(path).and_then(highwater_base::text::decode);
         let text = text.with_context(|| format!("cannot read {}", path.display()))?;
         text.parse().with_context(|| format!("{} is not valid TOML", path.display()))
     }

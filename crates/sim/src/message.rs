@@ -138,6 +138,7 @@ impl ClientRequest {
                     | Operation::Chunks { .. }
                     | Operation::AsOwner { .. }
                     | Operation::Heartbeat { .. }
+                    | Operation::SetRetention { .. }
                     | Operation::Lead => format!("{operation:?}"),
                     Operation::Append(append) => match &append.producer {
                         Some(key) => format!("append {}/{}/{}", key.id, key.epoch, key.seq),

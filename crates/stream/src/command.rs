@@ -5,6 +5,7 @@
 
 use crate::chunk::Change;
 use crate::fork::Step;
+use crate::retention::Policy;
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
 use serde::{Deserialize, Serialize};
@@ -43,7 +44,8 @@ pub enum Operation {
         /// The expected incarnation.
         incarnation: Incarnation,
     },
-    /// Removes the stream if it has expired, and otherwise its expired staged parts. The leader's sweep proposes this.
+    /// Removes the stream if it has expired, and otherwise its expired staged parts and data.
+    /// The leader's sweep proposes this.
     Expire {
         /// The expected incarnation.
         incarnation: Incarnation,
@@ -108,6 +110,15 @@ pub enum Operation {
     Heartbeat {
         /// Whether the group may have been down since the last heartbeat.
         after_outage: bool,
+    },
+    /// Replaces the stream's retention policy. Since peer protocol 8.
+    SetRetention {
+        /// The expected incarnation.
+        incarnation: Incarnation,
+        /// The new policy.
+        policy: Policy,
+        /// Offsets at which the existing data may be cut.
+        boundaries: Vec<Offset>,
     },
 }
 
@@ -282,7 +293,9 @@ impl Operation {
             | Self::DiscardParts { incarnation }
             | Self::Chunks { incarnation, .. }
             | Self::Retain { incarnation, .. } => *incarnation,
-            Self::Touch { incarnation } | Self::Expire { incarnation } => Some(*incarnation),
+            Self::Touch { incarnation } | Self::Expire { incarnation } | Self::SetRetention { incarnation, .. } => {
+                Some(*incarnation)
+            }
             Self::AsOwner { operation, .. } => operation.precondition(),
             Self::History { .. } | Self::Lead | Self::Heartbeat { .. } | Self::Fork { .. } => None,
         }

@@ -63,7 +63,7 @@ pub enum Effect {
         /// The offset after the last.
         end: Offset,
     },
-    /// The stream's sliding expiry restarted.
+    /// Only the stream's record changed, such as its sliding expiry.
     Touched {
         /// The stream's object.
         object: u64,

@@ -14,6 +14,7 @@
 //! - [`chunk`]: the parts that successive snapshots and forks share
 //! - [`fork`]: the steps that create and remove a fork
 //! - [`subscription`], [`tail`]: the state machine of all subscriptions, and what it observes of streams
+//! - [`retention`]: policies that drop old data
 //! - [`usage`]: storage use per bucket
 //! - `history`: group-wide state and incarnation IDs
 //! - `record`, `state`: the stored records of streams, parts and names
@@ -41,6 +42,7 @@ pub mod outcome;
 pub mod owner;
 mod producer;
 mod record;
+pub mod retention;
 mod state;
 pub mod subscription;
 pub mod tail;

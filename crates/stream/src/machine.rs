@@ -25,6 +25,7 @@ mod load;
 mod lookup;
 mod read;
 mod residence;
+mod retention;
 mod snapshot;
 
 pub use eviction::Swept;
@@ -78,6 +79,8 @@ struct Totals {
     streams: u64,
     /// Streams with a sliding expiry.
     sliding: u64,
+    /// Streams whose retention policy limits age.
+    aging: u64,
     /// Streams that hold a database.
     databases: u64,
 }
@@ -110,6 +113,7 @@ impl Machine {
     fn count(&mut self, object: u64, stream: &Stream) {
         self.totals.streams += 1;
         self.totals.sliding += u64::from(stream.slides());
+        self.totals.aging += u64::from(stream.ages());
         self.totals.databases += u64::from(stream.is_database());
         self.fixed.extend(stream.fixed_expiry().map(|at| (at, object)));
         self.usages.change(&stream.path, None, Some(stream.stored_bytes()));
@@ -119,6 +123,7 @@ impl Machine {
     fn uncount(&mut self, object: u64, stream: &Stream) {
         self.totals.streams -= 1;
         self.totals.sliding -= u64::from(stream.slides());
+        self.totals.aging -= u64::from(stream.ages());
         self.totals.databases -= u64::from(stream.is_database());
         if let Some(at) = stream.fixed_expiry() {
             self.fixed.remove(&(at, object));
@@ -179,6 +184,9 @@ impl Machine {
             Operation::DiscardParts { incarnation } => self.discard_parts(path, at, *incarnation),
             Operation::PublishSnapshot(publish) => self.publish(path, at, publish),
             Operation::Retain { incarnation, offset } => self.retain(path, at, *incarnation, *offset),
+            Operation::SetRetention { incarnation, policy, boundaries } => {
+                self.set_retention((path, *incarnation), at, *policy, boundaries)
+            }
             Operation::History { nonce } => Ok(self.begin_history(*nonce)),
             Operation::Lead => Ok(self.lead(at)),
             Operation::Heartbeat { after_outage } => Ok(self.heartbeat(at, *after_outage)),
@@ -246,9 +254,15 @@ impl Machine {
         }
         let length = stream.next.since(start);
         let closed = stream.closed;
+        let has_policy = stream.retention().is_some();
+        self.memory_usage.update(stream);
+        self.changed.insert(object);
         self.usages.change(path, Some(0), Some(length));
-        self.mark_changed(object);
-        Ok((outcome, vec![Effect::Append { object, start, length, closed }]))
+        let mut effects = vec![Effect::Append { object, start, length, closed }];
+        if has_policy {
+            self.retain_after_append(object, at, start, &mut effects);
+        }
+        Ok((outcome, effects))
     }
 
     fn delete(

@@ -21,6 +21,8 @@ const KIND_LINKED: u8 = 4;
 const KIND_CHUNKED: u8 = 5;
 /// A database's stream whose owner has stated its epoch.
 const KIND_OWNED: u8 = 6;
+/// A stream that has or had a retention policy.
+const KIND_RETAINED: u8 = 7;
 
 /// The bit that distinguishes name keys from object keys.
 const NAME: u64 = 1 << 63;
@@ -64,6 +66,9 @@ fn record_writer(kind: u8) -> Writer {
 
 pub(crate) fn encode_stream(stream: &Stream) -> Bytes {
     let (kind, prefix) = match (stream.lineage(), stream.chunks(), stream.stated_epoch()) {
+        (lineage, chunks, _) if let Some(retention) = stream.retention() => {
+            (KIND_RETAINED, Some(wire::encode(&[], &(lineage, chunks, retention))))
+        }
         (lineage, chunks, Some(epoch)) => (KIND_OWNED, Some(wire::encode(&[], &(lineage, chunks, epoch)))),
         (lineage, Some(chunks), None) => (KIND_CHUNKED, Some(wire::encode(&[], &(lineage, chunks)))),
         (Some(lineage), None, None) => (KIND_LINKED, Some(wire::encode(&[], lineage))),
@@ -117,6 +122,11 @@ impl Record {
             KIND_OWNED => {
                 let (lineage, chunks, epoch) = take_postcard(&mut r)?;
                 let prefix = Extras { lineage, chunks, stated_epoch: Some(epoch), ..Extras::default() };
+                Self::Stream(Box::new(state::decode(&mut r, prefix)?))
+            }
+            KIND_RETAINED => {
+                let (lineage, chunks, retention) = take_postcard(&mut r)?;
+                let prefix = Extras { lineage, chunks, retention: Some(retention), ..Extras::default() };
                 Self::Stream(Box::new(state::decode(&mut r, prefix)?))
             }
             KIND_PART => Self::Part(r.u64()?),

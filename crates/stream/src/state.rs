@@ -13,6 +13,7 @@ use crate::fork::{Lineage, Origin, Phase};
 use crate::history::Group;
 use crate::outcome::{SnapshotHead, SnapshotPart};
 use crate::producer::Producers;
+use crate::retention::Retention;
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Incarnation, Millis, Offset};
 use std::cell::Cell;
@@ -99,6 +100,8 @@ pub(crate) struct Extras {
     pub chunks: Option<Box<Chunks>>,
     /// The latest epoch that a database's owner has stated. See [`crate::owner`].
     pub stated_epoch: Option<u64>,
+    /// Stays after the policy is removed, because it explains a retained offset that no snapshot covers.
+    pub retention: Option<Box<Retention>>,
 }
 
 /// When a stream expires.
@@ -283,6 +286,19 @@ impl Stream {
         matches!(self.lifetime(), Some(Lifetime::Sliding { .. }))
     }
 
+    pub fn retention(&self) -> Option<&Retention> {
+        self.extras.as_deref()?.retention.as_deref()
+    }
+
+    pub fn retention_mut(&mut self) -> Option<&mut Retention> {
+        self.extras.as_deref_mut()?.retention.as_deref_mut()
+    }
+
+    /// Whether its retention policy limits age.
+    pub fn ages(&self) -> bool {
+        self.retention().is_some_and(|retention| retention.policy.max_age_s.is_some())
+    }
+
     pub fn fixed_expiry(&self) -> Option<Millis> {
         match self.lifetime()? {
             Lifetime::At(at) => Some(at),
@@ -368,7 +384,8 @@ impl Stream {
             let lineage = extras.lineage.as_ref().map_or(0, |lineage| HOLD_BYTES * (1 + lineage.holds.len()));
             let chunks =
                 self.chunks().map_or(0, |chunks| CHUNK_BYTES * chunks.stored.len() + HOLD_BYTES * chunks.holds());
-            size_of::<Extras>() + parts + chunks + lineage + STAGED_BYTES * extras.staged.len() + seq
+            let retention = extras.retention.as_deref().map_or(0, Retention::memory_bytes);
+            size_of::<Extras>() + parts + retention + chunks + lineage + STAGED_BYTES * extras.staged.len() + seq
         });
         let bytes = STREAM_BYTES + self.path.len() + extras + PRODUCER_BYTES * self.producers.len();
         u32::try_from(bytes).unwrap_or(u32::MAX)

@@ -43,6 +43,8 @@ class Transport:
         nodes: Sequence[str] | None,
         retry_for: float,
         token_file: str | None = None,
+        *,
+        root: str = "/v1/queues/",
     ) -> None:
         self.name = name
         self._token_file = token_file
@@ -52,7 +54,7 @@ class Transport:
         first = _server(url or os.environ.get("HIGHWATER_URL") or "http://127.0.0.1:4437")
         # HTTPS never fails over to HTTP.
         self._servers = [first, *(node for node in map(_server, others) if node.scheme in (first.scheme, "https"))]
-        self._path, self._token, self._retry_for = "/v1/queues/" + segment(name), token, retry_for
+        self._path, self._token, self._retry_for = root + segment(name), token, retry_for
         self._has_url = bool(url)
         self._network = network
         self._current = 0
@@ -125,7 +127,8 @@ class Transport:
             self._reject_url(server, "the response is a web page; check the port and path")
         # Another node may be available at once, but a rate limit holds on all of them.
         must_wait = response.status == 429 or len(self._servers) == 1
-        value = _decode(response.status, response.body, response.retry_after if must_wait else "")
+        is_queue = self._path.startswith("/v1/queues/")
+        value = _decode(response.status, response.body, response.retry_after if must_wait else "", is_queue)
         self._has_succeeded = True
         return value
 
@@ -142,13 +145,16 @@ def segment(name: str) -> str:
     return name.replace(".", "%2E") if name in (".", "..") else quote(name, safe="")
 
 
-def _decode(status: int, data: bytes, retry_after: str) -> dict[str, Any]:
+def _decode(status: int, data: bytes, retry_after: str, is_queue: bool) -> dict[str, Any]:
     try:
         value = dict(json.loads(data))
     except (ValueError, TypeError):
         value = {}
     if status == 204 or (status < 300 and value):
         return value
+    if not is_queue and isinstance(inner := value.get("error"), dict):
+        code = "unauthorized" if status == 401 else str(inner.get("code")).lower()
+        value = {"code": code, "detail": inner.get("message"), "requestId": ""}
     # A proxy's 408 or 503 does not prove that nothing happened.
     ours = "code" in value and "requestId" in value
     rejected = ours if status in (408, 503, 507) else 300 <= status < 500

@@ -19,7 +19,10 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Bytes>> {
     };
     let length = file.length()?;
     if length > BYTES_MAX {
-        return Err(io::ErrorKind::InvalidData.into());
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("the file exceeds the limit of {BYTES_MAX} bytes"),
+        ));
     }
     let mut bytes = vec![0; length as usize];
     file.read_exact_at(&mut bytes, 0)?;

@@ -1,5 +1,6 @@
 //! Loads the lexicons that records are validated against.
 
+use highwater_client::settings_file;
 use highwater_repo::lexicon::{Catalog, Document};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -71,7 +72,7 @@ pub fn load(folder: &Path) -> Result<Arc<Catalog>, LoadError> {
             } else if path.is_dir() {
                 open.push((path, depth + 1));
             } else if path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
-                let text = std::fs::read(&path).and_then(highwater_base::text::decode).map_err(at(&path))?;
+                let text = settings_file::read(&path).and_then(highwater_base::text::decode).map_err(at(&path))?;
                 let document: Document = serde_json::from_str(&text).map_err(at(&path))?;
                 if let Some(other) = sources.insert(document.id().to_owned(), path.clone()) {
                     return Err(at(&path)(format!("{} is also defined in {}", document.id(), other.display())));

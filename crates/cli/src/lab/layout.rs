@@ -5,6 +5,7 @@ use super::arguments::Up;
 use crate::cluster::arguments::Addresses;
 use anyhow::{Context as _, Result, ensure};
 use highwater_base::Random as _;
+use highwater_client::settings_file;
 use highwater_disk::SystemRandom;
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
@@ -86,7 +87,7 @@ pub fn load_or_create(dir: &Path, up: &Up) -> Result<Vec<Node>> {
         fs::rename(dir.join(NAME_TEMPORARY), &path)?;
     }
     let corrupt = || format!("{} is corrupt", path.display());
-    let nodes: Vec<Node> = serde_json::from_slice(&fs::read(&path)?).with_context(corrupt)?;
+    let nodes: Vec<Node> = serde_json::from_slice(&settings_file::read(&path)?).with_context(corrupt)?;
     let count = |witness| nodes.iter().filter(|node| node.witness == witness).count() as u16;
     for (flag, given, stored) in [
         ("--nodes", up.nodes, count(false)),

@@ -97,6 +97,9 @@ impl Server {
             401 if path.starts_with("/v1/databases") => {
                 "; give a key with the scope read in HIGHWATER_TOKEN, or in HIGHWATER_TOKEN_FILE if that is set"
             }
+            401 if path == "/v1/tokens" || path.starts_with("/v1/stream/") => {
+                "; set a valid API key in HIGHWATER_TOKEN_FILE or HIGHWATER_TOKEN"
+            }
             401 => {
                 "; give a key with the scope admin in HIGHWATER_TOKEN or --key. HIGHWATER_TOKEN_FILE overrides that variable"
             }

@@ -42,7 +42,7 @@ pub fn run(command: PdsAccountCommand) -> Result<()> {
 /// The first line of standard input.
 fn read_password() -> Result<String> {
     let mut input = Vec::new();
-    let mut stdin = std::io::stdin().lock().take(64 << 10);
+    let mut stdin = std::io::stdin().lock().take(4 * crate::input::LINE_BYTES_MAX as u64);
     let read = if std::io::stdin().is_terminal() {
         eprintln!("Password (it is visible as you type):");
         stdin.read_until(b'\n', &mut input)
@@ -52,6 +52,7 @@ fn read_password() -> Result<String> {
     read.context("cannot read standard input")?;
     let input = highwater_base::text::decode(input).context("cannot read standard input as UTF-8 text")?;
     let password = input.lines().next().unwrap_or_default();
+    crate::input::check_line(password)?;
     if password.is_empty() {
         return Err(exit::with(Status::Wrong, "standard input has no password"));
     }

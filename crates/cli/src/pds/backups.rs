@@ -8,6 +8,7 @@ use crate::{output, response};
 use anyhow::{Context as _, Result};
 use highwater_base::Random as _;
 use highwater_client::Verb;
+use highwater_client::settings_file;
 use highwater_disk::{Disk, OsDisk, SystemClock, SystemRandom};
 use highwater_host::layout::Paths;
 use highwater_host::{Dependencies, OpenError, Secrets, Verified};
@@ -42,7 +43,7 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
     let directory = data.join("pds");
     restored::refuse_in_use(&directory)?;
     // `highwater restore` leaves a marker without an ID until the first start.
-    let marker = std::fs::read(Paths::new(&directory).marker());
+    let marker = settings_file::read(Paths::new(&directory).marker());
     let unstarted = marker.is_ok_and(|bytes| Marker::parse(&bytes).is_ok_and(|marker| marker.id.is_none()));
     if !unstarted && !restored::is_empty(&directory)? {
         let message = format!(

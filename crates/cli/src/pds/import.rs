@@ -330,9 +330,7 @@ impl Move {
             ));
         }
         eprintln!("The data is copied, and the old server has emailed a code. Enter it to move the account:");
-        let mut line = String::new();
-        std::io::stdin().read_line(&mut line)?;
-        Ok(line)
+        Ok(crate::input::line()?)
     }
 }
 

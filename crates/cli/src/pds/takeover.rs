@@ -17,6 +17,7 @@ use accounts::{Actor, Actors};
 use anyhow::{Context as _, Result, ensure};
 use blob_store::BlobStore;
 use highwater_base::Clock as _;
+use highwater_client::settings_file;
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_host::blobs::{BlobError, KeepError};
 use highwater_host::takeover::Inherited;
@@ -166,7 +167,7 @@ fn for_each_account(
 
 fn create(host: &Host, source: &Source, actor: &mut Actor) -> Result<()> {
     let path = source.actor_file(actor.did.as_str(), "key");
-    let secret = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    let secret = settings_file::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let key = secret.try_into().ok().and_then(|secret| SigningKey::from_secret(Curve::K256, &secret).ok());
     let key = key.with_context(|| format!("{} is not a signing key", path.display()))?;
     host.inherit_account(Inherited {

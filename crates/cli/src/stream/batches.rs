@@ -1,20 +1,33 @@
 //! Splits the input of `stream append` into request bodies as it arrives.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Result, anyhow};
 use serde_json::Deserializer;
 use serde_json::value::RawValue;
-use std::io::{BufReader, Read};
+use std::cell::Cell;
+use std::io::{self, BufReader, Read};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 /// A body ends at this size, or with the JSON message that crosses it.
 const BODY_BYTES: usize = 4 << 20;
 
+/// The limit on one JSON value, which is parsed in memory. No request could hold a larger one.
+const VALUE_BYTES_MAX: usize = highwater_base::limits::REQUEST_BYTES_MAX as usize;
+
+/// Input is passed on in chunks of this size, which bounds what waits for a slow server.
+const CHUNK_BYTES: usize = 64 << 10;
+
 /// How long piped input waits for more, so that the output of a quick command is one atomic append.
 pub const PIPE_LINGER: Duration = Duration::from_millis(100);
 
+struct Chunk {
+    bytes: Vec<u8>,
+    /// Whether the next chunk has more of the same JSON value.
+    continues: bool,
+}
+
 pub struct Batches {
-    chunks: Receiver<Result<Vec<u8>>>,
+    chunks: Receiver<Result<Chunk>>,
     json: bool,
     linger: Duration,
     /// Whether the last body returned reached the end of the input.
@@ -42,7 +55,12 @@ impl Batches {
                     if self.json {
                         body.push(if begun.is_none() { b'[' } else { b',' });
                     }
-                    body.append(&mut chunk?);
+                    let mut chunk = chunk?;
+                    body.append(&mut chunk.bytes);
+                    while chunk.continues {
+                        chunk = self.chunks.recv()??;
+                        body.append(&mut chunk.bytes);
+                    }
                     begun.get_or_insert_with(Instant::now);
                 }
                 Err(RecvTimeoutError::Timeout) => break,
@@ -56,21 +74,45 @@ impl Batches {
     }
 }
 
-fn read_bytes(mut input: impl Read, chunks: &SyncSender<Result<Vec<u8>>>) -> Result<()> {
-    let mut buffer = vec![0; 64 << 10];
+fn read_bytes(mut input: impl Read, chunks: &SyncSender<Result<Chunk>>) -> Result<()> {
+    let mut buffer = vec![0; CHUNK_BYTES];
     while let length @ 1.. = input.read(&mut buffer)? {
-        chunks.send(Ok(buffer[..length].to_vec()))?;
+        chunks.send(Ok(Chunk { bytes: buffer[..length].to_vec(), continues: false }))?;
     }
     Ok(())
 }
 
+/// Fails once too much has been read since the count was last reset.
+struct ValueLimit<'a, R> {
+    input: R,
+    count: &'a Cell<usize>,
+}
+
+impl<R: Read> Read for ValueLimit<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.count.get() > VALUE_BYTES_MAX + CHUNK_BYTES {
+            return Err(io::Error::other("a JSON value exceeds the limit of 32 MiB; write one message per line"));
+        }
+        let count = self.input.read(buffer)?;
+        self.count.set(self.count.get() + count);
+        Ok(count)
+    }
+}
+
 /// An array stands for its elements, as it does in the body of an append.
-fn read_messages(input: impl Read + 'static, chunks: &SyncSender<Result<Vec<u8>>>) -> Result<()> {
-    let texts = Deserializer::from_reader(BufReader::new(crate::input::text(input)?)).into_iter::<Box<RawValue>>();
+fn read_messages(input: impl Read + 'static, chunks: &SyncSender<Result<Chunk>>) -> Result<()> {
+    let count = Cell::new(0);
+    let input = ValueLimit { input: crate::input::text(input)?, count: &count };
+    let texts = Deserializer::from_reader(BufReader::new(input)).into_iter::<Box<RawValue>>();
     let mut has_array = false;
     let mut warned = false;
     for (index, text) in texts.enumerate() {
-        let text = text.context("this is a JSON stream, but the input is not valid JSON")?;
+        let text = match text {
+            Ok(text) => text,
+            Err(error) if error.is_io() => return Err(io::Error::from(error).into()),
+            Err(error) => return Err(anyhow!(error).context("this is a JSON stream, but the input is not valid JSON")),
+        };
+        count.set(0);
         let text = text.get().trim();
         has_array |= text.starts_with('[');
         // One array is a batch. Among other values it may be a message, as in the output of `stream read`.
@@ -81,8 +123,9 @@ fn read_messages(input: impl Read + 'static, chunks: &SyncSender<Result<Vec<u8>>
             );
         }
         let inner = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text).trim();
-        if !inner.is_empty() {
-            chunks.send(Ok(inner.into()))?;
+        let mut parts = inner.as_bytes().chunks(CHUNK_BYTES);
+        while let Some(part) = parts.next() {
+            chunks.send(Ok(Chunk { bytes: part.to_vec(), continues: parts.len() > 0 }))?;
         }
     }
     Ok(())

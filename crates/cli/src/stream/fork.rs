@@ -34,11 +34,16 @@ pub fn split(url: &str) -> Result<(&str, &str)> {
         .ok_or_else(|| exit::with(Status::Wrong, format!("{url} is not a stream URL; it must contain {ROOT}")))
 }
 
+/// A client for the stream's server, and the stream's percent-encoded path.
+pub fn server_of<'a>(stream: &'a Stream, nodes: &Nodes) -> Result<(Server, &'a str)> {
+    let (url, path) = split(stream.url().as_str())?;
+    Ok((Server::new(&Target { url: url.to_owned(), key: None, json: false })?.with_nodes(nodes), path))
+}
+
 /// The stream's `source` and `forks`.
 fn family(stream: &Stream, nodes: &Nodes) -> Result<Value> {
-    let (url, path) = split(stream.url().as_str())?;
+    let (server, path) = server_of(stream, nodes)?;
     let path = percent_encoding::percent_decode_str(path).decode_utf8()?;
-    let server = Server::new(&Target { url: url.to_owned(), key: None, json: false })?.with_nodes(nodes);
     server.get(&format!("/v1/admin/forks?path={}", segment(&path)))
 }
 

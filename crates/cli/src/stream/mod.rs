@@ -8,6 +8,8 @@ mod last;
 mod list;
 mod producer;
 mod read;
+mod retention;
+mod token;
 
 use crate::arguments::StreamCommand;
 use crate::exit::{self, Status};
@@ -48,6 +50,13 @@ pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
             read::tail(&stream, start.map(From::At).or(offset), json)
         }
         StreamCommand::Head { url, json } => head(&open(&url)?, json),
+        StreamCommand::Retention { url, max_age_s, max_bytes, off, json } => {
+            let is_change = off || max_age_s.is_some() || max_bytes.is_some();
+            retention::run(&open(&url)?, is_change.then_some(retention::Policy { max_age_s, max_bytes }), nodes, json)
+        }
+        StreamCommand::Token { url, prefix, scopes, expires_in_s, json } => {
+            token::run(&open(&url)?, prefix, &scopes, expires_in_s, nodes, json)
+        }
         StreamCommand::Close { url, json } => close(&open(&url)?, json),
         StreamCommand::Delete { url, yes } => delete(&open(&url)?, nodes, yes),
     }

@@ -169,6 +169,7 @@ fn json_output_matches_the_reference_page() {
     check.run("stream append", &[url], b"some bytes").ok();
     check.run("stream read", &[url], b"").ok();
     check.run("stream head", &[url], b"").ok();
+    check.run("stream retention", &[url], b"").ok();
     check.run("stream list", &[url], b"").ok();
     check.run("stream copy", &[url, &server.url("json/copy")], b"").ok();
     check.run("stream forks", &[url], b"").ok();

@@ -143,3 +143,36 @@ fn files_may_have_byte_order_marks_and_the_system_names_trusted_roots() {
         assert_eq!(ProcessOutput::of(read().envs([trust, ("HIGHWATER_TOKEN_FILE", &token)]), b"").ok(), "\"é\"\n");
     }
 }
+
+#[test]
+fn endless_input_fails_within_400_mb() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    run(&server, "stream create @events --content-type application/json", "").ok();
+    run(&server, "queue create jobs", "").ok();
+    for (line, limit) in [
+        ("hw check-config --config /dev/zero", "16 MiB"),
+        ("hw check-config --tls-certificate /dev/zero --tls-key /dev/zero", "1048576"),
+        ("hw check-config --pds-admin-password-file /dev/zero", "16 MiB"),
+        ("hw check-config --admin-key-file /dev/zero", "1 MiB"),
+        ("hw pds takeover . --data new --env-file /dev/zero", "16 MiB"),
+        ("HIGHWATER_TOKEN_FILE=/dev/zero hw stream head events", "16 MiB"),
+        ("HIGHWATER_CA_FILE=/dev/zero hw stream head events", "16 MiB"),
+        ("hw stream delete events < /dev/zero", "64 KiB"),
+        ("hw pds account create --password-stdin < /dev/zero", "64 KiB"),
+        ("hw queue send jobs < /dev/zero", "1048576"),
+        (r"printf '\377\376' | cat - /dev/zero | hw queue send jobs --lines", "1048576"),
+        (r#"(printf '"'; tr '\0' x < /dev/zero) | hw stream append events"#, "32 MiB"),
+    ] {
+        let mut shell = program("sh");
+        shell.args([
+            "-c",
+            &format!("ulimit -v 390000; {}", line.replace("hw ", "\"$0\" ")),
+            env!("CARGO_BIN_EXE_highwater"),
+        ]);
+        shell.env("HIGHWATER_URL", format!(":{}", server.port)).env("XDG_CACHE_HOME", folder.path());
+        let output = shell.current_dir(folder.path()).output().expect("sh runs");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(matches!(output.status.code(), Some(1 | 2)) && said.contains(limit), "{line}: {output:?}");
+    }
+}

@@ -136,6 +136,28 @@ fn version_2_matches_golden_files_and_its_outcomes_reach_other_nodes() {
 }
 
 #[test]
+fn version_3_matches_golden_files() {
+    let mut machine = Machine::new();
+    machine.apply(&commands()[2].1).result.expect("an admin key");
+    let (id, at) = (KeyId::new(7), Millis(1_700_000_000_000));
+    for (name, operation) in [
+        ("set-token-key", Operation::SetTokenKey { id, token_key: [9; 32] }),
+        ("remove-expired-keys", Operation::RemoveExpiredKeys { by: Millis(5) }),
+    ] {
+        let command = Command { at, operation };
+        golden(&format!("{name}-v3.bin"), &command.encode());
+        machine.apply(&command);
+        assert_eq!(Command::decode(command.encode().into()), Ok(command));
+    }
+    let credential = SqsCredential::new([1, 2], [3, 4, 5, 6]);
+    machine.apply(&Command { at, operation: Operation::SetSqsCredential { id, credential } });
+    let (object, record) = machine.take_changed().remove(0);
+    let record = record.expect("the key");
+    golden(&format!("key-{object:016x}-v3.bin"), &record);
+    assert_eq!(Machine::load(vec![(object, record)]).expect("readable").view(), machine.view());
+}
+
+#[test]
 fn an_outcome_without_new_fields_keeps_the_encoding_of_older_nodes() {
     let create = Operation::CreatePlan { number: 0, name: "p".to_owned(), limits: PlanChanges::default() };
     let outcome = Machine::new().apply(&Command { at: Millis(9), operation: create }).result.expect("created");
@@ -147,8 +169,8 @@ fn an_outcome_without_new_fields_keeps_the_encoding_of_older_nodes() {
 fn unknown_version_is_rejected() {
     for (name, command) in commands() {
         let mut encoded = command.encode();
-        encoded[0] = 3;
-        assert_eq!(Command::decode(encoded.into()), Err(DecodeError::Version(3)), "{name}");
+        encoded[0] = 4;
+        assert_eq!(Command::decode(encoded.into()), Err(DecodeError::Version(4)), "{name}");
     }
     let mut machine = Machine::new();
     machine.apply(&commands()[0].1).result.expect("made");

@@ -229,3 +229,26 @@ fn credential_matches_only_its_own_key() {
     }
     assert_ne!(view.key(KeyId::new(1)).map(|key| key.secret), Some(Digest([0; 32])));
 }
+
+#[test]
+fn expired_keys_are_removed_oldest_first_and_never_the_last() {
+    let mut machine = Machine::new();
+    for id in 1..=1_500 {
+        let create =
+            CreateKey { expires: Some(Millis(2_000 - id)), request: Some(id.to_string()), ..key(id, Scope::Admin) };
+        apply(&mut machine, 0, Operation::CreateKey(create)).expect("created");
+    }
+    let credential = highwater_control::SqsCredential::new([1; 2], [1; 4]);
+    apply(&mut machine, 0, Operation::SetSqsCredential { id: KeyId::new(9), credential }).expect("set");
+    for (by, removes, left) in
+        [(499, false, 1_500), (500, true, 1_499), (9_000, true, 499), (9_000, true, 1), (9_000, false, 1)]
+    {
+        let result = apply(&mut machine, 9_000, Operation::RemoveExpiredKeys { by: Millis(by) });
+        assert_eq!(result.is_ok(), removes);
+        assert!(machine.view().keys().map(|key| key.id.get()).eq(1..=left));
+        machine.check_invariants().expect("consistent");
+    }
+    assert!(machine.view().is_keyed());
+    let records = machine.take_changed().into_iter().filter_map(|(object, record)| Some((object, record?)));
+    assert_eq!(Machine::load(records.collect()).expect("readable").view(), machine.view());
+}

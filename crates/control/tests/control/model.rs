@@ -157,7 +157,9 @@ impl Model {
                 self.accounts.remove(index);
                 true
             }
-            Operation::SetSqsCredential { .. } => unreachable!("not generated"),
+            Operation::SetSqsCredential { .. }
+            | Operation::SetTokenKey { .. }
+            | Operation::RemoveExpiredKeys { .. } => unreachable!("not generated"),
             Operation::DeletePlan { name } => {
                 let index = self.plans.iter().position(|plan| plan == name);
                 // All generated accounts use the only plan.

@@ -6,7 +6,7 @@ use crate::context::Context;
 use highwater_node::{Handle, Status};
 use highwater_queue::api::Description;
 use serde::Serialize;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -97,7 +97,10 @@ impl Reading {
     fn since(&self, before: &Self, at_ms: u64) -> Sample {
         let seconds = (self.at - before.at).as_secs_f64();
         let rate = |count: u64| (count as f64 / seconds * 100.0).round() / 100.0;
-        let total = |of: fn(&Description) -> u64| self.queues.values().flat_map(BTreeMap::values).map(of).sum();
+        let (targets, others) = self.split_dead_letter_queues();
+        let total = |of: fn(&Description) -> u64| others.iter().copied().map(of).sum::<u64>();
+        let dead_letters: u64 =
+            targets.iter().map(|queue| queue.ready + queue.leased + queue.delayed + queue.dead).sum();
         let writes = self.status.groups.iter().filter_map(|group| {
             let earlier = before.status.groups.iter().find(|other| other.id == group.id)?;
             // A group that is starting has not counted its log yet.
@@ -116,9 +119,25 @@ impl Reading {
                 ready: total(|queue| queue.ready),
                 leased: total(|queue| queue.leased),
                 delayed: total(|queue| queue.delayed),
-                dead: total(|queue| queue.dead),
+                dead: total(|queue| queue.dead) + dead_letters,
             }),
         }
+    }
+
+    /// The dead-letter queues, whose messages have all failed, and the others. A queue and its target share a spool.
+    fn split_dead_letter_queues(&self) -> (Vec<&Description>, Vec<&Description>) {
+        let (mut targets, mut others) = (Vec::new(), Vec::new());
+        for queues in self.queues.values() {
+            let names = BTreeSet::from_iter(queues.values().filter_map(|queue| queue.settings.dead_letter.as_ref()));
+            for (name, queue) in queues {
+                if names.contains(name) {
+                    targets.push(queue);
+                } else {
+                    others.push(queue);
+                }
+            }
+        }
+        (targets, others)
     }
 
     /// How much a counter grew over the queues that are in both readings. Any other queue would add its lifetime total

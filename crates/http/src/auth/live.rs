@@ -1,4 +1,4 @@
-//! Ends long-running responses when their API key is revoked or expires.
+//! Ends long-running responses when their API key is revoked, or it or their token expires.
 //!
 //! Long polls, SSE responses and large downloads outlast the check of their key. They end within a second of an
 //! acknowledged revocation, or of the key's expiry by the server's clock. An SSE response ends between events. A
@@ -58,8 +58,9 @@ pub(crate) async fn ended<S: Service>(service: S, authority: Authority) -> Error
             return refused;
         }
         let key = authority.key_id().and_then(|id| current.key(id));
+        let token_expires = authority.grant.as_ref().map(|grant| grant.expires);
         let expiry = async {
-            match key.and_then(|key| key.expires) {
+            match key.and_then(|key| key.expires).into_iter().chain(token_expires).min() {
                 // Sleep for at most a minute, because the wall clock may be changed.
                 Some(expires) => tokio::time::sleep(Duration::from_millis(expires.since(at).clamp(1, 60_000))).await,
                 None => std::future::pending().await,

@@ -1,10 +1,11 @@
-//! Authentication and authorization with API keys.
+//! Authentication and authorization with API keys and their tokens.
 //!
 //! While no key exists, a loopback listener serves requests without one ("open mode", see `access`). Once one exists,
 //! every request except the probes needs a key, which is looked up in a `View`: an immutable snapshot of all keys,
 //! accounts and plans. Scope and path are checked before the node is contacted, so a rejection reveals nothing about
 //! what exists. Repeated failures are slowed down.
 
+mod jwt;
 mod live;
 mod open_requests;
 mod quota;
@@ -12,10 +13,12 @@ mod rates;
 mod recent;
 pub(crate) mod restricted;
 mod throttle;
+pub(crate) mod token;
 
 pub(crate) use live::{ended, guarded, until};
 pub(crate) use quota::{check as check_quota, check_storage};
 
+use crate::core::paths::below_streams;
 use crate::core::permits;
 use crate::core::policy::Arrival;
 use crate::error::{Code, Error};
@@ -30,6 +33,7 @@ use highwater_base::Millis;
 use highwater_control::{Credential, Denied, Key, KeyId, PlanLimits, Resource, Scope, View};
 use highwater_node::api::usage::{RateLimiter, Spent};
 use highwater_node::read_budget::ClientId;
+use highwater_stream::tail::INTERNAL;
 use open_requests::{OpenRequest, OpenRequests};
 use rates::Rates;
 use std::collections::BTreeMap;
@@ -38,6 +42,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use throttle::Throttle;
+use token::Grant;
 use tokio::sync::watch;
 
 /// The `WWW-Authenticate` challenge of a 401.
@@ -66,6 +71,8 @@ pub(crate) struct Authority {
     pub is_stale: bool,
     /// Its key; absent in open mode.
     key: Option<Arc<Key>>,
+    /// The further limits of the token that stands for the key.
+    grant: Option<Arc<Grant>>,
     /// The permission granted on a stream.
     permitted: Option<Permitted>,
     /// Counts against the account's open requests until the last clone is dropped, which a long response holds.
@@ -102,23 +109,22 @@ impl Guard {
     /// Authenticates a request. `open` allows requests without a key while no key exists.
     /// # Errors
     /// `INVALID_CREDENTIAL`, `CREDENTIAL_EXPIRED`, `ACCOUNT_REVOKED`.
-    pub(crate) fn authenticate(
-        view: Arc<View>,
-        headers: &HeaderMap,
-        at: Millis,
-        open: bool,
-    ) -> Result<Authority, Error> {
+    pub(crate) fn authenticate(view: Arc<View>, head: &Parts, at: Millis, open: bool) -> Result<Authority, Error> {
         if open && !view.is_keyed() {
             return Ok(Authority::new(view, None));
         }
-        let mut presented = headers.get_all(header::AUTHORIZATION).iter();
+        let mut presented = head.headers.get_all(header::AUTHORIZATION).iter();
         let Some(value) = presented.next() else {
+            if let Some(token) = token::in_url(head) {
+                return Authority::of_token(view, head, &token, at);
+            }
             let message = "a valid API key is required: send Authorization: Bearer hw_…";
             return Err(Error::new(Code::InvalidCredential, message).with(header::WWW_AUTHENTICATE, CHALLENGE));
         };
-        let credential = if presented.next().is_some() { None } else { value.to_str().ok().and_then(bearer) };
-        let key = credential.ok_or(Denied::Invalid).and_then(|credential| view.authenticate(&credential, at));
-        key.map(|key| Authority::new(view, Some(key))).map_err(denied)
+        let text = if presented.next().is_some() { None } else { value.to_str().ok().and_then(bearer) };
+        let text = text.unwrap_or_default();
+        let Some(credential) = Credential::parse(text) else { return Authority::of_token(view, head, text, at) };
+        view.authenticate(&credential, at).map(|key| Authority::new(view, Some(key))).map_err(denied)
     }
 
     /// The current authority of a key that started background work; `None` stands for open mode.
@@ -206,10 +212,13 @@ pub(crate) fn throttle_key(credential: Option<&HeaderValue>, client: IpAddr) -> 
     hasher.finish()
 }
 
-/// The client charged for a response's memory: its key, or else its IPv4 address or IPv6 /64.
+/// The client charged for a response's memory: its key, or else its IPv4 address or IPv6 /64. A token counts as
+/// both, so that one stalled browser does not use up the share of all others.
 pub(crate) fn client_id(head: &Parts) -> ClientId {
-    let key = head.extensions.get::<Authority>().and_then(Authority::key_id);
-    let address = key.is_none().then(|| permits::address_bucket(Arrival::of(&head.extensions).client));
+    let authority = head.extensions.get::<Authority>();
+    let key = authority.and_then(Authority::key_id);
+    let has_token = authority.is_some_and(|authority| authority.grant.is_some());
+    let address = (key.is_none() || has_token).then(|| permits::address_bucket(Arrival::of(&head.extensions).client));
     let mut hasher = DefaultHasher::new();
     (key.map(|key| key.to_string()), address).hash(&mut hasher);
     ClientId::numbered(hasher.finish())
@@ -218,7 +227,33 @@ pub(crate) fn client_id(head: &Parts) -> ClientId {
 impl Authority {
     /// The authority of a key that has been authenticated; `None` stands for open mode.
     pub(crate) fn new(view: Arc<View>, key: Option<Arc<Key>>) -> Self {
-        Self { view, is_stale: false, key, permitted: None, open_request: None }
+        Self { view, is_stale: false, key, grant: None, permitted: None, open_request: None }
+    }
+
+    /// Authenticates a token, and checks that it may be used for this kind of request.
+    #[cold]
+    fn of_token(view: Arc<View>, head: &Parts, token: &str, at: Millis) -> Result<Self, Error> {
+        let is_from_url = !head.headers.contains_key(header::AUTHORIZATION);
+        let Some((key, grant)) = token::verify(&view, token, at) else {
+            let error = denied(Denied::Invalid);
+            return Err(if is_from_url { error.with_message("access_token is not a valid token") } else { error });
+        };
+        let only_reads = grant.scopes.iter().eq([Scope::Read]);
+        let authority = Self { grant: Some(Arc::new(Grant { is_from_url, ..grant })), ..Self::new(view, Some(key)) };
+        authority.recheck(&authority.view, at)?;
+        // Other services check only the key, and a subscription would outlive the token.
+        if below_streams(head.uri.path()).is_none_or(|path| path.starts_with(INTERNAL)) {
+            return Err(forbidden("a token gives access only to streams; use an API key".to_owned()));
+        }
+        if is_from_url && !only_reads {
+            return Err(forbidden("a token with a scope other than read must be sent in Authorization".to_owned()));
+        }
+        Ok(authority)
+    }
+
+    /// Whether the credential is part of the request's URL.
+    pub(crate) fn is_from_url(&self) -> bool {
+        self.grant.as_ref().is_some_and(|grant| grant.is_from_url)
     }
 
     /// The authorization that the router attached to a request.
@@ -248,15 +283,22 @@ impl Authority {
     /// # Errors
     /// `FORBIDDEN`.
     pub(crate) fn permit(&self, scopes: &'static [Scope], path: &str) -> Result<Self, Error> {
-        let Some(key) = &self.key else { return Ok(self.clone()) };
-        check_permission(key, &self.view, scopes, path)?;
-        Ok(Self { permitted: Some(Permitted { scopes, path: path.into() }), ..self.clone() })
+        let mut permitted = self.clone();
+        permitted.require(scopes, path)?;
+        Ok(permitted)
+    }
+
+    /// Like [`Self::permit`], in place.
+    pub(crate) fn require(&mut self, scopes: &'static [Scope], path: &str) -> Result<(), Error> {
+        let Some(key) = &self.key else { return Ok(()) };
+        check_permission(key, self.grant.as_deref(), &self.view, scopes, path)?;
+        self.permitted = Some(Permitted { scopes, path: path.into() });
+        Ok(())
     }
 
     /// A stream's path, or a placeholder if it is outside the key's account and prefixes.
     pub(crate) fn visible_path<'a>(&self, path: &'a str) -> &'a str {
-        const ANY: &[Scope] = &[Scope::Read, Scope::Append, Scope::Create, Scope::Snapshot, Scope::Delete];
-        if self.permit(ANY, path).is_ok() { path } else { restricted::RESTRICTED }
+        if self.permit(token::STREAM_SCOPES, path).is_ok() { path } else { restricted::RESTRICTED }
     }
 
     /// Checks that the key has a scope, regardless of path.
@@ -278,8 +320,13 @@ impl Authority {
             None => Ok(()),
             Some(key) => {
                 view.recheck(key.id, at).map_err(denied)?;
+                if self.grant.as_ref().is_some_and(|grant| grant.expires <= at) {
+                    return Err(denied(Denied::Expired).with_message("the token has expired"));
+                }
                 match &self.permitted {
-                    Some(Permitted { scopes, path }) => check_permission(key, view, scopes, path),
+                    Some(Permitted { scopes, path }) => {
+                        check_permission(key, self.grant.as_deref(), view, scopes, path)
+                    }
                     None => Ok(()),
                 }
             }
@@ -288,12 +335,16 @@ impl Authority {
 }
 
 /// Checks that a key has one of the scopes on a path. Its account's buckets may change during a request.
-fn check_permission(key: &Key, view: &View, scopes: &[Scope], path: &str) -> Result<(), Error> {
-    if scopes.iter().any(|scope| view.permits(key, *scope, path)) {
+fn check_permission(key: &Key, grant: Option<&Grant>, view: &View, scopes: &[Scope], path: &str) -> Result<(), Error> {
+    if scopes
+        .iter()
+        .any(|scope| view.permits(key, *scope, path) && grant.is_none_or(|grant| grant.permits(*scope, path)))
+    {
         return Ok(());
     }
     let names: Vec<&str> = scopes.iter().map(|scope| scope.name()).collect();
-    Err(forbidden(format!("the key {} does not have the scope {} on this path", key.id, names.join(" or "))))
+    let holder = if grant.is_some() { "the token".to_owned() } else { format!("the key {}", key.id) };
+    Err(forbidden(format!("{holder} does not have the scope {} on this path", names.join(" or "))))
 }
 
 /// Checks authorization again after the body has been read. Otherwise the holder of a leaked key could keep requests
@@ -312,10 +363,10 @@ pub(crate) fn unavailable() -> Error {
     Error::new(Code::AuthenticationUnavailable, message)
 }
 
-/// Parses the key from an `Authorization` header.
-fn bearer(value: &str) -> Option<Credential> {
+/// The key or token in an `Authorization` header.
+pub(crate) fn bearer(value: &str) -> Option<&str> {
     let (scheme, token) = value.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| Credential::parse(token.trim())).flatten()
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 fn denied(denied: Denied) -> Error {

@@ -19,9 +19,9 @@ fn authenticated_responses_are_private() {
 fn bearer_token_follows_the_standard() {
     let key = Credential::new(KeyId::new(7), [1, 2, 3, 4]);
     for scheme in ["Bearer", "bearer", "BEARER"] {
-        assert_eq!(bearer(&format!("{scheme} {}", key.reveal())), Some(key.clone()));
+        assert_eq!(bearer(&format!("{scheme} {}", key.reveal())).and_then(Credential::parse), Some(key.clone()));
     }
     for wrong in [key.reveal(), format!("Basic {}", key.reveal()), "Bearer".to_owned(), "Bearer ".to_owned()] {
-        assert_eq!(bearer(&wrong), None, "{wrong}");
+        assert_eq!(bearer(&wrong).and_then(Credential::parse), None, "{wrong}");
     }
 }

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 pub(crate) const METHODS: &str = "GET, HEAD, PUT, POST, DELETE, OPTIONS";
 
 /// Request headers that a page may send.
-const REQUEST_HEADERS: &str = "Content-Type, Authorization, If-None-Match, Range, Expect, Cache-Control, \
+const REQUEST_HEADERS: &str = "Content-Type, Authorization, If-None-Match, Range, Expect, Cache-Control, Last-Event-ID, \
     Stream-Seq, Stream-TTL, Stream-Expires-At, Stream-Closed, Stream-Incarnation, Stream-Forked-From, \
     Stream-Fork-Offset, Stream-Fork-Sub-Offset, Stream-Snapshot-Parts, Stream-Snapshot-Digest, \
     Producer-Id, Producer-Epoch, Producer-Seq, Producer-Digest";

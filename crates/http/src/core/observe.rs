@@ -15,10 +15,11 @@ use std::time::{Duration, Instant};
 /// The prefix of every API key.
 const KEY_MARK: &str = "hw_";
 
-/// The path to log, with any API key in it removed.
+/// The path to log, with any API key or token in it removed.
 fn redacted(path: &str) -> &str {
     let key = path.strip_prefix("/v1/keys/").is_some_and(|rest| rest.contains(KEY_MARK));
-    if key { "/v1/keys/hw_..." } else { path }
+    // A URL that was built with `&` or `%3F` in place of `?` has its query in the path.
+    if key { "/v1/keys/hw_..." } else { path.split_once("access_token").map_or(path, |(before, _)| before) }
 }
 
 /// A request in progress.
@@ -90,6 +91,7 @@ mod tests {
         for path in ["/v1/keys/hw_zd3abwxj9peg_ymdj90y9tdxkfj6f37prq", "/v1/keys/xhw_zd3abwxj9peg_ymdj"] {
             assert_eq!(redacted(path), "/v1/keys/hw_...", "{path}");
         }
+        assert_eq!(redacted("/v1/stream/a&access_token=eyJ"), "/v1/stream/a&");
         for path in ["/v1/keys/zd3abwxj9peg", "/v1/keys", "/v1/stream/hw_a"] {
             assert_eq!(redacted(path), path);
         }

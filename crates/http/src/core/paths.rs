@@ -5,6 +5,9 @@ use axum::http::{HeaderMap, Method};
 /// The root of the stream API.
 const STREAMS: &str = "/v1/stream";
 
+/// Where an API key gets a token for streams.
+pub(crate) const TOKENS: &str = "/v1/tokens";
+
 /// The still-encoded part of a path under the stream root.
 pub(crate) fn below_streams(path: &str) -> Option<&str> {
     let below = path.strip_prefix(STREAMS)?;

@@ -60,6 +60,7 @@ impl ListenerPolicy {
             path if paths::below_streams(path).is_some() => self.services.streams,
             path if paths::is_xrpc(path) => self.services.xrpc,
             path if paths::is_queues(path) || paths::is_databases(path) => self.services.streams,
+            paths::TOKENS => self.services.streams,
             _ => self.services.admin,
         }
     }

@@ -3,6 +3,7 @@
 //!
 //! Source: Durable Streams protocol, section 10, query-based caching and cursors.
 
+use highwater_base::{Incarnation, Offset};
 use std::hash::{BuildHasher, RandomState};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -26,6 +27,26 @@ pub(crate) fn next(now_s: u64, sent: Option<u64>, entropy: u64) -> u64 {
         }
         _ => current,
     }
+}
+
+/// A long poll's cursor ends in nine digits of the stream's random incarnation ID. More would not fit into 64 bits.
+const INCARNATION_MODULUS: u64 = 1_000_000_000;
+
+/// The cursor for a long poll from `offset`. A recreated stream gets other cursors, and so other URLs. The jitter comes
+/// from the offset, so readers that had the same cursor keep sharing one.
+pub(crate) fn for_poll(now_s: u64, sent: Option<u64>, incarnation: Incarnation, offset: Offset) -> u64 {
+    let interval = next(now_s, sent.map(interval), offset.0);
+    interval * INCARNATION_MODULUS + incarnation.get() % INCARNATION_MODULUS
+}
+
+/// The interval number in a cursor of a long poll or of SSE.
+pub(crate) fn interval(cursor: u64) -> u64 {
+    if cursor < INCARNATION_MODULUS { cursor } else { cursor / INCARNATION_MODULUS }
+}
+
+/// Whether [`for_poll`] gave this cursor for this incarnation.
+pub(crate) fn is_for(cursor: u64, incarnation: Incarnation) -> bool {
+    cursor >= INCARNATION_MODULUS && cursor % INCARNATION_MODULUS == incarnation.get() % INCARNATION_MODULUS
 }
 
 /// Unix seconds.

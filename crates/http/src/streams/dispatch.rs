@@ -8,7 +8,9 @@ use crate::service::Service;
 use crate::streams::path::{self, Part, Target};
 use crate::streams::snapshot::chunks;
 use crate::streams::state::Streams;
-use crate::streams::{append, create, delete, head, immutable, read, retention, snapshot, subscriptions};
+use crate::streams::{
+    append, create, delete, head, immutable, read, retention, retention_policy, snapshot, subscriptions,
+};
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Method, header};
@@ -28,16 +30,20 @@ pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, bod
     }
     let target = path::parse(encoded)?;
     if let Some(authority) = head.extensions.get_mut::<Authority>().filter(|authority| !authority.is_open()) {
-        *authority = authority.permit(scopes(&target, &head.method), target.stream())?;
+        authority.require(scopes(&target, &head.method), target.stream())?;
     }
     let authority = Authority::of(head)?;
-    auth::check_quota(&app.service, &authority.view, target.stream(), &head.method, &body)?;
-    let open = authority.is_open();
+    // A policy frees space, so an account over its quota may set one.
+    if !matches!(target, Target::Part(_, Part::RetentionPolicy)) {
+        auth::check_quota(&app.service, &authority.view, target.stream(), &head.method, &body)?;
+    }
+    // A cache keys on the URL, so it shares a response only among the holders of a token that is in the URL.
+    let is_shareable = authority.is_open() || authority.is_from_url();
     let mut response = match target {
         Target::Stream(path) if head.method == Method::POST => append::append(app, path, head, body).await?,
         target => serve(app, target, authority, head, body).await?,
     };
-    if !open {
+    if !is_shareable {
         auth::make_private(response.headers_mut());
     }
     Ok(response)
@@ -92,6 +98,10 @@ async fn part<S: Service>(
         Part::StageParts(offset) if *method == Method::POST => snapshot::stage(app, path, &offset, head, body).await,
         Part::DiscardParts if *method == Method::DELETE => snapshot::discard(app, path, head).await,
         Part::Retention(offset) if *method == Method::PUT => retention::retain(app, path, &offset, head).await,
+        Part::RetentionPolicy => {
+            let node = app.of_node().ok_or_else(|| Error::unsupported("retention policies"))?;
+            retention_policy::serve(node, path, head, body).await
+        }
         Part::Immutable(incarnation, rest) if is_read(method) => {
             immutable::read(app, path, &incarnation, &rest, head).await
         }
@@ -107,7 +117,7 @@ fn is_read(method: &Method) -> bool {
 fn not_served(part: &Part, method: &Method) -> Error {
     let methods = match part {
         Part::BareSnapshot => "",
-        Part::Snapshot(_) => "PUT, GET, HEAD",
+        Part::Snapshot(_) | Part::RetentionPolicy => "PUT, GET, HEAD",
         Part::StageParts(_) => "POST",
         Part::DiscardParts => "DELETE",
         Part::Retention(_) => "PUT",
@@ -137,7 +147,11 @@ fn scopes(target: &Target, method: &Method) -> &'static [Scope] {
             Method::DELETE => &[Scope::Delete],
             _ => &[Scope::Read],
         },
-        Target::Part(_, Part::Snapshot(_) | Part::BareSnapshot | Part::Immutable(..)) if reads => &[Scope::Read],
+        Target::Part(_, Part::Snapshot(_) | Part::BareSnapshot | Part::Immutable(..) | Part::RetentionPolicy)
+            if reads =>
+        {
+            &[Scope::Read]
+        }
         Target::Part(..) => &[Scope::Snapshot],
     }
 }

@@ -1,7 +1,7 @@
 //! Fuzzing entry points for the request parsers.
 
 use crate::core::headers;
-use crate::streams::{expiry, fields, fork, json, path, query, subscriptions};
+use crate::streams::{event_source, expiry, fields, fork, json, path, query, subscriptions};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
 /// Runs the request parsers on a target and headers, and discards the results.
@@ -11,6 +11,7 @@ pub fn parse_anything(target: &str, header: &[(&str, &[u8])]) {
     let (encoded, query_text) = target.split_once('?').unwrap_or((target, ""));
     drop(path::parse(encoded));
     drop(query::parse(query_text));
+    let _position = event_source::EventId::parse(query_text);
     let mut headers = HeaderMap::new();
     for (name, value) in header {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(*name), HeaderValue::from_bytes(value)) {

@@ -2,7 +2,7 @@
 //!
 //! `dispatch` picks the handler, one module per operation. `fields`, `expiry`, `path` and `query` parse requests, and
 //! `fuzz` exposes those parsers to fuzzers. `response`, `chunked`, `json` and `sse` render responses, and `fanout`
-//! shares events among SSE clients.
+//! shares events among SSE clients. `event_source` and `tokens` serve browsers.
 
 mod append;
 mod chunked;
@@ -11,6 +11,7 @@ mod cursor;
 pub(crate) mod databases;
 mod delete;
 mod dispatch;
+pub(crate) mod event_source;
 mod expired_branch;
 mod expiry;
 mod fanout;
@@ -26,10 +27,12 @@ mod query;
 mod read;
 mod response;
 mod retention;
+mod retention_policy;
 mod snapshot;
 mod sse;
 mod state;
 pub(crate) mod subscriptions;
+pub(crate) mod tokens;
 
 pub(crate) use dispatch::dispatch;
 pub use fuzz::{json_anything, parse_anything};

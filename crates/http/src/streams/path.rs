@@ -38,6 +38,8 @@ pub(crate) enum Part {
     DiscardParts,
     /// `…/retention/<offset>`.
     Retention(String),
+    /// `…/retention/policy`.
+    RetentionPolicy,
     /// `…/incarnation/<id>/` and what follows.
     Immutable(String, Vec<String>),
 }
@@ -111,6 +113,7 @@ fn part(segments: &[String]) -> Option<(usize, Part)> {
         [.., "snapshot", "parts"] => Some((without_last(2), Part::DiscardParts)),
         [.., "snapshot", offset] => Some((without_last(2), Part::Snapshot((*offset).to_owned()))),
         [.., "snapshot"] => Some((without_last(1), Part::BareSnapshot)),
+        [.., "retention", "policy"] => Some((without_last(2), Part::RetentionPolicy)),
         [.., "retention", offset] => Some((without_last(2), Part::Retention((*offset).to_owned()))),
         _ => None,
     }

@@ -122,7 +122,7 @@ impl<'a> Parameters<'a> {
     /// Clients only echo cursors, so an invalid one is treated as absent.
     fn cursor(&self) -> Option<u64> {
         let text = self.one("cursor", Code::InvalidQuery).ok()??;
-        text.parse().ok().filter(|cursor| *cursor < 1 << 53)
+        text.parse().ok().filter(|cursor| *cursor < 1 << 62)
     }
 }
 

@@ -21,8 +21,12 @@ use highwater_node::read_budget::{ClientId, Reservation};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
 use highwater_stream::{ReadFrom, StreamRejection};
 
-/// `Cache-Control` for reads of existing bytes.
-const CACHEABLE: HeaderValue = HeaderValue::from_static("public, max-age=60, stale-while-revalidate=300");
+/// The same URL gives other bytes after an append, or once the stream is recreated, so a cache must check the ETag.
+const REVALIDATE: HeaderValue = HeaderValue::from_static("public, no-cache");
+
+/// For a long poll whose URL names an offset in one incarnation. It is just long enough for a shared cache to serve the
+/// requests that it held back. A reader learns this URL only at the stream's end, so the response is newer than its last.
+const COLLAPSE: HeaderValue = HeaderValue::from_static("public, max-age=0, s-maxage=2");
 
 /// Handles GET on a stream.
 pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Parts) -> Result<Response, Error> {
@@ -35,7 +39,7 @@ pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Part
     let (from, length_max, leader) = (query.from, query.bytes_max, query.leader);
     let request = ReadRequest { path, incarnation, from, length_max, leader, wait_ms };
     if query.live == Live::Sse {
-        return sse::read(app, request, &query, auth::client_id(head)).await;
+        return sse::read(app, request, &query, head).await;
     }
     let client = auth::client_id(head);
     let answer = match begin(app, request.clone(), client).await? {
@@ -80,8 +84,10 @@ fn render<S: Service>(
         headers.insert(names::STREAM_CLOSED, names::TRUE);
     }
     let ends_live = live && answer.body.is_empty() && answer.closed;
-    if live && !ends_live {
-        set(&mut headers, names::STREAM_CURSOR, cursor::next(cursor::now_s(), query.cursor, cursor::entropy()));
+    // A catch-up read ends with a cursor, so that the first long poll can be collapsed too.
+    if live && !ends_live || answer.up_to_date && !answer.closed {
+        let cursor = cursor::for_poll(cursor::now_s(), query.cursor, answer.incarnation, answer.next);
+        set(&mut headers, names::STREAM_CURSOR, cursor);
     }
     if live && answer.body.is_empty() {
         headers.insert(header::CACHE_CONTROL, names::NO_STORE);
@@ -90,7 +96,10 @@ fn render<S: Service>(
     let now = query.from == ReadFrom::Now;
     // An empty result soon becomes stale, so it is not cached either.
     let fresh = now || query.leader || answer.body.is_empty() || head.headers.contains_key(names::STREAM_INCARNATION);
-    headers.insert(header::CACHE_CONTROL, if fresh { names::NO_STORE } else { CACHEABLE });
+    let is_pinned = matches!(query.from, ReadFrom::At(_))
+        && query.cursor.is_some_and(|cursor| cursor::is_for(cursor, answer.incarnation));
+    let cached = if live && is_pinned { COLLAPSE } else { REVALIDATE };
+    headers.insert(header::CACHE_CONTROL, if fresh { names::NO_STORE } else { cached });
     if !fresh {
         // A cache must not serve a conditional request from an unconditional one, which would skip the precondition.
         headers.insert(header::VARY, HeaderValue::from_static("stream-incarnation"));

@@ -8,20 +8,23 @@
 //!
 //! Source: Durable Streams protocol, section 5.8.
 
+use crate::auth;
 use crate::error::Error;
 use crate::names;
 use crate::service::Service;
 use crate::streams::cursor;
+use crate::streams::event_source::{self, EventId};
 use crate::streams::fanout::buffer::Event;
 use crate::streams::fanout::encode::{Encoder, EventFormat, encode};
 use crate::streams::fanout::{Fanouts, Membership, Polled, Reader, reserved_bytes};
 use crate::streams::query::ReadQuery;
 use crate::streams::state::Streams;
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use highwater_base::Offset;
+use highwater_base::{Incarnation, Offset};
 use highwater_node::read_budget::{ClientId, Reservation};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
 use highwater_stream::{ReadFrom, StreamRejection};
@@ -57,14 +60,24 @@ pub(crate) async fn read<S: Service>(
     app: &Streams<S>,
     mut request: ReadRequest,
     query: &ReadQuery,
-    client: ClientId,
+    head: &Parts,
 ) -> Result<Response, Error> {
+    let client = auth::client_id(head);
+    let resumed = EventId::of(head);
+    if let Some(id) = resumed {
+        request.from = ReadFrom::At(id.next);
+        request.incarnation = Some(id.incarnation);
+    }
     request.length_max = request.length_max.min(EVENT_BYTES_MAX);
     let reader = app.fanouts.enter(app.options.event_readers_max).ok_or(Unavailable::LiveReadsExhausted)?;
     let first = app.service.read_begun(request.clone(), u64::MAX, client).await??;
+    if resumed.is_some_and(|id| id.closed) && first.closed {
+        // This status tells an `EventSource` to stop reconnecting.
+        return Ok((StatusCode::NO_CONTENT, [(header::CACHE_CONTROL, names::NO_STORE)]).into_response());
+    }
     let form = EventFormat::of(&first.content_type);
     let mut headers = HeaderMap::new();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    headers.insert(header::CONTENT_TYPE, event_source::CONTENT_TYPE);
     // A buffering proxy would delay live events.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
     headers.insert(names::X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
@@ -77,8 +90,10 @@ pub(crate) async fn read<S: Service>(
         app: app.clone(),
         _reader: reader,
         client,
-        encoder: Encoder::new(form),
-        cursor: cursor::next(now_s, query.cursor, entropy),
+        encoder: resumed.map_or(Encoder::new(form), |id| Encoder::after(form, id)),
+        incarnation: first.incarnation,
+        sets_retry: event_source::is_event_source(head),
+        cursor: cursor::next(now_s, query.cursor.map(cursor::interval), entropy),
         next: first.start,
         end: Instant::now() + Duration::from_millis(LIFETIME_MS + entropy % LIFETIME_JITTER_MS),
         lifetime: None,
@@ -98,6 +113,9 @@ struct Feed<S> {
     client: ClientId,
     request: ReadRequest,
     encoder: Encoder,
+    incarnation: Incarnation,
+    /// Whether the first event sets the delay before a reconnect.
+    sets_retry: bool,
     /// The cursor of the last control event; it never goes back.
     cursor: u64,
     /// The next offset to send.
@@ -139,7 +157,10 @@ impl<S: Service> Feed<S> {
     /// Encodes a result, if there is anything to send.
     fn encode(&mut self, answer: &ReadAnswer) -> Option<Vec<u8>> {
         self.cursor = self.cursor.max(cursor::next(cursor::now_s(), None, 0));
-        let (events, _) = encode(&mut self.encoder, answer, self.cursor, self.first)?;
+        let (mut events, _) = encode(&mut self.encoder, answer, self.cursor, self.first)?;
+        if self.first && self.sets_retry {
+            events = [event_source::RETRY_FIELD, &events].concat();
+        }
         self.first = false;
         Some(events)
     }
@@ -163,7 +184,7 @@ impl<S: Service> Feed<S> {
             return Some(reservation.around(event.bytes.clone()));
         }
         // The client's cursor is in the future and must not go backwards.
-        let control = event.control(self.cursor);
+        let control = event.control(self.incarnation, self.cursor);
         if event.data == 0 {
             return Some(control);
         }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 pub struct Event {
     pub kind: String,
     pub data: String,
+    pub id: String,
 }
 
 impl Event {
@@ -103,14 +104,20 @@ fn event(text: &[u8]) -> Event {
     let text = std::str::from_utf8(text).expect("an event stream is UTF-8");
     assert!(!text.contains('\r'), "no line of ours ends in a carriage return");
     let (mut kind, mut data) = (String::new(), Vec::new());
+    let mut id = String::new();
     for line in text.split('\n') {
         let (name, value) = line.split_once(':').expect("a field");
         let value = value.strip_prefix(' ').unwrap_or(value);
         match name {
             "event" => value.clone_into(&mut kind),
             "data" => data.push(value),
+            "id" => {
+                assert!(id.is_empty(), "a second ID in {text}");
+                value.clone_into(&mut id);
+            }
+            "retry" => assert_eq!(value, "500"),
             _ => panic!("{line}"),
         }
     }
-    Event { kind, data: data.join("\n") }
+    Event { kind, id, data: data.join("\n") }
 }

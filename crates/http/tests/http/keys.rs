@@ -475,7 +475,7 @@ fn authenticated_responses_are_private() {
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
     let answer = keyed.request(&keyed.admin, "GET", &format!("{PATH}?offset=0"), &[], b"");
     let cache = answer.header("cache-control").unwrap_or_default();
-    assert!(cache.starts_with("private, max-age"), "{cache}");
+    assert_eq!(cache, "private, no-cache");
     assert!(answer.header("vary").is_some_and(|vary| vary.contains("authorization")));
 }
 

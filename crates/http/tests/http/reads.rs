@@ -11,7 +11,7 @@ use ursula_headers::head::{ServerIdentity, StreamHead};
 
 const PATH: &str = "/v1/stream/a";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
-const CACHEABLE: &str = "public, max-age=60, stale-while-revalidate=300";
+const CACHEABLE: &str = "public, no-cache";
 
 fn get(server: &Server, query: &str, headers: &[(&str, &str)]) -> crate::wire::RawResponse {
     server.request("GET", &format!("{PATH}?{query}"), headers, b"")
@@ -104,6 +104,22 @@ fn range_errors_precede_the_incarnation_check() {
     let gone = get(&server, "offset=0", &[]);
     assert_eq!((gone.status_and_code(), gone.next()), ((410, "STREAM_GONE".to_owned()), 2));
     assert_eq!(gone.header("stream-incarnation"), Some(incarnation));
+}
+
+#[test]
+fn only_a_long_poll_that_names_its_incarnation_is_reused() {
+    let server = Server::start(TestNode::new());
+    server.request("PUT", PATH, &[TEXT], b"abc");
+    let header = |query: &str, name| get(&server, query, &[]).header(name).expect("the header").to_owned();
+    let cursor = header("offset=-1", "stream-cursor");
+    let poll = format!("offset=1&live=long-poll&cursor={cursor}");
+    assert_eq!(header(&poll, "cache-control"), "public, max-age=0, s-maxage=2");
+    for other in ["offset=-1&live=long-poll", "offset=1"] {
+        assert_eq!(header(&format!("{other}&cursor={cursor}"), "cache-control"), CACHEABLE);
+    }
+    server.request("DELETE", PATH, &[], b"");
+    server.request("PUT", PATH, &[TEXT], b"xyz");
+    assert_eq!(header(&poll, "cache-control"), CACHEABLE);
 }
 
 #[test]

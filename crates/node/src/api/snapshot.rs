@@ -6,6 +6,7 @@ use highwater_stream::chunk::ChunkId;
 use highwater_stream::fork::{ForkId, Layer};
 use highwater_stream::machine::Family;
 use highwater_stream::outage::Outage;
+use highwater_stream::retention::Policy;
 use highwater_stream::tail::{Position, Tail};
 use highwater_stream::{Outcome, SnapshotHead, SnapshotPart, SnapshotScope};
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,8 @@ pub enum SnapshotQueryKind {
     Family,
     /// The group's latest outage. Needs peer protocol version 7.
     Outage,
+    /// The stream's retention policy. Needs peer protocol version 8.
+    Retention,
 }
 
 /// The reply to each kind of snapshot query.
@@ -65,6 +68,8 @@ pub enum SnapshotAnswer {
     Family(Family),
     /// The group's latest outage, if it has had one.
     Outage(Option<Outage>),
+    /// The retention policy, if the stream has ever had one.
+    Retention(Option<Policy>),
 }
 
 /// The location of an object's bytes.

@@ -13,6 +13,7 @@ mod owner;
 mod position;
 pub mod queues;
 pub(crate) mod read;
+mod retention;
 pub mod snapshots;
 
 pub use crate::threads::Admission;
@@ -26,6 +27,7 @@ use crate::threads::{Reply, Shard, ShardMessage, Shared, post_batched};
 use forward::{Request, Retry};
 use highwater_base::{GroupId, Incarnation, Millis};
 use highwater_cluster::PartitionId;
+use highwater_cluster::version::{V4, V8};
 use highwater_control::View;
 use highwater_store::Pin;
 use highwater_stream::{Head, Operation, ProducerKey, StreamRejection};
@@ -118,7 +120,21 @@ impl Handle {
     /// # Errors
     /// [`Unavailable`]. The variant says whether the change may have been applied.
     pub async fn control(&self, operation: highwater_control::Operation) -> Result<ControlAnswer, Unavailable> {
-        if operation.needs_version_2() && !self.routes().topology.supports(highwater_cluster::version::V4) {
+        use highwater_control::Operation::{CreateKey, RemoveExpiredKeys};
+        let answer = self.propose_control(operation.clone()).await?;
+        if !matches!((&operation, &answer.result), (CreateKey(_), Err(highwater_control::Rejection::Full(_)))) {
+            return Ok(answer);
+        }
+        // Retry even if this removes nothing, because a concurrent request may have.
+        if self.propose_control(RemoveExpiredKeys { by: self.wall() }).await?.result.is_ok() {
+            tracing::info!(event = "keys_removed", "removed expired API keys early, because of the limit on keys");
+        }
+        self.propose_control(operation).await
+    }
+
+    async fn propose_control(&self, operation: highwater_control::Operation) -> Result<ControlAnswer, Unavailable> {
+        let lacks = |version| !self.routes().topology.supports(version);
+        if operation.needs_version_2() && lacks(V4) || operation.needs_version_3() && lacks(V8) {
             let result = Err(highwater_control::Rejection::UpgradeFirst);
             return Ok(ControlAnswer { result, durability: crate::api::Durability { synced: 0, of: 0 } });
         }

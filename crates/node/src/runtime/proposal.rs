@@ -40,6 +40,7 @@ impl Proposal {
             Operation::Delete { .. }
                 | Operation::DiscardParts { .. }
                 | Operation::Retain { .. }
+                | Operation::SetRetention { .. }
                 | Operation::Expire { .. }
         ) || matches!(&operation, Operation::Fork { step, .. } if matches!(**step, Step::Resolve(..) | Step::Release(_) | Step::Forget(_)));
         let command = Command { at, path, operation };

@@ -11,14 +11,16 @@ use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::Request;
 use crate::runtime::service::{Applied, Context, Service};
 use bytes::Bytes;
-use highwater_base::{Broken, NodeId};
+use highwater_base::{Broken, Millis, NodeId};
 use highwater_cluster::election::Elections;
 use highwater_cluster::lease::Granter;
 use highwater_cluster::spool::REPLICAS_MAX;
 use highwater_cluster::topology::{self, TAG, Topology};
 use highwater_cluster::upkeep::AbsenceWatch;
+use highwater_cluster::version::V8;
 use highwater_cluster::{Change, NodeState, PartitionId, Peers, ReplicaId};
 use highwater_consensus::{Entry, EntryKind, ReadConfirmed};
+use highwater_control::limits::EXPIRED_KEY_KEPT_MS;
 use highwater_control::{Command, Machine, Operation, View};
 use highwater_store::{Keep, Opening, Store};
 use highwater_wal::Location;
@@ -27,6 +29,9 @@ use std::sync::Arc;
 
 /// How long a drain waits for a running node to give up its replicas. A faulty node must not hold the drain back.
 const DRAIN_CLEANUP_MS_MAX: u64 = 5_000;
+
+/// The time between two searches for expired keys.
+const KEY_SWEEP_MS: u64 = 60_000;
 
 /// The `replicas` limit of an account's plan, if it has one.
 pub(crate) fn plan_replicas(view: &View, account: &str) -> Option<usize> {
@@ -48,6 +53,7 @@ fn can_revoke(operation: &Operation, before: &View) -> bool {
     match operation {
         Operation::CreateKey(_) => !before.is_keyed(),
         Operation::CreateAccount(_) | Operation::CreatePlan { .. } | Operation::PatchPlan { .. } => false,
+        Operation::SetTokenKey { .. } | Operation::RemoveExpiredKeys { .. } => false,
         _ => true,
     }
 }
@@ -136,6 +142,8 @@ pub(crate) struct Control<T> {
     vacated_at: BTreeMap<u64, u64>,
     /// The applied index and the running nodes for which no default spool had to grow. Saves a pass over all accounts.
     growth_checked: Option<(u64, Vec<u64>)>,
+    /// The monotonic time of the last search for expired keys.
+    keys_swept_at: u64,
 }
 
 impl<T> Control<T> {
@@ -152,6 +160,7 @@ impl<T> Control<T> {
             absences: AbsenceWatch::default(),
             vacated_at: BTreeMap::new(),
             growth_checked: None,
+            keys_swept_at: 0,
         }
     }
 
@@ -306,6 +315,7 @@ impl<T> Service<T> for Control<T> {
         self.absences = AbsenceWatch::default();
         self.elections = Elections::new(cx.now.monotonic);
         self.granter = Granter::default();
+        self.keys_swept_at = cx.now.monotonic;
         true
     }
 
@@ -327,6 +337,22 @@ impl<T> Service<T> for Control<T> {
         for token in std::mem::take(&mut self.index_queries).into_values() {
             out.push(Output::Answer(token, Answer::Topology(Err(why.clone()))));
         }
+    }
+
+    fn tick(&mut self, _: u64, cx: &mut Context<'_, T>) -> bool {
+        let is_due = cx.now.monotonic >= self.keys_swept_at + KEY_SWEEP_MS;
+        if !(is_due && self.partition.serving.is_some() && cx.protocol >= V8 && cx.may_expire && cx.may_free) {
+            return false;
+        }
+        self.keys_swept_at = cx.now.monotonic;
+        let by = Millis(cx.now.wall.0.saturating_sub(EXPIRED_KEY_KEPT_MS));
+        let count = self.state.keys.expired_keys(by).len();
+        if count > 0 {
+            tracing::info!(event = "keys_removed", count, "removing expired API keys");
+            let proposal = Proposal::control(cx.now.wall, Operation::RemoveExpiredKeys { by });
+            self.partition.propose(proposal.record, &mut None, cx.uncommitted);
+        }
+        count > 0
     }
 
     fn take_report_due(&mut self) -> bool {

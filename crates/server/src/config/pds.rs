@@ -2,6 +2,7 @@
 
 use super::{Key, Settings};
 use anyhow::{Context as _, Result, bail};
+use highwater_client::settings_file;
 use highwater_disk::OsDisk;
 use highwater_host::SecretCipher;
 use highwater_host::key_file::KeyFile;
@@ -233,7 +234,8 @@ impl PdsSettings {
             [("pds.admin_password_file", &self.admin_password_file), ("pds.encryption_file", &self.encryption_file)];
         for (name, path) in read {
             let Some(path) = path else { continue };
-            let bytes = std::fs::read(path).with_context(|| format!("{name} = {} cannot be read", path.display()))?;
+            let bytes =
+                settings_file::read(path).with_context(|| format!("{name} = {} cannot be read", path.display()))?;
             if bytes.trim_ascii().is_empty() {
                 bail!("{name} = {} is empty", path.display());
             }
@@ -439,7 +441,7 @@ impl Settings {
     /// The text of the file that a setting names, if it is set.
     fn pds_file(&self, name: &str) -> Result<Option<String>> {
         let Some(path) = Some(self.text(name)).filter(|path| !path.is_empty()) else { return Ok(None) };
-        let text = std::fs::read(path).and_then(highwater_base::text::decode);
+        let text = settings_file::read(path).and_then(highwater_base::text::decode);
         text.map(Some).with_context(|| format!("{name} = {path} cannot be read"))
     }
 

@@ -265,7 +265,9 @@ fn effects(operation: &Operation) -> Vec<(Field, String)> {
         Operation::DeleteAccount { name } => vec![((account(name), DELETED), String::new())],
         Operation::DeletePlan { name } => vec![((plan(name), DELETED), String::new())],
         // The workload sends none.
-        Operation::SetSqsCredential { .. } => Vec::new(),
+        Operation::SetSqsCredential { .. } | Operation::SetTokenKey { .. } | Operation::RemoveExpiredKeys { .. } => {
+            Vec::new()
+        }
     }
 }
 

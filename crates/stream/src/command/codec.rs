@@ -26,6 +26,7 @@ const KIND_FORK: u8 = 12;
 const KIND_CHUNKS: u8 = 13;
 const KIND_AS_OWNER: u8 = 14;
 const KIND_HEARTBEAT: u8 = 15;
+const KIND_SET_RETENTION: u8 = 16;
 
 const SOURCE_BODY: u8 = 1;
 const SOURCE_PARTS: u8 = 2;
@@ -129,6 +130,9 @@ fn put_operation(w: &mut Writer, operation: &Operation) {
         Operation::Chunks { incarnation, change, body } => {
             w.u8(KIND_CHUNKS).option(*incarnation, put_incarnation).bytes(&wire::encode(&[], change)).bytes(body);
         }
+        Operation::SetRetention { incarnation, policy, boundaries } => {
+            w.u8(KIND_SET_RETENTION).u64(incarnation.get()).bytes(&wire::encode(&[], &(policy, boundaries)));
+        }
         Operation::Lead => {
             w.u8(KIND_LEAD);
         }
@@ -187,6 +191,11 @@ fn take_fields(kind: u8, r: &mut Reader) -> Result<Operation, DecodeError> {
         KIND_PUBLISH_SNAPSHOT => Operation::PublishSnapshot(take_publish(r)?),
         KIND_RETAIN => Operation::Retain { incarnation: r.option(take_incarnation)?, offset: Offset(r.u64()?) },
         KIND_HISTORY => Operation::History { nonce: r.u64()? },
+        KIND_SET_RETENTION => {
+            let incarnation = take_incarnation(r)?;
+            let (policy, boundaries) = take_postcard(r)?;
+            Operation::SetRetention { incarnation, policy, boundaries }
+        }
         KIND_LEAD => Operation::Lead,
         KIND_HEARTBEAT => Operation::Heartbeat { after_outage: r.bool()? },
         KIND_CHUNKS => {

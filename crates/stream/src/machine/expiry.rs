@@ -23,7 +23,7 @@ pub struct Due {
 }
 
 impl Machine {
-    /// Returns up to `count_max` streams that have expired or have expired staged parts. Each is reported at most once
+    /// Returns up to `count_max` streams that an expire command would change. Each is reported at most once
     /// a second. Those that are `stored` but not in memory go to `missing`, to be checked by a later call once loaded.
     pub fn take_due(
         &mut self,
@@ -153,7 +153,8 @@ impl Machine {
         }
         let staged_ms_max = self.options.staged_ms_max;
         let old = stream.staged().filter(|(_, staged)| at.since(staged.at) >= staged_ms_max).map(|(part, _)| part);
-        let effects = self.unstage(object, old.collect());
+        let mut effects = self.unstage(object, old.collect());
+        effects.extend(self.tick_retention(object, at));
         self.postpone_audit(object, at);
         Ok((Outcome::Expired { stream: false }, effects))
     }
@@ -170,6 +171,8 @@ impl Machine {
         let oldest = stream.staged().map(|(_, staged)| staged.at).min();
         let parts_end = oldest.map(|oldest| oldest.plus(self.options.staged_ms_max));
         let cleanup = stream.lineage().and_then(|lineage| lineage.waiting).map(|(_, next)| next);
-        ends.into_iter().chain(parts_end).chain(cleanup).min()
+        let retention = stream.retention().filter(|_| stream.retained < stream.next);
+        let tick = retention.and_then(|retention| Some(retention.ticked.plus(retention.tick_ms()?)));
+        ends.into_iter().chain(parts_end).chain(cleanup).chain(tick).min()
     }
 }

@@ -44,6 +44,7 @@ impl Machine {
             return Ok(());
         }
         require!(retained <= next, "{path} holds {retained:?} to {next:?}");
+        require!(stream.retention().is_none_or(|retention| retention.is_valid(*next)), "{path}");
         if let Some(snapshot) = stream.snapshot() {
             let offset = &snapshot.head.offset;
             require!(retained <= offset && offset <= next, "{path} has a snapshot at {offset:?}");

@@ -28,7 +28,7 @@ impl Machine {
     }
 
     /// Validates a read and returns its allowed range. `Start` means offset 0, so a read from the start never silently
-    /// skips discarded bytes.
+    /// skips bytes that a snapshot replaced. Under a retention policy, it means the oldest byte that is left.
     /// # Errors
     /// `StreamNotFound`, then `Gone` or `OffsetOutOfRange`, and only then `IncarnationMismatch`. `Inherited` for a
     /// valid read that begins before a fork's own bytes.
@@ -42,6 +42,7 @@ impl Machine {
         let (object, stream) = self.find(path, at).ok_or_else(|| self.missing_stream_error(path))?;
         let current = stream.identity(&self.group).incarnation;
         let start = match from {
+            ReadFrom::Start if stream.retention().is_some() && stream.snapshot().is_none() => stream.retained,
             ReadFrom::Start => Offset(0),
             ReadFrom::Now => stream.next,
             ReadFrom::At(offset) => offset,

@@ -25,6 +25,15 @@ pub(super) struct MemoryUsage {
     partial: bool,
 }
 
+impl MemoryUsage {
+    /// Accounts for a change to a stream in memory.
+    pub fn update(&mut self, stream: &Stream) {
+        let before = stream.cache_usage.bytes();
+        stream.cache_usage.set_bytes(stream.memory_bytes());
+        self.stream_bytes = self.stream_bytes - u64::from(before) + u64::from(stream.cache_usage.bytes());
+    }
+}
+
 /// Statistics of the records in memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Resident {
@@ -222,10 +231,7 @@ impl Machine {
     pub(super) fn mark_changed(&mut self, object: u64) {
         self.changed.insert(object);
         if let Some(stream) = self.streams.get(&object) {
-            let (before, after) = (stream.cache_usage.bytes(), stream.memory_bytes());
-            stream.cache_usage.set_bytes(after);
-            self.memory_usage.stream_bytes =
-                self.memory_usage.stream_bytes - u64::from(before) + u64::from(stream.cache_usage.bytes());
+            self.memory_usage.update(stream);
         }
     }
 }

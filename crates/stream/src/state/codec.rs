@@ -83,9 +83,12 @@ pub(crate) fn decode(r: &mut Reader, mut prefix: Extras) -> Result<Stream, Decod
     let (next, retained) = (take_offset(r)?, take_offset(r)?);
     let closed = r.bool()?;
     let history = r.u64()?;
-    let linked = prefix.lineage.is_some();
+    let needs_snapshot = prefix.lineage.is_none() && prefix.retention.is_none();
+    if prefix.retention.as_ref().is_some_and(|retention| !retention.is_valid(next)) {
+        return Err(DecodeError::Invalid("retention"));
+    }
     let extras = r.option(|r| take_extras(r, std::mem::take(&mut prefix)))?.map(Box::new);
-    if prefix.stated_epoch.is_some() {
+    if prefix.stated_epoch.is_some() || prefix.retention.is_some() {
         return Err(DecodeError::Invalid("flag"));
     }
     if prefix.chunks.is_some()
@@ -109,7 +112,7 @@ pub(crate) fn decode(r: &mut Reader, mut prefix: Extras) -> Result<Stream, Decod
     }
     let snapshot = extras.as_deref().and_then(|extras| extras.snapshot.as_ref()).map(|snapshot| snapshot.head.offset);
     if snapshot.is_some_and(|offset| offset > next)
-        || (!linked && retained > Offset(0) && snapshot.is_none_or(|offset| offset < retained))
+        || (needs_snapshot && retained > Offset(0) && snapshot.is_none_or(|offset| offset < retained))
     {
         return Err(DecodeError::Invalid("snapshot offset"));
     }

@@ -42,6 +42,8 @@ pub enum Command {
     Observe(Observation),
     /// Sets the limits of these accounts, and moves the registry to version 2. Every node must support that.
     Configure(BTreeMap<String, Limits>),
+    /// Moves the cursors in a stream past the data that its retention policy dropped. Since peer protocol 8.
+    Skip(String, Position, crate::tail::Tail),
 }
 
 /// The limits of one account. An account that already exceeds them keeps what it has.

@@ -50,6 +50,21 @@ impl Link {
         Cursor { path: path.to_owned(), explicit: self.explicit, acked: self.acked, tail }
     }
 
+    /// The unacknowledged bytes that the stream no longer has.
+    pub fn dropped_bytes(&self, tail: Tail) -> u64 {
+        if self.tail.is_some_and(|known| known.object == tail.object) {
+            tail.retained.0.saturating_sub(self.acked.0)
+        } else {
+            0
+        }
+    }
+
+    /// Moves the cursor to the oldest data that is left.
+    pub fn skip(&mut self, position: Position, tail: Tail) {
+        self.observe(position, Some(tail));
+        self.acked = self.acked.max(self.tail.unwrap_or_default().retained);
+    }
+
     /// Rewinds the cursor where the data was replaced, and then ignores acks until the new data has been offered.
     pub fn observe(&mut self, position: Position, tail: Option<Tail>) {
         if position < self.seen {

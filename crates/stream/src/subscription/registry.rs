@@ -133,6 +133,10 @@ impl Registry {
                 self.limits.get_or_insert_default().extend(limits.clone());
                 self.resume_overflowed();
             }
+            Command::Skip(path, position, tail) => {
+                let links = self.subscriptions.values_mut().filter_map(|subscription| subscription.links.get_mut(path));
+                links.filter(|link| link.dropped_bytes(*tail) > 0).for_each(|link| link.skip(*position, *tail));
+            }
             Command::Observe(observation) => {
                 let mut free = self.free_links();
                 self.subscriptions.values_mut().for_each(|subscription| subscription.observe(observation, &mut free));
@@ -256,6 +260,13 @@ impl Registry {
         self.subscriptions
             .values()
             .any(|subscription| subscription.matches(path) || subscription.links.contains_key(path))
+    }
+
+    /// The unacknowledged bytes that a stream no longer has, summed over its subscriptions.
+    #[must_use]
+    pub fn dropped_bytes(&self, path: &str, tail: Tail) -> u64 {
+        let links = self.subscriptions.values().filter_map(|subscription| subscription.links.get(path));
+        links.map(|link| link.dropped_bytes(tail)).sum()
     }
 
     /// How the streams that a scan of a group found differ from the links.

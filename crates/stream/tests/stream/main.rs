@@ -8,6 +8,7 @@ mod model;
 mod owners;
 mod regressions;
 mod residence;
+mod retention;
 mod script;
 mod subscriptions;
 mod transcripts;

@@ -3,6 +3,7 @@
 use super::source::Source;
 use crate::manage::random_credential;
 use anyhow::{Context as _, Result, bail, ensure};
+use highwater_client::settings_file;
 use highwater_disk::{OsDisk, create_directory_durably};
 use highwater_host::files;
 use highwater_server::config::Settings;
@@ -158,7 +159,7 @@ impl Translated {
         ));
         for (name, content) in &files {
             let path = directory.join(name);
-            if path.try_exists()? && std::fs::read(&path)? != content.as_bytes() {
+            if path.try_exists()? && settings_file::read(&path)? != content.as_bytes() {
                 bail!("{} exists with other content; move it away, or choose another --config-dir", path.display());
             }
         }

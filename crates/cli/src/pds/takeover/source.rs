@@ -22,7 +22,7 @@ impl Source {
     pub fn open(directory: &Path, env_file: Option<&Path>) -> Result<Self> {
         let directory = directory.canonicalize().with_context(|| format!("cannot open {}", directory.display()))?;
         let path = env_file.map_or_else(|| directory.join("pds.env"), Path::to_owned);
-        let text = std::fs::read(&path).and_then(highwater_base::text::decode);
+        let text = highwater_client::settings_file::read(&path).and_then(highwater_base::text::decode);
         let text =
             text.with_context(|| format!("cannot read {}; --env-file names the reference's settings", path.display()))?;
         Ok(Self { directory, env: parse_env(&text) })

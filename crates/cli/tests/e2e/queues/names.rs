@@ -229,6 +229,28 @@ fn no_route_reveals_an_outside_name() {
 }
 
 #[test]
+fn token_of_an_admin_key_reaches_only_its_streams() {
+    let folder = folder();
+    let tenants = Tenants::start(folder.path());
+    let mut requests = tenants.documented_requests();
+    requests.extend(other_requests().into_iter().map(|(line, body, _)| (line.to_owned(), body)));
+    requests.extend(
+        ["POST tokens", "POST keys", "PUT stream/__ds/subscriptions/new", "GET stream/other/db"]
+            .map(|line| (line.to_owned(), json!({}))),
+    );
+    for (index, (line, _)) in requests.iter().enumerate() {
+        // Repeated 403s are delayed for each token.
+        let settings = json!({"prefix": "app", "scopes": SCOPES[3..], "expires_in_s": 600 + index});
+        let token = tenants.admin.call("POST tokens", settings).is(200);
+        let reply =
+            tenants.admin.with("authorization", &format!("Bearer {}", string(&token["token"]))).retried(line, "");
+        let expected: &[u16] = if line.contains(" stream/app/") { &[200, 409] } else { &[403] };
+        assert!(expected.contains(&reply.status), "{reply:?}");
+        assert!(!format!("{:?} {}", reply.headers, reply.body).contains(SECRET), "{reply:?}");
+    }
+}
+
+#[test]
 fn outside_links_show_as_restricted() {
     let folder = folder();
     let tenants = Tenants::start(folder.path());

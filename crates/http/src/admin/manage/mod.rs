@@ -22,14 +22,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use highwater_control::{Operation, Outcome};
 use highwater_node::Durability;
-use hyper::body::Body as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::json;
-
-/// The body limit. It fits an account with 256 buckets of the longest names.
-const BODY_BYTES_MAX: u64 = 512 << 10;
 
 /// The routes.
 pub(crate) fn routes<S: Service>() -> Router<Admin<S>> {
@@ -75,15 +71,7 @@ pub(super) async fn read<S: Service, T: DeserializeOwned>(
     head: &Parts,
     body: Body,
 ) -> Result<T, Error> {
-    let too_long = || invalid(format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes"));
-    if body.size_hint().lower() > BODY_BYTES_MAX {
-        return Err(too_long());
-    }
-    let whole = app.read_body(body, head).await?;
-    if whole.bytes.len() as u64 > BODY_BYTES_MAX {
-        return Err(too_long());
-    }
-    serde_json::from_slice(&whole.bytes).map_err(|error| invalid(format!("invalid request body: {error}")))
+    app.read_json(head, body).await
 }
 
 /// Proposes a change to the control group, the Raft group that holds keys, accounts and plans.

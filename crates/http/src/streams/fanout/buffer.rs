@@ -3,9 +3,9 @@
 //! It starts at its first reader's position. It counts the readers at each event, and drops an event once none needs
 //! it. A reader that lags too far loses its position, and reads on its own until it catches up.
 
-use super::encode::{Encoder, control};
+use super::encode::{Encoder, add_id, control};
 use bytes::Bytes;
-use highwater_base::Offset;
+use highwater_base::{Incarnation, Offset};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
@@ -42,10 +42,11 @@ pub(crate) struct Event {
 
 impl Event {
     /// The control event for a reader that already has a greater cursor.
-    pub(crate) fn control(&self, cursor: u64) -> Bytes {
+    pub(crate) fn control(&self, incarnation: Incarnation, cursor: u64) -> Bytes {
         let mut own = Vec::new();
-        let shown = Offset(self.next.0.saturating_sub(self.after.held()));
-        control(shown, (!self.closed).then_some(cursor), self.up_to_date, self.closed, &mut own);
+        let id = self.after.position(incarnation, self.next, self.closed);
+        control(id.next, (!self.closed).then_some(cursor), self.up_to_date, self.closed, &mut own);
+        add_id(id, &mut own);
         own.into()
     }
 }

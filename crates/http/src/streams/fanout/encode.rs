@@ -2,15 +2,17 @@
 //!
 //! Source: Durable Streams protocol, section 5.8; the event stream format of the HTML standard (9.2.6).
 
+use crate::streams::event_source::EventId;
 use crate::streams::json;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use highwater_base::Offset;
+use highwater_base::{Incarnation, Offset};
 use highwater_node::ReadAnswer;
 use highwater_node::api::json::is_json;
+use std::io::Write as _;
 
 /// The size allowance for a control event and the framing of a data event.
-pub(crate) const EVENT_OVERHEAD_BYTES: usize = 256;
+pub(crate) const EVENT_OVERHEAD_BYTES: usize = 320;
 
 /// The encoding of data events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -54,6 +56,17 @@ pub(crate) struct Encoder {
 impl Encoder {
     pub(crate) fn new(form: EventFormat) -> Self {
         Self { form, held: Vec::new(), after_return: false }
+    }
+
+    /// An encoder that continues after an event.
+    pub(crate) fn after(form: EventFormat, id: EventId) -> Self {
+        Self { after_return: id.after_return && form == EventFormat::Text, ..Self::new(form) }
+    }
+
+    /// The reader's position once the bytes up to `next` are encoded.
+    pub(crate) fn position(&self, incarnation: Incarnation, next: Offset, closed: bool) -> EventId {
+        let next = Offset(next.0.saturating_sub(self.held()));
+        EventId { incarnation, next, after_return: self.after_return, closed }
     }
 
     /// The number of bytes not yet emitted.
@@ -111,10 +124,21 @@ pub(crate) fn encode(encoder: &mut Encoder, answer: &ReadAnswer, cursor: u64, fi
     if events.is_empty() && !first && !answer.closed {
         return None;
     }
+    let id = encoder.position(answer.incarnation, answer.next, answer.closed);
+    // The data event needs its own ID, because the connection may end before the control event.
+    if !events.is_empty() {
+        add_id(EventId { closed: false, ..id }, &mut events);
+    }
     let data = events.len();
-    let shown = Offset(answer.next.0.saturating_sub(encoder.held()));
-    control(shown, (!answer.closed).then_some(cursor), answer.up_to_date, answer.closed, &mut events);
+    control(id.next, (!answer.closed).then_some(cursor), answer.up_to_date, answer.closed, &mut events);
+    add_id(id, &mut events);
     Some((events, data))
+}
+
+/// Gives the last event in `out` an ID. It comes last, because some clients expect `data` right after `event`.
+pub(crate) fn add_id(id: EventId, out: &mut Vec<u8>) {
+    out.pop();
+    writeln!(out, "id:{id}\n").expect("writing to memory succeeds");
 }
 
 /// Appends a control event to `out`.

@@ -101,7 +101,7 @@ fn live_reads_need_an_offset_and_no_confirmation() {
 #[test]
 fn invalid_cursor_is_ignored() {
     assert_eq!(parse("cursor=7").map(|query| query.cursor).ok(), Some(Some(7)));
-    for query in ["cursor=", "cursor=x", "cursor=9007199254740992", "cursor=1&cursor=1", "cursor=%zz"] {
+    for query in ["cursor=", "cursor=x", "cursor=4611686018427387904", "cursor=1&cursor=1", "cursor=%zz"] {
         assert_eq!(parse(query).map(|query| query.cursor).ok(), Some(None), "{query:?}");
     }
 }

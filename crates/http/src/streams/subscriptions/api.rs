@@ -138,7 +138,7 @@ impl Call<'_> {
         set(
             response.headers_mut(),
             header::CACHE_CONTROL,
-            if keys.is_empty() { "no-store" } else { "public, max-age=300" },
+            if keys.is_empty() { "no-store" } else { "public, no-cache" },
         );
         response
     }

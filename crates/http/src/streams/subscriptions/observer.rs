@@ -4,9 +4,10 @@
 use super::state::Subscriptions;
 use crate::error::Error;
 use highwater_stream::subscription::{Command, Observation};
-use highwater_stream::tail::Change;
+use highwater_stream::tail::{Change, Position};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::task::JoinSet;
 
 /// Streams per page of a scan, and per log entry.
@@ -34,12 +35,13 @@ impl Subscriptions {
         let since = logged.map(|logged| if observed.0 == revision { logged.max(observed.1) } else { logged });
         let (position, changes) = self.context.service.changes(group, since).await?;
         let scanned = changes.is_none();
-        let mut rest = match changes {
+        let mut rest: Vec<Change> = match changes {
             Some(changes) => {
                 changes.into_iter().filter(|(path, _)| self.log.replica().registry.watches(path)).collect()
             }
             None => self.scan(group).await?,
         };
+        self.skip_dropped(position, &rest).await?;
         let mut partial = scanned || !rest.is_empty() || position.index >= logged.unwrap_or_default().index + LAG_MAX;
         while partial {
             let changes = rest.split_off(rest.len().saturating_sub(ENTRY_STREAMS));
@@ -50,6 +52,25 @@ impl Subscriptions {
             self.changed.notify_one();
         }
         *observed = (revision, position);
+        Ok(())
+    }
+
+    /// Moves the cursors that a retention policy has passed. Their subscribers would otherwise get 410 for ever.
+    async fn skip_dropped(&self, position: Position, changes: &[Change]) -> Result<(), Error> {
+        let node = &self.context.service;
+        for (path, tail) in changes {
+            let Some(tail) = tail.filter(|tail| tail.retained.0 > 0) else { continue };
+            let bytes = self.log.replica().registry.dropped_bytes(path, tail);
+            if bytes == 0 || !matches!(node.retention_policy(path, None).await?, Ok(Some(_))) {
+                continue;
+            }
+            // With a snapshot, the 410 tells the subscriber to load it.
+            if node.head(path).await?.is_ok_and(|stream| stream.snapshot.is_none()) {
+                self.log.propose(Command::Skip(path.clone(), position, tail)).await?;
+                self.skipped_bytes.fetch_add(bytes, Ordering::Relaxed);
+                tracing::warn!(event = "subscription_skipped", path, bytes, "retention dropped unacknowledged data");
+            }
+        }
         Ok(())
     }
 

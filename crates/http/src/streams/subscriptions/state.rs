@@ -4,6 +4,7 @@ use super::health::{Health, Problem};
 use super::log::Log;
 use crate::auth::Authority;
 use crate::context::Context;
+use crate::core::metrics::{Labels, family};
 use crate::core::network::Network;
 use crate::core::outbound::Outbound;
 use crate::error::Error;
@@ -14,6 +15,7 @@ use highwater_stream::tail::Position;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use tokio::sync::{Mutex, Notify};
 
@@ -24,6 +26,8 @@ pub(crate) struct Subscriptions {
     pub(super) observed: Vec<Mutex<(u64, Position)>>,
     /// Wakes the dispatcher early.
     pub(super) changed: Notify,
+    /// Unacknowledged bytes that this node moved cursors past.
+    pub(super) skipped_bytes: AtomicU64,
     health: std::sync::Mutex<Health>,
     outbound: Outbound,
     /// Also reaches loopback. For open mode, where every client is on this machine anyway.
@@ -43,6 +47,7 @@ impl Subscriptions {
             log: Log::new(context.service.clone()),
             observed: (0..context.service.groups()).map(|_| Mutex::default()).collect(),
             changed: Notify::new(),
+            skipped_bytes: AtomicU64::new(0),
             health: Default::default(),
             outbound_local: outbound.allowing(&Network::LOOPBACK),
             outbound,
@@ -94,6 +99,11 @@ impl Subscriptions {
 
     pub(crate) fn render_metrics(&self, out: &mut String) {
         self.health().render(out);
+        if !self.health().0.is_empty() {
+            let help = "Bytes that a retention policy dropped before a subscription acknowledged them.";
+            let samples = [(Labels::default(), self.skipped_bytes.load(Ordering::Relaxed))];
+            family(out, "highwater_subscription_skipped_bytes", "counter", help, samples);
+        }
     }
 
     /// Checks that the owner could still create this subscription, so that revoking a key stops its subscriptions.

@@ -92,7 +92,7 @@ impl<T> Streams<T> {
     fn resumption(&self, protocol: u16) -> Vec<Operation> {
         let machine = &self.state.machine;
         let mut operations = Vec::new();
-        if machine.streams_sliding() > 0 {
+        if machine.streams_sliding() > 0 || machine.streams_aging() > 0 {
             operations.push(Operation::Lead);
         }
         if protocol >= V7 && machine.tracks_outages() {

@@ -24,6 +24,9 @@ impl<T> Streams<T> {
             }
             SnapshotQueryKind::Family => streams.family(path, at).map(SnapshotAnswer::Family),
             SnapshotQueryKind::Outage => Ok(SnapshotAnswer::Outage(streams.outage())),
+            SnapshotQueryKind::Retention => {
+                streams.retention_policy(path, at, requested).map(SnapshotAnswer::Retention)
+            }
             SnapshotQueryKind::Tail => Ok(SnapshotAnswer::Tail(self.changes(None).0, streams.tail(path))),
             SnapshotQueryKind::Publish(named) => {
                 streams.check_publish(path, at, requested, *named).map(SnapshotAnswer::Publish)

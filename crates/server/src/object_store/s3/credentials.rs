@@ -17,7 +17,8 @@ pub(super) struct CredentialsFile {
 }
 
 fn read(path: &Path, profile: &str) -> Result<Arc<AwsCredential>> {
-    let text = std::fs::read_to_string(path)
+    let text = highwater_client::settings_file::read(path)
+        .and_then(highwater_base::text::decode)
         .with_context(|| format!("cannot read the credentials file {}", path.display()))?;
     let lacks = || format!("{} lacks aws_access_key_id or aws_secret_access_key under [{profile}]", path.display());
     let Keys { key_id, secret_key, token } = parse(&text, profile).with_context(lacks)?;

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use bytes::Bytes;
+use highwater_client::settings_file;
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::{Body, Frame, SizeHint};
@@ -43,7 +44,7 @@ impl Connector {
     pub fn new(bundle: Option<&str>) -> Result<Self> {
         let mut roots = Vec::new();
         if let Some(path) = bundle {
-            roots = Certificate::from_pem_bundle(&std::fs::read(path)?)?;
+            roots = Certificate::from_pem_bundle(&settings_file::read(path)?)?;
             ensure!(!roots.is_empty(), "{path} has no PEM certificate");
         }
         let usable = highwater_client::trusted_certificates()

@@ -1,6 +1,7 @@
 //! Reads the PDS's admin password file, and follows its changes.
 
 use anyhow::{Context as _, Result};
+use highwater_client::settings_file;
 use highwater_xrpc::Auth;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Reads the file's first line. An empty one is no password.
 pub(super) fn read(path: &Path) -> Result<Option<String>> {
     let setting = || format!("pds.admin_password_file = {}", path.display());
-    let text = std::fs::read(path).and_then(highwater_base::text::decode).with_context(setting)?;
+    let text = settings_file::read(path).and_then(highwater_base::text::decode).with_context(setting)?;
     Ok(text.lines().next().filter(|line| !line.is_empty()).map(str::to_owned))
 }
 

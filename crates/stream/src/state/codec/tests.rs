@@ -51,6 +51,7 @@ fn full() -> Stream {
         extras: Some(Box::new(Extras {
             chunks: None,
             stated_epoch: None,
+            retention: None,
             previous: Some((incarnation_id(1), Offset(800))),
             lifetime: Some(Lifetime::Sliding { ttl_s: 60, deadline: Millis(1_700_000_067_500) }),
             snapshot: Some(Snapshot {

@@ -95,7 +95,7 @@ fn recreate(cluster: &mut Cluster, life_ms: u64) -> Checked {
     stream(cluster, &Operation::Create(Create { expiry, ..create }))
 }
 
-fn stop_serving(cluster: &mut Cluster, outage_ms: u64) {
+pub(super) fn stop_serving(cluster: &mut Cluster, outage_ms: u64) {
     let nodes = cluster.shuffled_nodes();
     match cluster.random.below(3) {
         0 => nodes.iter().for_each(|node| cluster.crash(*node, true, outage_ms)),

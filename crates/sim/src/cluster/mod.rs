@@ -35,6 +35,7 @@ mod pds_workload;
 mod queues;
 mod readiness;
 mod recovery;
+mod retention;
 mod rotation;
 mod routed_calls;
 mod routing;
@@ -152,6 +153,13 @@ pub fn run_growth(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// The first invariant that broke.
 pub fn run_downtime(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<recovery::NoClients>(seed, print, downtime::long_outage, "downtime")
+}
+
+/// Runs one seed in which a stream is limited by size and then by age, through faults and an outage.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_retention(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_scenario::<recovery::NoClients>(seed, print, retention::policies, "retention")
 }
 
 /// Runs one seed in which queues are moved, created and deleted while nodes lag behind the control group.

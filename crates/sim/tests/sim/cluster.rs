@@ -93,6 +93,11 @@ fn large_writes_without_fragments_cause_elections() {
 }
 
 #[test]
+fn retention_drops_only_what_is_past_its_limits() {
+    explore(RETENTION, &["majority down", "all paused"]);
+}
+
+#[test]
 fn backlog_makes_no_step_long() {
     explore(BACKLOG, &["backlog compacted", "backlog purged", "backlog expired"]);
 }

@@ -50,6 +50,7 @@ scenarios! {
     PDS: highwater_sim::pds::run, scaled(30);
     DATABASES: cluster::run_databases::<cluster::Databases>, cluster_seeds(8);
     TENANTS: cluster::run_databases::<cluster::Tenants>, cluster_seeds(3);
+    RETENTION: cluster::run_retention, cluster_seeds(3);
     DOWNTIME: cluster::run_downtime, cluster_seeds(3);
     CORRECTED_CLOCKS: cluster::run_corrected_clocks, cluster_seeds(2);
     OFFLOADING: cluster::run_offloading, cluster_seeds(3);

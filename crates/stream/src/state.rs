@@ -228,10 +228,10 @@ impl Stream {
 
     /// The ranges between [`Self::stored_from`] and the retained offset that no fork holds.
     ///
-    /// They are freed only if a fork also holds the stream's chunks (a database branch), because every node then
-    /// supports holes in an object.
+    /// They are freed only if a fork also holds the stream's chunks (a database branch), or under a retention
+    /// policy, because every node then supports holes in an object.
     pub fn holes(&self) -> Vec<Range<Offset>> {
-        if self.chunks().is_none_or(|chunks| chunks.holds() == 0) {
+        if self.retention().is_none() && self.chunks().is_none_or(|chunks| chunks.holds() == 0) {
             return Vec::new();
         }
         let holds = self.lineage().into_iter().flat_map(|lineage| lineage.holds.values());

@@ -51,11 +51,15 @@ fn database_and_invalid_policies_are_rejected() {
 fn policy_frees_a_full_quota() {
     let (mut real, admin) = team(json!({ "storage_bytes_max": 1_000 }));
     real.token = admin;
-    real.send("PUT", "team/log", &[TEXT], "line\n".repeat(200));
+    real.send("PUT", "team/log", &[TEXT], "line\n");
+    // It must not keep what follows it.
+    assert_eq!(real.send("PUT", "team/fork", &[("stream-forked-from", "/v1/stream/team/log")], "").status, 201);
+    real.send("POST", "team/log", &[TEXT], "line\n".repeat(199));
     eventually(|| real.send("POST", "team/log", &[TEXT], "line\n").status == 402);
     assert_eq!(set(&real, "team/log", json!({ "max_bytes": 10 })), 200);
     assert_eq!(real.get("team/log").text(), "line\nline\n");
     eventually(|| real.send("POST", "team/log", &[TEXT], "line\n").status == 204);
+    assert_eq!(real.get("team/fork").text(), "line\n");
 }
 
 #[test]

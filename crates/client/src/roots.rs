@@ -37,12 +37,17 @@ pub fn trusted_certificates() -> Vec<CertificateDer<'static>> {
 }
 
 pub(crate) fn system() -> Vec<CertificateDer<'static>> {
-    let Some(file) = std::env::var_os("SSL_CERT_FILE") else { return rustls_native_certs::load_native_certs().certs };
-    // The library would read this file without a limit, and skip a certificate that follows a byte-order mark.
-    let mut roots = read(file.as_ref()).unwrap_or_default();
-    for directory in std::env::split_paths(&std::env::var_os("SSL_CERT_DIR").unwrap_or_default()) {
-        roots.extend(rustls_native_certs::load_certs_from_paths(None, Some(&directory)).certs);
+    let file = std::env::var_os("SSL_CERT_FILE");
+    let directories = std::env::var_os("SSL_CERT_DIR").unwrap_or_default();
+    if file.is_none() && directories.is_empty() {
+        return rustls_native_certs::load_native_certs().certs;
     }
+    // The library would read these files without a limit, and skip a certificate that follows a byte-order mark.
+    let entries = std::env::split_paths(&directories).filter_map(|directory| directory.read_dir().ok()).flatten();
+    let paths = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_file()).chain(file.map(Into::into));
+    let mut roots = Vec::from_iter(paths.flat_map(|path| read(&path).unwrap_or_default()));
+    roots.sort_unstable_by(|one, other| one[..].cmp(&other[..]));
+    roots.dedup();
     roots
 }
 

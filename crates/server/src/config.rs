@@ -220,6 +220,8 @@ impl Settings {
     pub fn load_file(path: &Path) -> Result<toml::Table> {
         let text = settings_file::read(path).and_then(highwater_base::text::decode);
         let text = text.with_context(|| format!("cannot read {}", path.display()))?;
+        // The parser can take a hundred times the size of its input.
+        anyhow::ensure!(text.len() <= 1 << 20, "{} exceeds the limit of 1 MiB for settings", path.display());
         text.parse().with_context(|| format!("{} is not valid TOML", path.display()))
     }
 

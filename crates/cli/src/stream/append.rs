@@ -7,8 +7,8 @@ use crate::{exit, output};
 use anyhow::{Context as _, Result};
 use highwater_base::{Backoff, Incarnation};
 use highwater_client::{Append, Head, Key, Offset, Outcome, Stream, Written};
+use serde::de::IgnoredAny;
 use serde_json::json;
-use serde_json::value::RawValue;
 use std::fs::File;
 use std::os::fd::AsFd as _;
 use std::path::Path;
@@ -105,7 +105,7 @@ struct Sent {
 
 impl Sent {
     fn size(&self, body: &[u8]) -> usize {
-        if self.json { serde_json::from_slice::<Vec<&RawValue>>(body).map_or(0, |all| all.len()) } else { body.len() }
+        if self.json { serde_json::from_slice::<Vec<IgnoredAny>>(body).map_or(0, |all| all.len()) } else { body.len() }
     }
 
     fn report(&self) -> String {

@@ -152,6 +152,7 @@ fn endless_input_fails_within_400_mb() {
     run(&server, "queue create jobs", "").ok();
     for (line, limit) in [
         ("hw check-config --config /dev/zero", "16 MiB"),
+        ("yes 0, | head -c 14000000 | hw check-config --config /dev/stdin", "1 MiB"),
         ("hw check-config --tls-certificate /dev/zero --tls-key /dev/zero", "1048576"),
         ("hw check-config --pds-admin-password-file /dev/zero", "16 MiB"),
         ("hw check-config --admin-key-file /dev/zero", "1 MiB"),

@@ -129,7 +129,9 @@ impl Manifest {
         if length > FILE_BYTES_MAX {
             return Err(ManifestError::Damaged(path));
         }
-        let mut bytes = vec![0; length as usize];
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(length as usize).map_err(|error| failed(error.into()))?;
+        bytes.resize(length as usize, 0);
         file.read_exact_at(&mut bytes, 0).map_err(failed)?;
         Self::decode(bytes.into(), &path)
     }

@@ -234,11 +234,12 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
         {
             crate::admin::cluster::render_metrics(&cluster, &mut out);
         }
-        let help = "The longest step of the event loop in the last one to two minutes.";
-        number(&mut out, "highwater_shard_longest_step_milliseconds", "gauge", help, node.longest_step_ms());
         problems = node.problems(METRICS_WAIT).await;
         out += &timeout(METRICS_WAIT, crate::admin::queues::metrics(node)).await.unwrap_or_default();
     }
+    let help = "The longest step of the event loop in the last one to two minutes.";
+    let longest_step_ms = app.of_node().map_or(0, |context| context.service.longest_step_ms());
+    number(&mut out, "highwater_shard_longest_step_milliseconds", "gauge", help, longest_step_ms);
     render_problems(&problems, &mut out);
     for Number { name, kind, help, value } in
         query_mounted(&app, |reporter| reporter.numbers()).await?.unwrap_or_default()

@@ -133,13 +133,15 @@ pub fn target_directory() -> PathBuf {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn dist_optimizes_every_package() {
+    fn profiles_have_few_overrides_and_installed_builds_optimize_every_package() {
         let manifest: toml::Table = include_str!("../../../Cargo.toml").parse().expect("TOML");
-        let overrides = |profile: &str| manifest["profile"][profile]["package"].as_table().expect("a table").clone();
-        let mut effective = overrides("release");
-        effective.extend(overrides("dist"));
-        for (name, settings) in effective {
-            assert_ne!(settings["opt-level"].as_integer(), Some(0), "add {name} to [profile.dist.package]");
+        let mut count = 0;
+        for (profile, settings) in manifest["profile"].as_table().expect("a table") {
+            for (name, package) in settings.get("package").and_then(toml::Value::as_table).into_iter().flatten() {
+                assert!(profile == "dev" || package["opt-level"].as_integer() != Some(0), "{name} in {profile}");
+                count += 1;
+            }
         }
+        assert!((1..=40).contains(&count), "{count} overrides");
     }
 }

@@ -38,13 +38,13 @@ struct Signer {
 impl Signer {
     fn new(access_key_id: &str, secret: &str) -> Result<Self> {
         let seconds = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-        let now = chrono::DateTime::from_timestamp(seconds as i64, 0).context("the clock is out of range")?;
-        let scope = format!("{}/us-east-1/sqs/aws4_request", now.format("%Y%m%d"));
+        let now = jiff::Timestamp::from_second(seconds as i64).ok().context("the clock is out of range")?;
+        let scope = format!("{}/us-east-1/sqs/aws4_request", now.strftime("%Y%m%d"));
         let mut key = format!("AWS4{secret}").into_bytes();
         for part in scope.split('/') {
             key = mac(&key, part);
         }
-        let timestamp = now.format("%Y%m%dT%H%M%SZ").to_string();
+        let timestamp = now.strftime("%Y%m%dT%H%M%SZ").to_string();
         Ok(Self { access_key_id: access_key_id.to_owned(), timestamp, scope, key })
     }
 

@@ -13,6 +13,7 @@
 //! - [`codec`]: the binary codec of stored and transmitted records
 //! - [`text`]: text files with byte-order marks
 //! - [`clock`], [`random`]: time and entropy, real in production and simulated in tests
+//! - [`rfc3339`]: timestamps as text
 //! - [`backoff`]: delays between retries
 //! - [`limits`]: the limits, each with its reason
 //! - [`invariant`]: how a state machine reports a broken invariant
@@ -36,6 +37,7 @@ pub mod limits;
 pub mod offset;
 pub mod planted;
 pub mod random;
+pub mod rfc3339;
 pub mod text;
 pub mod wire;
 

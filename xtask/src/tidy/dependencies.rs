@@ -11,7 +11,7 @@ const PURE: [(&str, &[&str]); 11] = [
     ("highwater-queue", &["blake3", "bytes", "croner", "jiff", "serde", "thiserror"]),
     ("highwater-replica", &["highwater-cluster", "highwater-consensus", "bytes", "serde"]),
     ("highwater-cluster", &["serde", "thiserror", "crc32c"]),
-    ("highwater-base", &["serde", "postcard", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
+    ("highwater-base", &["serde", "jiff", "postcard", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
     ("highwater-stream", &["serde", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
     ("highwater-control", &["serde", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
     ("highwater-consensus", &["bytes", "thiserror", "zerocopy", "blake3", "crc32c", "raft", "slog"]),
@@ -27,14 +27,13 @@ const PURE: [(&str, &[&str]); 11] = [
             "primeorder",
             "serde",
             "sha2",
-            "chrono",
             "data-encoding",
             "unicode-segmentation",
         ],
     ),
     ("highwater-consumer", &["highwater-repo", "bytes", "thiserror"]),
     // Accounts hold repositories, and `pds` builds them only through this crate.
-    ("highwater-pds", &["highwater-repo", "bytes", "chrono", "thiserror"]),
+    ("highwater-pds", &["highwater-repo", "bytes", "jiff", "thiserror"]),
 ];
 
 /// From lowest to highest. A crate depends only on those listed before it.

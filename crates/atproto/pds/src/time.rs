@@ -1,6 +1,7 @@
 //! Timestamps and their AT Protocol format.
 
-use chrono::{DateTime, NaiveDate, SecondsFormat, Utc};
+use highwater_base::{Millis, rfc3339};
+use jiff::civil::Date;
 use std::fmt;
 
 /// Microseconds since 1970.
@@ -23,20 +24,20 @@ impl Micros {
     /// Whole years since a date or an RFC 3339 datetime, by the UTC calendar. 0 if it is later, and `None` if it is neither.
     #[must_use]
     pub fn years_since(self, earlier: &str) -> Option<u32> {
-        let earlier = match DateTime::parse_from_rfc3339(earlier) {
-            Ok(time) => time.naive_utc().date(),
-            Err(_) => earlier.parse::<NaiveDate>().ok()?,
+        let earlier = match rfc3339::parse_micros(earlier) {
+            Some(micros) => rfc3339::utc(micros).date(),
+            None => Date::strptime("%F", earlier.trim()).ok()?,
         };
-        let today = DateTime::from_timestamp_millis((self.0 / 1_000) as i64)?.date_naive();
-        Some(today.years_since(earlier).unwrap_or(0))
+        let today = rfc3339::utc(self.0.try_into().ok()?);
+        let is_before_anniversary = (today.month(), today.day()) < (earlier.month(), earlier.day());
+        Some(u32::try_from(today.year() - earlier.year() - i16::from(is_before_anniversary)).unwrap_or(0))
     }
 }
 
 /// Formats as an AT Protocol datetime with milliseconds, such as `2026-01-31T12:00:00.000Z`.
 impl fmt::Display for Micros {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = DateTime::from_timestamp_millis((self.0 / 1_000) as i64).unwrap_or(DateTime::<Utc>::MAX_UTC);
-        f.write_str(&time.to_rfc3339_opts(SecondsFormat::Millis, true))
+        f.write_str(&rfc3339::format(Millis(self.0 / 1_000)))
     }
 }
 

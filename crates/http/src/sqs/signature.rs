@@ -3,10 +3,10 @@
 use super::error::{ErrorCode, SqsError};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
-use chrono::NaiveDateTime;
 use data_encoding::HEXLOWER;
-use highwater_base::Millis;
+use highwater_base::{Millis, rfc3339};
 use hmac::{Hmac, KeyInit, Mac};
+use jiff::civil::DateTime;
 use sha2::{Digest, Sha256};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -56,9 +56,9 @@ impl Signature {
         };
 
         let timestamp = headers.get("x-amz-date").and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let time = NaiveDateTime::parse_from_str(timestamp, "%Y%m%dT%H%M%SZ")
+        let time = DateTime::strptime("%Y%m%dT%H%M%SZ", timestamp)
             .map_err(|_| incomplete("X-Amz-Date must have the form 20260131T235959Z"))?;
-        let signed_at = Millis(u64::try_from(time.and_utc().timestamp_millis()).unwrap_or(0));
+        let signed_at = Millis(u64::try_from(time.duration_since(rfc3339::utc(0)).as_millis()).unwrap_or(0));
 
         let (access_key_id, scope) = parameter("Credential")?.split_once('/').unwrap_or_default();
         let region = match Vec::from_iter(scope.splitn(5, '/'))[..] {

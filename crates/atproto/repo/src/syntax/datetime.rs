@@ -1,6 +1,6 @@
 //! The syntax of datetime strings.
 
-use chrono::{DateTime, Datelike as _};
+use highwater_base::rfc3339;
 
 /// The limit on fractional second digits.
 const FRACTION_DIGITS_MAX: usize = 20;
@@ -37,5 +37,5 @@ pub fn is_datetime_text(text: &str) -> bool {
 /// Whether `text` is also a real date and time, in year 0 or later.
 #[must_use]
 pub fn is_datetime(text: &str) -> bool {
-    is_datetime_text(text) && DateTime::parse_from_rfc3339(text).is_ok_and(|time| time.naive_utc().year() >= 0)
+    is_datetime_text(text) && rfc3339::parse_micros(text).is_some_and(|micros| rfc3339::utc(micros).year() >= 0)
 }

@@ -176,8 +176,8 @@ impl Row {
 
     pub fn time(&self, column: c_int) -> Result<highwater_pds::Micros> {
         let text = self.text(column);
-        let time = chrono::DateTime::parse_from_rfc3339(&text).with_context(|| format!("{text:?} is not a time"))?;
-        Ok(highwater_pds::Micros(time.timestamp_micros().max(0) as u64))
+        let micros = highwater_base::rfc3339::parse_micros(&text).with_context(|| format!("{text:?} is not a time"))?;
+        Ok(highwater_pds::Micros(micros.max(0) as u64))
     }
 }
 

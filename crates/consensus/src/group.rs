@@ -364,6 +364,10 @@ impl Group {
             self.take_raw_ready(&mut ready);
         }
         assert!(ready.committed.is_sorted_by(|a, b| a.index + 1 == b.index), "committed entries must be consecutive");
+        if let Some(last) = ready.committed.last() {
+            let log = &self.raw.raft.raft_log;
+            assert!(last.index <= log.committed.min(log.persisted), "only committed, durable entries are applied");
+        }
         for entry in &ready.committed {
             match self.proposals.pop_front_if(|(index, _)| *index == entry.index) {
                 Some((_, term)) if term != entry.term => ready.proposals_lost.push(entry.index),
@@ -394,8 +398,14 @@ impl Group {
     fn take_raw_ready(&mut self, ready: &mut Ready) {
         let mut raw = self.raw.ready();
         self.batch_latest = raw.number();
+        let replaced = raw.entries().first().filter(|first| first.index <= self.raw.store().last());
+        assert!(
+            replaced.is_none_or(|first| first.index > self.hard_state.commit),
+            "committed entries are never replaced"
+        );
         if let Some(state) = raw.hs() {
             assert!(state.term >= self.hard_state.term, "the term must never decrease");
+            assert!(state.commit >= self.hard_state.commit, "the commit index must never decrease");
             let has_voted = state.term == self.hard_state.term && self.hard_state.vote != 0;
             assert!(!has_voted || state.vote == self.hard_state.vote, "a replica votes at most once per term");
             if (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote) {
@@ -473,6 +483,7 @@ impl Group {
 
     /// Notes that the driver has applied every entry up to `index`, and releases their memory.
     pub fn applied(&mut self, index: u64) {
+        assert!(index <= self.raw.raft.raft_log.persisted, "an entry leaves memory only once it is durable");
         self.raw.advance_apply_to(index);
         // A leader keeps the entries that a follower still lacks.
         let progress = self.raw.raft.prs().iter();

@@ -34,6 +34,7 @@ impl Log {
     }
 
     pub fn commit_to(&mut self, lsn: u64) {
+        assert!(lsn <= self.last().lsn, "entry {lsn} is committed, but not in the log");
         self.commit = self.commit.max(lsn);
         self.visible = self.visible.max(lsn);
     }
@@ -69,6 +70,7 @@ impl Log {
 
     /// Removes the entries after `lsn`.
     fn truncate(&mut self, lsn: u64) {
+        assert!(lsn >= self.commit.max(self.applied.lsn), "truncating to {lsn} would drop a committed entry");
         self.entries.truncate((lsn - self.applied.lsn) as usize);
         self.submitted = self.submitted.min(lsn);
         self.durable = self.durable.min(lsn);

@@ -316,6 +316,13 @@ impl SpoolCopy {
     pub fn take_messages(&mut self) -> Vec<(ReplicaId, Message)> {
         let durable_batch = self.log.pending_batches.front().map_or(self.batch_latest, |batch| batch.number - 1);
         while let Some(held) = self.held.pop_front_if(|held| held.batch <= durable_batch) {
+            if let Body::Confirm(lsn) = held.message.body {
+                // A later epoch may have truncated the entry since.
+                assert!(
+                    lsn <= self.log.durable || held.message.epoch < self.promised,
+                    "only durable entries are confirmed"
+                );
+            }
             self.outbox.push((held.to, held.message));
         }
         std::mem::take(&mut self.outbox)
@@ -324,6 +331,7 @@ impl SpoolCopy {
     /// Notes that a batch, and every one before it, is durable.
     pub fn persisted(&mut self, batch: u64) {
         while let Some(pending) = self.log.pending_batches.pop_front_if(|pending| pending.number <= batch) {
+            assert!(pending.last_lsn <= self.log.submitted, "a truncated entry does not count as durable");
             self.log.durable = pending.last_lsn;
         }
     }
@@ -331,6 +339,7 @@ impl SpoolCopy {
     /// Notes that the node has applied, and archived, every entry up to `lsn`.
     pub fn applied(&mut self, lsn: u64) {
         assert!(lsn <= self.delivered, "only committed entries are applied");
+        assert!(lsn <= self.log.durable, "an entry leaves memory only once it is durable");
         while let Some(entry) = self.log.entries.pop_front_if(|entry| entry.index <= lsn) {
             self.log.applied = EntryId { epoch: entry.term, lsn: entry.index };
         }

@@ -114,6 +114,7 @@ impl Files {
     /// Deletes files, or defers that while a pin is held.
     pub fn delete(&self, mut numbers: Vec<u32>) {
         let mut handles = self.handles();
+        assert!(!numbers.iter().any(|file| handles.referenced.contains(file)), "a referenced file is never deleted");
         if handles.pins > 0 {
             handles.deferred.append(&mut numbers);
         }
@@ -130,6 +131,7 @@ impl Files {
 
     pub fn unpin(&self) {
         let mut handles = self.handles();
+        assert!(handles.pins > 0, "each pin is released once");
         handles.pins -= 1;
         let deferred = if handles.pins == 0 { std::mem::take(&mut handles.deferred) } else { Vec::new() };
         drop(handles);

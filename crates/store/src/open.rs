@@ -185,6 +185,8 @@ impl Opening {
         let cold = read_markers(&*disk, &directory, owner, &listing, &referenced)?;
         let local = local_files(&directory, &listing, &referenced, &cold, &options)?;
         loaded.repair_tail().map_err(io_error(&index))?;
+        let is_kept = |file| local.contains(file) || cold.get(file).is_some_and(|cold| cold.moved);
+        assert!(referenced.iter().all(is_kept), "no file that the index needs counts as a leftover");
         remove_leftovers(&*disk, &directory, &listing, &local)?;
         let newest = listing.data.last().max(listing.markers.last()).map_or(0, |file| file + 1);
         let next_file = head.file_next.max(newest);

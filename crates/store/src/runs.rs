@@ -264,6 +264,7 @@ impl<'a> RunWriter<'a> {
     pub fn undo(mut self, reusable: bool) -> Option<Active> {
         let touched = self.output.take().is_some();
         for file in &self.created {
+            assert!(!self.files.is_referenced(*file), "a failed checkpoint removes only its own files");
             // A name that stays is an orphan, which the next open removes.
             drop(self.files.disk.remove(&self.files.path(*file)));
         }

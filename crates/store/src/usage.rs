@@ -44,6 +44,8 @@ impl Usage {
     /// Stops counting an extent that neither memory nor the index on disk references.
     pub fn release(&mut self, extent: &FileExtent) {
         let file = self.0.entry(extent.file).or_default();
+        // A count that is too low would let a file with live data be deleted.
+        assert!(file.payload >= u64::from(extent.length), "an extent of file {} is released twice", extent.file);
         file.payload -= u64::from(extent.length);
         file.live_bytes -= run_bytes(u64::from(extent.length));
     }

@@ -34,6 +34,7 @@ impl Engine {
         })?;
         // A loss of power must not leave the file ahead of the log.
         self.sync_log()?;
+        assert!(upto <= self.log.synced(), "a checkpoint covers only durable records");
         if !self.zero_gaps(upto)? {
             return Ok(());
         }
@@ -116,6 +117,7 @@ impl Engine {
             // Before a segment is deleted, both the next segment and the `meta` that makes it obsolete must be durable.
             self.sync_meta()?;
             self.sync_log()?;
+            assert!(needed <= self.log.synced(), "the log that remains starts at a durable position");
             self.log.release(needed)?;
         }
         Ok(())

@@ -92,6 +92,7 @@ impl Engine {
         if self.log.synced() < batch.to {
             self.sync_log()?;
         }
+        assert!(batch.to <= self.log.synced(), "the stream gets nothing that a power loss could take from the log");
         let crosses_interval = batch.from.0 / META_SYNC_BYTES != batch.to.0 / META_SYNC_BYTES;
         // An older release recognizes only the batch that `meta` names.
         self.update_meta(crosses_interval || self.shared.uses_old_formats(), |meta| meta.in_flight = Some(batch))
@@ -113,6 +114,7 @@ impl Engine {
             return Err(invalid(format!("log position {upto} is before the acknowledged position")));
         }
         let (record, lsn) = self.record_at(upto)?;
+        assert!(record <= upto, "the log is released only below what the stream has");
         self.update_meta(false, |meta| {
             meta.acknowledged = upto;
             meta.acknowledged_record = record;

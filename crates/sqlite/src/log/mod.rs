@@ -117,6 +117,8 @@ impl Log {
         let end = scanned.index.end();
         let tail_start = *scanned.segments.back().ok_or(io::ErrorKind::NotFound)?;
         let tail = disk.open(&layout.segment(tail_start), OpenMode::Write)?;
+        let mut removed = scanned.condemned.iter().chain(&scanned.obsolete);
+        assert!(removed.all(|start| scanned.segments.binary_search(start).is_err()), "recovery keeps what it has read");
         for start in &scanned.condemned {
             disk.remove(&layout.segment(*start))?;
         }
@@ -243,6 +245,7 @@ impl Log {
     /// # Errors
     /// Any I/O error; where the log ends is then unknown.
     pub fn abandon(&self, record: &Appending) -> io::Result<()> {
+        assert!(record.start >= self.confirmed().position, "a confirmed record is never truncated");
         self.shared.set(Word::Zeroed, 0);
         record.file.set_length(SEGMENT_HEADER_BYTES + record.start.since(record.segment))
     }
@@ -254,6 +257,7 @@ impl Log {
         if written.position == start {
             return None;
         }
+        assert!(written.position > start, "the confirmed position only advances");
         let mut view = lock(&self.view);
         if view.index.end() == start {
             view.index.push(Entry { start, pages_after: written.pages, checksum: written.checksum }, written.position);
@@ -283,6 +287,7 @@ impl Log {
         self.shared.set_position(Position::Written, last);
         self.shared.set(Word::Zeroed, 0);
         let (segment, file) = self.tail()?;
+        assert!(segment <= last.position, "an unconfirmed record is in the newest segment");
         file.set_length(SEGMENT_HEADER_BYTES + last.position.since(segment))?;
         let result = file.sync_data();
         if result.is_err() {
@@ -416,6 +421,7 @@ impl Log {
                 return Ok(());
             };
             drop(view);
+            assert!(start < needed && start.0 < self.shared.get(Word::Segment), "segment {start} is still needed");
             match self.disk.remove(&self.layout.segment(start)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}

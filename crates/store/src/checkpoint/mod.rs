@@ -275,6 +275,7 @@ impl Checkpoint {
             return Err(IndexFault { fault: io_fault(path, error), index: Some(index) });
         }
         stale.push(self.index.generation());
+        assert!(stale.iter().all(|old| *old < generation), "only indexes older than the durable one are removed");
         // A pinned index is being copied, so it stays until a later base is written.
         if !self.files.pinned() {
             stale.retain(|old| match disk.remove(&index::path(directory, *old)) {

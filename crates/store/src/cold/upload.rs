@@ -155,6 +155,7 @@ impl Files {
         self.write_marker(file, moved, digest)?;
         // From now on, a reader that misses the file goes to the object store.
         self.set_cold(file, moved);
+        assert!(self.is_offloaded(file), "the local file goes only once readers use its object");
         match self.disk.remove(&path) {
             // A checkpoint may have deleted it during the upload.
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io(error)),

@@ -242,6 +242,7 @@ impl Store {
         numbers.append(&mut self.orphans);
         self.uncompactable.extend(done.uncompactable);
         for file in &numbers {
+            assert!(self.usage.get(*file).is_none(), "file {file} still holds live data");
             self.files.mark_unreferenced(*file);
             self.uncompactable.remove(file);
         }

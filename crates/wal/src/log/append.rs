@@ -213,6 +213,7 @@ impl Log {
         if at + Table::file_bytes(segment.ranges.len()) > segment.bytes {
             return Ok(());
         }
+        assert!(at >= self.tail.record_pos, "the table overwrites no frame: {:?}", self.tail);
         let table = Table { frames_end: self.tail.record_pos, owners: segment.ranges.clone() };
         let mut buffer = std::mem::take(&mut self.buffer);
         table.encode(SegmentId { identity: self.identity, segment: number }, at, &mut buffer);

@@ -291,6 +291,11 @@ impl Log {
         self.on_anchor(|file| file.write_at(&anchor.encode(), 0))
     }
 
+    /// Whether a sync has covered the frame at `location`.
+    pub(crate) fn is_durable(&self, location: &Location) -> bool {
+        LogOffset { segment: location.segment, offset: location.offset + u64::from(location.length) } <= self.flushed()
+    }
+
     fn anchor(&self) -> Anchor {
         Anchor { identity: self.identity, synced: self.flushed() }
     }

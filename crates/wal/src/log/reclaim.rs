@@ -52,6 +52,7 @@ impl Log {
         let first = self.segments.get(count).map_or(self.next_number, |segment| segment.number);
         assert!(count < self.segments.len() || !self.tail.open, "the segment that is being written stays");
         assert!(first > self.first_segment, "the start of the log only advances");
+        assert!(lost.iter().all(|(owner, _)| self.abandoned.contains(owner)), "only abandoned owners lose frames");
         self.rebase(count, first);
         self.first_segment = first;
         for (owner, segment) in lost {
@@ -90,6 +91,7 @@ impl Log {
     fn dispose(&mut self, segment: Segment) -> Result<(), IoFailure> {
         assert!(segment.number < self.first_segment, "the state file drops a segment before its file goes");
         assert!(self.retaining_owners(&segment).next().is_none(), "an owner that loses needed frames is marked");
+        assert!(self.segments.iter().all(|kept| kept.number > segment.number), "segments go oldest first");
         self.reader.remove(segment.number);
         if self.unreleased_owners(&segment).next().is_some() {
             self.metrics.segments_kept += 1;
@@ -137,6 +139,7 @@ impl Log {
         // The base must be durable. Otherwise a crash could move the log's end back, and later frames would land before
         // the base.
         self.flush()?;
+        assert_eq!(self.tail.flush_pos, self.tail.record_pos, "the new base is durable");
         let known = self.owners.get(&owner);
         let mut after = known.map(|known| known.state).unwrap_or_default();
         let next_sequence = known.map_or(1, |known| known.next_sequence);

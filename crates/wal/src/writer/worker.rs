@@ -145,6 +145,9 @@ impl Worker {
             }
             poisoned = Some(error);
         }
+        assert_eq!(results.len(), submissions.len(), "each submission gets its own result");
+        let mut last_frames = results.iter().flatten().filter_map(|locations| locations.last());
+        assert!(last_frames.all(|frame| self.log.is_durable(frame)), "only synced frames are acknowledged");
         let refused = results.iter().filter(|result| matches!(result, Err(AppendError::Full { .. }))).count();
         shared.lock().metrics.refused += refused as u64;
         if poisoned.is_none() && self.log.ends_soon() {

@@ -13,7 +13,7 @@ use serde_json::Value;
 pub const NO_ZONE: &str =
     "it is not configured. Set pds.zone to host AT Protocol accounts, or pds.enabled = false to turn it off";
 
-/// Starts the reason given for a PDS on another node. The status has no field that always says so.
+/// Starts the reason given for a PDS on another node.
 pub const RUNS_ON_NODE: &str = "the PDS runs on node";
 
 fn items(value: &Value) -> impl Iterator<Item = &Value> {
@@ -91,8 +91,10 @@ pub(crate) fn service_facts(status: &Value) -> ServiceFacts {
             facts.pds.unannounced = pds.accounts.unannounced;
         }
     } else if let Ok(pds) = pds_status::NotLeading::deserialize(&status["pds"]) {
-        // A PDS that runs on another member, or has no zone, is absent by configuration.
-        facts.pds.unavailable = pds.reason.filter(|why| !why.contains(RUNS_ON_NODE) && !why.contains(NO_ZONE));
+        // Servers before 0.3.0 lack the field.
+        let was_expected = |why: &str| why.contains(RUNS_ON_NODE) || why.contains(NO_ZONE);
+        let is_expected = status["pds"]["expected"].as_bool();
+        facts.pds.unavailable = pds.reason.filter(|why| !is_expected.unwrap_or_else(|| was_expected(why)));
         facts.pds.cannot_lead = pds.cannot_lead;
     }
     facts
@@ -113,5 +115,13 @@ mod tests {
         }));
         assert!(found[0].contains("writes are rejected"));
         assert_eq!(found[1..], ["the disk is full or nearly full", "group 3 is corrupt: bad checksum"]);
+    }
+
+    #[test]
+    fn wording_does_not_decide_whether_an_absent_pds_is_a_problem() {
+        for (reason, expected) in [("in other words", true), ("cannot open /the PDS runs on node/pds", false)] {
+            let facts = service_facts(&json!({"pds": {"serving": false, "reason": reason, "expected": expected}}));
+            assert_eq!(facts.pds.unavailable.is_none(), expected, "{reason}");
+        }
     }
 }

@@ -4,6 +4,7 @@ use super::Machine;
 use crate::api::{DedupKey, Manage, Response};
 use crate::error::{Error, conflict, invalid};
 use crate::limits::TAGS_MAX;
+use crate::mention::Reason;
 use crate::queue::{Queue, Stored};
 use crate::settings::{Setting, Settings};
 use crate::task::TaskKind;
@@ -21,9 +22,7 @@ impl Machine {
             Manage::Patch(changes) => self.patch(queue?, changes),
             Manage::Delete => {
                 if let Some(source) = self.dead_letter_source(&name) {
-                    return Err(conflict(format!(
-                        "this is the dead-letter queue of {source}. Change that setting first"
-                    )));
+                    return Err(conflict(Reason::IsDeadLetterQueueOf.naming(source)));
                 }
                 let number = queue?;
                 self.check_not_moving(number)?;

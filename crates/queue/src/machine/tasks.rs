@@ -7,6 +7,7 @@ use crate::details::Detail;
 use crate::error::{Error, conflict, invalid};
 use crate::format::Version;
 use crate::limits::prefixes_cover;
+use crate::mention::Reason;
 use crate::queue::Queue;
 use crate::record::{Operation, Record};
 use crate::task::{Caller, Task, TaskDetails, TaskKind, TaskState};
@@ -315,11 +316,10 @@ impl Machine {
                 task.details.reason =
                     Some(format!("{gone} of the messages left the queue before the task reached them"));
             } else if task.moved == 0 && task.details.skipped == 0 {
-                let mut reason = "the queue holds no dead letters".to_owned();
-                if let Some(holder) = &self.queues[&number].stored.settings.dead_letter {
-                    reason += &format!(". Its own go to {holder}, so redrive that queue");
-                }
-                task.details.reason = Some(reason);
+                task.details.reason = Some(match &self.queues[&number].stored.settings.dead_letter {
+                    Some(holder) => Reason::DeadLettersGoTo.naming(holder),
+                    None => "the queue holds no dead letters".to_owned(),
+                });
             }
         }
     }
@@ -338,14 +338,13 @@ impl Machine {
         };
         let name = to.or(source).ok_or("the queue in which a message failed was deleted. Name a target queue")?;
         if !prefixes_cover(&caller.prefixes, name) {
-            return Err(format!("the key's prefixes do not cover the queue {name}"));
+            return Err(Reason::NotCovered.naming(name));
         }
-        let number =
-            self.writable(name).map_err(|_| format!("the queue {name} is not in this spool. Name a target queue"))?;
+        let number = self.writable(name).map_err(|_| Reason::InOtherSpool.naming(name))?;
         let is_draining =
             self.move_of(&self.queues[&number]).is_some_and(|task| matches!(task.kind, TaskKind::Move(_)));
         if is_draining && number != detail.queue {
-            return Err(format!("the queue {name} is moving to another spool"));
+            return Err(Reason::Moving.naming(name));
         }
         Ok(number)
     }

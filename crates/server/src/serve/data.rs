@@ -40,15 +40,29 @@ pub fn check_single(data: &Path) -> anyhow::Result<()> {
     ))
 }
 
+/// Why a node must not open or create the PDS in its directory.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PdsAbsence {
+    #[error("{RUNS_ON_NODE} {0}")]
+    OnNode(u64),
+    #[error(
+        "the PDS was on a lost disk. Stop this node and run `highwater pds restore`, or `highwater pds forget` to start empty"
+    )]
+    Lost,
+}
+
 /// The reason why node `node` must not open or create the PDS in this directory, if there is one.
 pub fn pds_absent(data: &Path, node: u64) -> std::io::Result<Option<String>> {
+    Ok(pds_absence(data, node)?.map(|why| why.to_string()))
+}
+
+pub(super) fn pds_absence(data: &Path, node: u64) -> std::io::Result<Option<PdsAbsence>> {
     if let Some(member) = Member::read(&OsDisk::new(), data)?.filter(|member| member.pds_node != node) {
-        return Ok(Some(format!("{RUNS_ON_NODE} {}", member.pds_node)));
+        return Ok(Some(PdsAbsence::OnNode(member.pds_node)));
     }
     let present =
         OsDisk::new().list(&data.join(highwater_node::backup::pds::PREFIX)).is_ok_and(|names| !names.is_empty());
-    let advice = "the PDS was on a lost disk. Stop this node and run `highwater pds restore`, or `highwater pds forget` to start empty";
-    Ok((!present && data.join(member::NAME_PDS_LOST).exists()).then(|| advice.to_owned()))
+    Ok((!present && data.join(member::NAME_PDS_LOST).exists()).then_some(PdsAbsence::Lost))
 }
 
 /// Rejects a directory that does not belong to the cluster `expected`.

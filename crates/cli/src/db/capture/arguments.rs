@@ -1,5 +1,6 @@
 //! The flags of `db exec --capture`.
 
+use anyhow::{Context as _, bail};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
@@ -33,26 +34,26 @@ pub struct Route {
     pub target: String,
 }
 
-fn route(text: &str) -> Result<Route, String> {
-    let (listen, target) = text.split_once('=').ok_or("expected LISTEN=TARGET, such as 0.0.0.0:8080=3000")?;
+fn route(text: &str) -> anyhow::Result<Route> {
+    let (listen, target) = text.split_once('=').context("expected LISTEN=TARGET, such as 0.0.0.0:8080=3000")?;
     let target = address(target)?;
     let resolved = address(listen)?.to_socket_addrs().ok().and_then(|mut found| found.next());
-    let listen = resolved.ok_or_else(|| format!("cannot resolve {listen}"))?;
+    let listen = resolved.with_context(|| format!("cannot resolve {listen}"))?;
     let is_gate = |to: SocketAddr| {
         let is_local = to.ip().is_loopback() || to.ip().is_unspecified();
         to == listen || (to.port() == listen.port() && listen.ip().is_unspecified() && is_local)
     };
     if target.to_socket_addrs().is_ok_and(|mut found| found.any(is_gate)) {
-        return Err("the gate needs another port than the program".into());
+        bail!("the gate needs another port than the program");
     }
     Ok(Route { listen, target })
 }
 
-fn address(text: &str) -> Result<String, String> {
+fn address(text: &str) -> anyhow::Result<String> {
     let (host, port) = text.rsplit_once(':').unwrap_or(("", text));
     match port.parse::<u16>() {
         Ok(_) if host.is_empty() => Ok(format!("127.0.0.1:{port}")),
         Ok(_) if !host.contains('/') => Ok(text.to_owned()),
-        _ => Err(format!("`{text}` is neither HOST:PORT nor a port")),
+        _ => bail!("`{text}` is neither HOST:PORT nor a port"),
     }
 }

@@ -12,6 +12,7 @@ mod poll;
 mod relays;
 mod status;
 
+use super::data::{PdsAbsence, pds_absence};
 use crate::config::{PdsSettings, Settings, load_cipher};
 use crate::exit;
 use anyhow::{Context as _, Result};
@@ -28,6 +29,7 @@ use highwater_xrpc::{Auth, AuthOptions, Context, operator};
 use relays::Relays;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -67,6 +69,7 @@ struct PdsNode {
     link: Link,
     gateway: Arc<Gateway>,
     page: watch::Sender<Option<Arc<status::Page>>>,
+    is_absent_by_settings: Arc<AtomicBool>,
 }
 
 /// A session in which this node leads.
@@ -141,9 +144,14 @@ pub async fn open(
         link,
         gateway,
         page: watch::Sender::new(None),
+        is_absent_by_settings: Arc::default(),
     });
     let first = node.try_to_lead().await?;
-    let told = Arc::new(status::Source { gateway: Arc::clone(&node.gateway), page: node.page.subscribe() });
+    let told = Arc::new(status::Source {
+        gateway: Arc::clone(&node.gateway),
+        page: node.page.subscribe(),
+        is_absent_by_settings: Arc::clone(&node.is_absent_by_settings),
+    });
     let mounted = Mounted { routers: Ok(node.gateway.routers()), told };
     Ok(Some(PdsService { mounted, node, first, stopping: watch::Sender::new(false), supervisor: None }))
 }
@@ -154,7 +162,7 @@ enum CannotServe {
     NoZone,
     /// Its data is not on this node.
     #[error("{0}")]
-    Absent(String),
+    Absent(PdsAbsence),
     #[error(transparent)]
     Io(#[from] std::io::Error),
     #[error("{0}")]
@@ -165,7 +173,7 @@ impl PdsNode {
     /// The zone in which this node would serve, or why it cannot.
     fn zone(&self) -> Result<Zone, CannotServe> {
         if !self.link.is_replicated()
-            && let Some(why) = super::data::pds_absent(&self.config.data, self.link.node())?
+            && let Some(why) = pds_absence(&self.config.data, self.link.node())?
         {
             return Err(CannotServe::Absent(why));
         }
@@ -193,6 +201,8 @@ impl PdsNode {
             self.start(&zone).map_err(|error| CannotServe::Failed(self.report_failure(&error)))
         });
         self.link.set_hosting(started.is_ok());
+        let is_absent = matches!(started, Err(CannotServe::NoZone | CannotServe::Absent(PdsAbsence::OnNode(_))));
+        self.is_absent_by_settings.store(is_absent, Ordering::Relaxed);
         match started {
             Ok(Some(open)) => return Some(open),
             Ok(None) => self.gateway.follow(None),

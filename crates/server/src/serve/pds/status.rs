@@ -9,6 +9,7 @@ use highwater_xrpc::gateway::Gateway;
 use highwater_xrpc::{Context, operator};
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
 /// The status of a running PDS.
@@ -46,6 +47,8 @@ pub struct Source {
     pub gateway: Arc<Gateway>,
     /// Set while it leads.
     pub page: watch::Receiver<Option<Arc<Page>>>,
+    /// It has no zone, or belongs to another member.
+    pub is_absent_by_settings: Arc<AtomicBool>,
 }
 
 impl StatusSource for Source {
@@ -58,7 +61,9 @@ impl StatusSource for Source {
         let reason = leader.map(|node| format!("{RUNS_ON_NODE} {node}, to which this node forwards requests"));
         let reason = reason.or_else(|| self.gateway.unavailable());
         let cannot_lead = leader.and_then(|_| self.gateway.problem());
-        json!(NotLeading { serving: false, reason, leader, cannot_lead })
+        let mut status = json!(NotLeading { serving: false, reason, leader, cannot_lead });
+        status["expected"] = json!(leader.is_some() || self.is_absent_by_settings.load(Ordering::Relaxed));
+        status
     }
 
     fn numbers(&self) -> Vec<Number> {

@@ -40,7 +40,7 @@ usage: cargo xtask <command>
           --quick writes less
   test    the gate: format, lints, tests, end to end, published suite and clients, docs, benchmarks;
           --install first installs missing system packages; step names select steps
-  check   format, lint and test only the crates that differ from a revision, HEAD by default
+  check   format, lint and test the crates that differ from a revision, HEAD by default, and their dependents
   suite   the published conformance suite; a pattern selects tests by name,
           --cluster runs it through each of three nodes
   clients the programs on published clients, all or those whose names contain a word

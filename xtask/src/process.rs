@@ -40,6 +40,8 @@ pub fn command(program: &str) -> Command {
     if let Some(node) = installed_node() {
         command.env("PATH", format!("{}:{}", node.display(), std::env::var("PATH").unwrap_or_default()));
     }
+    // Tests and benchmarks then use the system's SQLite, or the one on the library path, instead of a bundled one.
+    command.env("LIBSQLITE3_SYS_USE_PKG_CONFIG", "1");
     if std::env::var_os(RANDOM_SEED).is_none() {
         command.env(RANDOM_SEED, "1");
     }
@@ -102,7 +104,7 @@ pub fn take_from(arguments: &mut Vec<&str>) -> Result<Option<PathBuf>> {
 
 /// Runs the end-to-end history checker for longer than the gate does.
 pub fn chaos(minutes: &str) -> Result<()> {
-    let arguments = "test --locked --package highwater --test e2e -- --nocapture chaos::histories_hold_under_faults";
+    let arguments = "test --locked --package highwater --features system-tools --test e2e -- --nocapture chaos::histories_hold_under_faults";
     let status = command("cargo").args(arguments.split(' ')).env("HIGHWATER_CHAOS_MINUTES", minutes).status()?;
     anyhow::ensure!(status.success(), "the history check ended with {status}");
     Ok(())

@@ -5,7 +5,8 @@ use crate::releases;
 use anyhow::{Context as _, Result, ensure};
 use std::path::PathBuf;
 
-const TEST: &str = "test --locked --package highwater --test e2e -- --nocapture chaos::a_rolling_restart";
+const TEST: &str =
+    "test --locked --package highwater --features system-tools --test e2e -- --nocapture chaos::a_rolling_restart";
 
 /// Runs the history checker while a cluster of the previous release is upgraded one node at a time.
 pub fn check(arguments: &[&str]) -> Result<()> {

@@ -24,10 +24,11 @@ const SIMULATOR: &str = "sim";
 const IN_MEMORY: [&str; 3] = [END_TO_END, "http", "xrpc"];
 
 /// The fuzz targets are behind a feature because they have no `main`. Here they only have to compile.
-pub const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
+const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
 
 /// What the gate builds. Any other selection resolves other features and compiles again.
-const WORKSPACE: [&str; 4] = ["--locked", "--workspace", "--features=highwater/s3", FUZZ_TARGETS];
+const WORKSPACE: [&str; 4] =
+    ["--locked", "--workspace", "--features=highwater/s3,highwater/system-tools", FUZZ_TARGETS];
 
 /// A tool whose warnings the build collects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,9 +129,11 @@ fn test_binaries(messages: &[Value]) -> Vec<TestBinary> {
     messages.iter().filter_map(TestBinary::of).collect()
 }
 
-/// Builds, lints and tests the crates that these cargo arguments select.
-pub fn check_selection(selection: &[&str]) -> Result<()> {
-    run_tests(test_binaries(&build_selection(selection)?))
+/// Builds and lints as the gate does, which compiles only what has changed. Then tests the crates in these directories.
+pub fn check_crates(directories: &BTreeSet<&Path>) -> Result<()> {
+    let mut binaries = test_binaries(&build_selection(&[&WORKSPACE[..], &["--lib"]].concat())?);
+    binaries.retain(|binary| directories.contains(binary.package.as_path()));
+    run_tests(binaries)
 }
 
 /// Builds and lints the crates that these cargo arguments select, and returns cargo's messages.

@@ -42,7 +42,6 @@ fn assert_prints(page: &str, script: &str, output: &str) {
 fn run_page(page: &str) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let binary = Path::new(env!("CARGO_BIN_EXE_highwater"));
-    let built = binary.parent().expect("the binary has a parent directory");
     let programs = tempfile::tempdir().expect("a temporary folder");
     let slow = format!("#!/bin/sh\n[ \"$1\" = serve ] && sleep 0.3\nexec '{}' \"$@\"\n", binary.display());
     // If this process wrote the script, another test's fork could keep it open for writing, and it would not run.
@@ -71,7 +70,7 @@ fn run_page(page: &str) {
         .current_dir(folder.path())
         .env("PATH", path)
         .env("PYTHONPATH", root().join("clients/python"))
-        .env("HIGHWATER_EXTENSION", built.join("libhighwater_sqlite"))
+        .env("HIGHWATER_EXTENSION", crate::fixture::extension().with_extension(""))
         .stdin(Stdio::null())
         .stdout(fs::File::create(&output).expect("the output can be written"))
         .stderr(fs::File::create(&log).expect("the log can be written"))
@@ -104,6 +103,7 @@ fn pages(summary: &str) -> Vec<&str> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs Python and curl; `cargo xtask test` runs it")]
 fn every_snippet_of_the_readme_and_the_docs_runs() {
     let summary = fs::read_to_string(root().join("docs/SUMMARY.md")).expect("the summary is there");
     let mut run = 0;

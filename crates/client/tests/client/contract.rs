@@ -55,6 +55,7 @@ fn concurrently<I: Send, T: Send>(items: impl IntoIterator<Item = I>, run: impl 
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs Python; `cargo xtask test` runs it")]
 fn each_fault_has_the_listed_outcome() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/contract/server.py");
     let mut server = Command::new("python3").arg(script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

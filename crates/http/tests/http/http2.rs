@@ -82,6 +82,7 @@ fn http2_drain_has_time_and_size_limits() {
 
 /// curl abandons a stream that is reset, whatever it received before.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs curl; `cargo xtask test` runs it")]
 fn curl_sees_every_http2_rejection() {
     let version = Command::new("curl").arg("--version").output().expect("curl is installed");
     assert!(String::from_utf8_lossy(&version.stdout).contains("HTTP2"), "this test needs a curl with HTTP/2");

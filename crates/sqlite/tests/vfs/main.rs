@@ -6,6 +6,7 @@ mod corruption;
 mod counting;
 mod crashes;
 mod fixture;
+#[cfg(feature = "system-tools")]
 mod hosts;
 mod mirror;
 mod model;

@@ -12,6 +12,7 @@ mod restored;
 mod running;
 mod settings;
 mod status;
+#[cfg(feature = "system-tools")]
 mod takeover;
 
 use crate::fixture::{Server, highwater};

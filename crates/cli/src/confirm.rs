@@ -68,3 +68,8 @@ fn has_input() -> bool {
     let mut polled = [PollFd::new(&input, PollFlags::IN)];
     poll(&mut polled, Some(&Timespec { tv_sec: 1, tv_nsec: 0 })).is_ok_and(|ready| ready > 0)
 }
+
+/// Waits for `word` on standard input.
+pub fn by_word(word: &str, nothing: &str) -> Result<()> {
+    by_typing(&format!("Type {word} to continue:"), word, nothing)
+}

@@ -89,6 +89,19 @@ fn import_cycles_stay_within_a_module_and_its_children() {
 }
 
 #[test]
+fn these_folders_have_no_cycle_at_all() {
+    let crates = crates();
+    for (directory, folder) in [("crates/cli", "pds"), ("crates/node", "services/streams"), ("crates/sim", "")] {
+        let graph = graph(&crates[directory]);
+        let modules = Vec::from_iter(graph.keys().filter(|module| module.join("/").starts_with(folder)));
+        assert!(!modules.is_empty(), "{directory} has no {folder}");
+        for module in modules {
+            assert_eq!(reachable(&graph, module).get(module), None, "{module:?} is in a cycle");
+        }
+    }
+}
+
+#[test]
 fn sqlite_engine_and_log_are_in_no_cycle() {
     let graph = graph(&crates()["crates/sqlite"]);
     let is_in = |module: &ItemPath, name: &str| module.first().is_some_and(|first| first == name);

@@ -1,13 +1,14 @@
 //! `highwater pds account`: administers the AT Protocol accounts of a running PDS.
 
+use super::account_api::{account_path, path, position};
 use super::arguments::{AccountArguments, PdsAccountCommand};
 use super::{identity, import, repair};
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
-use crate::manage::{Server, columns, segment, text};
+use crate::manage::{Server, columns, text};
 use crate::{output, response};
 use anyhow::{Context as _, Result};
-use highwater_api::pds::{Account, Accounts, CreatedAccount, Position, Verification};
+use highwater_api::pds::{Account, Accounts, CreatedAccount, Verification};
 use highwater_client::Verb;
 use serde_json::{Value, json};
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
@@ -84,15 +85,6 @@ fn create(handle: Option<String>, password: Option<String>, activate: bool, targ
     Ok(())
 }
 
-/// Formats an account's status (`position` in the API): `active`, or why it is not.
-pub fn position(position: &Option<Position>) -> String {
-    match position {
-        Some(position) if position.active => "active".to_owned(),
-        Some(position) => text(&position.status),
-        None => "-".to_owned(),
-    }
-}
-
 fn list(target: &Target) -> Result<()> {
     let answer = Server::new(target)?.get("/v1/pds/accounts")?;
     if target.json {
@@ -131,16 +123,6 @@ fn announcement(account: &Account) -> String {
     if now == announced { announced } else { format!("{announced} (announcement pending)") }
 }
 
-/// The API path of an account.
-pub fn account_path(account: &str) -> String {
-    format!("/v1/pds/accounts/{}", segment(account.strip_prefix('@').unwrap_or(account)))
-}
-
-/// The API path of an action on an account.
-pub fn path(account: &str, what: &str) -> String {
-    format!("{}/{what}", account_path(account))
-}
-
 fn change(one: &AccountArguments, what: &str) -> Result<()> {
     let account = Server::new(&one.target)?.change(Verb::Post, &path(&one.account, what), &json!({}))?;
     print_result(&account, &one.target)
@@ -171,7 +153,7 @@ fn decommission(one: &AccountArguments, yes: bool) -> Result<()> {
     let (handle, did) = (text(&account.handle), text(&account.did));
     if !yes {
         eprintln!("{handle} ({did}) will no longer be served. This cannot be undone.");
-        super::confirm(&handle, "nothing was changed")?;
+        crate::confirm::by_word(&handle, "nothing was changed")?;
     }
     let retired = server.change(Verb::Post, &path(&did, "decommission"), &json!({}))?;
     print_result(&retired, &one.target)
@@ -183,7 +165,7 @@ fn erase(one: &AccountArguments, yes: bool) -> Result<()> {
     let (handle, did) = (text(&account.handle), text(&account.did));
     if !yes {
         eprintln!("{handle} ({did}) will permanently lose its records, blobs and signing key.");
-        super::confirm(&handle, "nothing was erased")?;
+        crate::confirm::by_word(&handle, "nothing was erased")?;
     }
     let erased = server.change(Verb::Post, &path(&did, "erase"), &json!({}))?;
     print_result(&erased, &one.target)

@@ -1,6 +1,6 @@
 //! The `highwater pds` commands for invite codes, tokens, handles, keys and sessions.
 
-use super::account::{account_path, path};
+use super::account_api::{account_path, path};
 use super::arguments::AccountArguments;
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, text};

@@ -1,6 +1,7 @@
 //! The `highwater pds` commands.
 
 mod account;
+mod account_api;
 pub mod arguments;
 mod backups;
 mod follow;
@@ -57,11 +58,6 @@ pub fn run(command: PdsCommand) -> Result<()> {
     }
 }
 
-/// Waits for `word` on standard input.
-fn confirm(word: &str, nothing: &str) -> Result<()> {
-    crate::confirm::by_typing(&format!("Type {word} to continue:"), word, nothing)
-}
-
 fn new_key(file: &Path, json: bool) -> Result<()> {
     let created = KeyFile::create(&OsDisk::private(), file, &mut SystemRandom).map_err(|error| {
         let status = if matches!(error, KeyFileError::Exists(_)) { Status::Wrong } else { Status::Failed };
@@ -87,7 +83,7 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
             "{active} active accounts will send {} events; by default a relay accepts about 2,500 per host per hour.",
             active.saturating_mul(2)
         );
-        confirm("announce", "nothing was sent")?;
+        crate::confirm::by_word("announce", "nothing was sent")?;
     }
     let raw = server.change(Verb::Post, "/v1/pds/announce", &json!({ "resync": resync, "force": force }))?;
     let response: Announced = response::parse(&raw)?;

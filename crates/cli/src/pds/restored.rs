@@ -185,7 +185,7 @@ pub fn forget(data: &Path, min_seq: Option<u64>, yes: bool, json: bool) -> Resul
     refuse_in_use(&directory)?;
     if !yes {
         eprintln!("The PDS accounts that were in {} will be abandoned permanently.", directory.display());
-        super::confirm("forget", "nothing was changed")?;
+        crate::confirm::by_word("forget", "nothing was changed")?;
     }
     let id = SystemRandom.next_u64();
     let done = highwater_host::forget(&OsDisk::private_in(data), &directory, id, min_seq);

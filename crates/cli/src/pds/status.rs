@@ -1,6 +1,6 @@
 //! `highwater pds status`.
 
-use super::account;
+use super::account_api;
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, text};
 use crate::{output, response};
@@ -87,7 +87,7 @@ fn print_status_lists(status: &Status) -> Result<()> {
         ]
     })?;
     list(&status.accounts.unannounced_listed, &["UNANNOUNCED ACCOUNT", "POSITION", "ANNOUNCED"], |one| {
-        vec![text(&one.handle), account::position(&one.position), account::position(&one.announced)]
+        vec![text(&one.handle), account_api::position(&one.position), account_api::position(&one.announced)]
     })?;
     list(&status.subscribers, &["SUBSCRIBER", "AT", "BEHIND", "STATE"], |one| {
         vec![text(&one.address), text(&one.at), text(&one.behind), text(&one.state)]

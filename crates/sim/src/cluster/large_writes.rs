@@ -1,7 +1,7 @@
 //! A cluster simulation scenario with large appends on slow links, beside the small writes of another workload.
 
 use super::faults::{grow_cluster, heal};
-use super::links::LinkOptions;
+use super::uplink::LinkOptions;
 use super::world::{Cluster, STREAM_GROUPS, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::{Incarnation, Millis};

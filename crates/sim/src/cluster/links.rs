@@ -1,56 +1,12 @@
 //! The links between simulated nodes. Frames wait in production's send queues, and all that a node sends shares one rate.
 
-use super::world::{Cluster, Event, Local};
-use highwater_cluster::version;
+use super::process::Local;
+use super::uplink::LinkOptions;
+use super::world::{Cluster, Event};
 use highwater_node::shard::Packet;
-use highwater_peer::{FrameReader, SendQueue};
-use std::collections::BTreeMap;
 
 /// What the kernel takes before it is sent. Nothing can pass these bytes.
 const SOCKET_BYTES: u64 = 128 << 10;
-
-#[derive(Clone, Copy)]
-pub(super) struct LinkOptions {
-    pub bytes_per_ms: u64,
-    /// One way. Without it, each packet gets a short random delay, and may overtake others.
-    pub delay_ms: Option<u64>,
-    /// The protocol version of the connections.
-    pub version: u16,
-}
-
-impl Default for LinkOptions {
-    /// 1 Gbit/s.
-    fn default() -> Self {
-        Self { bytes_per_ms: 125_000, delay_ms: None, version: version::NEWEST }
-    }
-}
-
-#[derive(Default)]
-struct Connection {
-    queue: SendQueue,
-    reader: FrameReader,
-    delay_ms: u64,
-    /// Unsent bytes of the call channel, which takes turns with the queue.
-    snapshot_bytes: u64,
-    /// When its last write has left the node.
-    sent_until_us: u64,
-}
-
-/// The connections of one process.
-#[derive(Default)]
-pub(super) struct Uplink {
-    connections: BTreeMap<u64, Connection>,
-    busy_until_us: u64,
-    /// Whether a [`Local::Transmit`] is scheduled.
-    pub is_waiting: bool,
-}
-
-impl Uplink {
-    /// Drops what waits for a node whose process has ended.
-    pub fn close(&mut self, node: u64) {
-        self.connections.remove(&node);
-    }
-}
 
 impl Cluster {
     pub(super) fn send(&mut self, from: u64, to: u64, packet: Packet) {

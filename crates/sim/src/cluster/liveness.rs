@@ -1,23 +1,15 @@
 //! Two checks that run in every scenario, from each recovery until the next fault: no election begins, and no small
 //! write takes a second.
 
+use super::fault_free::FaultFree;
 use super::world::Cluster;
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_consensus::Message;
 use highwater_node::shard::Input;
 use highwater_node::shard::request::Request;
-use std::collections::{BTreeMap, BTreeSet};
 
 const SMALL_WRITE_BYTES: usize = 4 << 10;
 const SMALL_WRITE_MS_MAX: u64 = 1_000;
-
-/// A time without faults. Writes are listed by token until their response.
-#[derive(Default)]
-pub(super) struct FaultFree {
-    /// When each was sent.
-    small: BTreeMap<u64, u64>,
-    large: BTreeSet<u64>,
-}
 
 impl Cluster {
     /// Notices the faults that scenarios inject without a note.

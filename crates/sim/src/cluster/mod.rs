@@ -11,6 +11,8 @@ mod dismissal;
 mod downtime;
 mod draws;
 mod failover;
+mod fault_free;
+mod fault_round;
 mod faults;
 mod fiber;
 mod forks;
@@ -18,6 +20,7 @@ mod formation;
 mod growth;
 mod honesty;
 mod identity;
+mod impaired;
 mod impairments;
 mod lagging;
 mod large_writes;
@@ -29,9 +32,11 @@ mod object_store;
 mod offloading;
 mod offsite;
 mod operations;
+mod pds_process;
 mod pds_scenarios;
 mod pds_server;
 mod pds_workload;
+mod process;
 mod queues;
 mod readiness;
 mod recovery;
@@ -42,6 +47,7 @@ mod routing;
 mod snapshot;
 mod spool_rollback;
 mod streams;
+mod uplink;
 mod world;
 
 pub use capture::{Captured, check_capture_locks};
@@ -319,7 +325,7 @@ fn random_faults(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked 
     faults::grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
     for _ in 0..FAULT_ROUNDS {
-        faults::random_fault_round(cluster, workload)?;
+        fault_round::random_fault_round(cluster, workload)?;
     }
     faults::cut_all_power(cluster, workload)?;
     workload.finish(cluster)

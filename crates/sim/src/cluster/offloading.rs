@@ -4,8 +4,8 @@ use super::faults::{cut_all_power, heal, inject_transient_faults, pick_victim, p
 use super::honesty::{DELAY_MS, problems};
 use super::object_store::{Condition, ObjectStore};
 use super::recovery::{CONTENT_TYPE, NoClients, PATH, set_up, stream};
-use super::snapshot::scrub;
 use super::streams::read;
+use super::world::scrub;
 use super::world::{Cluster, STREAM_GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use bytes::Bytes;

@@ -1,7 +1,8 @@
 //! A cluster simulation scenario of operator actions and outages, such as replacing a node, changing its address or
 //! losing a zone. After each change, the power fails and only a majority restarts at first, which must elect leaders.
 
-use super::faults::{change_topology, grow_cluster, heal, pick_victim, provision, random_fault_round, unhealthy};
+use super::fault_round::random_fault_round;
+use super::faults::{change_topology, grow_cluster, heal, pick_victim, provision, unhealthy};
 use super::world::{CONTROL_GROUP, Cluster, DATA, PDS, STREAM_GROUPS, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;

@@ -1,14 +1,14 @@
 //! Simulation scenarios with faults specific to the PDS: restores of its backups, and a writer thread that stalls
 //! beyond its node's Raft term.
 
+use super::fault_round::random_fault_round;
 use super::faults::{
-    end_faults, fail_disk, grow_cluster, heal, inject_transient_faults, isolate, pick_victim, random_fault_round,
-    shut_down,
+    end_faults, fail_disk, grow_cluster, heal, inject_transient_faults, isolate, pick_victim, shut_down,
 };
 use super::pds_workload::Pds;
 use super::world::{Cluster, DATA, PDS, Workload as _};
 use crate::invariants::{Checked, Invariant, hold};
-use crate::pds::backups::Files;
+use crate::pds::backup_model::Files;
 use crate::pds::server::restore_volume;
 use crate::pds::swarm::{FaultKind, Swarm};
 use bytes::Bytes;

@@ -5,7 +5,7 @@
 //! restore begins another.
 
 use super::faults::{cut_all_power, heal};
-use super::pds_server::{PdsEvent, Session};
+use super::pds_process::{PdsEvent, Session};
 use super::world::{Cluster, DATA, PDS, Workload};
 use crate::detection::begin_final_check;
 use crate::invariants::{Checked, Invariant, hold, violated};

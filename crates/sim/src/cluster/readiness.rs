@@ -1,7 +1,8 @@
 //! A cluster simulation scenario in which an orchestrator restarts each node or replaces its disk, and goes on as soon
 //! as all nodes are ready.
 
-use super::faults::{grow_cluster, heal, provision, random_fault_round};
+use super::fault_round::random_fault_round;
+use super::faults::{grow_cluster, heal, provision};
 use super::honesty::problems;
 use super::world::{CONTROL_GROUP, Cluster, Workload};
 use crate::invariants::{Checked, Invariant, hold};

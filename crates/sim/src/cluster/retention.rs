@@ -1,7 +1,8 @@
 //! A cluster simulation scenario in which a stream's retention policy meets faults and a long outage.
 
 use super::downtime::stop_serving;
-use super::faults::{heal, random_fault_round};
+use super::fault_round::random_fault_round;
+use super::faults::heal;
 use super::recovery::{NoClients, PATH, set_up, stream, write};
 use super::world::{Cluster, STREAM_GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, hold};

@@ -3,7 +3,8 @@
 //! A *call* is one operation of a client or a background task: a future that the simulation polls. What it asks of its
 //! [`Environment`] is forwarded to the leader that its node knows, over links that may be cut or slow.
 
-use super::world::{CONTROL_GROUP, Cluster, Local, spool_partition};
+use super::process::Local;
+use super::world::{CONTROL_GROUP, Cluster, spool_partition};
 use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange, Topology};
 use highwater_node::Unavailable;

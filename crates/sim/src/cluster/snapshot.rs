@@ -1,10 +1,8 @@
 //! Simulates a snapshot transfer between nodes. The receiver can report corruption, which makes the sender scrub its
 //! files.
 
-use super::world::Cluster;
 use bytes::Bytes;
-use highwater_base::GroupId;
-use highwater_node::shard::{Export, Input};
+use highwater_node::shard::Export;
 use std::io;
 use std::sync::mpsc::Sender;
 
@@ -27,14 +25,5 @@ impl Export for Snapshot {
 
     fn report_corrupt(&self) {
         self.corrupt.send(self.from).expect("the job is still running");
-    }
-}
-
-/// Scrubs a node and reports the faults to its shard, as its threads do.
-pub(super) fn scrub(cluster: &mut Cluster, node: u64) {
-    let faults = cluster.up.get(&node).map(|process| process.threadless.scrub().faults).unwrap_or_default();
-    for fault in faults {
-        cluster.note("bad block found", node);
-        cluster.request(node, |_| Input::Corrupt(GroupId(fault.group), fault.file.into()));
     }
 }

@@ -4,18 +4,19 @@
 //! A *partition* is a unit of replication: a stream group, the control group, a spool (queue log) or the PDS. A *token*
 //! matches a response to its request.
 
-use super::impairments::Impairments;
-use super::links::{LinkOptions, Uplink};
-use super::liveness::FaultFree;
-use super::pds_server::PdsServers;
-use super::snapshot::{Snapshot, scrub};
+use super::fault_free::FaultFree;
+use super::impaired::Impairments;
+use super::pds_process::PdsServers;
+use super::process::{Local, Process};
+use super::snapshot::Snapshot;
+use super::uplink::{LinkOptions, Uplink};
 use crate::detection::assert_state;
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::schedule::Schedule;
 use crate::trace::Trace;
 use bytes::Bytes;
 use highwater_base::random::SplitMix;
-use highwater_base::{Millis, Random as _};
+use highwater_base::{GroupId, Millis, Random as _};
 use highwater_cluster::ReplicaId;
 use highwater_consensus::Message;
 use highwater_disk::{Disk, SimDisk};
@@ -23,7 +24,7 @@ use highwater_node::api::Retirement;
 use highwater_node::shard::{Answer, Export, Input, Packet, request};
 use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{Config, GroupState};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -37,8 +38,6 @@ pub(super) const DATA: &str = "/data";
 
 /// A step takes time for the messages that it reads and writes, at 500 MB/s.
 const STEP_BYTES_PER_MS: usize = 500_000;
-/// It also takes a microsecond for each unit of work in a queue.
-const STEP_BYTES_PER_QUEUE_UNIT: usize = 500;
 
 /// The true time at which a run begins. Far from zero, so that a clock can be days behind.
 pub(super) const EPOCH: Millis = Millis(1_700_000_000_000);
@@ -109,43 +108,6 @@ pub(super) enum Event {
     },
     /// An event for a node and process ID. It is dropped if that process has ended.
     Local(u64, u64, Local),
-}
-
-/// An event inside one node's process.
-#[derive(Debug)]
-pub(super) enum Local {
-    Tick,
-    Sync,
-    /// The node's link takes more bytes.
-    Transmit,
-    /// A long step has ended.
-    Continue,
-    Input(Box<Input<u64>>),
-    /// Ends the wait of the PDS thread that has this token, with a response or without.
-    Resume(u64, Option<Box<Answer>>),
-}
-
-pub(super) struct Process {
-    pub threadless: ThreadlessNode<u64>,
-    pub id: u64,
-    pub paused_until: u64,
-    pub uplink: Uplink,
-    /// During a long step: the events that wait for it.
-    backlog: Option<VecDeque<Local>>,
-    step_bytes: usize,
-    syncing: bool,
-    /// Its clock rate, in milliseconds per true second, and its last reading.
-    clock: (u64, u64),
-    answers: Vec<(u64, Answer)>,
-}
-
-impl Process {
-    /// Runs work of the shard thread, and charges it to the current step.
-    fn on_shard<R>(&mut self, work: impl FnOnce(&mut ThreadlessNode<u64>) -> R) {
-        let before = highwater_queue::cost::units();
-        work(&mut self.threadless);
-        self.step_bytes += (highwater_queue::cost::units() - before) as usize * STEP_BYTES_PER_QUEUE_UNIT;
-    }
 }
 
 /// The simulated cluster.
@@ -607,5 +569,14 @@ impl Cluster {
             })?;
         }
         Ok(())
+    }
+}
+
+/// Scrubs a node and reports the faults to its shard, as its threads do.
+pub(super) fn scrub(cluster: &mut Cluster, node: u64) {
+    let faults = cluster.up.get(&node).map(|process| process.threadless.scrub().faults).unwrap_or_default();
+    for fault in faults {
+        cluster.note("bad block found", node);
+        cluster.request(node, |_| Input::Corrupt(GroupId(fault.group), fault.file.into()));
     }
 }

@@ -9,6 +9,7 @@ pub mod model;
 mod ownership;
 pub mod pages;
 pub mod replicate;
+mod replicator;
 pub mod restore;
 pub mod retention;
 mod roles;
@@ -29,7 +30,7 @@ use highwater_sqlite::replicator::machine::{Machine, Start};
 pub(crate) use ownership::check_sent_by_owner;
 
 use model::{Image, Model, Page};
-use replicate::Replicator;
+use replicator::Replicator;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;

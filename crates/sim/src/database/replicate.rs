@@ -4,6 +4,8 @@
 //! It also checks the outcomes against the stream's *claims*: the appends by which a process becomes the stream's only
 //! writer (its owner). An application calls `synced()` to wait until its commits are on the server.
 
+pub use super::replicator::Replicator;
+use super::replicator::{Sent, SyncWaiter};
 use super::retention::WINDOW_MS;
 use super::{Context, Database, RestoredFrom};
 use crate::detection::assert_state;
@@ -13,18 +15,14 @@ use crate::oracle::Oracle;
 use crate::oracle::batches::{Claimed, Lineage};
 use crate::oracle::register::{Key, WriteIntent};
 use bytes::Bytes;
-use highwater_base::random::SplitMix;
 use highwater_base::{Digest, Incarnation, Offset};
 use highwater_client::TokenId;
 use highwater_node::ReadRequest;
 use highwater_sqlite::batch::{CONTENT_TYPE, ClaimNote, PRODUCER_ID, encode_claim};
 use highwater_sqlite::engine::{Engine, InFlightBatch, StopReason};
 use highwater_sqlite::replicator::batch_bytes;
-use highwater_sqlite::replicator::machine::{
-    Action, Environment, Event, Machine, PreparedBatch, Reply, Request, WaiterId,
-};
+use highwater_sqlite::replicator::machine::{Action, Environment, Event, PreparedBatch, Reply, Request, WaiterId};
 use highwater_stream::{Append, Operation, ProducerKey, ReadFrom};
-use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -32,70 +30,6 @@ use std::sync::Arc;
 const LOCAL_RETRY_MS: u64 = 1_000;
 /// Bytes read to identify the stream's database, as in production.
 const OPENING_BYTES: u64 = 4 << 10;
-
-/// A caller of `synced()`.
-#[derive(Debug, Clone, Copy)]
-struct SyncWaiter {
-    target_lsn: u64,
-    /// Claims that the stream had at the call.
-    claims: usize,
-}
-
-/// A request in flight.
-#[derive(Debug, Clone, Copy, Default)]
-struct Sent {
-    body_bytes: u64,
-    digest: Option<Digest>,
-    at_ms: u64,
-}
-
-/// One database's replicator.
-#[derive(Debug)]
-pub struct Replicator {
-    machine: Machine,
-    random: SplitMix,
-    pending_actions: VecDeque<Action>,
-    blocked_until_ms: Option<u64>,
-    sync_waiters: BTreeMap<WaiterId, SyncWaiter>,
-    next_waiter: u64,
-    sent: Sent,
-    stop_reported: bool,
-}
-
-impl Replicator {
-    /// A replicator that has done nothing yet.
-    #[must_use]
-    pub fn new(machine: Machine, seed: u64) -> Self {
-        Self {
-            machine,
-            random: SplitMix::new(seed),
-            pending_actions: VecDeque::new(),
-            blocked_until_ms: None,
-            sync_waiters: BTreeMap::new(),
-            next_waiter: 0,
-            sent: Sent::default(),
-            stop_reported: false,
-        }
-    }
-
-    /// Callers that wait in `synced()`.
-    #[must_use]
-    pub fn sync_waiters(&self) -> usize {
-        self.sync_waiters.len()
-    }
-
-    /// Its next timer, in virtual milliseconds.
-    #[must_use]
-    pub fn deadline_ms(&self) -> Option<u64> {
-        self.blocked_until_ms.or_else(|| self.machine.deadline())
-    }
-
-    /// A one-line summary for the trace.
-    #[must_use]
-    pub fn describe(&self) -> String {
-        format!("{:?}, {} to do", self.machine.snapshot(), self.pending_actions.len())
-    }
-}
 
 /// A request's body and its metadata.
 struct Prepared {

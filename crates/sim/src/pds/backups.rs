@@ -5,85 +5,18 @@
 //! It reads them from the *witness*, a high-water-mark file outside the volume. Without one, the simulated operator
 //! gets them from a relay when needed, and writes them into the *marker*, the file that tells the PDS it was restored.
 
-use super::blobs::Blobs;
+use super::backup_model::{Backup, Contents, Files};
 use super::clients::Clients;
-use super::model::{AccountModel, AccountState};
-use super::seen::History;
+use super::model::AccountModel;
 use crate::trace::Trace;
-use bytes::Bytes;
 use highwater_base::Random;
-use highwater_disk::SimDisk;
-use highwater_pds::AccountId;
 use highwater_pds::restore::Marker;
 use highwater_repo::Tid;
 use highwater_repo::syntax::Did;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The number of backups retained.
 const BACKUPS_MAX: usize = 3;
-
-/// What a backup holds.
-#[derive(Clone)]
-pub(crate) enum Files {
-    /// The whole disk of a stopped server.
-    Volume(SimDisk),
-    /// What `pds backup` writes, by path in the PDS directory.
-    Directory(Vec<(String, Bytes)>),
-}
-
-/// The model's state at the time of a backup.
-pub(crate) struct Contents {
-    accounts: BTreeMap<AccountId, AccountModel>,
-    creating: Vec<AccountState>,
-    history: History,
-    blobs: Blobs,
-}
-
-struct Backup {
-    /// Its creation order.
-    number: u64,
-    files: Files,
-    contents: Contents,
-}
-
-/// The backups and the history of restores.
-#[derive(Default)]
-pub(crate) struct Backups {
-    kept: Vec<Backup>,
-    created: u64,
-    /// The numbers of the restored backups, in order.
-    restored: Vec<u64>,
-    /// Whether the operator supplied `--min-seq` for any restore so far.
-    had_min_seq: bool,
-    /// The highest revisions of the lost runs.
-    revs: BTreeMap<Did, Tid>,
-}
-
-impl Backups {
-    /// An account's highest revision in any lost run.
-    pub fn lost_rev(&self, did: &Did) -> Option<Tid> {
-        self.revs.get(did).copied()
-    }
-
-    /// Whether the operator must supply the highest issued sequence number (`--min-seq`) for the latest restore.
-    ///
-    /// Without it, the PDS skips a fixed count of numbers plus one per microsecond of the backup's age. That also skips
-    /// the numbers issued after earlier restores of the same backup, provided that the age is known (`has_time`). It is
-    /// not enough if an earlier restore used another backup or started from an operator's `--min-seq`.
-    fn needs_min_seq(&self, has_time: bool) -> bool {
-        let Some((last, before)) = self.restored.split_last() else { return false };
-        before.iter().any(|number| number != last) || !before.is_empty() && (!has_time || self.had_min_seq)
-    }
-
-    pub fn count(&self) -> usize {
-        self.kept.len()
-    }
-
-    /// Whether any backup has been restored.
-    pub fn is_restored(&self) -> bool {
-        !self.restored.is_empty()
-    }
-}
 
 impl Clients {
     /// What a backup must hold if it is taken now.

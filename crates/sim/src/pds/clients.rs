@@ -3,13 +3,13 @@
 //! A *session* is one period in which a server runs the PDS; `Host` is its handle. A restart or a failover begins a new
 //! one.
 
-use super::backups::Backups;
-use super::blobs::Blobs;
+use super::backup_model::Backups;
+use super::blob_model::Blobs;
 use super::model::{AccountModel, AccountState, ModelWrite, PendingRequest, PendingResult};
 use super::observer::{Observer, account_of};
+use super::previous::PreviousSession;
 use super::seen::{Kind, Seen};
 use super::server::take_result;
-use super::startup::PreviousSession;
 use super::swarm::Swarm;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::trace::Trace;

@@ -11,7 +11,9 @@
 //! - [`scenarios`]: short scenarios that crash at every disk operation in turn, on the embedded PDS of [`server`], [`world`]
 //!   and [`faults`]
 
+pub(crate) mod backup_model;
 pub(crate) mod backups;
+mod blob_model;
 mod blobs;
 pub(crate) mod clients;
 mod compat;
@@ -20,6 +22,7 @@ pub mod faults;
 pub mod model;
 pub mod observer;
 pub mod phases;
+mod previous;
 pub mod scenarios;
 pub mod seen;
 pub mod server;

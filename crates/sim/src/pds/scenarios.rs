@@ -1,7 +1,7 @@
 //! Short scripted simulations of a PDS that crash at a chosen disk operation. Tests try the operations in turn, so that
 //! coverage does not depend on chance.
 
-use super::backups::Files;
+use super::backup_model::Files;
 use super::clients::Clients;
 use super::convergence::{Driver as _, converge, settle, write_to_all_accounts};
 use super::swarm::{EVENTS_BYTES_UNBOUND, Swarm};

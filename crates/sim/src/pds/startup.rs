@@ -7,6 +7,8 @@
 use super::clients::{Clients, Subscriber};
 use super::model::PendingRequest;
 use super::observer::repository;
+use super::previous::PreviousSession;
+pub use super::previous::StateSummary;
 use super::seen::{Kind, Retention};
 use super::swarm::EVENTS_BYTES_UNBOUND;
 use crate::invariants::{Checked, Invariant, hold, violated};
@@ -18,8 +20,8 @@ use highwater_consumer::follower::{Follower, Input, Options, Output};
 use highwater_consumer::frame::{Position as ConsumerPosition, Status as ConsumerStatus};
 use highwater_host::{Boot, CursorRefused, Delivery, Host};
 use highwater_pds::{Account, AccountId, Micros, Position, Status};
+use highwater_repo::Tid;
 use highwater_repo::key::PublicKey;
-use highwater_repo::{Cid, Tid};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Converts an account status to the consumer's type.
@@ -58,32 +60,6 @@ pub fn events_after(host: &Host, cursor: u64) -> Checked<Vec<Bytes>> {
         }
     }
     Ok(all)
-}
-
-/// The server's state before a restart.
-pub struct StateSummary {
-    /// Heads of accounts.
-    heads: BTreeMap<AccountId, Cid>,
-    /// The newest record's time, and how many events there were.
-    stored: (Micros, u64),
-}
-
-impl StateSummary {
-    fn of(host: &Host) -> Self {
-        host.state(|state| {
-            let heads = state.accounts.values().filter_map(|row| Some((row.id, row.head?.commit))).collect();
-            Self { heads, stored: (state.newest, state.events.count) }
-        })
-    }
-}
-
-/// How the last session ended.
-pub(super) struct PreviousSession {
-    state: StateSummary,
-    /// Whether it had requests with an unknown outcome.
-    had_pending: bool,
-    /// Whether it may have stored a status change without its event, as on a full disk.
-    may_have_unannounced_changes: bool,
 }
 
 /// Whether any account has an unannounced change.

@@ -5,7 +5,7 @@
 //! later outage.
 
 use super::Streams;
-use super::cache::Parked;
+use super::cache_state::Parked;
 use super::wait::Waiter;
 use crate::runtime::answer::Answer;
 use crate::runtime::input::{Now, Output};
@@ -19,41 +19,12 @@ use highwater_cluster::version::V7;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_store::Residence;
 use highwater_stream::{Applied, Command, Due, Operation, Outcome, StreamRejection};
-use std::collections::BTreeSet;
 
 /// Streams that one expiry sweep examines per group. The rest wait for the next tick.
 const SWEEP_STREAMS_MAX: usize = 256;
 
 /// A leader whose timer did not run for this long was paused, and served no request meanwhile.
 const PAUSE_MS: u64 = 10_000;
-
-/// The state of a group's own proposals.
-#[derive(Default)]
-pub(super) struct InternalProposals {
-    /// The restore marker. Its history event must precede all other commands.
-    mark: Option<Mark>,
-    /// The term in which the initial commands were proposed, and the index of the last one.
-    proposed: Option<(u64, u64)>,
-    /// The monotonic time of the leader's last tick.
-    ticked_at: u64,
-    /// The cluster's time then.
-    ticked_wall: Millis,
-    /// The index of the last heartbeat that this leader proposed.
-    heartbeat_index: u64,
-
-    /// Streams that were read or written, and may need a touch to extend their expiry.
-    accessed: BTreeSet<String>,
-    /// Streams with a touch in flight.
-    touching: BTreeSet<String>,
-    /// Streams with a sliding expiry that have waiting readers.
-    waited_for: BTreeSet<String>,
-}
-
-impl InternalProposals {
-    pub fn new(mark: Option<Mark>) -> Self {
-        Self { mark, ..Self::default() }
-    }
-}
 
 impl<T> Streams<T> {
     /// Proposes an internal command, which has no caller.

@@ -1,17 +1,20 @@
 //! The stream service: one group's streams, their readers and their expiry.
 
 mod cache;
+mod cache_state;
 mod copies;
 mod feed;
 mod housekeeping;
 pub(crate) mod machine;
+mod proposals;
 mod read;
+mod read_queue;
 mod snapshot;
 mod wait;
 
 pub use feed::Changes;
 pub(crate) use machine::StreamState;
-pub(crate) use read::PendingRead;
+pub(crate) use read_queue::PendingRead;
 
 use crate::api::{GroupState, GroupStatus, HotStatus, SKEW_MS_MAX, Unavailable, WriteAnswer};
 use crate::data_dir::restore_marker::Mark;
@@ -37,10 +40,10 @@ const ABANDONED_TICKS: u64 = 10;
 pub(crate) struct Streams<T> {
     pub partition: Partition<T>,
     pub state: StreamState,
-    reads: read::Reads<T>,
+    reads: read_queue::Reads<T>,
     waiters: wait::Waiters<T>,
-    own: housekeeping::InternalProposals,
-    cache: cache::StreamCache<T>,
+    own: proposals::InternalProposals,
+    cache: cache_state::StreamCache<T>,
     feed: feed::Feed,
     copies: copies::Copies<T>,
     /// The latest time that a command carried.
@@ -54,10 +57,10 @@ impl<T> Streams<T> {
     pub fn new(partition: Partition<T>, state: StreamState, mark: Option<Mark>) -> Self {
         let mut streams = Self {
             partition,
-            reads: read::Reads::new(),
+            reads: read_queue::Reads::new(),
             waiters: wait::Waiters::new(),
-            own: housekeeping::InternalProposals::new(mark),
-            cache: cache::StreamCache::new(state.hot_bytes_max),
+            own: proposals::InternalProposals::new(mark),
+            cache: cache_state::StreamCache::new(state.hot_bytes_max),
             state,
             feed: feed::Feed::default(),
             copies: copies::Copies::new(),
@@ -82,7 +85,9 @@ impl<T> Streams<T> {
     /// Serves or queues a read. Returns whether the group has work for the next event-loop iteration.
     fn query(&mut self, pending: PendingRead<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
         match pending.query {
-            Query::Read { request } if read::is_local(&request) => self.answer_local(pending.token, request, now, out),
+            Query::Read { request } if read_queue::is_local(&request) => {
+                self.answer_local(pending.token, request, now, out)
+            }
             _ => self.enqueue_read(pending),
         }
         self.is_due(now)
@@ -245,7 +250,7 @@ impl<T: Token> Service<T> for Streams<T> {
 
     fn status(&self) -> GroupStatus {
         let machine = &self.state.machine;
-        let cache::CacheStats { loads, loads_us, evictions } = self.cache.stats;
+        let cache_state::CacheStats { loads, loads_us, evictions } = self.cache.stats;
         let hot =
             HotStatus { streams: machine.resident().streams, bytes: self.resident_bytes(), loads, loads_us, evictions };
         GroupStatus {

@@ -5,7 +5,8 @@
 //! single voter is its own majority, so its reads are confirmed in the same turn.
 
 use super::Streams;
-use super::cache::Parked;
+use super::cache_state::Parked;
+use super::read_queue::PendingRead;
 use super::wait::Waiter;
 use crate::api::json;
 use crate::runtime::answer::{Answer, ReadLocated};
@@ -16,43 +17,6 @@ use crate::runtime::input::{Now, Output};
 use highwater_base::{Incarnation, Millis, Offset, limits};
 use highwater_consensus::ReadConfirmed;
 use highwater_stream::{ProducerKey, ReadFrom, ReadScope, StreamRejection};
-use std::collections::BTreeMap;
-
-/// A query and its reply handle.
-pub(crate) struct PendingRead<T> {
-    pub token: T,
-    pub query: Query,
-}
-
-impl<T> PendingRead<T> {
-    pub fn reject(self, why: Unavailable) -> Output<T> {
-        let answer = self.query.failure()(why);
-        Output::Answer(self.token, answer)
-    }
-}
-
-/// A group's pending reads.
-pub(super) struct Reads<T> {
-    /// Received since the last turn.
-    pub pending: Vec<PendingRead<T>>,
-    /// Waiting for their confirmation, by its context.
-    confirming: BTreeMap<u64, Vec<PendingRead<T>>>,
-    /// Confirmed, and waiting for an entry to be applied.
-    confirmed: Vec<(u64, Vec<PendingRead<T>>)>,
-}
-
-impl<T> Reads<T> {
-    pub fn new() -> Self {
-        Self { pending: Vec::new(), confirming: BTreeMap::new(), confirmed: Vec::new() }
-    }
-
-    pub fn take_all(&mut self) -> Vec<PendingRead<T>> {
-        let mut all = std::mem::take(&mut self.pending);
-        all.extend(std::mem::take(&mut self.confirming).into_values().flatten());
-        all.extend(std::mem::take(&mut self.confirmed).into_iter().flat_map(|(_, reads)| reads));
-        all
-    }
-}
 
 /// The result of evaluating a read.
 pub(super) enum Evaluated {
@@ -241,11 +205,6 @@ impl<T> Streams<T> {
             led: reads_previous_byte,
         }
     }
-}
-
-/// Whether a read may be served from local state, without a leadership confirmation.
-pub(crate) fn is_local(request: &ReadRequest) -> bool {
-    !request.leader && request.wait_ms.is_none() && request.from != ReadFrom::Now
 }
 
 impl<T> Streams<T> {

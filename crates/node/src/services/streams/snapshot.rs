@@ -1,7 +1,7 @@
 //! Snapshot queries and object locations.
 
 use super::Streams;
-use super::cache::Parked;
+use super::cache_state::Parked;
 use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
 use crate::runtime::answer::Answer;
 use crate::runtime::input::Output;

@@ -1,6 +1,7 @@
 //! The link between an application's machine and the cluster: 2 Mbit/s, with outages and lost or late messages.
 
-use crate::cluster::world::{Cluster, Local};
+use crate::cluster::process::Local;
+use crate::cluster::world::Cluster;
 use crate::wire;
 use highwater_api::copies::Update;
 use highwater_client::{Answer as Response, HeadAnswer, ReadResponse, WriteKind, Written};

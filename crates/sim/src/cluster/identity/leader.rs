@@ -3,8 +3,8 @@
 use super::api::{Api, Attempt, Failed};
 use super::directory::Directory;
 use crate::cluster::faults::heal;
+use crate::cluster::pds_process::{PdsEvent, Session};
 use crate::cluster::pds_scenarios::replace_directory;
-use crate::cluster::pds_server::{PdsEvent, Session};
 use crate::cluster::pds_workload::Pds;
 use crate::cluster::world::{Cluster, Workload};
 use crate::invariants::{Checked, Invariant, violated};

@@ -7,7 +7,8 @@ mod source;
 mod store;
 mod worst_day;
 
-use super::faults::{heal, isolate, pick_victim, random_fault_round};
+use super::fault_round::random_fault_round;
+use super::faults::{heal, isolate, pick_victim};
 use super::object_store::ObjectStore;
 use super::recovery::{NoClients, SPOOL};
 use super::world::{CONTROL_GROUP, Cluster, DATA, STREAM_GROUPS, Workload as _, spool_partition};

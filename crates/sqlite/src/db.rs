@@ -22,11 +22,11 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-use crate::ffi::api::EntryPoint;
-use crate::functions::{self, bind};
-use crate::host::{self, VFS_NAME, entry};
-use crate::replicator::StreamError;
-use crate::vfs::failure::{Failure, take_cause};
+use crate::frontend::functions::{self, bind};
+use crate::frontend::host::{self, VFS_NAME, entry};
+use crate::frontend::vfs::failure::{Failure, take_cause};
+use crate::remote::replicator::StreamError;
+use crate::sys::ffi::api::EntryPoint;
 use highwater_client::queue::Body;
 use rusqlite::auto_extension::{RawAutoExtension, register_auto_extension};
 use rusqlite::types::Value;
@@ -38,9 +38,9 @@ use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use crate::engine::Role;
-pub use crate::follow::Event;
-pub use crate::restore::{RestoreMode, Restored};
+pub use crate::commands::follow::Event;
+pub use crate::local::engine::Role;
+pub use crate::remote::restore::{RestoreMode, Restored};
 pub use highwater_base::Millis;
 pub use highwater_client::queue::NewMessage;
 pub use rusqlite;
@@ -199,7 +199,7 @@ pub fn enqueue(connection: &Connection, queue: &str, message: &NewMessage) -> Re
 pub fn restore(url: &str, path: impl AsRef<Path>, mode: RestoreMode, options: &Options) -> Result<Restored, Error> {
     let path = absolute(path.as_ref())?;
     let client = options.for_bind()?.client();
-    Ok(crate::restore::restore_as(host::registry().disk(), url, &path, mode, client, &mut |_| ())?)
+    Ok(crate::remote::restore::restore_as(host::registry().disk(), url, &path, mode, client, &mut |_| ())?)
 }
 
 /// Keeps a plain SQLite file equal to the database at `url`, for other programs to read. It blocks its thread.
@@ -214,7 +214,7 @@ pub fn follow(
     mut report: impl FnMut(Event),
 ) -> Result<Infallible, Error> {
     let path = absolute(path.as_ref())?;
-    Ok(crate::follow::follow(host::registry().disk(), url, &path, options.for_bind()?.client(), &mut report)?)
+    Ok(crate::commands::follow::follow(host::registry().disk(), url, &path, options.for_bind()?.client(), &mut report)?)
 }
 
 /// The warnings since the last call, such as stalled replication or commits that were set aside. Log them regularly.

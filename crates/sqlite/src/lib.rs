@@ -11,32 +11,15 @@
 // appending a claim with a higher epoch, which fences the previous owner. A standby only applies the owner's commits.
 //
 // # Modules
+// A commit enters through `frontend`, is logged by `local`, and is sent by `remote`. Each layer imports only those
+// below it, and lists its own modules.
 // - `db`: the interface for Rust applications
-// - `host`: the SQLite library it is loaded into: entry points, registration, forks
-// - `ffi`: SQLite's C interface, written by hand
-// - `vfs`: the VFS: files, locks, the wal-index, the capture of commits, background checkpoints
-// - `functions`: the SQL functions
-// - `engine`: one open database: its log, checkpoints, recovery
-// - `record`, `log`, `meta`: the local file formats
-// - `types`, `layout`, `json_file`: what the engine and those formats share
-// - `bind`: how a database gets a stream
-// - `batch`, `replicator`, `push`: the batch format and replication
-// - `restore`, `verify`: a database from its stream, and against it
-// - `handover`: catching up with another machine, and taking over from it
-// - `capture`: replicating a database that stock SQLite writes, from another process
-// - `snapshot`, `follow`: snapshots with retention, and read-only replicas
-// - `outbox`, `relay`: rows that become queue messages, and the task that sends them
-// - `pending`: which closed databases a process attaches, until their work is sent
-// - `catalog`, `branch`: what a server reads to list or branch a database, and the client's side of a branch
-// - `repair`: adopting outside writes, exporting lost commits, changing the URL
-// - `promote`: a standby becomes the writer on command
-// - `rollback`: an earlier state as a new commit
-// - `settings`: the point-in-time window
-// - `permissions`: owner and mode of the files beside a database
-// - `spawn`: threads inside the application's process
-// - `shared`: what the processes of one database share
-// - `wal_format`, `journal_format`: SQLite's `-wal` and `-journal` files
-// - `guard`: locking that ignores poisoning
+// - `commands`: operations on a whole database
+// - `frontend`: the VFS, the SQL functions and capture
+// - `remote`: replication, restores and changes of writer
+// - `local`: the engine and its log
+// - `formats`: records, batches and SQLite's files
+// - `sys`: SQLite's C interface, threads and forks
 //
 // # Invariants
 // A commit is in the log before SQLite shows it to anyone, or it is rolled back. The database file changes in
@@ -50,74 +33,14 @@
 // # Must not depend on
 // `wal`, `store`, `consensus`, `node`: the server's parts. Nor on a SQLite library at build time, except in `db`.
 
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod batch;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod bind;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod branch;
-#[doc(hidden)]
-pub mod capture;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod catalog;
+mod commands;
+mod compat;
 #[cfg(feature = "rusqlite")]
 pub mod db;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod engine;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod ffi;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod follow;
-mod fork_generation;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod functions;
-mod guard;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod handover;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod host;
-#[doc(hidden)]
-pub mod journal_format;
-mod json_file;
-mod layout;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod log;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod meta;
-#[doc(hidden)]
-pub mod outbox;
-#[doc(hidden)]
-pub mod pending;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod permissions;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod promote;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod push;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod record;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod rejoin;
-mod relay;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod repair;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod replicator;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod restore;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod rollback;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod settings;
-mod shared;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod snapshot;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod spawn;
-mod types;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod verify;
-#[cfg_attr(not(feature = "full-docs"), doc(hidden))]
-pub mod vfs;
-#[doc(hidden)]
-pub mod wal_format;
+mod formats;
+mod frontend;
+mod local;
+mod remote;
+mod sys;
+
+pub use compat::*;

@@ -102,9 +102,24 @@ fn these_folders_have_no_cycle_at_all() {
 }
 
 #[test]
+fn sqlite_layers_import_downwards_and_their_modules_form_no_cycle() {
+    const LAYERS: [&str; 7] = ["sys", "formats", "local", "remote", "frontend", "commands", "db"];
+    let rank = |module: &ItemPath| LAYERS.iter().position(|layer| module.first().is_some_and(|first| first == layer));
+    let graph = graph(&crates()["crates/sqlite"]);
+    let paths: BTreeMap<_, _> = graph.keys().map(|module| (module, reachable(&graph, module))).collect();
+    for (module, imports) in graph.iter().filter(|(module, _)| !module.is_empty()) {
+        for other in imports.keys() {
+            assert!(rank(other).is_some() && rank(other) <= rank(module), "{module:?} imports {other:?}");
+            assert!(module.get(1) == other.get(1) || !paths[other].contains_key(module), "{module:?}, {other:?}");
+        }
+    }
+}
+
+#[test]
 fn sqlite_engine_and_log_are_in_no_cycle() {
     let graph = graph(&crates()["crates/sqlite"]);
-    let is_in = |module: &ItemPath, name: &str| module.first().is_some_and(|first| first == name);
+    let is_in = |module: &ItemPath, name: &str| module.get(1).is_some_and(|found| found == name);
+    assert!(graph.keys().any(|module| is_in(module, "engine")), "the engine has moved");
     for module in graph.keys().filter(|module| is_in(module, "engine") || is_in(module, "log")) {
         let imported = reachable(&graph, module);
         assert!(!imported.contains_key(module), "{module:?} is in a cycle with {:?}", imported[module]);

@@ -1,0 +1,72 @@
+//! Keeps the jobs of undone commits, which may already be in their queues, away from rows that are written later.
+
+use crate::remote::branch::split_url;
+use crate::remote::repair::RepairError;
+use crate::remote::replicator::connect::Remote;
+use crate::sys::ffi::Api;
+use crate::sys::ffi::api::{OwnConnection, SqlError, background_uri};
+use highwater_client::Verb;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+/// Edits `earlier`, the state that becomes current. `undone` is the state after the last of `commits`.
+pub(super) fn cancel(
+    api: Api,
+    remote: &Remote,
+    (earlier, undone): (&Path, &Path),
+    commits: RangeInclusive<u64>,
+) -> Result<(), RepairError> {
+    let failed =
+        |text| RepairError::Refused("io", format!("cannot cancel the undone jobs, so nothing was rolled back: {text}"));
+    let connection =
+        api.open(&background_uri(earlier, c"highwater_rollback"), c"unix").map_err(|(_, text)| failed(text))?;
+    edit(&connection, undone, &writers(remote).unwrap_or_default(), &commits).map_err(|error| failed(error.text))
+}
+
+/// The commit logs of the latest writers. The outbox names most of them too, but its sent rows are pruned.
+fn writers(remote: &Remote) -> Option<Vec<u128>> {
+    let url = remote.url();
+    let (server, path) = split_url(&url);
+    let path = Vec::from_iter(percent_decode_str(path.strip_prefix("/v1/stream/")?));
+    let url = format!("{server}/v1/databases/writers?path={}", percent_encode(&path, NON_ALPHANUMERIC));
+    let response = remote.stream.client().manage(Verb::Get, &url, None, None).ok()?;
+    let page: serde_json::Value = serde_json::from_slice(&response.body).ok()?;
+    page["writers"]
+        .as_array()?
+        .iter()
+        .map(|writer| u128::from_str_radix(writer["lineage"].as_str()?, 16).ok())
+        .collect()
+}
+
+fn edit(
+    connection: &OwnConnection,
+    undone: &Path,
+    writers: &[u128],
+    commits: &RangeInclusive<u64>,
+) -> Result<(), SqlError> {
+    let has = |table: &str| connection.execute(&format!("SELECT 1 FROM {table} LIMIT 0")).is_ok();
+    connection
+        .execute(&format!("ATTACH '{}' AS undone; BEGIN", background_uri(undone, c"immutable").to_string_lossy()))?;
+    connection.execute(include_str!("undone.sql"))?;
+    let outboxes = ["main.highwater_outbox", "undone.highwater_outbox"].into_iter().filter(|table| has(table));
+    let stamped = outboxes.map(|table| format!("SELECT DISTINCT substr(stamp, 1, 32) FROM {table}"));
+    let recorded = has("undone.highwater_undone").then(|| "SELECT source FROM undone.highwater_undone".to_owned());
+    for sources in writers.iter().map(|lineage| format!("SELECT '{lineage:032x}'")).chain(stamped).chain(recorded) {
+        connection.execute(&format!(
+            "INSERT OR IGNORE INTO main.highwater_undone SELECT *, {}, {}, 0 FROM ({sources})",
+            commits.start(),
+            commits.end()
+        ))?;
+    }
+    // Workers without an inbox still get those jobs, and must find no row with their IDs.
+    if has("main.sqlite_sequence") && has("undone.sqlite_sequence") {
+        connection.execute(
+            "CREATE TEMP TABLE highest AS SELECT name, max(seq)
+                 FROM (SELECT * FROM main.sqlite_sequence UNION ALL SELECT * FROM undone.sqlite_sequence) GROUP BY name;
+             DELETE FROM main.sqlite_sequence;
+             INSERT INTO main.sqlite_sequence SELECT * FROM temp.highest",
+        )?;
+    }
+    connection.execute("COMMIT; PRAGMA main.wal_checkpoint(TRUNCATE)")
+}

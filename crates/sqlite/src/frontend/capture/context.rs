@@ -1,0 +1,144 @@
+//! What every part of capture shares: the options, the paths and the reporting of events.
+
+use crate::local::engine::{Layout, OpenError};
+use crate::remote::replicator::ConnectOptions;
+use crate::sys::permissions::DatabaseDisk;
+use highwater_client::Nodes;
+use highwater_disk::{Disk, File, OpenMode};
+use std::fmt::Display;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+/// Why a database cannot be captured.
+pub type CaptureError = crate::remote::repair::RepairError;
+pub(super) type Result<T> = std::result::Result<T, CaptureError>;
+
+pub(super) const FOLDER_SUFFIX: &str = "-capture";
+pub(super) const MIRROR: &str = "mirror";
+const LOCK_RETRY: Duration = Duration::from_millis(20);
+
+/// What capture reports while it works.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Event {
+    /// A line for the log, about this file.
+    Notice(PathBuf, String),
+    /// Capture has paused for this reason, and will try again.
+    Paused(String),
+    /// A long step, with the bytes done and in all.
+    Progress(&'static str, u64, u64),
+    /// Capture cannot continue, so the application must be stopped. `Capture::finish` returns the reason.
+    Stopped,
+}
+
+/// How a database is captured.
+#[derive(Clone)]
+pub struct Options {
+    /// Further nodes of the cluster.
+    pub nodes: Option<Nodes>,
+    /// Replicate the file even if it does not continue the stream.
+    pub adopt: bool,
+    /// How long to wait for the server, and for other processes' locks.
+    pub timeout: Duration,
+    /// Bytes of commits that may wait for the server before capture pauses.
+    pub max_pending_bytes: u64,
+    /// Called on any thread.
+    pub report: Arc<dyn Fn(Event) + Send + Sync>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        let max_pending_bytes = crate::local::engine::OpenOptions::default().max_pending_bytes;
+        Self { nodes: None, adopt: false, timeout: Duration::from_secs(10), max_pending_bytes, report: Arc::new(drop) }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Context {
+    pub disk: Arc<dyn Disk>,
+    pub source: Layout,
+    pub folder: PathBuf,
+    pub mirror: Layout,
+    pub options: Options,
+    /// The stream, if it holds only the start of a first commit whose writer is gone.
+    pub abandoned: Option<crate::local::bind::BoundStream>,
+}
+
+impl Context {
+    pub fn new(file: &Path, options: Options) -> Self {
+        let source = Layout::of(file);
+        let folder = source.sidecar(FOLDER_SUFFIX);
+        let mirror = Layout::of(&folder.join(MIRROR));
+        Self { disk: Arc::new(DatabaseDisk::default()), source, folder, mirror, options, abandoned: None }
+    }
+
+    pub fn name(&self) -> impl Display {
+        self.source.database.display()
+    }
+
+    pub fn client(&self) -> ConnectOptions {
+        ConnectOptions { client: highwater_client::Options::from_environment(), nodes: self.options.nodes.clone() }
+    }
+
+    pub fn notice(&self, text: impl Display) {
+        (self.options.report)(Event::Notice(self.source.database.clone(), text.to_string()));
+    }
+
+    pub fn progress(&self, step: &'static str, done: u64, total: u64) {
+        (self.options.report)(Event::Progress(step, done, total));
+    }
+
+    /// `text` continues a sentence that starts with the file's name.
+    pub fn error(&self, code: &'static str, text: impl Display) -> CaptureError {
+        CaptureError::Refused(code, format!("{} {text}", self.name()))
+    }
+
+    pub fn has_mirror(&self) -> io::Result<bool> {
+        self.disk.exists(&self.mirror.meta)
+    }
+
+    /// Whether the source is missing or empty, and so holds no commit.
+    pub fn is_source_empty(&self) -> bool {
+        match self.source.database.metadata() {
+            Ok(file) => file.is_file() && file.len() == 0,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Creates the folder, and keeps other capture processes out of it until the result is dropped.
+    pub fn lock(&self) -> Result<Arc<dyn File>> {
+        let io_error = OpenError::io(&self.source);
+        match fs::DirBuilder::new().mode(0o700).create(&self.folder) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            created => {
+                created.map_err(&io_error)?;
+                // Only root can. An application that lists its data directory must be able to enter.
+                let parent = self.source.parent().metadata()?;
+                drop(lchown(&self.folder, Some(parent.uid()), Some(parent.gid())));
+                self.disk.sync_directory(&self.source.parent())?;
+            }
+        }
+        let file = self.disk.open(&self.folder.join("lock"), OpenMode::Create).map_err(io_error)?;
+        let started = Instant::now();
+        while !file.try_lock_range(0, 1)? {
+            if started.elapsed() >= self.options.timeout {
+                return Err(self.error("busy", "is being captured by another process; stop that one first"));
+            }
+            std::thread::sleep(LOCK_RETRY);
+        }
+        Ok(file)
+    }
+
+    /// A running capture deletes this file once it has logged the commits that preceded it.
+    pub fn flush_request(&self) -> PathBuf {
+        self.folder.join("flush")
+    }
+
+    pub fn is_running(&self) -> bool {
+        let file = self.disk.open(&self.folder.join("lock"), OpenMode::Read);
+        file.and_then(|file| file.is_range_locked(0, 1)).unwrap_or(false)
+    }
+}

@@ -1,0 +1,208 @@
+//! The interface of one captured database.
+
+use super::context::{Context, Options, Result};
+use super::hold::{Decision, Hold, Progress};
+use super::mirror::Mirror;
+use super::queue::{Queue, Shared, Tail};
+use super::worker::Worker;
+use super::{lock_thread, start};
+use crate::local::bind::BindError;
+use crate::remote::replicator::errors::cause_suffix;
+use crate::sys::guard::lock;
+use highwater_disk::File;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// How often a held response checks its timeout.
+const HOLD_POLL: Duration = Duration::from_millis(100);
+/// A response that waits this long is explained in the log.
+const LONG_HOLD: Duration = Duration::from_secs(2);
+const HOLD_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a snapshot that is due may delay the end.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A database that is being captured.
+pub struct Capture {
+    context: Context,
+    shared: Arc<Shared>,
+    worker: Mutex<Option<JoinHandle<Result<()>>>>,
+    first_lsn: u64,
+    /// The last commit that the replicator was told to send without delay.
+    requested_lsn: AtomicU64,
+    hold_reported_at: Mutex<Option<Instant>>,
+    _lock: Arc<dyn File>,
+}
+
+/// What a capture did.
+#[derive(Debug, Clone, Copy)]
+pub struct Finished {
+    /// Commits since the start.
+    pub commits: u64,
+    /// The stream's last commit, or 0 if the application created no database.
+    pub lsn: u64,
+}
+
+impl Capture {
+    /// Restores `file` if necessary, claims the stream, and captures every commit from now on.
+    /// # Errors
+    /// The file or the stream cannot be used.
+    pub fn start(url: &str, file: &Path, options: Options) -> Result<Self> {
+        if let Some(parent) = file.parent() {
+            std::fs::create_dir_all(parent).map_err(BindError::io(&crate::local::engine::Layout::of(file)))?;
+        }
+        let mut context = Context::new(file, options);
+        let folder_lock = context.lock()?;
+        let shared = Arc::new(Shared::default());
+        let mut source = None;
+        let mut first_lsn = 0;
+        if let Some((mirror, image)) = start::prepare(&mut context, url)? {
+            first_lsn = shared.mirror.get_or_init(|| mirror).engine.last_lsn();
+            lock(&shared.queue).progress.logged_lsn = first_lsn;
+            source = Some(image.source.clone());
+            lock_thread::follow(&shared, image)?;
+        }
+        let worker = Worker::new(context.clone(), url, shared.clone(), source);
+        let thread = std::thread::Builder::new().name("highwater-capture".into()).spawn(move || worker.run())?;
+        let worker = Mutex::new(Some(thread));
+        Ok(Self {
+            context,
+            shared,
+            worker,
+            first_lsn,
+            requested_lsn: AtomicU64::new(0),
+            hold_reported_at: Mutex::new(None),
+            _lock: folder_lock,
+        })
+    }
+
+    /// A ticket for every commit that the application has published. Their replication starts at once.
+    #[must_use]
+    pub fn ticket(&self) -> u64 {
+        let mut queue = lock(&self.shared.queue);
+        if self.shared.mirror.get().is_none() && self.context.is_source_empty() {
+            queue.responded_without_source = true;
+            return 0;
+        }
+        if self.shared.poll(&mut queue).is_none() || queue.tail.as_ref().is_some_and(Tail::is_replaced) {
+            queue.ticket += 1;
+            self.shared.hurry(&mut queue);
+            return queue.ticket;
+        }
+        let ticket = queue.ticket;
+        if ticket > queue.progress.logged_ticket {
+            self.shared.log_or_hurry(queue);
+        }
+        ticket
+    }
+
+    /// Waits until the stream has the ticket's commits. Returns `false` after `timeout` without progress, or if
+    /// capture has stopped.
+    #[must_use]
+    pub fn wait(&self, ticket: u64, timeout: Duration) -> bool {
+        let started = Instant::now();
+        let mut hold = Hold::new(ticket, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+        loop {
+            let mut queue = lock(&self.shared.queue);
+            match hold.step(started.elapsed().as_millis() as u64, self.progress(&queue)) {
+                Decision::Release => return true,
+                Decision::Reset => {
+                    // The worker may not have noticed yet that the mirror has stopped.
+                    self.shared.hurry(&mut queue);
+                    return false;
+                }
+                Decision::AwaitLog => drop(self.shared.logged.wait_timeout(queue, HOLD_POLL)),
+                Decision::AwaitStream(lsn) => {
+                    drop(queue);
+                    self.await_stream(lsn);
+                }
+            }
+            if started.elapsed() >= LONG_HOLD {
+                self.report_hold();
+            }
+        }
+    }
+
+    fn report_hold(&self) {
+        let mut reported_at = lock(&self.hold_reported_at);
+        if reported_at.is_some_and(|at| at.elapsed() < HOLD_REPORT_INTERVAL) {
+            return;
+        }
+        *reported_at = Some(Instant::now());
+        drop(reported_at);
+        let Some(mirror) = self.shared.mirror.get().filter(|mirror| mirror.engine.pending_bytes() > 0) else {
+            return self.context.notice("the gate holds responses until the latest commits are captured");
+        };
+        let is_first = mirror.engine.progress().acknowledged_lsn == 0;
+        self.context.notice(format!(
+            "the gate holds responses until the server has {}: {} KiB left to send{}",
+            if is_first { "the first copy of the database" } else { "the pending commits" },
+            mirror.engine.pending_bytes().div_ceil(1 << 10),
+            cause_suffix(&mirror.replication.trouble())
+        ));
+    }
+
+    fn progress(&self, queue: &Queue) -> Progress {
+        let Some(mirror) = self.shared.mirror.get() else { return queue.progress };
+        let replicated = mirror.engine.progress();
+        Progress {
+            acknowledged_lsn: replicated.acknowledged_lsn,
+            acknowledged_bytes: replicated.acknowledged.0,
+            is_stopped: queue.progress.is_stopped || mirror.engine.stop_reason().is_some(),
+            ..queue.progress
+        }
+    }
+
+    /// Waits briefly. The caller finds a stop in the engine.
+    fn await_stream(&self, lsn: u64) {
+        let Some(mirror) = self.shared.mirror.get() else { return };
+        if self.requested_lsn.fetch_max(lsn, Ordering::Relaxed) < lsn {
+            drop(mirror.replication.begin_synced(Duration::MAX));
+        }
+        drop(mirror.replication.wait_until(HOLD_POLL, |_| mirror.engine.meta().acknowledged_lsn >= lsn));
+    }
+
+    /// Captures the last commits, checkpoints the file unless it is open, and waits until the stream has everything.
+    /// # Errors
+    /// Why capture stopped, or `synced_timeout`. Unsent commits stay in the mirror.
+    pub fn finish(&self) -> Result<Finished> {
+        lock(&self.shared.queue).is_finishing = true;
+        self.shared.work.notify_one();
+        let joined = lock(&self.worker).take().and_then(|worker| worker.join().ok());
+        let captured = joined.unwrap_or_else(|| Err(self.context.error("internal", "is no longer captured")));
+        let Some(mirror) = self.shared.mirror.get() else {
+            return captured.map(|()| Finished { commits: 0, lsn: 0 });
+        };
+        let sent = self.send_pending(mirror);
+        if sent.is_ok() && mirror.replication.has_sent() {
+            mirror.snapshots.finish(SNAPSHOT_TIMEOUT);
+        }
+        // After a failure, the next start replays the log.
+        drop(mirror.checkpoint());
+        let lsn = mirror.engine.last_lsn();
+        mirror.engine.close();
+        captured.and(sent).map(|()| Finished { commits: lsn - self.first_lsn, lsn })
+    }
+
+    fn send_pending(&self, mirror: &Mirror) -> Result<()> {
+        let total = mirror.engine.pending_bytes();
+        let mut pending = total;
+        let mut progressed_at = Instant::now();
+        while pending > 0 {
+            self.await_stream(mirror.engine.last_lsn());
+            mirror.require_running(&self.context)?;
+            if mirror.engine.pending_bytes() < pending {
+                pending = mirror.engine.pending_bytes();
+                progressed_at = Instant::now();
+                self.context.progress("sending", total.saturating_sub(pending), total);
+            } else if progressed_at.elapsed() >= self.context.options.timeout {
+                let cause = cause_suffix(&mirror.replication.trouble());
+                let text = format!("has unsent commits{cause}; `highwater db push` or the next start sends them");
+                return Err(self.context.error("synced_timeout", text));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,219 @@
+//! What other commands do with a captured database, and moving it to and from the extension.
+//!
+//! A move renames the `-highwater` directory between the source and the mirror while the two are equal. That is atomic,
+//! and keeps unsent commits.
+
+use super::context::{Context, FOLDER_SUFFIX, MIRROR, Options, Result};
+use super::image::Image;
+use super::install::{self, Replacement};
+use super::mirror::{self, Mirror};
+use super::os::Identity;
+use super::reconcile::{self, Plan};
+use super::source::Source;
+use super::state::State;
+use crate::local::bind::{BindError, bound_to};
+use crate::local::engine::file_locks::{lock_attach, lock_database, lock_process};
+use crate::local::engine::open::{open_meta, remove_if_exists};
+use crate::local::engine::{Layout, OpenError, Role};
+use crate::remote::replicator::StreamError;
+use highwater_client::StreamUrl;
+use highwater_disk::OpenMode;
+use serde_json::{Value, json};
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const FLUSH_POLL: Duration = Duration::from_millis(20);
+
+/// The mirror of `file`, if that is a captured database.
+#[must_use]
+pub fn mirror_of(file: &Path) -> Option<PathBuf> {
+    let context = Context::new(file, Options::default());
+    // One that cannot be examined counts, so that its error is shown.
+    let is_captured = !context.source.meta.exists() && context.folder.is_dir() && context.has_mirror().unwrap_or(true);
+    is_captured.then_some(context.mirror.database)
+}
+
+/// The captured database whose mirror has this path.
+#[must_use]
+pub fn source_of(mirror: &Path) -> Option<PathBuf> {
+    let folder = mirror.parent().filter(|_| mirror.ends_with(MIRROR))?;
+    folder.as_os_str().as_bytes().strip_suffix(FOLDER_SUFFIX.as_bytes()).map(|path| OsStr::from_bytes(path).into())
+}
+
+/// The `capture` field of the status.
+/// # Errors
+/// The state cannot be read.
+pub fn status(file: &Path) -> Result<Value> {
+    let context = Context::new(file, Options::default());
+    let state = State::load(&context)?;
+    let is_running = context.is_running();
+    let uncaptured = (!is_running && !state.is_source_unchanged(&context)).then_some(
+        "not_captured: capture is not running, and the file may have newer commits; `highwater db push` sends them",
+    );
+    let condition = state.condition.as_deref().or(uncaptured);
+    Ok(
+        json!({ "running": is_running, "condition": condition, "mirror": context.mirror.database.display().to_string() }),
+    )
+}
+
+/// Logs what has changed in a captured database since capture ended. If capture is running, waits until it has done that.
+/// # Errors
+/// `stale_file` if the file does not continue its mirror.
+pub fn log_changes(file: &Path, options: Options) -> Result<()> {
+    let context = Context::new(file, options);
+    if context.is_source_empty() || flush(&context)? {
+        return Ok(());
+    }
+    let _lock = context.lock()?;
+    let mirror = Mirror::open(&context)?;
+    mirror.replication.stop();
+    let meta = mirror.engine.meta().clone();
+    match reconcile::plan(&context, &meta)? {
+        Plan::Replace(Replacement { keep: None, .. }) => {}
+        Plan::Replace(_) => {
+            let text = "does not continue its stream. `highwater db exec --capture` sets it aside and restores the \
+                        database; `highwater db adopt --force` replicates it anyway";
+            return Err(context.error("stale_file", text));
+        }
+        plan => drop(close(&context, &reconcile::apply(&context, &mirror, plan)?)?),
+    }
+    Ok(())
+}
+
+/// Returns `false` if capture is not running.
+fn flush(context: &Context) -> Result<bool> {
+    let started = Instant::now();
+    let mut is_requested = false;
+    while context.is_running() {
+        // An earlier request may be answered without the latest commits.
+        if !context.flush_request().exists() {
+            if is_requested {
+                return Ok(true);
+            }
+            fs::File::create(context.flush_request())?;
+            is_requested = true;
+        }
+        if started.elapsed() >= context.options.timeout {
+            return Err(context.error("busy", "has commits that are not captured yet; see `highwater db status`"));
+        }
+        std::thread::sleep(FLUSH_POLL);
+    }
+    Ok(false)
+}
+
+/// Returns whether the source is closed, and has no commit after `image`.
+fn close(context: &Context, image: &Image) -> Result<bool> {
+    let is_closed = image.close(context)?;
+    State::mark_ended(context, is_closed)?;
+    Ok(is_closed)
+}
+
+/// The pages in which a captured database differs from its mirror's file.
+/// # Errors
+/// `busy` if a running capture has not written every commit to that file yet.
+pub fn differing_pages(file: &Path, options: Options) -> Result<Vec<u32>> {
+    let context = Context::new(file, options);
+    let source = Source::open(&context, context.options.timeout)?;
+    let source = Arc::new(source.ok_or_else(|| context.error("database_missing", "is missing or empty"))?);
+    let image = Image::take(&source)?;
+    let at = open_meta(&*context.disk, &context.mirror)?.1.checkpoint;
+    let difference = image.compare(&context, &*context.disk.open(&context.mirror.database, OpenMode::Read)?, at)?;
+    source.close(&context)?;
+    if !difference.pages.is_empty() && difference.is_only_in_wal && context.is_running() {
+        return Err(context.error("busy", "is being written; try again when it has been idle for two seconds"));
+    }
+    Ok(difference.pages)
+}
+
+fn require_url(context: &Context, layout: &Layout, url: &str) -> Result<()> {
+    let url = StreamUrl::parse(url).map_err(StreamError::from)?;
+    match bound_to(&*context.disk, &layout.database)? {
+        Some(binding) if binding.url != url.as_str() => {
+            Err(BindError::Elsewhere { path: context.name().to_string(), url: binding.url }.into())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn move_binding(context: &Context, from: &Layout, to: &Layout) -> Result<()> {
+    // An interrupted bind or restore leaves a folder without `meta`.
+    if to.folder.exists() && !to.meta.exists() && !to.lost().exists() {
+        fs::remove_dir_all(&to.folder)?;
+    }
+    remove_if_exists(&*context.disk, &from.status)?;
+    context.disk.rename(&from.folder, &to.folder).map_err(BindError::io(to))?;
+    context.disk.sync_directory(&to.parent())?;
+    Ok(context.disk.sync_directory(&from.parent())?)
+}
+
+/// Makes a bound database a captured one. The caller holds the capture lock.
+pub(super) fn move_from_extension(context: &Context, url: &str) -> Result<()> {
+    let Context { disk, source, mirror, .. } = context;
+    require_url(context, mirror, url)?;
+    if !disk.exists(&source.meta)? {
+        return Ok(());
+    }
+    require_url(context, source, url)?;
+    if context.has_mirror()? {
+        let folder = context.folder.display();
+        return Err(
+            context.error("exists", format!("is bound, but {folder} belongs to an earlier file; move that away"))
+        );
+    }
+    if Role::read(&**disk, source)? == Role::Replica {
+        return Err(context.error("replica", "is a replica, and capturing it would take its stream over"));
+    }
+    let _attach_lock = lock_attach(&**disk, source)?;
+    if context.options.adopt {
+        crate::remote::repair::adopt(disk, &source.database, false, &mut |_, _| ())?;
+    }
+    mirror::recover(context, source)?;
+    let _locks = (lock_process(&**disk, source)?, lock_database(&**disk, source)?);
+    install::copy(context, &source.database, &mirror.database)?;
+    State::following(context, Identity::at(&source.database)).save(context)?;
+    // A mirror must never become a standby while the application runs.
+    remove_if_exists(&**disk, &source.role())?;
+    move_binding(context, source, mirror)?;
+    context.notice("moved from the extension to capture");
+    Ok(())
+}
+
+/// Makes a captured database one for the extension, with every commit that it has. Any other file is left alone.
+/// # Errors
+/// The database is being captured, is open, or belongs to another stream.
+pub fn move_to_extension(file: &Path, url: &str, options: Options) -> Result<()> {
+    if mirror_of(file).is_none() {
+        return Ok(());
+    }
+    let context = &Context::new(file, options);
+    let lock = context.lock();
+    // Of the workers that start together, one moves it.
+    if mirror_of(file).is_none() {
+        return Ok(());
+    }
+    let _lock = lock?;
+    require_url(context, &context.mirror, url)?;
+    let meta = mirror::recover(context, &context.mirror)?;
+    let is_closed = match reconcile::plan(context, &meta)? {
+        Plan::Replace(replacement) => install::replace_source(context, &meta, &replacement).map(|()| true)?,
+        Plan::Continue(image, difference) if difference.pages.is_empty() => close(context, &image)?,
+        plan => {
+            let mirror = Mirror::open(context)?;
+            mirror.replication.stop();
+            close(context, &reconcile::apply(context, &mirror, plan)?)?
+        }
+    };
+    if !is_closed {
+        return Err(OpenError::InUse { path: context.name().to_string() }.into());
+    }
+    mirror::recover(context, &context.mirror)?;
+    move_binding(context, &context.mirror, &context.source)?;
+    // What stays after a failure has no binding, and is ignored.
+    drop(fs::remove_dir_all(&context.folder));
+    context.notice("moved from capture to the extension");
+    Ok(())
+}

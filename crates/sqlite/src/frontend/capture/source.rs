@@ -1,0 +1,299 @@
+//! The application's database, `-wal` and `-shm`, opened and locked as a SQLite connection would.
+//!
+//! The database and the `-wal` are written only under SQLite's exclusive lock, when no connection uses them.
+
+use super::context::{CaptureError, Context, Result};
+use super::frames::Span;
+use super::index::Index;
+use super::locks::{Action, Lock};
+use super::os::{Access, Identity, LockFile};
+use crate::formats::record::{header_page_size, is_page_size};
+use crate::formats::wal_format::{Transaction, committed};
+use crate::local::bind::BindError;
+use crate::local::bind::existing::{FileGeometry, roll_back_journal};
+use crate::local::bind::install::require_regular_file;
+use crate::local::engine::file_locks::PENDING_BYTE;
+use crate::local::engine::open::{is_hot, remove_if_exists};
+use crate::sys::permissions;
+use highwater_disk::{File, OpenMode};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+// Lock bytes of the database file.
+const SHARED: Range<u64> = PENDING_BYTE + 2..PENDING_BYTE + 512;
+pub(super) const EXCLUSIVE: Range<u64> = PENDING_BYTE..SHARED.end;
+// Lock bytes of the `-shm`.
+const WRITE: Range<u64> = 120..121;
+const CHECKPOINT: Range<u64> = 121..122;
+const FIRST_READER: u64 = 123;
+/// Held by every process that uses the wal-index.
+const ATTACHED: Range<u64> = 128..129;
+
+/// Readers prefer low slots, and the mark of slot 1 is never unused for long.
+const SLOTS: [u8; 3] = [4, 3, 2];
+const LOCK_RETRY: Duration = Duration::from_millis(1);
+
+pub(super) struct Source {
+    pub database: Arc<dyn File>,
+    pub wal: Arc<dyn File>,
+    shm: Arc<dyn File>,
+    pub page_size: u32,
+    /// The database, the `-wal` and the `-shm`.
+    pub paths: [PathBuf; 3],
+    pub identities: [Identity; 3],
+    /// Keeps a closing connection from deleting the `-wal`.
+    database_lock: LockFile,
+    shm_lock: LockFile,
+    /// The database file was written without a checkpoint, so the `-wal` no longer belongs to it.
+    pub is_overwritten: AtomicBool,
+}
+
+pub(super) fn exclusive_lock(context: &Context) -> CaptureError {
+    let text = "is locked by another process, and cannot be captured until that ends. PRAGMA locking_mode=EXCLUSIVE is \
+                not supported";
+    context.error("exclusive_lock", text)
+}
+
+impl Source {
+    /// `None` if the file is missing or empty.
+    pub fn open(context: &Context, timeout: Duration) -> Result<Option<Self>> {
+        require_regular_file(&context.source)?;
+        let started = Instant::now();
+        while !context.is_source_empty() {
+            if let Some(source) = Self::try_open(context)? {
+                return Ok(Some(source));
+            }
+            if started.elapsed() >= timeout {
+                return Err(exclusive_lock(context));
+            }
+            std::thread::sleep(LOCK_RETRY);
+        }
+        Ok(None)
+    }
+
+    fn try_open(context: &Context) -> Result<Option<Self>> {
+        let Context { disk, source: layout, .. } = context;
+        let database_lock = LockFile::open(&layout.database)?;
+        let database = disk.open(&layout.database, OpenMode::Write)?;
+        // In rollback mode, a shared lock would make the application's commits fail.
+        if wal_page_size(context, &*database)?.is_none() {
+            if !database_lock.try_lock(Access::Exclusive, EXCLUSIVE)? {
+                return Ok(None);
+            }
+            switch_to_wal(context, &*database)?;
+            database_lock.lock(Access::Unlocked, EXCLUSIVE)?;
+        }
+        if !database_lock.try_lock(Access::Shared, SHARED)? {
+            return Ok(None);
+        }
+        let Some(page_size) = wal_page_size(context, &*database)? else { return Ok(None) };
+        let metadata = database_lock.0.metadata()?;
+        let paths = [layout.database.clone(), layout.sidecar("-wal"), layout.sidecar("-shm")];
+        let wal_lock = open_or_create(context, &paths[1], &metadata)?;
+        let shm_lock = open_or_create(context, &paths[2], &metadata)?;
+        match shm_lock.other_lock(ATTACHED)? {
+            Access::Shared => {}
+            // Without a holder the content is stale, and this lock would make connections trust it.
+            Access::Unlocked if shm_lock.try_lock(Access::Exclusive, ATTACHED)? => shm_lock.0.set_len(0)?,
+            _ => return Ok(None),
+        }
+        if !shm_lock.try_lock(Access::Shared, ATTACHED)? {
+            return Ok(None);
+        }
+        // Syncing the `-wal` is of no use without its name.
+        disk.sync_directory(&layout.parent())?;
+        let identities = [metadata, wal_lock.0.metadata()?, shm_lock.0.metadata()?].each_ref().map(Identity::of);
+        let wal = disk.open(&paths[1], OpenMode::Read)?;
+        let shm = disk.open(&paths[2], OpenMode::Read)?;
+        let source = Self {
+            database,
+            wal,
+            shm,
+            page_size,
+            paths,
+            identities,
+            database_lock,
+            shm_lock,
+            is_overwritten: false.into(),
+        };
+        Ok(source.replaced().is_none().then_some(source))
+    }
+
+    pub fn index(&self) -> io::Result<Index> {
+        Index::read(&*self.shm)
+    }
+
+    /// Every transaction that a new reader would see in the `-wal`, as one. The caller prevents a reset.
+    pub fn published(&self) -> io::Result<Option<Transaction>> {
+        if !self.index()?.is_built {
+            let recovered = committed(&*self.wal)?;
+            // A connection that has arrived meanwhile may have written a commit that it never publishes.
+            if !self.index()?.is_built {
+                return Ok(recovered);
+            }
+        }
+        let Some(end) = self.index()?.end else { return Ok(None) };
+        let mut span = Span::after(None, end, &*self.wal)?;
+        let mut all = None;
+        while let Some(next) = span.next_transaction(&*self.wal)? {
+            all = Some(next.merged_onto(all));
+        }
+        Ok(all)
+    }
+
+    /// Moves the published transactions into the database, and deletes the `-wal`. Connections must be excluded.
+    pub fn checkpoint(&self, context: &Context) -> io::Result<()> {
+        if let Some(all) = self.published()? {
+            self.wal.sync_data()?;
+            all.backfill(&*self.wal, &*self.database)?;
+        }
+        remove_if_exists(&*context.disk, &self.paths[1])?;
+        remove_if_exists(&*context.disk, &self.paths[2])?;
+        context.disk.sync_directory(&context.source.parent())
+    }
+
+    fn is_in_place(&self, file: usize) -> bool {
+        Identity::at(&self.paths[file]) == Some(self.identities[file])
+    }
+
+    /// A file that was deleted, renamed or replaced.
+    pub fn replaced(&self) -> Option<&Path> {
+        if self.is_overwritten.load(Ordering::SeqCst) {
+            return Some(&self.paths[0]);
+        }
+        (0..self.paths.len()).find(|file| !self.is_in_place(*file)).map(|file| &*self.paths[file])
+    }
+
+    pub fn has_connections(&self) -> io::Result<bool> {
+        Ok(self.database_lock.other_lock(EXCLUSIVE)? != Access::Unlocked)
+    }
+
+    /// Whether a write transaction or a checkpoint is running.
+    pub fn is_busy(&self) -> io::Result<bool> {
+        Ok(self.shm_lock.other_lock(WRITE.start..CHECKPOINT.end)? != Access::Unlocked)
+    }
+
+    /// Whether a write transaction is running. Some checkpoints take the write lock too.
+    pub fn is_writing(&self) -> io::Result<bool> {
+        Ok(self.shm_lock.other_lock(WRITE)? != Access::Unlocked
+            && self.shm_lock.other_lock(CHECKPOINT)? == Access::Unlocked)
+    }
+
+    /// Keeps connections out from now on, unless there is one.
+    pub fn try_exclude(&self) -> io::Result<bool> {
+        // A connection to a file that replaced the database shows only in the `-shm`.
+        Ok(self.database_lock.try_lock(Access::Exclusive, EXCLUSIVE)?
+            && self.shm_lock.other_lock(ATTACHED)? == Access::Unlocked)
+    }
+
+    /// Unlocks the database. As SQLite's last connection does, it first checkpoints and deletes the `-wal`.
+    /// Returns whether it did that.
+    pub fn close(&self, context: &Context) -> io::Result<bool> {
+        let is_last = self.try_exclude()? && self.is_in_place(1);
+        if is_last && self.is_overwritten.load(Ordering::SeqCst) {
+            set_wal_aside(context)?;
+        } else if is_last {
+            self.checkpoint(context)?;
+        }
+        self.shm_lock.lock(Access::Unlocked, ATTACHED)?;
+        self.database_lock.lock(Access::Unlocked, EXCLUSIVE)?;
+        Ok(is_last)
+    }
+}
+
+/// Keeps a `-wal` whose database is gone from being applied to another one.
+pub(super) fn set_wal_aside(context: &Context) -> io::Result<()> {
+    let kept = context.mirror.lost().join(format!("source-{}.wal", crate::local::engine::wall().0));
+    context.disk.create_directory(&context.mirror.lost())?;
+    context.disk.rename(&context.source.sidecar("-wal"), &kept)?;
+    context.notice(format!("the -wal of the earlier file is kept in {}", kept.display()));
+    remove_if_exists(&*context.disk, &context.source.sidecar("-shm"))
+}
+
+/// `None` unless the file is a database in WAL mode without a hot journal.
+fn wal_page_size(context: &Context, database: &dyn File) -> io::Result<Option<u32>> {
+    let mut header = [0; 20];
+    database.read_at(&mut header, 0)?;
+    let page_size = header_page_size(&header);
+    let is_wal = header.starts_with(b"SQLite format 3\0") && header[18..] == [2, 2] && is_page_size(page_size);
+    Ok((is_wal && !is_hot(&*context.disk, &context.source.sidecar("-journal"))?).then_some(page_size))
+}
+
+/// The caller holds the exclusive lock. Open connections follow at their next transaction.
+fn switch_to_wal(context: &Context, database: &dyn File) -> Result<()> {
+    roll_back_journal(&*context.disk, &context.source, database)?;
+    if database.length()? > 0 && wal_page_size(context, database)?.is_none() {
+        // One sector, so the write is atomic. The first comparison syncs it, outside the lock.
+        database.write_at(&FileGeometry::of(database, &context.source)?.header, 0)?;
+    }
+    Ok(())
+}
+
+/// A new file appears with the database's owner and mode, because the application may run as another user.
+fn open_or_create(context: &Context, path: &Path, database: &fs::Metadata) -> Result<LockFile> {
+    if !path.try_exists()? {
+        let temporary = context.folder.join("empty.new");
+        remove_if_exists(&*context.disk, &temporary)?;
+        permissions::inherit(&fs::File::create_new(&temporary)?, database)?;
+        // Not every file system has links.
+        let created = fs::hard_link(&temporary, path)
+            .or_else(|_| fs::File::create_new(path).and_then(|file| permissions::inherit(&file, database)));
+        fs::remove_file(temporary)?;
+        if !path.try_exists()? {
+            created.map_err(BindError::io(&context.source))?;
+        }
+    }
+    Ok(LockFile::open(path)?)
+}
+
+/// The reader locks of [`Lock`]. Dropping it releases them.
+pub(super) struct ReadLocks {
+    file: LockFile,
+    slot: u8,
+}
+
+fn reader(slot: u8) -> Range<u64> {
+    let byte = FIRST_READER + u64::from(slot);
+    byte..byte + 1
+}
+
+impl ReadLocks {
+    /// While both are held, the database file does not change and the `-wal` only grows.
+    pub fn both(source: &Source) -> io::Result<Self> {
+        let locks = Self { file: LockFile::open(&source.paths[2])?, slot: SLOTS[0] };
+        locks.file.lock(Access::Shared, reader(0))?;
+        locks.file.lock(Access::Shared, reader(locks.slot))?;
+        Ok(locks)
+    }
+
+    /// Returns whether the action succeeded.
+    pub fn perform(&mut self, action: Action, source: &Source) -> io::Result<bool> {
+        match action {
+            Action::Take(Lock::NoReset) => return self.take_unused_slot(source),
+            Action::Take(Lock::NoBackfill) => self.file.lock(Access::Shared, reader(0))?,
+            Action::Release(Lock::NoReset) => self.file.lock(Access::Unlocked, reader(self.slot))?,
+            Action::Release(Lock::NoBackfill) => self.file.lock(Access::Unlocked, reader(0))?,
+        }
+        Ok(true)
+    }
+
+    /// Resets and checkpoints mark free slots as unused. Doing that here would need an exclusive lock, which blocks
+    /// readers if this process is paused.
+    fn take_unused_slot(&mut self, source: &Source) -> io::Result<bool> {
+        let index = source.index()?;
+        for slot in SLOTS {
+            if index.is_unused(slot) && self.file.try_lock(Access::Shared, reader(slot))? {
+                if source.index()?.is_unused(slot) {
+                    self.slot = slot;
+                    return Ok(true);
+                }
+                self.file.lock(Access::Unlocked, reader(slot))?;
+            }
+        }
+        Ok(false)
+    }
+}

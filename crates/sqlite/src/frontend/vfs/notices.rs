@@ -1,0 +1,93 @@
+//! Decides when replication trouble is worth a line in the application's log: once when it starts, and once when it ends.
+
+use crate::local::engine::{LogPosition, StopReason};
+
+/// Failures that pass sooner, such as a change of leader, are not reported.
+const FAILING_MS: u64 = 2_000;
+/// Pending commits without any acknowledgement for this long count as blocked, even before a request times out.
+const STALLED_MS: u64 = 5_000;
+
+/// The state of one database's replication.
+pub(crate) struct Observation {
+    pub stop: Option<StopReason>,
+    /// The last error; empty while replication is healthy.
+    pub trouble: String,
+    pub acknowledged: LogPosition,
+    pub pending_commits: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct NoticeTracker {
+    /// When replication stopped making progress, and at which position.
+    stuck_since: Option<(u64, LogPosition)>,
+    reported_blocked: bool,
+    reported_stop: bool,
+}
+
+impl NoticeTracker {
+    /// Returns the line to log, if any.
+    pub fn observe(&mut self, now_ms: u64, seen: &Observation) -> Option<String> {
+        if let Some(reason) = &seen.stop {
+            let first = !std::mem::replace(&mut self.reported_stop, true);
+            return first.then(|| format!("the database has stopped: {reason}"));
+        }
+        let failing = !seen.trouble.is_empty();
+        let progressed = self.stuck_since.is_some_and(|(_, position)| position != seen.acknowledged);
+        if progressed || (!failing && seen.pending_commits == 0) {
+            self.stuck_since = None;
+            return std::mem::take(&mut self.reported_blocked).then(|| "replication has resumed".to_owned());
+        }
+        let (since, _) = *self.stuck_since.get_or_insert((now_ms, seen.acknowledged));
+        let limit_ms = if failing { FAILING_MS } else { STALLED_MS };
+        if self.reported_blocked || now_ms - since < limit_ms {
+            return None;
+        }
+        self.reported_blocked = true;
+        if seen.pending_commits == 0 {
+            return Some(format!("replication is blocked ({}); reads may return old data", cause(seen)));
+        }
+        Some(format!("replication is blocked ({}); {} commit(s) are unsent", cause(seen), seen.pending_commits))
+    }
+}
+
+/// The line to log at exit, if any.
+pub(super) fn at_exit(seen: &Observation) -> Option<String> {
+    let count = seen.pending_commits;
+    let cause = cause(seen);
+    match &seen.stop {
+        _ if count == 0 => None,
+        Some(reason) => Some(format!("exiting with {count} unsent commit(s): {reason}")),
+        None => Some(format!("exiting with {count} unsent commit(s) ({cause}); `highwater db push` sends them")),
+    }
+}
+
+pub(super) fn cause(seen: &Observation) -> &str {
+    if seen.trouble.is_empty() { "no response from the server" } else { &seen.trouble }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seen(trouble: &str, acknowledged: u64, pending_commits: u64) -> Observation {
+        Observation { stop: None, trouble: trouble.into(), acknowledged: LogPosition(acknowledged), pending_commits }
+    }
+
+    #[test]
+    fn outage_is_reported_once_and_so_is_its_end() {
+        let mut watch = NoticeTracker::default();
+        let outage = (0..60).filter_map(|second| watch.observe(second * 1_000, &seen("retrying", 5, 2)));
+        assert_eq!(Vec::from_iter(outage), ["replication is blocked (retrying); 2 commit(s) are unsent"]);
+        assert_eq!(watch.observe(61_000, &seen("", 9, 1)).as_deref(), Some("replication has resumed"));
+        assert_eq!(watch.observe(62_000, &seen("", 9, 0)), None);
+    }
+
+    #[test]
+    fn steady_load_and_short_failures_are_silent() {
+        let mut watch = NoticeTracker::default();
+        for second in 0..60 {
+            let trouble = if second % 10 == 0 { "retrying" } else { "" };
+            assert_eq!(watch.observe(second * 1_000, &seen(trouble, second, 3)), None);
+        }
+    }
+}

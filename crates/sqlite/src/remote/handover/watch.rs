@@ -1,0 +1,90 @@
+//! Decides when an idle owner checks that its stream is still its own, and when a file without a role reports its state.
+//!
+//! The databases of a process take turns, so that the cost does not grow with their number.
+
+use super::copies;
+use super::standby::Standby;
+use crate::local::engine::{Engine, Role, wall};
+use crate::local::shared::Word;
+use crate::sys::guard::lock;
+use crate::sys::spawn::spawn;
+use highwater_api::copies::Report;
+use highwater_base::Offset;
+use highwater_client::Options;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+const INTERVAL_MIN: Duration = Duration::from_millis(copies::INTERVAL_MS);
+/// What each database of the process adds to the interval.
+const INTERVAL_SHARE: Duration = Duration::from_secs(2);
+
+/// A process that ends sooner sends no report.
+const FIRST_REPORT: Duration = Duration::from_secs(2);
+
+static DATABASES: AtomicU32 = AtomicU32::new(0);
+/// This process's ID while it runs a check.
+static RUNNING: AtomicU32 = AtomicU32::new(0);
+
+pub(crate) struct OwnerWatch<C> {
+    engine: Arc<Engine>,
+    client: C,
+    /// The stream's end, and when that last changed or was checked.
+    last: Mutex<(Offset, Instant)>,
+    report_at: Mutex<Instant>,
+}
+
+impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
+    pub fn new(engine: Arc<Engine>, client: C) -> Self {
+        DATABASES.fetch_add(1, SeqCst);
+        let last = Mutex::new((engine.progress().stream_end, Instant::now()));
+        Self { engine, client, last, report_at: Mutex::new(Instant::now() + FIRST_REPORT) }
+    }
+
+    /// Starts a check in the background if one is due.
+    pub fn poll(&self) {
+        let stream_end = self.engine.progress().stream_end;
+        let mut last = lock(&self.last);
+        let is_watched = self.engine.role() != Role::Single
+            && wall().0.abs_diff(self.engine.shared.get(Word::ContactAt)) < copies::INTERVAL_MS;
+        if last.0 != stream_end || is_watched || self.engine.is_standby() {
+            *last = (stream_end, Instant::now());
+        }
+        let interval = INTERVAL_MIN.max(INTERVAL_SHARE * DATABASES.load(SeqCst));
+        let mut report_at = lock(&self.report_at);
+        let checks = last.1.elapsed() >= interval;
+        let reports = self.engine.role() == Role::Single && Instant::now() >= *report_at;
+        if !(checks || reports) || RUNNING.swap(std::process::id(), SeqCst) == std::process::id() {
+            return;
+        }
+        if checks {
+            last.1 = Instant::now();
+        }
+        let identity = reports.then(|| {
+            *report_at = Instant::now() + interval;
+            Report { interval_ms: interval.as_millis() as u64, ..copies::identify(&self.engine) }
+        });
+        // Its connection is closed afterwards, so that an idle database holds no socket.
+        let checker = Standby::new(self.engine.clone(), Box::new(self.client.clone()));
+        let check = move || {
+            drop(catch_unwind(AssertUnwindSafe(|| {
+                if let Some(identity) = &identity {
+                    checker.announce(identity);
+                }
+                checks && checker.check_ownership()
+            })));
+            RUNNING.store(0, SeqCst);
+        };
+        if spawn("highwater-owner", check).is_err() {
+            RUNNING.store(0, SeqCst);
+        }
+    }
+}
+
+impl<C> Drop for OwnerWatch<C> {
+    fn drop(&mut self) {
+        DATABASES.fetch_sub(1, SeqCst);
+    }
+}

@@ -1,0 +1,258 @@
+//! Blocking requests to a database's stream, with retries. They are used to bind (attach a database file to a stream),
+//! restore and verify.
+
+use super::errors::StreamError;
+use super::setup;
+use crate::formats::batch::{CONTENT_TYPE, Opening, opening};
+use crate::local::bind::BoundStream;
+use crate::local::engine::Engine;
+use crate::remote::replicator::nodes::ConnectOptions;
+use crate::sys::guard::lock;
+use highwater_base::{Backoff, Incarnation, Millis, Offset, Random};
+use highwater_client::snapshot::Snapshots;
+use highwater_client::{
+    Answer, From, Head, Identity, Outcome, PROTOCOL, Read, ReadResponse, Rejection, Stream, StreamUrl,
+};
+use highwater_disk::SystemRandom;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// Attempts per request. With a backoff from 100 ms to 2 s, this outlasts a leader change and reports a dead server
+/// within half a minute.
+const ATTEMPTS_MAX: u32 = 12;
+const RETRY_AFTER_MS_MAX: u64 = 60_000;
+
+/// A client for one remote stream, with its retry limits.
+#[derive(Clone)]
+pub(crate) struct Remote {
+    pub(crate) stream: Stream,
+    attempts_max: u32,
+    /// The time after which no further attempt is made.
+    deadline: Option<Instant>,
+    /// The database whose epoch snapshot requests state.
+    owner: Option<Arc<Engine>>,
+    /// The end of the last `Retry-After`. All users of the client share it.
+    retry_at: Arc<Mutex<Instant>>,
+}
+
+/// A stream's metadata, and the identity of the server.
+pub(crate) struct StreamInfo {
+    pub(crate) identity: Identity,
+    pub(crate) head: Head,
+}
+
+impl Remote {
+    pub(crate) fn new(url: &str, client: ConnectOptions) -> Result<Self, StreamError> {
+        let url = StreamUrl::parse(url)?;
+        let stream = Stream::new(Arc::new(client.connect()?), url);
+        Ok(Self {
+            stream,
+            attempts_max: ATTEMPTS_MAX,
+            deadline: None,
+            owner: None,
+            retry_at: Arc::new(Mutex::new(Instant::now())),
+        })
+    }
+
+    /// The same stream, over the connections of `other`.
+    pub(crate) fn through(&self, other: &Self) -> Self {
+        Self { stream: Stream::new(other.stream.client().clone(), self.stream.url().clone()), ..other.clone() }
+    }
+
+    /// How much longer the server wants to be left alone. A caller that does its own retries must wait for this.
+    pub(crate) fn requested_pause(&self) -> Duration {
+        lock(&self.retry_at).saturating_duration_since(Instant::now())
+    }
+
+    /// Makes [`Self::snapshot_request`] state this database's epoch.
+    pub(crate) fn owned_by(self, engine: Arc<Engine>) -> Self {
+        Self { owner: Some(engine), ..self }
+    }
+
+    /// Sends a snapshot or retention request, with retries. The epoch is read each time, because the owner may claim
+    /// again during a long snapshot.
+    pub(crate) fn snapshot_request<T>(
+        &self,
+        incarnation: Incarnation,
+        attempt: impl Fn(Snapshots<'_>) -> Answer<T>,
+    ) -> Result<T, StreamError> {
+        self.request(|| match &self.owner {
+            Some(engine) => {
+                let stream = self.stream.with_owner_epoch(engine.progress().epoch);
+                attempt(Snapshots::new(&stream, incarnation))
+            }
+            None => attempt(Snapshots::new(&self.stream, incarnation)),
+        })
+    }
+
+    /// Sets the deadline for retries.
+    pub(crate) fn until(self, deadline: Option<Instant>) -> Self {
+        Self { deadline, ..self }
+    }
+
+    pub(crate) fn url(&self) -> String {
+        self.stream.url().to_string()
+    }
+
+    /// The server's time, if a response has reported it.
+    pub(crate) fn server_time(&self) -> Option<Millis> {
+        self.stream.client().server_time()
+    }
+
+    /// Fetches the stream's metadata. Returns `None` only if the 404 comes from a Highwater server.
+    pub(crate) fn find(&self) -> Result<Option<StreamInfo>, StreamError> {
+        let mut identity = None;
+        let answer = self.with_retries(|| {
+            let (_, answer) = self.stream.head();
+            identity = answer.identity;
+            answer.answer
+        })?;
+        let missing = matches!(&answer.outcome, Outcome::Refused(rejection) if rejection.status == 404);
+        let anonymous = identity.is_none() && (200..300).contains(&answer.status);
+        if !missing && !anonymous && !matches!(answer.outcome, Outcome::Done(_)) {
+            return Err(self.rejection(&answer));
+        }
+        let Some(identity) = identity else {
+            return Err(StreamError::NoServerIdentity { url: self.url(), found: answer.describe() });
+        };
+        if identity.protocol != PROTOCOL {
+            let found = identity.protocol;
+            return Err(StreamError::ProtocolMismatch { url: self.url(), found, expected: PROTOCOL });
+        }
+        Ok(answer.done().map(|head| StreamInfo { identity, head }))
+    }
+
+    /// The stream's metadata. Creates the stream if it is missing.
+    pub(crate) fn find_or_create(&self) -> Result<StreamInfo, StreamError> {
+        match self.find() {
+            Ok(Some(found)) => return Ok(found),
+            Ok(None) => {}
+            Err(StreamError::NotFound { url }) => {
+                let found = "410: it was deleted, and its path is reserved until its branches are too".to_owned();
+                return Err(StreamError::Refused { code: "not_found", url, found });
+            }
+            Err(error) => return Err(error),
+        }
+        let answer = self.with_retries(|| self.stream.create(CONTENT_TYPE, None, false).1)?;
+        if !matches!(answer.outcome, Outcome::Done(_)) {
+            return Err(self.rejection(&answer));
+        }
+        self.find()?.ok_or_else(|| StreamError::NotFound { url: self.url() })
+    }
+
+    /// Whether the stream holds a database. Fails if it holds anything else.
+    pub(crate) fn holds_database(&self, head: &Head) -> Result<bool, StreamError> {
+        if !head.content_type.is_empty() && head.content_type != CONTENT_TYPE {
+            let found = format!("a stream of the content type {}", head.content_type);
+            return Err(StreamError::Foreign { url: self.url(), found });
+        }
+        if head.retained > Offset(0) {
+            // Retention removed the header, so the format can only be checked from the snapshot.
+            return Ok(true);
+        }
+        if head.next == Offset(0) {
+            return Ok(false);
+        }
+        let chunk = match self.read(Offset(0), 4 << 10, head.incarnation) {
+            Err(StreamError::Retained { .. }) => return Ok(true),
+            chunk => chunk?,
+        };
+        match opening(&chunk.body) {
+            Opening::Ours(_) => Ok(true),
+            Opening::Empty => Ok(false),
+            Opening::Foreign(fault) => {
+                let found = format!("data that is not a Highwater database ({fault})");
+                Err(StreamError::Foreign { url: self.url(), found })
+            }
+        }
+    }
+
+    /// Reads from the leader, starting at offset `at`.
+    pub(crate) fn read(
+        &self,
+        at: Offset,
+        bytes_max: u64,
+        incarnation: Incarnation,
+    ) -> Result<ReadResponse, StreamError> {
+        let from = From::At(at);
+        let bytes_max = Some(bytes_max);
+        let request = Read { from, bytes_max, leader: true, incarnation: Some(incarnation), wait_ms: None };
+        let chunk = self.request(|| self.stream.read(&request).1)?;
+        if chunk.incarnation == incarnation { Ok(chunk) } else { Err(StreamError::Replaced { url: self.url() }) }
+    }
+
+    /// Sends a request that is safe to repeat, with retries.
+    pub(crate) fn request<T>(&self, attempt: impl FnMut() -> Answer<T>) -> Result<T, StreamError> {
+        let answer = self.with_retries(attempt)?;
+        match answer.outcome {
+            Outcome::Done(done) => Ok(done),
+            Outcome::Refused(Rejection { status: 412, .. }) => Err(StreamError::Replaced { url: self.url() }),
+            Outcome::Refused(Rejection { status: 410, next: Some(next), .. }) => {
+                Err(StreamError::Retained { url: self.url(), retained: next.0 })
+            }
+            _ => Err(self.rejection(&answer)),
+        }
+    }
+
+    /// Builds the record that ties a database file to this stream.
+    pub(crate) fn bound(&self, found: &StreamInfo, end: Offset) -> BoundStream {
+        BoundStream {
+            url: self.url(),
+            incarnation: found.head.incarnation,
+            cluster_id: found.identity.cluster_id.clone(),
+            protocol: found.identity.protocol,
+            end,
+        }
+    }
+
+    /// Retries an idempotent request while its error is temporary.
+    pub(crate) fn with_retries<T>(&self, mut attempt: impl FnMut() -> Answer<T>) -> Result<Answer<T>, StreamError> {
+        let mut random = SystemRandom;
+        for attempts in 1.. {
+            let answer = attempt();
+            if let Some((code, found)) = setup::mistake(self.stream.client()).filter(|_| answer.status == 0) {
+                return Err(StreamError::Refused { code, url: self.url(), found });
+            }
+            let is_temporary = match &answer.outcome {
+                // An unrecognized 2xx response is probably an unrelated web page, so try only three times.
+                Outcome::Unknown => !(200..300).contains(&answer.status) || attempts < 3,
+                Outcome::Refused(rejection) => matches!(rejection.status, 408 | 429 | 500..=599),
+                _ => false,
+            };
+            if !is_temporary {
+                return Ok(answer);
+            }
+            let requested_delay_ms = answer.retry_after_ms.unwrap_or(0).min(RETRY_AFTER_MS_MAX);
+            if requested_delay_ms > 0 {
+                *lock(&self.retry_at) = Instant::now() + Duration::from_millis(requested_delay_ms);
+            }
+            let is_past_deadline = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
+            if is_past_deadline || attempts >= self.attempts_max {
+                return Err(match answer.status {
+                    0 => StreamError::Unreachable { url: self.url(), found: answer.describe() },
+                    _ => self.rejection(&answer),
+                });
+            }
+            let bound = Backoff { min: 100, max: 2_000 }.delay(attempts);
+            // A person or a transaction waits for this attempt.
+            let requested_delay_ms = requested_delay_ms.min(10_000);
+            thread::sleep(Duration::from_millis((bound / 2 + random.below(bound / 2)).max(requested_delay_ms)));
+        }
+        Err(StreamError::Unreachable { url: self.url(), found: String::new() })
+    }
+
+    pub(crate) fn rejection<T>(&self, answer: &Answer<T>) -> StreamError {
+        let code = match (&answer.outcome, answer.status) {
+            (Outcome::Redirected, _) | (Outcome::Unknown, 301..=303) => "redirected",
+            _ if answer.code == "NOT_DATABASE_OWNER" => "fenced",
+            (_, 401) => "unauthorized",
+            (_, 402) => "payment_required",
+            (_, 403) => "forbidden",
+            (_, 404 | 410) => return StreamError::NotFound { url: self.url() },
+            (_, 408 | 429 | 500..=599) => "unavailable",
+            _ => "rejected",
+        };
+        StreamError::Refused { code, url: self.url(), found: answer.describe() }
+    }
+}

@@ -1,0 +1,141 @@
+//! The replicator's status in shared memory, so that every process reports the latest attempt, whichever one made it.
+
+use super::errors::StreamError;
+use super::machine::{Condition, Snapshot};
+use crate::local::engine::{StatusParts, wall};
+use crate::local::shared::{Lock, Shared, Text};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::fmt::Display;
+
+/// The condition of a file that can no longer follow its stream.
+const STALE: &str = "stale";
+
+/// Characters of an error that fit into shared memory after JSON escaping.
+const ERROR_CHARACTERS_MAX: usize = 600;
+
+/// Times are Unix milliseconds.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    state: Option<String>,
+    condition: Option<String>,
+    since: Option<u64>,
+    attempts: u32,
+    retry_at: Option<u64>,
+    last_error: Option<String>,
+    batch_bytes: Option<u64>,
+}
+
+impl Report {
+    pub fn load(shared: &Shared) -> Self {
+        serde_json::from_slice(&shared.text(Text::Replication)).unwrap_or_default()
+    }
+
+    /// Stores `snapshot`, whose clock reads `now`. Returns whether more than the batch size changed.
+    pub fn store(shared: &Shared, snapshot: &Snapshot, now: u64) -> bool {
+        let to_wall = |at: u64| (wall().0 + at).saturating_sub(now);
+        let before = Self::load(shared);
+        let condition = snapshot.condition.map(|(condition, _)| condition.as_str().to_owned());
+        let report = Self {
+            state: Some(snapshot.state.to_owned()),
+            since: before
+                .since
+                .filter(|_| before.condition == condition)
+                .or(snapshot.condition.map(|(_, since)| to_wall(since))),
+            condition,
+            attempts: snapshot.attempts,
+            retry_at: snapshot.retry_at.map(to_wall),
+            last_error: (!snapshot.last_error.is_empty())
+                .then(|| snapshot.last_error.chars().take(ERROR_CHARACTERS_MAX).collect()),
+            batch_bytes: Some(snapshot.batch_bytes),
+        };
+        shared.set_text(Text::Replication, &serde_json::to_vec(&report).unwrap_or_default());
+        report != Self { batch_bytes: report.batch_bytes, ..before }
+    }
+
+    /// Whether both give the same report.
+    pub fn is_same(a: &Snapshot, b: &Snapshot) -> bool {
+        (a.state, a.condition, a.attempts, a.retry_at, &a.last_error, a.batch_bytes)
+            == (b.state, b.condition, b.attempts, b.retry_at, &b.last_error, b.batch_bytes)
+    }
+
+    /// Stores that a standby's attempt to follow the stream failed. Returns whether the report changed.
+    pub fn store_retrying(shared: &Shared, error: &StreamError) -> bool {
+        let condition =
+            if error.code() == Condition::Rejected.as_str() { Condition::Rejected } else { Condition::Retrying };
+        Self::update(shared, |before| {
+            let attempts = before.attempts.saturating_add(1);
+            Self { attempts, ..before.with_condition(condition.as_str(), error) }
+        })
+    }
+
+    /// Stores why the file no longer shows its stream. Returns whether the report changed.
+    pub fn store_stale(shared: &Shared, why: &dyn Display) -> bool {
+        Self::update(shared, |before| before.with_condition(STALE, why))
+    }
+
+    /// Removes what the two functions above stored. Returns whether the report changed.
+    pub fn clear_following(shared: &Shared) -> bool {
+        Self::update(shared, |before| Self { state: before.state.clone(), ..Self::default() })
+    }
+
+    /// Stores that a standby has claimed the stream.
+    pub fn store_owner(shared: &Shared) {
+        Self::update(shared, |_| Self { state: Some("owner".to_owned()), ..Self::default() });
+    }
+
+    fn with_condition(&self, condition: &str, error: &dyn Display) -> Self {
+        Self {
+            state: self.state.clone(),
+            condition: Some(condition.to_owned()),
+            since: self.since.or(Some(wall().0)),
+            last_error: Some(error.to_string().chars().take(ERROR_CHARACTERS_MAX).collect()),
+            ..Self::default()
+        }
+    }
+
+    /// Does nothing while a replicator runs, whose own report is newer.
+    fn update(shared: &Shared, change: impl FnOnce(&Self) -> Self) -> bool {
+        let Some(_only_writer) = shared.try_lock(Lock::Replicator) else { return false };
+        let before = Self::load(shared);
+        let report = change(&before);
+        shared.set_text(Text::Replication, &serde_json::to_vec(&report).unwrap_or_default());
+        report != before
+    }
+
+    /// Why the file no longer shows its stream, if that is known. It begins with an error code.
+    pub fn staleness(self) -> Option<String> {
+        self.last_error.filter(|_| self.condition.as_deref() == Some(STALE))
+    }
+
+    /// How long the condition has lasted; 0 if there is none.
+    pub fn age_ms(&self) -> u64 {
+        self.since.map_or(0, |since| wall().0.saturating_sub(since))
+    }
+
+    pub fn retry_in_ms(&self) -> Option<u64> {
+        self.retry_at.map(|at| at.saturating_sub(wall().0))
+    }
+
+    /// The condition and the last error; empty while replication is healthy.
+    pub fn trouble(self) -> String {
+        self.condition.into_iter().chain(self.last_error).collect::<Vec<_>>().join(": ")
+    }
+
+    pub fn parts(&self, stopped: bool, waiting: usize) -> StatusParts {
+        let state = if stopped { "stopped" } else { self.state.as_deref().unwrap_or("unclaimed") };
+        StatusParts {
+            role: state.to_owned(),
+            replication: json!({
+                "condition": self.condition,
+                "since": self.since,
+                "attempts": self.attempts,
+                "retry_in_ms": self.retry_in_ms(),
+                "last_error": self.last_error,
+                "batch_bytes_max": self.batch_bytes,
+                "synced_waiting": waiting,
+            }),
+            ownership: json!({ "state": state, "reason": null, "text": null }),
+        }
+    }
+}

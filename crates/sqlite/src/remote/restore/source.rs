@@ -1,0 +1,366 @@
+//! Rebuilds a database from a snapshot image and the commits after it.
+//!
+//! An image is a copy of the database. A snapshot holds one or more, and its manifest lists them. The commits are
+//! read from the database's stream on the server, which has deleted everything before its *retained* offset.
+
+use super::store::{ChunkStore, corrupt_snapshot};
+use crate::formats::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
+use crate::formats::batch::{Boundary, Sink, StreamFault, StreamReader, Until};
+use crate::local::bind::{BindError, Restoring};
+use crate::remote::replicator::StreamError;
+use crate::remote::replicator::connect::{Remote, StreamInfo};
+use bytes::Bytes;
+use highwater_base::Offset;
+use highwater_client::Answer;
+use highwater_client::snapshot::{SnapshotHead, Snapshots};
+use highwater_disk::Disk;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+
+/// Bytes per request. Up to three responses are in memory.
+pub(crate) const READ_BYTES: u64 = 4 << 20;
+
+/// Requests for a snapshot start this small and double, so that a slow link gets some of it before it is replaced.
+const FIRST_READ_BYTES: u64 = 512 << 10;
+
+/// How often a read starts over because a new snapshot replaced what it was reading.
+pub(super) const RESTARTS_MAX: u32 = 5;
+
+/// How far a restore is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestoreProgress {
+    /// Bytes of the stream that were read.
+    pub bytes: u64,
+    /// Bytes that the stream had when the restore began; it may have grown since.
+    pub bytes_total: u64,
+    /// The last commit that was applied.
+    pub lsn: u64,
+}
+
+pub(crate) type Report<'a> = &'a mut dyn FnMut(RestoreProgress);
+
+/// Called with the number of bytes just read and the LSN of the last commit.
+pub(super) type ProgressCounter<'a> = &'a mut dyn FnMut(usize, u64);
+
+/// Adds up the progress of one attempt.
+pub(crate) struct Meter<'a> {
+    bytes: u64,
+    total: u64,
+    report: Report<'a>,
+}
+
+impl<'a> Meter<'a> {
+    pub fn new(total: u64, report: Report<'a>) -> Self {
+        Self { bytes: 0, total, report }
+    }
+
+    pub fn add(&mut self, bytes: usize, lsn: u64) {
+        self.bytes += bytes as u64;
+        (self.report)(RestoreProgress { bytes: self.bytes, bytes_total: self.total.max(self.bytes), lsn });
+    }
+
+    /// Counts bytes that need not be read after all.
+    pub fn skip(&mut self, bytes: usize) {
+        self.total = self.total.saturating_sub(bytes as u64);
+        self.add(0, 0);
+    }
+}
+
+/// A database's stream and its snapshot.
+pub(crate) struct Source<'a> {
+    pub remote: &'a Remote,
+    pub found: StreamInfo,
+    pub snapshot: SnapshotHead,
+    /// Lists only the images whose later commits are all still in the stream.
+    pub manifest: Manifest,
+    /// See [`StreamReader::by_arrival`].
+    pub by_arrival: bool,
+    /// A rebuild that exceeds this size fails with `FileTooLarge`.
+    pub database_bytes_max: u64,
+}
+
+pub(crate) struct Rebuilt {
+    pub restoring: Restoring,
+    pub reader: StreamReader,
+}
+
+impl<'a> Source<'a> {
+    pub fn open(remote: &'a Remote) -> Result<Self, StreamError> {
+        Self::open_with(remote, false)
+    }
+
+    /// With `replacing`, the caller intends to overwrite a corrupt snapshot. A corrupt manifest is then treated as
+    /// empty, if the server can replace it.
+    pub fn open_with(remote: &'a Remote, replacing: bool) -> Result<Self, StreamError> {
+        match Self::find(remote, replacing) {
+            // The snapshot may have been replaced between two requests.
+            Err(StreamError::NotFound { .. }) => Self::find(remote, replacing),
+            source => source,
+        }
+    }
+
+    fn find(remote: &'a Remote, replacing: bool) -> Result<Self, StreamError> {
+        let found = remote.find()?.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
+        if !remote.holds_database(&found.head)? {
+            return Err(StreamError::Empty { url: remote.url() });
+        }
+        let snapshots = Snapshots::new(&remote.stream, found.head.incarnation);
+        let snapshot = remote.snapshot_request(found.head.incarnation, |snapshots| snapshots.head())?;
+        let stored = snapshot.offset.map(|offset| {
+            if snapshot.takes_chunks {
+                ChunkStore { remote, snapshots, offset }.manifest(snapshot.digest)
+            } else {
+                remote.request(|| snapshots.read(offset, 0..MANIFEST_BYTES as u64))
+            }
+        });
+        let is_later_version = matches!(&stored, Some(Ok(bytes)) if Manifest::is_later_version(bytes));
+        let corrupt = |error| corrupt_snapshot(remote, snapshot.offset.unwrap_or_default(), error);
+        let mut manifest = match stored.map(|bytes| Manifest::decode(&bytes?).map_err(corrupt)) {
+            Some(Ok(manifest)) => manifest,
+            Some(Err(StreamError::Damaged { .. })) if replacing && snapshot.takes_chunks && !is_later_version => {
+                Manifest::default()
+            }
+            Some(Err(error)) if snapshot.head.retained > Offset(0) => return Err(error),
+            _ => Manifest::default(),
+        };
+        if snapshot.offset.is_none() && snapshot.head.retained > Offset(0) {
+            let found = "a fork of a database whose early history was deleted. A fork has no snapshot, so it cannot be restored; `highwater db branch` creates one that can";
+            return Err(StreamError::Foreign { url: remote.url(), found: found.to_owned() });
+        }
+        manifest.images.retain(|image| image.boundary.offset >= snapshot.head.retained);
+        Ok(Self { remote, found, snapshot, manifest, by_arrival: false, database_bytes_max: u64::MAX })
+    }
+
+    /// Sends a request that changes the snapshot or retention, which only the stream's owner may do.
+    pub fn change<T>(&self, request: impl Fn(Snapshots<'_>) -> Answer<T>) -> Result<T, StreamError> {
+        self.remote.snapshot_request(self.found.head.incarnation, request)
+    }
+
+    pub fn snapshots(&self) -> Snapshots<'a> {
+        Snapshots::new(&self.remote.stream, self.found.head.incarnation)
+    }
+
+    pub fn chunks(&self) -> ChunkStore<'a> {
+        ChunkStore {
+            remote: self.remote,
+            snapshots: self.snapshots(),
+            offset: self.snapshot.offset.unwrap_or_default(),
+        }
+    }
+
+    /// Where the longest replay starts.
+    pub fn oldest(&self) -> Boundary {
+        self.oldest_image().map(|image| image.boundary).unwrap_or_default()
+    }
+
+    /// The oldest state that can be rebuilt.
+    pub fn oldest_restorable(&self) -> Boundary {
+        self.oldest_image().map(Image::restorable).unwrap_or_default()
+    }
+
+    fn oldest_image(&self) -> Option<&Image> {
+        self.manifest.images.last().filter(|_| self.snapshot.head.retained > Offset(0))
+    }
+
+    /// Rebuilds the database for `path`, starting over if a new snapshot gets in the way.
+    pub fn rebuild(
+        &mut self,
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        until: Until,
+        report: Report<'_>,
+    ) -> Result<Rebuilt, StreamError> {
+        for _ in 0..RESTARTS_MAX {
+            match self.rebuild_once(disk, path, until, report) {
+                Err(StreamError::NotFound { .. } | StreamError::Retained { .. }) => *self = Self::open(self.remote)?,
+                result => return result,
+            }
+        }
+        self.rebuild_once(disk, path, until, report)
+    }
+
+    /// Starts from the latest image at or before `until`, or from an older state if that image is unreadable.
+    pub fn rebuild_once(
+        &self,
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        until: Until,
+        report: Report<'_>,
+    ) -> Result<Rebuilt, StreamError> {
+        let retained = self.snapshot.head.retained.0;
+        let fits = |image: &&Image| image.fits(until);
+        let mut failure = StreamError::Retained { url: self.remote.url(), retained };
+        for image in self.manifest.images.iter().filter(fits).map(Some).chain((retained == 0).then_some(None)) {
+            let chunked = image.and_then(|image| Some((image, image.chunked.as_ref()?)));
+            if chunked.is_some_and(|(_, chunked)| chunked.database_bytes() > self.database_bytes_max) {
+                return Err(BindError::Io(io::ErrorKind::FileTooLarge.into()).into());
+            }
+            let mut restoring =
+                if chunked.is_some() { Restoring::resume(disk, path)? } else { Restoring::begin(disk, path)? };
+            restoring.limit_to(self.database_bytes_max);
+            let (start, range) = image.map(|image| (image.boundary, image.bytes.clone())).unwrap_or_default();
+            let mut meter = Meter::new(range.end - range.start + self.snapshot.head.next.since(start.offset), report);
+            let loaded = match (chunked, image) {
+                (Some(chunked), _) => self.load_chunks(chunked, until, &mut restoring, &mut meter),
+                (None, Some(image)) => self.load(image, until, &mut restoring, &mut |bytes, lsn| meter.add(bytes, lsn)),
+                (None, None) => Ok(None),
+            };
+            let mut try_older = matches!(
+                loaded,
+                Err(StreamError::Damaged { .. } | StreamError::Refused { .. } | StreamError::Unreachable { .. })
+            );
+            let mut reader = self.reader(start, until);
+            let mut count = |bytes, lsn| meter.add(bytes, lsn);
+            match loaded
+                .and_then(|later| later.as_ref().unwrap_or(self).replay(&mut reader, &mut restoring, &mut count))
+            {
+                Ok(()) if restoring.is_consistent() => return Ok(Rebuilt { restoring, reader }),
+                Ok(()) => failure = corrupt(&self.remote.url(), &reader, "it ends before its snapshot"),
+                // The next attempt keeps the chunks that have arrived.
+                Err(error) if chunked.is_some() && is_interruption(&error) => return Err(error),
+                Err(error) => failure = error,
+            }
+            // An image is verified only once it is consistent.
+            try_older |= !restoring.is_consistent() && matches!(failure, StreamError::Damaged { .. });
+            // The next attempt clears whatever this leaves.
+            drop(restoring.abandon());
+            if !try_older {
+                break;
+            }
+        }
+        Err(failure)
+    }
+
+    pub fn reader(&self, start: Boundary, until: Until) -> StreamReader {
+        let reader = StreamReader::resume(start, until);
+        if self.by_arrival { reader.by_arrival() } else { reader }
+    }
+
+    /// `InvalidData` means that the snapshot is corrupt. Any other error is local.
+    pub(super) fn image_error(&self, error: io::Error) -> StreamError {
+        match error.kind() {
+            io::ErrorKind::InvalidData => {
+                corrupt_snapshot(self.remote, self.snapshot.offset.unwrap_or_default(), error)
+            }
+            _ => BindError::Io(error).into(),
+        }
+    }
+
+    /// Passes a range of the snapshot to `each`, which reports corruption as `InvalidData`.
+    pub fn read_snapshot(
+        &self,
+        mut range: Range<u64>,
+        each: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<(), StreamError> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        let offset = self.snapshot.offset.unwrap_or_default();
+        let mut request_bytes = FIRST_READ_BYTES;
+        let fetch = || {
+            let part = range.start..range.end.min(range.start.saturating_add(request_bytes));
+            let bytes = self.remote.request(|| self.snapshots().read(offset, part.clone()))?;
+            range.start += bytes.len() as u64;
+            request_bytes = (2 * request_bytes).min(READ_BYTES);
+            Ok((bytes, range.is_empty()))
+        };
+        prefetched(fetch, |bytes| each(bytes).map(|()| false).map_err(|error| self.image_error(error)))
+    }
+
+    /// Feeds `reader` until it is done or has all that the stream held when this source was opened.
+    /// It does not chase later commits, which may arrive faster than it can read.
+    pub fn replay(
+        &self,
+        reader: &mut StreamReader,
+        sink: &mut dyn Sink,
+        count: &mut dyn FnMut(usize, u64),
+    ) -> Result<(), StreamError> {
+        let mut at = reader.next();
+        let end = self.snapshot.head.next;
+        let mut has_more = false;
+        let fetch = || {
+            let chunk = self.remote.read(at, READ_BYTES, self.found.head.incarnation)?;
+            at = chunk.next;
+            has_more = !chunk.body.is_empty() && !chunk.up_to_date;
+            Ok((chunk.body.clone(), !has_more || at >= end))
+        };
+        prefetched(fetch, |bytes| {
+            self.push(reader, bytes, sink)?;
+            count(bytes.len(), reader.lsn());
+            Ok(reader.is_done())
+        })?;
+        if !reader.is_done() && !has_more && reader.next() != reader.offset() {
+            return Err(corrupt(&self.remote.url(), reader, "it ends inside a batch"));
+        }
+        Ok(())
+    }
+
+    pub fn push(&self, reader: &mut StreamReader, bytes: &[u8], sink: &mut dyn Sink) -> Result<(), StreamError> {
+        reader.push(bytes, sink).map_err(|fault| match fault {
+            StreamFault::Sink(error) if error.kind() != io::ErrorKind::InvalidData => BindError::Io(error).into(),
+            fault => corrupt(&self.remote.url(), reader, fault),
+        })
+    }
+}
+
+/// Fetches the next response while `apply` handles the current one. Either returns `true` to finish.
+fn prefetched(
+    mut fetch: impl FnMut() -> Result<(Bytes, bool), StreamError> + Send,
+    mut apply: impl FnMut(&[u8]) -> Result<bool, StreamError>,
+) -> Result<(), StreamError> {
+    std::thread::scope(|scope| {
+        let (sender, responses) = sync_channel(1);
+        let fetch_all = move || loop {
+            let response = fetch();
+            let last = !matches!(response, Ok((_, false)));
+            if sender.send(response).is_err() || last {
+                return;
+            }
+        };
+        std::thread::Builder::new().spawn_scoped(scope, fetch_all).map_err(BindError::Io)?;
+        for response in responses {
+            if apply(&response?.0)? {
+                break;
+            }
+        }
+        Ok(())
+    })
+}
+
+fn is_interruption(error: &StreamError) -> bool {
+    matches!(
+        error,
+        StreamError::Unreachable { .. }
+            | StreamError::Refused { .. }
+            | StreamError::NotFound { .. }
+            | StreamError::Retained { .. }
+    )
+}
+
+/// The error for a stream that cannot be applied any further, with the way to recover what precedes the fault.
+fn corrupt(url: &str, reader: &StreamReader, fault: impl std::fmt::Display) -> StreamError {
+    let found = match reader.lsn() {
+        0 => fault.to_string(),
+        good => format!(
+            "{fault}. The last good commit is {good}; recover it with `highwater db restore --commit {good} {url} FILE`"
+        ),
+    };
+    StreamError::Damaged { url: url.to_owned(), offset: reader.offset().0, found }
+}
+
+impl Sink for Restoring {
+    fn record_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.push(bytes)
+    }
+
+    fn void(&mut self) {
+        Restoring::void(self);
+    }
+
+    fn committed(&mut self, _lsn: u64) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,15 @@
+//! SQLite's C interface, and what the extension needs to live in another program's process.
+//!
+//! - `ffi`: SQLite's C interface, written by hand
+//! - `fork_generation`: telling a forked child from its parent
+//! - `guard`: locking that ignores poisoning
+//! - `json_file`: small JSON files
+//! - `permissions`: owner and mode of the files beside a database
+//! - `spawn`: threads inside the application's process
+
+pub mod ffi;
+pub(crate) mod fork_generation;
+pub(crate) mod guard;
+pub(crate) mod json_file;
+pub mod permissions;
+pub mod spawn;

@@ -58,42 +58,36 @@ fn cli_reference_lists_every_command_and_flag() {
 }
 
 /// The JSON members that the reference page lists for each command, with their permitted types.
-type Documented = BTreeMap<String, BTreeMap<String, Vec<String>>>;
+type Documented = BTreeMap<String, BTreeMap<String, Vec<&'static str>>>;
 
 fn documented() -> Documented {
-    let written = fs::read_to_string(page()).expect("the page is there");
-    let (by_hand, _) = written.split_once(GENERATED).expect("the page has a generated section");
+    let written = fs::read_to_string(page().with_file_name("json.md")).expect("the page is there");
     let mut commands = Documented::new();
-    for section in by_hand.split("\n### ").skip(1) {
+    for section in written.split("\n## ").skip(1) {
         let heading = section.lines().next().unwrap_or_default();
-        for (kind, members) in section.lines().filter_map(|line| line.strip_prefix("- ")?.split_once(": ")) {
-            for member in names_outside_parentheses(members) {
-                let mut types = vec![kind.to_owned()];
-                if member.ends_with('?') {
-                    types.push("null".to_owned());
-                }
-                for command in names_outside_parentheses(heading) {
-                    commands.entry(command).or_default().insert(member.trim_end_matches('?').to_owned(), types.clone());
-                }
-            }
-        }
+        let members = sample_members(section.split("```").nth(1).expect("a sample"));
+        commands.extend(heading.split('`').skip(1).step_by(2).map(|command| (command.to_owned(), members.clone())));
     }
     commands
 }
 
-/// The code spans of a line. Parentheses hold explanations.
-fn names_outside_parentheses(line: &str) -> Vec<String> {
-    let mut depth = 0;
-    let mut outside = String::new();
-    for letter in line.chars() {
-        match letter {
-            '(' => depth += 1,
-            ')' => depth -= 1,
-            _ if depth == 0 => outside.push(letter),
-            _ => {}
+/// A sample has one member on each line.
+fn sample_members(sample: &str) -> BTreeMap<String, Vec<&'static str>> {
+    let (mut members, mut path) = (BTreeMap::new(), Vec::new());
+    for line in sample.lines() {
+        let (code, comment) = line.split_once("  // ").unwrap_or((line, ""));
+        if let Some((name, value)) = code.trim().trim_end_matches(',').split_once(": ") {
+            path.push(name.trim_matches('"'));
+            if value == "{" {
+                continue;
+            }
+            let mut types = vec![type_of(&serde_json::from_str(value).expect(line))];
+            types.extend(comment.starts_with("nullable").then_some("null"));
+            members.insert(path.join("."), types);
         }
+        path.pop();
     }
-    outside.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+    members
 }
 
 fn type_of(value: &Value) -> &'static str {
@@ -136,10 +130,7 @@ impl Check {
         let names = |keys: Vec<&String>| keys.into_iter().cloned().collect::<BTreeSet<_>>();
         assert_eq!(names(found.keys().collect()), names(expected.keys().collect()), "{command}: {value}");
         for (name, found) in found {
-            assert!(
-                expected[&name].iter().any(|named| named == found),
-                "{command}: {name} is of type {found}: {value}"
-            );
+            assert!(expected[&name].contains(&found), "{command}: {name} is of type {found}: {value}");
         }
         self.seen.insert(command.to_owned());
     }

@@ -29,3 +29,14 @@ jobs:
         with:
           name: fuzz-failures
           path: target/fuzz/failures
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: cargo install --locked cargo-deny
+      - run: cargo deny check advisories

@@ -6,6 +6,7 @@ use crate::group_names::{GroupNames, Interner};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::num::NonZeroU16;
 
 /// The full state of a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +70,7 @@ pub(crate) struct Details {
     packed: Option<Box<Packed>>,
 }
 
-/// Details that have only a group and a due time, in eight bytes each, so that a tenant's backlog takes little memory.
+/// Details that have only a group and a due time, in six bytes each, so that a tenant's backlog takes little memory.
 #[derive(Debug, Clone, Default)]
 struct Packed {
     queue: u64,
@@ -81,17 +82,21 @@ struct Packed {
 }
 
 #[derive(Debug, Clone, Copy)]
+#[repr(Rust, packed(2))]
 struct PackedEntry {
-    group: u16,
+    /// The position of its name, counted from 1.
+    group: NonZeroU16,
     after_first_due: u32,
 }
+
+const _: () = assert!(size_of::<Option<PackedEntry>>() == 6);
 
 impl Packed {
     fn get(&self, index: usize) -> Option<Detail> {
         let entry = (*self.entries.get(index)?)?;
         let due = self.first_due + u64::from(entry.after_first_due);
         cost::count_unit();
-        let group = Some(self.groups.get(entry.group.into()).into());
+        let group = Some(self.groups.get(usize::from(entry.group.get() - 1)).into());
         Some(Detail { queue: self.queue, since: due, not_before: due, group, ..Detail::default() })
     }
 
@@ -111,7 +116,8 @@ impl Packed {
         if self.entries.len() <= index {
             self.entries.resize(index + 1, None);
         }
-        self.entries[index] = Some(PackedEntry { group: position as u16, after_first_due });
+        self.entries[index] =
+            Some(PackedEntry { group: NonZeroU16::MIN.saturating_add(position as u16), after_first_due });
         self.count += 1;
         true
     }

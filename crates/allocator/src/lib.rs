@@ -48,6 +48,17 @@ pub fn share_large_blocks() {
     }
 }
 
+/// Makes glibc unmap each freed block of 1 MiB or more. Otherwise it keeps blocks of up to 32 MiB in its heap, which is
+/// faster, but fragments under large requests.
+pub fn release_large_blocks() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: the calls take only integers. If they fail, nothing changes.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 1 << 20);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 8 << 20);
+    }
+}
+
 // SAFETY: callers pass a block's own layout, so every block goes back to the allocator that it came from.
 unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

@@ -92,6 +92,9 @@ fn run_server(arguments: &ServeArguments, is_rehearsal: bool) -> anyhow::Result<
         print!("{}", settings.print());
         return Ok(());
     }
+    if settings.is_memory_short() {
+        highwater_allocator::release_large_blocks();
+    }
     if is_rehearsal {
         mark_restored::rehearsal(&settings.data())?;
     }

@@ -336,6 +336,12 @@ impl Settings {
         }
     }
 
+    /// Whether `memory` or the container's limit reduces the server's budgets.
+    #[must_use]
+    pub fn is_memory_short(&self) -> bool {
+        self.memory().is_ok_and(Memory::is_short)
+    }
+
     /// The memory budget for stream metadata.
     ///
     /// # Errors

@@ -23,6 +23,10 @@ impl Memory {
         Self(bytes.unwrap_or(FULL_BYTES).clamp(BYTES_MIN, FULL_BYTES))
     }
 
+    pub fn is_short(self) -> bool {
+        self.0 < FULL_BYTES
+    }
+
     /// Reduces a budget from its full size.
     pub fn scale(self, budget: u64) -> u64 {
         (u128::from(budget) * u128::from(self.0) / u128::from(FULL_BYTES)) as u64

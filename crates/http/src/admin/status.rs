@@ -29,6 +29,9 @@ const STATUS_WAIT: Duration = Duration::from_secs(3);
 const METRICS_WAIT: Duration = Duration::from_millis(500);
 
 const SERVICES_INTERVAL: Duration = Duration::from_secs(5);
+/// Thousands of queues are examined less often, or that would be most of an idle server's work.
+const INTERVAL_PER_QUEUE: Duration = Duration::from_millis(4);
+const SERVICES_INTERVAL_MAX: Duration = Duration::from_secs(20);
 
 /// `/healthz`: the process is running.
 pub(crate) async fn health() -> Response {
@@ -134,23 +137,26 @@ async fn list_problems<S: Service>(app: &Admin<S>, status: &Status, services: &V
     node.service.problems(STATUS_WAIT).await
 }
 
-async fn update_service_facts(node: &Handle, services: &Value) {
+/// Returns how many queues it examined.
+async fn update_service_facts(node: &Handle, services: &Value) -> usize {
     let mut facts = service_facts(services);
-    timeout(STATUS_WAIT, node.add_queue_facts(&mut facts)).await.unwrap_or_default();
+    let queues = timeout(STATUS_WAIT, node.add_queue_facts(&mut facts)).await.unwrap_or_default();
     let databases = timeout(STATUS_WAIT, node.database_facts()).await.unwrap_or_default();
     facts.contested_databases = databases.contested;
     facts.databases_without_writer =
         timeout(STATUS_WAIT, super::databases::with_work(node, databases.unattended)).await.unwrap_or_default();
     node.set_service_facts(facts);
+    queues
 }
 
 /// Keeps the health model's view of the services current between requests for the status.
 pub(super) async fn watch_services<S: Service>(app: Admin<S>, node: Handle) {
     while let Ok(services) = describe_services(&app).await {
-        update_service_facts(&node, &services).await;
+        let queues = update_service_facts(&node, &services).await;
+        let interval = (INTERVAL_PER_QUEUE * queues as u32).clamp(SERVICES_INTERVAL, SERVICES_INTERVAL_MAX);
         // The PDS's status is cheap while it is unavailable, and its return should show at once.
         let is_pds_unavailable = service_facts(&services).pds.unavailable.is_some();
-        tokio::time::sleep(if is_pds_unavailable { SERVICES_INTERVAL / 10 } else { SERVICES_INTERVAL }).await;
+        tokio::time::sleep(if is_pds_unavailable { interval / 10 } else { interval }).await;
     }
 }
 

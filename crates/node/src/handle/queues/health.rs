@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 impl Handle {
     /// Adds the queues that have overdue messages, and the limits on sends that are nearly or fully used.
-    pub async fn add_queue_facts(&self, facts: &mut ServiceFacts) {
+    /// Returns how many queues it examined.
+    pub async fn add_queue_facts(&self, facts: &mut ServiceFacts) -> usize {
         let spools = self.active_spools().await.unwrap_or_default();
         let is_led = |number: &u32| spools[number].primary == Some(self.identity().node_id);
         let mut accounts = BTreeMap::<&str, Vec<u32>>::new();
@@ -37,6 +38,7 @@ impl Handle {
             let limits = self.plan_limits(account, &Vec::from_iter(queues));
             facts.send_limits.extend(limits.into_iter().filter_map(|usage| SendLimit::if_near(account, None, usage)));
         }
+        described.values().map(BTreeMap::len).sum()
     }
 
     /// The limits of an account's plan that can reject a send.

@@ -129,7 +129,8 @@ fn assert_same(ours: &[u8], stock: &[u8], context: &str) {
     };
     let pages = ours.chunks(page_size).zip(stock.chunks(page_size)).zip(1..);
     let different: Vec<usize> = pages.filter(|((ours, stock), _)| ours != stock).map(|(_, number)| number).collect();
-    assert!(different.is_empty(), "{context}: pages {different:?} differ");
+    let offsets = (0..ours.len()).filter(|at| ours[*at] != stock[*at]).take(8);
+    assert!(different.is_empty(), "{context}: pages {different:?} differ, at bytes {:?}", Vec::from_iter(offsets));
     assert_eq!(ours[18..20], [2, 2], "{context}: the header stays WAL");
 }
 
@@ -178,7 +179,10 @@ fn play(seed: u64, page_size: u32, auto_vacuum: u8, connections: usize, steps: u
         // its tables as corrupt after a rolled-back savepoint. Both sides must then report the same.
         let (ours, stock) = (integrity(&pair.ours[0]), integrity(&pair.stock[0]));
         assert_eq!(ours, stock, "{context}");
-        assert!(ours == "ok" || ours.starts_with("fts5"), "{context}: {ours}");
+        assert!(
+            ours == "ok" || ours.starts_with("fts5") || ours.starts_with("malformed inverted index for FTS5"),
+            "{context}: {ours}"
+        );
     }
     pair.mirrors.iter().fold(Coverage::default(), |seen, mirror| seen.and(mirror.seen))
 }

@@ -42,7 +42,8 @@ impl Drop for HeldWakeups {
 
 /// A request body that does not wake its connection for the last chunk.
 ///
-/// hyper asks the connection for more whenever a chunk is taken. For a small request, that is one poll in three.
+/// hyper asks the connection for more whenever a chunk is taken. For a small request, that is one poll in three, and
+/// 3% of the instructions of an append or a send.
 pub(crate) struct Http1Body(pub Incoming);
 
 impl Body for Http1Body {
@@ -144,4 +145,60 @@ pub(crate) fn poll_when_woken<F: Future>(future: F) -> impl Future<Output = F::O
         let flag = flag.insert(Arc::new(WakeFlag { woken: AtomicBool::new(false), task: cx.waker().clone() }));
         future.as_mut().poll(&mut Context::from_waker(&Arc::clone(flag).into()))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::body::{Body as AnyBody, to_bytes};
+    use hyper::{Request, Response, server::conn::http1, service::service_fn};
+    use hyper_util::rt::TokioIo;
+    use std::pin::pin;
+    use std::time::Duration;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    /// Echoes ten bodies on one connection, each sent in these parts, and returns how often the connection was polled.
+    async fn polls(wrap: fn(Incoming) -> AnyBody, parts: &[&str]) -> u32 {
+        let (mut client, socket) = tokio::io::duplex(4_096);
+        let echo = move |request: Request<Incoming>| async move {
+            let body = to_bytes(wrap(request.into_body()), 4).await;
+            // As a write waits for its sync.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            body.map(|bytes| Response::new(AnyBody::from(bytes)))
+        };
+        let server = tokio::spawn(async move {
+            let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(socket), service_fn(echo)));
+            let mut polls = 0;
+            let counted = poll_fn(|cx| {
+                polls += 1;
+                connection.as_mut().poll(cx).map(|ended| ended.expect("a clean end"))
+            });
+            Arc::<Wakeups>::default().run(pin!(counted)).await;
+            polls
+        });
+        for _ in 0..10 {
+            client.write_all(b"POST / HTTP/1.1\r\ncontent-length: 4\r\n\r\n").await.expect("sent");
+            for part in parts {
+                client.write_all(part.as_bytes()).await.expect("sent");
+                tokio::task::yield_now().await;
+            }
+            let mut response = Vec::new();
+            while !response.ends_with(b"ping") {
+                let byte = tokio::time::timeout(Duration::from_secs(30), client.read_u8()).await;
+                response.push(byte.expect("no needed wake-up is dropped").expect("a response"));
+            }
+        }
+        drop(client);
+        server.await.expect("no panic")
+    }
+
+    /// This depends on hyper's internals. If an update removes the gain, remove `Http1Body`.
+    #[tokio::test]
+    async fn dropping_the_last_wakeup_saves_polls_and_stalls_no_request() {
+        for parts in [&["ping"][..], &["", "pi", "ng"]] {
+            let plain = polls(AnyBody::new, parts).await;
+            let wrapped = polls(|body| AnyBody::new(Http1Body(body)), parts).await;
+            assert!(wrapped < plain, "{wrapped} polls against {plain} for {parts:?}");
+        }
+    }
 }

@@ -57,6 +57,7 @@ usage: cargo xtask <command>
           in network namespaces; needs root and helm
   manifests    validate the Helm chart on a Kubernetes API server, and the Compose file; needs root
   bench   all|streams|growth|large|cluster|queues|backlogs|outbox|tenants|pds [--only ROW] [--seconds N], on dist builds
+          report [--from DIRECTORY]: measure a release build, and rewrite the tables and chart of docs/performance.md
           install: the libraries that the job benchmarks of `queues` need
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
           capture [--from DIRECTORY] [ROW...]: db exec --capture and --gate beside stock SQLite and Litestream
@@ -149,6 +150,7 @@ fn run() -> Result<()> {
             &["interop/s3/offsite_bench.py", &dist::artifacts(rest)?.to_string_lossy()],
         ),
         ["bench", "takeover", rest @ ..] => bench_takeover(rest.to_vec()),
+        ["bench", "report", rest @ ..] => dist::report(rest),
         ["bench", "install"] => dist::install_job_benchmarks(),
         ["bench", "bindings", rest @ ..] => packages::bench(rest),
         ["bench", rest @ ..]

@@ -63,6 +63,19 @@ pub fn bench(arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Rewrites the performance page from a `release` build, which is what a source install gives.
+pub fn report(arguments: &[&str]) -> Result<()> {
+    install_job_benchmarks()?;
+    let built = if arguments.is_empty() {
+        let build = [&["build", "--release", "--package=highwater-bench"], &compile::SELECTION[..]].concat();
+        crate::process::run("cargo", &build)?;
+        compile::target_directory().join("release")
+    } else {
+        artifacts(arguments)?
+    };
+    crate::process::run(&crate::process::python()?, &["bench/report/report.py", &built.to_string_lossy()])
+}
+
 /// Installs RQ, `BullMQ` and what our own clients need to run from the checkout.
 pub fn install_job_benchmarks() -> Result<()> {
     let scripts = root().join("bench/peers/jobs");

@@ -177,10 +177,10 @@ fn readme_headlines_match_the_performance_page() {
         let (_, link) = headline[0].split_once('[').expect("a headline has a link");
         let (label, target) = link.split_once("](docs/performance.md#").expect("it links to a section");
         let rows = table_rows(&page, target.split(')').next().unwrap_or_default());
-        let row = rows.iter().position(|row| row[0].trim_end_matches(" †") == label);
+        let row = rows.iter().position(|row| row[0] == label);
         let row = row.unwrap_or_else(|| panic!("docs/performance.md has no row `{label}`"));
         let rule = rows[..row].iter().rposition(|row| row[0] == "---").expect("a table has a header");
         let column = rows[rule - 1].iter().position(|title| *title == "Highwater").unwrap_or(1);
-        assert_eq!(headline[1].split(' ').next(), Some(rows[row][column]), "the README's figure for `{label}`");
+        assert_eq!(headline[1], rows[row][column], "the README's figure for `{label}`");
     }
 }

@@ -1,6 +1,6 @@
 //! The blobs that the simulated PDS must hold.
 
-use super::clients::COLLECTION;
+use super::model::COLLECTION;
 use bytes::Bytes;
 use highwater_host::Host;
 use highwater_host::blobs::Kept;

@@ -5,7 +5,7 @@
 
 use super::backup_model::Backups;
 use super::blob_model::Blobs;
-use super::model::{AccountModel, AccountState, ModelWrite, PendingRequest, PendingResult};
+use super::model::{AccountModel, AccountState, COLLECTION, ModelWrite, PendingRequest, PendingResult};
 use super::observer::{Observer, account_of};
 use super::previous::PreviousSession;
 use super::seen::{Kind, Seen};
@@ -27,8 +27,6 @@ use highwater_repo::syntax::Did;
 use highwater_repo::{Cid, Codec};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The collection of all records.
-pub(super) const COLLECTION: &str = "app.example.note";
 /// The most writes in a batch.
 const BATCH_MAX: u64 = 6;
 /// The most unacknowledged requests to one account.

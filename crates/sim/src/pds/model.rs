@@ -9,6 +9,9 @@ use highwater_repo::syntax::Did;
 use highwater_repo::{Blocks, Cid, Tid, Tree};
 use std::collections::{BTreeMap, VecDeque};
 
+/// The collection of all records.
+pub(super) const COLLECTION: &str = "app.example.note";
+
 /// An account's expected state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AccountState {

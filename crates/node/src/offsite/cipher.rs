@@ -2,14 +2,13 @@
 //! nonce.
 
 use super::error::Error;
-use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit, Nonce, Tag};
 use highwater_base::planted::{Bug, active};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 
 const MAGIC: &[u8; 8] = b"HWOFFSIT";
 const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 8 + 2 + 8 + 16;
 const KEY_BYTES_MIN: usize = 32;
-const TAG_BYTES: usize = 16;
 /// The key ID of an object that is not encrypted.
 const NO_KEY: [u8; 8] = [0; 8];
 
@@ -43,7 +42,7 @@ pub(super) struct Cipher(pub Option<Key>);
 fn nonce(offset: u32) -> Nonce {
     let mut bytes = [0; 12];
     bytes[..4].copy_from_slice(&offset.to_le_bytes());
-    Nonce::from(bytes)
+    Nonce::assume_unique_for_key(bytes)
 }
 
 impl Cipher {
@@ -56,14 +55,14 @@ impl Cipher {
         *blake3::keyed_hash(&key.0, b"id").as_bytes().first_chunk().expect("a hash has 32 bytes")
     }
 
-    fn object_key(&self, salt: &Salt) -> Option<ChaCha20Poly1305> {
+    fn object_key(&self, salt: &Salt) -> Option<LessSafeKey> {
         let bytes = blake3::keyed_hash(&self.key()?.0, salt);
-        Some(ChaCha20Poly1305::new(bytes.as_bytes().into()))
+        Some(LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, bytes.as_bytes()).expect("a key of 32 bytes")))
     }
 
     /// The bytes that encryption adds.
     pub fn tag_bytes(&self) -> usize {
-        self.key().map_or(0, |_| TAG_BYTES)
+        self.key().map_or(0, |_| CHACHA20_POLY1305.tag_len())
     }
 
     /// Appends the encrypted `plain` to an object. It decrypts only at that offset and with the same `context`.
@@ -71,17 +70,14 @@ impl Cipher {
         let offset = object.len();
         object.extend_from_slice(plain);
         if let Some(key) = self.object_key(salt) {
-            let body = &mut object[offset..];
-            let tag = key.encrypt_inout_detached(&nonce(offset as u32), context.as_bytes(), body.into());
-            object.extend_from_slice(&tag.expect("less than 256 GiB"));
+            let tag = key.seal_in_place_separate_tag(nonce(offset as u32), Aad::from(context), &mut object[offset..]);
+            object.extend_from_slice(tag.expect("less than 256 GiB").as_ref());
         }
     }
 
     pub fn decrypt<'a>(&self, salt: &Salt, context: &str, offset: u32, stored: &'a mut [u8]) -> Option<&'a [u8]> {
         let Some(key) = self.object_key(salt) else { return Some(stored) };
-        let (body, tag) = stored.split_last_chunk_mut::<TAG_BYTES>()?;
-        key.decrypt_inout_detached(&nonce(offset), context.as_bytes(), (&mut *body).into(), &Tag::from(*tag)).ok()?;
-        Some(body)
+        Some(key.open_in_place(nonce(offset), Aad::from(context), stored).ok()?)
     }
 
     /// Frames any object but a pack.

@@ -367,7 +367,8 @@ fn commits_are_limited_and_serialized_per_stream() {
         assert_eq!(busy, Err(Unavailable::SnapshotCommitsBusy));
     });
     node.shutdown().expect("a clean end");
-    let node = open(Arc::new(OsDisk::new()), config(directory.path()));
+    // Each part takes a whole segment, and all must fit even if no checkpoint ends meanwhile.
+    let node = open(Arc::new(OsDisk::new()), Config { wal_bytes_max: 128 << 20, ..config(directory.path()) });
     let handle = node.handle();
     runtime.block_on(async {
         let mut parts = Vec::new();

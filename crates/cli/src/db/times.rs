@@ -1,6 +1,7 @@
 //! Points in time and retention windows, as people type and read them.
 
 use crate::values;
+use chrono::{DateTime, NaiveDateTime};
 use highwater_base::{Clock, Millis, rfc3339};
 use highwater_disk::SystemClock;
 use std::time::Duration;
@@ -73,15 +74,18 @@ pub fn time(text: &str) -> Result<Millis, Invalid> {
     }
     let text = text.trim().to_uppercase().replace("UTC", "Z").replace('T', " ").replace(',', ".");
     let text = if text.contains(':') { text } else { text + " 00:00" };
-    let text = text.strip_suffix('Z').map_or(text.clone(), |local| format!("{local}+00"));
-    let formats = ["%F %T%.f", "%F %R"].map(|local| ["", " %:::z", " %z"].map(|zone| format!("{local}{zone}")));
-    let parse = |format: &String| {
-        let fields = jiff::fmt::strtime::parse(format, &text).ok()?;
-        let local_ms = fields.to_datetime().ok()?.duration_since(rfc3339::utc(0)).as_millis();
-        let offset_seconds = fields.offset().map_or(0, |offset| offset.seconds());
-        u64::try_from(local_ms - i128::from(offset_seconds) * 1_000).ok()
+    // jiff rejects some forms that people type, such as a Unicode minus in the zone.
+    let parse = |format: &str| {
+        let zoned = DateTime::parse_from_str(&text, &format!("{format} %#z")).map(|time| time.naive_utc());
+        zoned
+            .or_else(|_| NaiveDateTime::parse_from_str(&text, format))
+            .ok()?
+            .and_utc()
+            .timestamp_millis()
+            .try_into()
+            .ok()
     };
-    formats.as_flattened().iter().find_map(parse).map(Millis).ok_or(Invalid::Time)
+    ["%F %T%.f", "%F %R"].into_iter().find_map(parse).map(Millis).ok_or(Invalid::Time)
 }
 
 pub fn show(time: Option<Millis>) -> Option<String> {
@@ -98,6 +102,9 @@ mod tests {
             "2026-03-01",
             "2026-03-01 00:00",
             "2026-3-1 0:00",
+            "2026-03-01 00:00:00.0000000001Z",
+            "2026-03-01 01:00:00 +01 00",
+            "2026-02-28 19:00:00\u{2212}05:00",
             "2026-03-01 02:00:00.000000000+02",
             " 2026-03-01 00:00:00 UTC",
             "2026-03-01t00:00:00.000z",
@@ -107,6 +114,7 @@ mod tests {
             assert_eq!(show(time(text).ok()).as_deref(), Some("2026-03-01T00:00:00.000Z"), "{text}");
         }
         assert!(time("9999-12-31 23:59:59").is_ok());
+        assert!(time("+10000-01-01").is_ok());
         assert!(time("1h30m ago").unwrap() < time("10 minutes ago").unwrap());
         for text in ["", "14:30", "03/01/2026", "2026-02-30", "2026-03-01 00:00 CET", "1969-01-01", "ago"] {
             assert!(time(text).is_err(), "{text}");

@@ -8,10 +8,9 @@
 use crate::files;
 use crate::options::SecretCipher;
 use bytes::Bytes;
-use chacha20poly1305::aead::Aead;
-use chacha20poly1305::{Key, KeyInit, XChaCha20Poly1305, XNonce};
 use highwater_base::{Digest, Random};
 use highwater_disk::Disk;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -54,7 +53,7 @@ pub enum KeyFileError {
 /// An encryption key loaded from a key file.
 pub struct KeyFile {
     id: u64,
-    cipher: XChaCha20Poly1305,
+    key: [u8; KEY_BYTES],
 }
 
 impl fmt::Debug for KeyFile {
@@ -90,7 +89,17 @@ impl KeyFile {
     fn new(key: [u8; KEY_BYTES]) -> Self {
         let id = digest("highwater key file, id", &key);
         let id = id.first_chunk().copied().map_or(0, u64::from_le_bytes);
-        Self { id, cipher: XChaCha20Poly1305::new(&Key::from(key)) }
+        Self { id, key }
+    }
+
+    /// The subkey and the short nonce that stand for an extended nonce (draft-irtf-cfrg-xchacha, section 2.3).
+    fn cipher(&self, nonce: &[u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
+        let (head, tail) = nonce.split_first_chunk::<16>().expect("a nonce has 24 bytes");
+        let subkey = chacha20::hchacha::<chacha20::R20>(&self.key.into(), head.into());
+        let subkey = UnboundKey::new(&CHACHA20_POLY1305, &subkey).expect("a key of 32 bytes");
+        let mut short = [0; 12];
+        short[4..].copy_from_slice(tail);
+        (LessSafeKey::new(subkey), Nonce::assume_unique_for_key(short))
     }
 
     /// Parses the contents of a key file.
@@ -132,16 +141,16 @@ impl SecretCipher for KeyFile {
     }
 
     fn seal(&self, secret: &[u8], nonce: [u8; NONCE_BYTES]) -> Bytes {
-        // Encryption fails only for inputs over 256 GiB.
-        let sealed = self.cipher.encrypt(&XNonce::from(nonce), secret).unwrap_or_default();
+        let (key, short) = self.cipher(&nonce);
+        let mut sealed = secret.to_vec();
+        key.seal_in_place_append_tag(short, Aad::empty(), &mut sealed).expect("less than 256 GiB");
         [&[SEALED_VERSION], nonce.as_slice(), &sealed].concat().into()
     }
 
     fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
-        let (version, rest) = sealed.split_first()?;
-        let (nonce, sealed) = rest.split_first_chunk::<NONCE_BYTES>()?;
-        let known = *version == SEALED_VERSION;
-        known.then(|| self.cipher.decrypt(&XNonce::from(*nonce), sealed).ok()).flatten()
+        let (nonce, sealed) = sealed.strip_prefix(&[SEALED_VERSION])?.split_first_chunk()?;
+        let (key, short) = self.cipher(nonce);
+        Some(key.open_in_place(short, Aad::empty(), &mut sealed.to_vec()).ok()?.to_vec())
     }
 }
 
@@ -192,6 +201,9 @@ mod tests {
             hex(&sealed),
             "01242424242424242424242424242424242424242424242424c47ea4000d5629d24c2784c9993d270e95d79bba7717cb0c"
         );
+        let key = KeyFile::new(std::array::from_fn(|index| index as u8));
+        let sealed = key.seal(b"a secret", std::array::from_fn(|index| 100 + index as u8));
+        assert_eq!(hex(&sealed[1 + NONCE_BYTES..]), "1d538ad59c5cecf6e3182acd66f24f310290b8f25e0a2675");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! A request makes dozens of small allocations and frees some on another thread, which glibc handles slowly. mimalloc
 //! keeps freed memory for a while, so large buffers would push the process past its memory budgets.
 //!
-//! It is a crate of its own so that it is optimized in builds that do not optimize the command line.
+//! It is a crate of its own so that it is optimized for speed, which the command line is not.
 //!
 //! # Modules
 //! None.

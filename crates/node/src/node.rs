@@ -62,8 +62,11 @@ impl Node {
             opened.core.note_clock_set_back();
         }
         let Opened { cluster, lock, log, core, readers, looks_restored, cold, member } = opened;
-        let listener =
-            member.as_ref().map(|member| peering::bind(&member.listen)).transpose().map_err(OpenError::Settings)?;
+        let listener = member
+            .as_ref()
+            .map(|member| peering::bind(&member.listen))
+            .transpose()
+            .map_err(|error| OpenError::Settings(error.to_string()))?;
         let readers = (0..).map(GroupId).zip(readers).filter_map(|(id, reader)| Some((id, Arc::new(reader?))));
         let readers = readers.chain(core.pds_reader().map(|reader| (GroupId(core.pds_number()), Arc::new(reader))));
         let log_reader = log.reader();

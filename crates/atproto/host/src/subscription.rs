@@ -4,11 +4,11 @@
 //! recent events) and the disk use the same ordinals, so switching between them neither loses nor repeats events. A
 //! subscription has no thread and reads only when polled.
 
-use crate::error::CursorRefused;
+use crate::error::{CursorRefused, ReadError};
 use crate::ring::{Progress, RING_FRAMES_MAX, RingRead};
 use crate::shared::{EVENTS, Shared, StoreReadError};
 use bytes::Bytes;
-use highwater_base::codec::Reader;
+use highwater_base::codec::{DecodeError, Reader};
 use highwater_base::limits::READ_BYTES_MAX;
 use highwater_base::planted::{Bug, active};
 use highwater_pds::cursor::{self, Start};
@@ -20,6 +20,18 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
+
+#[derive(Debug, thiserror::Error)]
+enum ReplayError {
+    #[error("events expired during the replay")]
+    Expired,
+    #[error(transparent)]
+    Read(ReadError),
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error("invalid event at byte {0} of the event store")]
+    InvalidEvent(u64),
+}
 
 /// Bytes per disk read, unless one frame is larger. A stalled subscriber keeps its own buffer, so 1,000 of them use 128
 /// MiB.
@@ -150,7 +162,7 @@ impl Subscription {
                 RingRead::Ended(why) => return Some(Delivery::Ended(why)),
                 RingRead::Evicted => match self.replay() {
                     Ok(frames) => frames,
-                    Err(why) => return Some(Delivery::Ended(why)),
+                    Err(why) => return Some(Delivery::Ended(why.to_string())),
                 },
                 RingRead::Frames(sent, end) => {
                     self.live.get_or_insert(end);
@@ -214,28 +226,22 @@ impl Subscription {
     }
 
     /// Reads events from disk. An empty result does not mean that the replay is complete.
-    fn replay(&mut self) -> Result<Vec<Bytes>, String> {
-        let Some((mut ordinal, mut offset)) = self.replay_position() else {
-            return Err("events expired during the replay".into());
-        };
+    fn replay(&mut self) -> Result<Vec<Bytes>, ReplayError> {
+        let (mut ordinal, mut offset) = self.replay_position().ok_or(ReplayError::Expired)?;
         let mut bytes_max = REPLAY_BYTES;
         loop {
             let begun = ordinal;
             let bytes = match self.shared.read_some(EVENTS, offset, bytes_max) {
-                Ok(bytes) if bytes.is_empty() => {
-                    return Err("events expired during the replay".into());
-                }
-                Ok(bytes) => bytes,
-                Err(StoreReadError::Released) => return Err("events expired during the replay".into()),
-                Err(StoreReadError::Unavailable(why)) => return Err(why.into()),
-                Err(StoreReadError::Corrupt(why)) => return Err(why),
+                Ok(bytes) if !bytes.is_empty() => bytes,
+                Ok(_) | Err(StoreReadError::Released) => return Err(ReplayError::Expired),
+                Err(error) => return Err(ReplayError::Read(error.into())),
             };
             let (mut input, mut frames) = (Reader::new(bytes), Vec::new());
             let shared = Arc::clone(&self.shared);
             let state = shared.state();
             while let Some(length) = complete_event_len(&input) {
                 let before = input.remaining();
-                let (seq, _, account, kind, frame) = decode_event(&mut input).map_err(|error| error.to_string())?;
+                let (seq, _, account, kind, frame) = decode_event(&mut input)?;
                 debug_assert_eq!(before - input.remaining(), length);
                 let skipped = ordinal < self.next || seq.0 <= self.after_seq;
                 if !skipped && !self.omits(&state, ordinal, account, kind) {
@@ -256,7 +262,7 @@ impl Subscription {
             bytes_max = match event_bytes(&input) {
                 Some(bytes) if ordinal == begun && bytes > bytes_max && bytes <= READ_BYTES_MAX => bytes,
                 _ if ordinal > begun => REPLAY_BYTES,
-                _ => return Err(format!("invalid event at byte {offset} of the event store")),
+                _ => return Err(ReplayError::InvalidEvent(offset)),
             };
         }
     }

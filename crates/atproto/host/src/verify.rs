@@ -18,7 +18,8 @@ use highwater_disk::{Disk, OverlayDisk};
 use highwater_node::pds::Stopped;
 use highwater_pds::record::decode_event;
 use highwater_pds::{Account, Head};
-use highwater_repo::key::PublicKey;
+use highwater_repo::commit::CommitError;
+use highwater_repo::key::{KeyError, PublicKey, SignatureError};
 use highwater_repo::mst::{Step, TreeError, Walk};
 use highwater_repo::{Blocks as _, Commit, data};
 use highwater_wal::Log;
@@ -192,24 +193,39 @@ fn frames(shared: &Shared, verified: &mut Verified) {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum RepositoryFault {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Commit(#[from] CommitError),
+    #[error("the latest commit does not match the account record")]
+    OtherCommit,
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Signature(#[from] SignatureError),
+    #[error("{key}: {error}")]
+    Record { key: String, error: data::DataError },
+}
+
 /// Checks a repository's signature, tree nodes and records.
-fn repository(shared: &Arc<Shared>, account: &Account, head: &Head, records: &mut u64) -> Result<(), String> {
+fn repository(shared: &Arc<Shared>, account: &Account, head: &Head, records: &mut u64) -> Result<(), RepositoryFault> {
     let slot = shared.slots.get(account.id);
     let windows = RefCell::new(ReadCache::new(account.blocks.front..account.blocks.end));
-    let explain = |error: ReadError| error.to_string();
-    let blocks = AccountBlocks::open(shared, &slot, account.blocks).map_err(explain)?.through(&windows);
-    let commit = Commit::decode(blocks.get(&head.commit).map_err(explain)?).map_err(|error| error.to_string())?;
+    let blocks = AccountBlocks::open(shared, &slot, account.blocks)?.through(&windows);
+    let commit = Commit::decode(blocks.get(&head.commit)?)?;
     if (&commit.did, commit.rev, commit.data) != (&account.did, head.rev, head.data) {
-        return Err("the latest commit does not match the account record".into());
+        return Err(RepositoryFault::OtherCommit);
     }
-    let key = PublicKey::parse(&account.key.public).map_err(|error| error.to_string())?;
-    commit.verify(&key).map_err(|error| error.to_string())?;
-    let tree = tree(shared, &slot, account).map_err(explain)?;
+    let key = PublicKey::parse(&account.key.public)?;
+    commit.verify(&key)?;
+    let tree = tree(shared, &slot, account)?;
     let mut walk = Walk::new(&tree);
-    while let Some(step) = walk.next(&blocks).map_err(|error| explain(blocks.explain(error)))? {
+    while let Some(step) = walk.next(&blocks).map_err(|error| blocks.explain(error))? {
         if let Step::Record(key, cid) = step {
-            let block = blocks.block(&cid).ok_or_else(|| explain(blocks.explain(TreeError::Missing(cid))))?;
-            data::decode_lenient(block).map_err(|error| format!("{key}: {error}"))?;
+            let block = blocks.block(&cid).ok_or_else(|| blocks.explain(TreeError::Missing(cid)))?;
+            data::decode_lenient(block).map_err(|error| RepositoryFault::Record { key: key.to_string(), error })?;
             *records += 1;
         }
     }

@@ -46,10 +46,20 @@ pub fn decode_witness(bytes: &Bytes) -> Result<Witness, DecodeError> {
     if witness.is_possible() { Ok(witness) } else { Err(DecodeError::Invalid("number of the stream")) }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum Unreadable {
+    #[error("has unsupported format version {0}")]
+    Version(u16),
+    #[error("is invalid: {0}")]
+    Invalid(DecodeError),
+    #[error("cannot be read: {0}")]
+    Io(std::io::Error),
+}
+
 /// A witness file and its last known contents: `Ok(None)` if absent, `Err` if unreadable.
 struct WitnessFile {
     path: PathBuf,
-    contents: Result<Option<Witness>, String>,
+    contents: Result<Option<Witness>, Unreadable>,
     /// Why the last write failed.
     failed: Option<String>,
 }
@@ -60,12 +70,10 @@ impl WitnessFile {
             Ok(None) => Ok(None),
             Ok(Some(bytes)) => match decode_witness(&bytes) {
                 Ok(witness) => Ok(Some(witness)),
-                Err(DecodeError::Version(version)) => {
-                    Err(format!("{} has unsupported format version {version}", path.display()))
-                }
-                Err(error) => Err(format!("{} is invalid: {error}", path.display())),
+                Err(DecodeError::Version(version)) => Err(Unreadable::Version(version)),
+                Err(error) => Err(Unreadable::Invalid(error)),
             },
-            Err(error) => Err(format!("{} cannot be read: {error}", path.display())),
+            Err(error) => Err(Unreadable::Io(error)),
         };
         Self { path: path.to_path_buf(), contents, failed: None }
     }
@@ -139,7 +147,9 @@ impl Witnesses {
 
     /// An error message for each unreadable file.
     pub fn unread(&self) -> Vec<String> {
-        self.each().filter_map(|file| file.contents.clone().err()).collect()
+        self.each()
+            .filter_map(|file| Some(format!("{} {}", file.path.display(), file.contents.as_ref().err()?)))
+            .collect()
     }
 
     /// Rejects an empty directory if a witness shows that it had accounts.
@@ -154,7 +164,7 @@ impl Witnesses {
                 witness.seq
             )),
             Ok(_) => None,
-            Err(why) => Some(format!("{why}, so accounts may have existed here")),
+            Err(why) => Some(format!("{} {why}, so accounts may have existed here", file.path.display())),
         };
         let found = self.each().find_map(|file| gone(&file));
         found.map_or(Ok(()), |what| Err(OpenError::AccountsGone { directory: directory.to_path_buf(), what }))

@@ -11,9 +11,10 @@ use crate::ring::Sent;
 use crate::shared::Shared;
 use crate::slot::{Slot, lock};
 use bytes::Bytes;
+use highwater_base::codec::DecodeError;
 use highwater_base::planted::{Bug, active};
 use highwater_node::pds::{Command, Space};
-use highwater_pds::state::Effect;
+use highwater_pds::state::{Contradiction, Effect};
 use highwater_pds::{AccountId, Draft, Entry, Record, Sequence};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -131,7 +132,8 @@ impl Worker {
         self.commit_writes(writes, &mut outcome);
         let applied = outcome.committed.iter().try_for_each(|committed| self.apply(committed));
         self.shared.committing.fetch_add(1, Ordering::AcqRel);
-        if let Err(why) = applied {
+        if let Err(error) = applied {
+            let why = error.to_string();
             self.shared.fail(&why);
             for Committed { transaction, .. } in std::mem::take(&mut outcome.committed) {
                 outcome.reject(transaction, CommitError::Stopped(why.clone()));
@@ -243,13 +245,13 @@ impl Worker {
     }
 
     /// Applies a record to the state, the account's caches and the ring, in that order.
-    fn apply(&mut self, Committed { transaction, payload, fell_back }: &Committed) -> Result<(), String> {
-        let record = Record::decode(payload.clone()).map_err(|error| error.to_string())?;
+    fn apply(&mut self, Committed { transaction, payload, fell_back }: &Committed) -> Result<(), ApplyError> {
+        let record = Record::decode(payload.clone())?;
         let mut sections = Vec::new();
         let mut removed = Vec::new();
         {
             let mut state = self.shared.state_mut();
-            for effect in state.apply(&record).map_err(|error| error.to_string())? {
+            for effect in state.apply(&record)? {
                 match effect {
                     Effect::BlocksKept { account, offset, place } => {
                         sections.push((account, offset, payload.slice(place.start as usize..place.end as usize)));
@@ -366,6 +368,14 @@ impl Drop for ShutdownGuard {
             drop(link.close(false));
         }
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ApplyError {
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error(transparent)]
+    Contradiction(#[from] Contradiction),
 }
 
 /// A running writer thread.

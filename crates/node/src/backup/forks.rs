@@ -6,6 +6,7 @@
 use super::error::{RestoreError, failed};
 use super::reader::store_folder;
 use crate::api::route::group_of;
+use crate::runtime::error::PartitionError;
 use crate::runtime::meta::Meta;
 use crate::services::streams::machine::delete_offline;
 use bytes::Bytes;
@@ -21,9 +22,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(super) fn load_streams(meta: Bytes, objects: Vec<(u64, Bytes)>) -> Result<Machine, String> {
-    let meta = Meta::decode(meta).map_err(|error| error.to_string())?.machine;
-    Machine::load(Options::default(), meta, objects).map_err(|error| format!("cannot decode a stream: {error}"))
+pub(super) fn load_streams(meta: Bytes, objects: Vec<(u64, Bytes)>) -> Result<Machine, PartitionError> {
+    let meta = Meta::decode(meta).map_err(PartitionError::CorruptCheckpoint)?.machine;
+    Machine::load(Options::default(), meta, objects).map_err(PartitionError::CorruptIndexRecord)
 }
 
 /// A fork, and the offsets that it reads from its source.

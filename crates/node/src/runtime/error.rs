@@ -67,6 +67,8 @@ pub(crate) enum PartitionError {
     WriteDirectory(io::Error),
     #[error("its files belong to node {0}")]
     OtherNode(u64),
+    #[error("it contains the data of account {0}")]
+    OtherAccount(u64),
     #[error("it belongs to a cluster, but the file `member` is missing. See docs/operations/lost-node.md")]
     MemberFileMissing,
     #[error("it is from before a restore of the PDS")]

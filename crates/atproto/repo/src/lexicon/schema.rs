@@ -113,53 +113,69 @@ pub(super) struct Object {
     pub nullable: Vec<String>,
 }
 
-impl TryFrom<File> for Document {
-    type Error = String;
+#[derive(Debug, thiserror::Error)]
+enum Malformed {
+    #[error("lexicon version {0} is not supported")]
+    Version(u32),
+    #[error("the id {0:?} is not an NSID")]
+    Id(String),
+    #[error("definition {0}: {1}")]
+    Definition(String, Box<Self>),
+    #[error("{0:?} is not a valid reference")]
+    Reference(String),
+    #[error("the key {0:?} must be tid, nsid, any or literal:<key>")]
+    Key(String),
+    #[error("ref, union and unknown are field types")]
+    FieldType,
+    #[error("a primary type must be named main")]
+    NotMain,
+    #[error("a record must be an object")]
+    RecordType,
+    #[error("a field cannot be a token or a primary type")]
+    NotFieldType,
+}
 
-    fn try_from(File { lexicon, id, defs }: File) -> Result<Self, String> {
+impl TryFrom<File> for Document {
+    type Error = Malformed;
+
+    fn try_from(File { lexicon, id, defs }: File) -> Result<Self, Malformed> {
         if lexicon != 1 {
-            return Err(format!("lexicon version {lexicon} is not supported"));
+            return Err(Malformed::Version(lexicon));
         }
         if !is_nsid(&id) {
-            return Err(format!("the id {id:?} is not an NSID"));
+            return Err(Malformed::Id(id));
         }
         let mut definitions = Definitions::new();
         for (name, mut schema) in defs {
-            schema.link_definition(&id, &name).map_err(|why| format!("definition {name}: {why}"))?;
+            schema.link_definition(&id, &name).map_err(|why| Malformed::Definition(name.clone(), Box::new(why)))?;
             definitions.insert(full_name(&id, &format!("#{name}"))?, schema);
         }
         Ok(Self { id, definitions })
     }
 }
 
-fn full_name(id: &str, reference: &str) -> Result<String, String> {
+fn full_name(id: &str, reference: &str) -> Result<String, Malformed> {
     let (nsid, name) = reference.split_once('#').unwrap_or((reference, "main"));
     let nsid = if reference.starts_with('#') { id } else { nsid };
     if !is_nsid(nsid) || name.is_empty() || name.contains('#') {
-        return Err(format!("{reference:?} is not a valid reference"));
+        return Err(Malformed::Reference(reference.to_owned()));
     }
     Ok(if name == "main" { nsid.to_owned() } else { format!("{nsid}#{name}") })
 }
 
 impl Schema {
-    fn link_definition(&mut self, id: &str, name: &str) -> Result<(), String> {
+    fn link_definition(&mut self, id: &str, name: &str) -> Result<(), Malformed> {
         match self {
             // This also means that every reference descends into the value, so validation terminates.
-            Self::Ref { .. } | Self::Union { .. } | Self::Unknown => {
-                Err("ref, union and unknown are field types".into())
-            }
-            Self::Record { .. } | Self::Endpoint if name != "main" => Err("a primary type must be named main".into()),
+            Self::Ref { .. } | Self::Union { .. } | Self::Unknown => Err(Malformed::FieldType),
+            Self::Record { .. } | Self::Endpoint if name != "main" => Err(Malformed::NotMain),
             Self::Record { key, record } => {
                 if !["tid", "nsid", "any"].contains(&key.as_str())
                     && !key.strip_prefix("literal:").is_some_and(is_record_key)
                 {
-                    return Err(format!("the key {key:?} must be tid, nsid, any or literal:<key>"));
+                    return Err(Malformed::Key(key.clone()));
                 }
-                if matches!(**record, Self::Object(_)) {
-                    record.link(id)
-                } else {
-                    Err("a record must be an object".into())
-                }
+                if matches!(**record, Self::Object(_)) { record.link(id) } else { Err(Malformed::RecordType) }
             }
             Self::Endpoint | Self::Token => Ok(()),
             field => field.link(id),
@@ -167,16 +183,14 @@ impl Schema {
     }
 
     /// Checks a field type and makes its references absolute.
-    fn link(&mut self, id: &str) -> Result<(), String> {
+    fn link(&mut self, id: &str) -> Result<(), Malformed> {
         let absolute = |target: &mut String| full_name(id, target).map(|name| *target = name);
         match self {
             Self::Ref { r#ref } => absolute(r#ref),
             Self::Union { refs, .. } => refs.iter_mut().try_for_each(absolute),
             Self::Array { items, .. } => items.link(id),
             Self::Object(object) => object.properties.values_mut().try_for_each(|field| field.link(id)),
-            Self::Record { .. } | Self::Endpoint | Self::Token => {
-                Err("a field cannot be a token or a primary type".into())
-            }
+            Self::Record { .. } | Self::Endpoint | Self::Token => Err(Malformed::NotFieldType),
             _ => Ok(()),
         }
     }

@@ -140,7 +140,7 @@ impl Handle {
         }
         topology::check_node(&node)?;
         let listen = listen.unwrap_or_else(|| node.peer_address.clone());
-        let listener = peering::bind(&listen).map_err(Rejection::Conflict)?;
+        let listener = peering::bind(&listen).map_err(|error| Rejection::Conflict(error.to_string()))?;
         let secret = std::array::from_fn(|_| self.draw() as u8);
         let addresses = [(id, node.peer_address.clone())].into();
         let member = Member { secret, listen, addresses, pds_node: id, generation: 0 };

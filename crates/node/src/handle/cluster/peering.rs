@@ -33,8 +33,9 @@ const HANDOVER_WAIT: Duration = Duration::from_secs(5);
 
 const _: () = assert!(hello::VERSION == version::NEWEST && hello::VERSION_OLDEST == version::OLDEST);
 
-pub(crate) fn bind(address: &str) -> Result<TcpListener, String> {
-    highwater_peer::address::bind(address).map_err(|error| format!("cannot listen for peers on {address}: {error}"))
+pub(crate) fn bind(address: &str) -> io::Result<TcpListener> {
+    highwater_peer::address::bind(address)
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot listen for peers on {address}: {error}")))
 }
 
 /// Connects this node to its peers.

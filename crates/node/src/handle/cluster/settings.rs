@@ -142,9 +142,9 @@ fn move_listener(network: &Network, from: &str, to: &str) -> Result<(), ClusterE
     match peering::bind(to) {
         Ok(listener) => Ok(network.transport.set_listener(listener).map_err(change_failed)?),
         Err(why) => {
-            let old = peering::bind(from).map_err(Unavailable::Internal)?;
+            let old = peering::bind(from).map_err(change_failed)?;
             network.transport.set_listener(old).map_err(change_failed)?;
-            conflict(why)
+            conflict(why.to_string())
         }
     }
 }

@@ -98,12 +98,13 @@ impl PdsState {
     /// The store is unreadable or corrupt.
     pub fn load(machine: &Bytes, opening: Opening) -> Result<(Self, Store), String> {
         let mut loaded = Self::decode(machine).map_err(PartitionError::CorruptCheckpoint)?;
-        let store = opening.load(&mut |visited| loaded.load_object(visited).map(|()| Keep::Resident));
+        let store =
+            opening.load(&mut |visited| loaded.load_object(visited).map(|()| Keep::Resident).map_err(String::from));
         Ok((loaded, store.map_err(PartitionError::OpenStore)?))
     }
 
     /// As [`Self::load`], from the objects' keys and states.
-    pub(crate) fn of_objects(machine: &Bytes, objects: Vec<(u64, Bytes)>) -> Result<Self, String> {
+    pub(crate) fn of_objects(machine: &Bytes, objects: Vec<(u64, Bytes)>) -> Result<Self, PartitionError> {
         let mut loaded = Self::decode(machine).map_err(PartitionError::CorruptCheckpoint)?;
         objects.into_iter().try_for_each(|(key, state)| loaded.load_object(Visited { key, state, evictable: true }))?;
         Ok(loaded)
@@ -136,7 +137,7 @@ impl PdsState {
         Some(group.lineage)
     }
 
-    fn load_object(&mut self, Visited { key, state: bytes, .. }: Visited) -> Result<(), String> {
+    fn load_object(&mut self, Visited { key, state: bytes, .. }: Visited) -> Result<(), PartitionError> {
         // Copy the bytes, because keeping a slice would pin the whole index block in memory.
         let bytes = Bytes::copy_from_slice(&bytes);
         let loaded = match key & 3 {
@@ -145,12 +146,12 @@ impl PdsState {
             1 => self.load_blob_object(key, &bytes),
             2 => match self.state.load_row(bytes) {
                 Ok(account) if row_object(account) == key => Ok(()),
-                Ok(account) => return Err(format!("it contains the data of account {}", account.0)),
+                Ok(account) => return Err(PartitionError::OtherAccount(account.0)),
                 Err(error) => Err(error),
             },
             _ => self.state.load_blobs(AccountId(key >> 2), bytes),
         };
-        loaded.map_err(|error| error.to_string())
+        loaded.map_err(PartitionError::CorruptIndexRecord)
     }
 
     fn load_blob_object(&mut self, key: u64, stored: &[u8]) -> Result<(), DecodeError> {

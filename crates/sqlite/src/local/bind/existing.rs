@@ -85,8 +85,10 @@ impl FileGeometry {
         let length = database.length().map_err(&io_error)?;
         let mut header = [0; 100];
         let read = database.read_at(&mut header, 0).map_err(&io_error)?;
-        read_shape(header, read, length)
-            .map_err(|why| BindError::NotADatabase { path: layout.database.display().to_string(), why })
+        read_shape(header, read, length).map_err(|why| BindError::NotADatabase {
+            path: layout.database.display().to_string(),
+            why: why.to_string(),
+        })
     }
 
     pub fn read_page(&self, database: &dyn File, number: u32, page: &mut [u8]) -> io::Result<()> {
@@ -116,20 +118,34 @@ impl FileGeometry {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum InvalidHeader {
+    #[error("it does not begin with SQLite's header; an encrypted database cannot be bound")]
+    Magic,
+    #[error("its page size is {0}")]
+    PageSize(u32),
+    #[error("its format versions are {0} and {1}")]
+    Versions(u8, u8),
+    #[error("its header says {pages} pages, but the file has {on_disk}")]
+    PageCount { pages: u64, on_disk: u64 },
+    #[error("it exceeds SQLite's maximum page count")]
+    TooLarge,
+}
+
 /// Reads the header of a database file.
 ///
 /// Source: SQLite, "Database File Format", section 1.3.
-fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<FileGeometry, String> {
+fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<FileGeometry, InvalidHeader> {
     if read < 100 || header[..16] != *b"SQLite format 3\0" {
-        return Err("it does not begin with SQLite's header; an encrypted database cannot be bound".into());
+        return Err(InvalidHeader::Magic);
     }
     let number = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
     let page_size = header_page_size(&header[..]);
     if !is_page_size(page_size) {
-        return Err(format!("its page size is {page_size}"));
+        return Err(InvalidHeader::PageSize(page_size));
     }
     if header[18] > 2 || header[19] > 2 || header[18] == 0 || header[19] == 0 {
-        return Err(format!("its format versions are {} and {}", header[18], header[19]));
+        return Err(InvalidHeader::Versions(header[18], header[19]));
     }
     let counter = number(24);
     let stated = number(28);
@@ -138,9 +154,9 @@ fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<FileGeo
     // The header's page count is valid only if the last writer updated it.
     let pages = if stated > 0 && counter == valid_for { u64::from(stated) } else { on_disk };
     if pages == 0 || pages > on_disk {
-        return Err(format!("its header says {pages} pages, but the file has {on_disk}"));
+        return Err(InvalidHeader::PageCount { pages, on_disk });
     }
-    let pages = u32::try_from(pages).map_err(|_| "it exceeds SQLite's maximum page count".to_owned())?;
+    let pages = u32::try_from(pages).map_err(|_| InvalidHeader::TooLarge)?;
     let is_wal = header[18] == 2 && header[19] == 2;
     if !is_wal {
         header[18..20].copy_from_slice(&[2, 2]);

@@ -32,6 +32,7 @@ class Case:
         self.stored: list[Json] = []
         self.receive_ids: set[str] = set()
         self.second_request = threading.Event()
+        self.batch_rejected = False
         self.hanging: list[threading.Event] = []
         self.nodes = [Node(self, script) for script in row["nodes"]]
 
@@ -47,6 +48,7 @@ class Case:
             "outcomes": [" and ".join(sorted(set(outcomes))) for outcomes in rounds],
             "posts": len(self.arrivals),
             "stored": len(self.stored),
+            "batch_rejected": self.batch_rejected,
             "disconnects": all(closed.wait(WAIT_SECONDS / 2) for closed in self.hanging),
         }
         found = [f"{name} is {value}" for name, value in seen.items() if self.row.get(name, value) != value]
@@ -96,7 +98,13 @@ class Handler(BaseHTTPRequestHandler):
             self.reject(int(fault), *details)
         elif fault == "meet" and not case.second_request.wait(WAIT_SECONDS):
             self.reject(409, "sent_one_at_a_time")
+        elif fault == "singly" and len(request.get("messages", [])) > 1:
+            case.batch_rejected = True
+            self.reject(409, "conflict")
         else:
+            if fault == "singly" and not case.batch_rejected:
+                # Other calls gather into a batch meanwhile.
+                time.sleep(0.5)
             response = self.execute(request)
             if fault != "drop":
                 self.respond(200, response)

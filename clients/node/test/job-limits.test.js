@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { connect, createServer } from "node:net";
 import { test } from "node:test";
-import { Snooze } from "highwater-db";
+import { Queue, Snooze } from "highwater-db";
 import { startServer, waitForJobs } from "highwater-db/testing";
 
 async function start(t, settings) {
@@ -25,4 +27,22 @@ test("a worker snoozes every job of a rate-limited queue without using an attemp
   await jobs.snooze((await jobs.receive())[0], 600);
   await jobs.work(() => Promise.reject(new Snooze(600)), { untilEmpty: true });
   assert.deepEqual((await jobs.browse("delayed")).map(({ attempts }) => attempts), [0, 0, 0, 0, 0, 0]);
+});
+
+test("a snooze becomes a retry if the server does not know the operation", async (t) => {
+  const { server, jobs } = await start(t);
+  const proxy = createServer((client) => {
+    const upstream = connect(new URL(server.url).port, "127.0.0.1").unref();
+    for (const end of [client.unref(), upstream]) end.on("error", () => {});
+    upstream.pipe(client).on("data", (data) => upstream.write(String(data).replaceAll('"snooze"', '"future"')));
+  });
+  await once(proxy.listen(0, "127.0.0.1").unref(), "listening");
+  await jobs.sendBatch(["later", "now"]);
+  const older = new Queue("jobs", { url: `http://127.0.0.1:${proxy.address().port}` });
+  const handle = async ({ body }) => {
+    if (body === "later") throw new Snooze(600);
+  };
+  await older.work(handle, { concurrency: 2, untilEmpty: true });
+  assert.deepEqual((await jobs.browse("delayed")).map(({ body, attempts }) => [body, attempts]), [["later", 1]]);
+  assert.equal((await jobs.stats()).acked, 1);
 });

@@ -1,7 +1,10 @@
 """Unique jobs, snoozes and delivery limits."""
 
+from unittest import mock
+
 from fixture import TOKEN, Case
-from highwater_db import Queue, Snooze
+from highwater_db import Queue, QueueError, Snooze
+from highwater_db._queue.transport import Transport
 from highwater_db.testing import wait_for_jobs
 
 
@@ -32,6 +35,25 @@ class JobLimits(Case):
         self.jobs.snooze(self.jobs.receive()[0], 600)
         self.jobs.work(handle, until_empty=True)
         self.assertEqual([message.attempts for message in self.jobs.browse("delayed")], [0, 0])
+
+    def test_snooze_becomes_a_retry_if_the_server_rejects_it(self):
+        request = Transport.request
+
+        async def older_server(transport, method, path, body=None, **options):
+            if "snooze" in str(body):
+                raise QueueError("invalid_request", "unknown op", 400)
+            return await request(transport, method, path, body, **options)
+
+        def handle(message):
+            if message.body == "later":
+                raise Snooze(600)
+
+        self.jobs.create()
+        self.jobs.send_batch(["later", "now"])
+        with mock.patch.object(Transport, "request", older_server), self.assertLogs("highwater_db", "WARNING"):
+            self.jobs.work(handle, concurrency=2, until_empty=True)
+        self.assertEqual([(one.body, one.attempts) for one in self.jobs.browse("delayed")], [("later", 1)])
+        self.assertEqual(self.jobs.stats()["acked"], 1)
 
     def test_worker_drains_a_limited_queue(self):
         self.jobs.create(max_in_flight=1, max_deliveries_per_second=4)

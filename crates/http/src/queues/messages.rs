@@ -194,7 +194,8 @@ pub(crate) async fn store(
         if messages.iter().all(|message| is_repeatable(&message.content)) { Retry::SameKey } else { Retry::Never };
     let batch = Batch::new(messages)?;
     if let Some(account) = call.authority.view.account(call.account) {
-        auth::check_storage(call.node, &call.authority.view, account, batch.bytes())?;
+        auth::check_storage(call.node, &call.authority.view, account, batch.bytes())
+            .inspect_err(|_| call.node.note_send_over_quota(call.account, batch.bytes()))?;
     }
     match call.run(Request::Send(batch)).await.map_err(|problem| problem.retry(retry))? {
         Response::Sent(sent) => Ok(sent),

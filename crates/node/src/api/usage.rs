@@ -39,6 +39,8 @@ pub(crate) struct Usage {
     pub stored_elsewhere: RwLock<BTreeMap<u32, BTreeMap<String, u64>>>,
     /// The message bytes in each spool of each account that has a quota.
     pub queue_bytes: RwLock<BTreeMap<String, BTreeMap<u32, u64>>>,
+    /// The time and the size of each account's last send that this node rejected for its storage quota.
+    pub rejected_sends: Mutex<BTreeMap<String, (Instant, u64)>>,
     pub meters: Meters,
 }
 

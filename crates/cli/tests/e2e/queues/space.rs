@@ -77,3 +77,26 @@ fn a_limit_gives_a_notice_before_it_rejects_sends() {
     api.call("POST queues/q/purge", json!({})).is(200);
     until_problems(&[]);
 }
+
+#[test]
+fn a_storage_quota_that_rejects_a_send_is_a_problem_although_smaller_ones_fit() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let admin = Api::of(&server).with_new_key(json!({"scopes": ["admin"]}));
+    admin.call("POST plans", json!({"name": "p", "storage_bytes_max": 10_000})).is(201);
+    admin.call("POST accounts", json!({"name": "a", "plan": "p", "buckets": ["a"]})).is(201);
+    let tenant = admin.with_new_key(json!({"scopes": ["send", "manage"], "account": "a"}));
+    tenant.call("PUT queues/q", "").is(201);
+    let large = "x".repeat(6_000);
+    tenant.send("q", &large).is(201);
+    // Usage is counted with a delay. An append to a missing stream shows it, and stores nothing.
+    let is_counted = || admin.with("content-type", "text/plain").call("POST stream/a/s", &large).status == 402;
+    wait_for("the count", || is_counted().then_some(()));
+    tenant.send("q", &large).fails(403, "plan_limit");
+    let until_problem = |expected: bool| {
+        admin.until("admin/status", |status| status["problems"].to_string().contains("send_limit_reached") == expected)
+    };
+    until_problem(true);
+    tenant.call("POST queues/q/purge", json!({})).is(200);
+    until_problem(false);
+}

@@ -6,8 +6,22 @@ use highwater_control::Resource;
 use highwater_queue::api::{Description, LimitUse};
 use highwater_queue::limits::MESSAGE_BYTES_MAX;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const REJECTION_SHOWN: Duration = Duration::from_mins(5);
 
 impl Handle {
+    /// Makes an account's storage quota a problem for a while, or until a send of this size fits.
+    pub fn note_send_over_quota(&self, account: &str, bytes: u64) {
+        self.recent_rejections().insert(account.to_owned(), (Instant::now(), bytes));
+    }
+
+    fn recent_rejections(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, u64)>> {
+        self.shared.usage.rejected_sends.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Adds the queues that have overdue messages, and the limits on sends that are nearly or fully used.
     /// Returns how many queues it examined.
     pub async fn add_queue_facts(&self, facts: &mut ServiceFacts) -> usize {
@@ -17,8 +31,11 @@ impl Handle {
         for (number, status) in &spools {
             accounts.entry(&status.spool.account).or_default().push(*number);
         }
-        // The primary of an account's first spool reports on its plan.
-        accounts.retain(|account, numbers| !account.is_empty() && is_led(&numbers[0]));
+        // The primary of an account's first spool reports on its plan, and so does a node that rejected its send.
+        self.recent_rejections().retain(|_, (at, _)| at.elapsed() < REJECTION_SHOWN);
+        accounts.retain(|account, numbers| {
+            !account.is_empty() && (is_led(&numbers[0]) || self.recent_rejections().contains_key(*account))
+        });
         let mut wanted = BTreeSet::from_iter(spools.keys().copied().filter(is_led));
         wanted.extend(accounts.values().flatten());
         let described = self.describe_queues(wanted).await;
@@ -60,7 +77,10 @@ impl Handle {
             let used = self.stored_bytes(&account.buckets) + sum(|queue| queue.bytes);
             // Sends fail before the last byte is used.
             let margin = (limit / 20).min(MESSAGE_BYTES_MAX as u64);
-            limits.push(LimitUse { name: "storage_bytes", used, limit, reached: used + margin >= limit });
+            // A send that could never fit is the sender's mistake.
+            let rejects =
+                self.recent_rejections().get(name).is_some_and(|(_, bytes)| *bytes <= limit && used + bytes > limit);
+            limits.push(LimitUse { name: "storage_bytes", used, limit, reached: rejects || used + margin >= limit });
         }
         limits
     }

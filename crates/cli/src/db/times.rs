@@ -1,9 +1,9 @@
 //! Points in time and retention windows, as people type and read them.
 
 use crate::values;
-use chrono::{DateTime, NaiveDateTime};
 use highwater_base::{Clock, Millis, rfc3339};
 use highwater_disk::SystemClock;
+use jiff::civil::DateTime;
 use std::time::Duration;
 
 const MILLISECONDS: (&str, u128) = ("milliseconds", 1);
@@ -74,18 +74,30 @@ pub fn time(text: &str) -> Result<Millis, Invalid> {
     }
     let text = text.trim().to_uppercase().replace("UTC", "Z").replace('T', " ").replace(',', ".");
     let text = if text.contains(':') { text } else { text + " 00:00" };
-    // jiff rejects some forms that people type, such as a Unicode minus in the zone.
-    let parse = |format: &str| {
-        let zoned = DateTime::parse_from_str(&text, &format!("{format} %#z")).map(|time| time.naive_utc());
-        zoned
-            .or_else(|_| NaiveDateTime::parse_from_str(&text, format))
-            .ok()?
-            .and_utc()
-            .timestamp_millis()
-            .try_into()
-            .ok()
+    absolute_ms(&text).and_then(|ms| ms.try_into().ok()).map(Millis).ok_or(Invalid::Time)
+}
+
+fn absolute_ms(text: &str) -> Option<i128> {
+    let text = text.replace('\u{2212}', "-").replace(char::is_whitespace, " ");
+    let minutes = text.find(':')?;
+    let (local, zone) = text.split_at(text[minutes..].find(['Z', '+', '-']).map_or(text.len(), |at| minutes + at));
+    let (local, fraction) = local.trim().split_once('.').unwrap_or((local.trim(), "0"));
+    // The calendar repeats every 400 years, and jiff's ends with 9999.
+    let (year, rest) = local.split_once('-')?;
+    let year: u32 = year.parse().ok().filter(|year| *year <= 9_999 || local.starts_with('+'))?;
+    let local = format!("{}-{rest}", 2_000 + year % 400);
+    let cycles_seconds = (i128::from(year / 400) - 5) * 146_097 * 86_400;
+    let time = DateTime::strptime("%F %T", &local).ok();
+    let time = time.or_else(|| DateTime::strptime("%F %R", &local).ok().filter(|_| !text.contains('.')))?;
+    let leap_second = i64::from(local.ends_with("60"));
+    let seconds = time.duration_since(rfc3339::utc(0)).as_secs() + leap_second;
+    let zone = match zone.replace([' ', ':'], "") {
+        zone if zone.is_empty() || zone == "Z" => "Z".to_owned(),
+        zone if zone.len() == 3 => zone + ":00",
+        zone => format!("{}:{}", zone.get(..3)?, zone.get(3..)?),
     };
-    ["%F %T%.f", "%F %R"].into_iter().find_map(parse).map(Millis).ok_or(Invalid::Time)
+    let shift_micros = rfc3339::parse_micros(&format!("1970-01-01T00:00:00.{fraction}{zone}"))?;
+    Some((cycles_seconds + i128::from(seconds)) * 1_000 + i128::from(shift_micros.div_euclid(1_000)))
 }
 
 pub fn show(time: Option<Millis>) -> Option<String> {

@@ -17,6 +17,7 @@ pub use stage::Build;
 use stage::Stage;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use target::{System, Target};
 
 const EXECUTABLE_BYTES_MAX: u64 = 40_000_000;
@@ -183,7 +184,9 @@ fn package_names(directory: &Path) -> Result<Vec<String>> {
 pub fn package(builds: &[Build], out: &Path) -> Result<Packages> {
     fs::create_dir_all(out)?;
     let stages = builds.iter().map(Stage::new).collect::<Result<Vec<_>>>()?;
-    let host_stage = stages.iter().find(|stage| stage.target == Target::HOST);
+    // A musl build runs on a glibc machine that has musl too.
+    let runs_here = |stage: &&Stage| checked(Command::new(stage.executable()).arg("--version")).is_ok();
+    let host_stage = stages.iter().filter(|stage| stage.target.cpu == Target::HOST.cpu).find(runs_here);
     let host_executable = host_stage.map_or_else(compile::host_executable, |stage| Ok(stage.executable()))?;
     std::thread::scope(|scope| {
         let npm = scope.spawn(|| languages::npm(&stages, out));

@@ -271,6 +271,44 @@ fn killed_restore_keeps_the_chunks_that_it_has() {
 }
 
 #[test]
+fn killed_restore_without_a_snapshot_keeps_its_download_unless_that_is_damaged() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let file = &folder.path().join("app.db");
+    stock(file, "CREATE TABLE t AS SELECT 0 AS n, randomblob(6000000) AS b");
+    let expected = summary_of(file);
+    highwater(["db", "bind", text(file), &server.url("apps/app")]).ok();
+    highwater(["db", "push", text(file)]).ok();
+    for is_damaged in [false, true] {
+        let stalls = Arc::new(AtomicBool::new(true));
+        let reads = Arc::new(AtomicUsize::new(0));
+        let (is_stalled, seen) = (stalls.clone(), reads.clone());
+        let (base, _) = proxy(server.port, move |request| {
+            let is_late = request.contains("4194304") && seen.fetch_add(1, SeqCst) >= 1;
+            while is_late && is_stalled.load(SeqCst) {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        });
+        let copy = &folder.path().join(format!("{is_damaged}.db"));
+        let restore = ["db", "restore", "--detached", &format!("{base}/v1/stream/apps/app"), text(copy)];
+        let first = Background::start(&restore);
+        wait_for("the second read", || (reads.load(SeqCst) >= 2).then_some(()));
+        drop(first);
+        stalls.store(false, SeqCst);
+        let leftovers = copy.with_extension("db-highwater");
+        if is_damaged {
+            let mut bytes = std::fs::read(leftovers.join("download.new")).expect("a download");
+            bytes[100_000] ^= 1;
+            std::fs::write(leftovers.join("download.new"), bytes).expect("written");
+        }
+        reads.store(0, SeqCst);
+        highwater(restore).ok();
+        assert_eq!(reads.load(SeqCst) > 1, is_damaged, "{reads:?} reads");
+        assert_eq!((summary_of(copy), leftovers.exists()), (expected.clone(), false));
+    }
+}
+
+#[test]
 fn restore_finishes_although_every_chunk_is_replaced_while_it_reads() {
     let folder = folder();
     let server = Server::start(folder.path());

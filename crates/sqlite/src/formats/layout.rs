@@ -88,6 +88,11 @@ impl Layout {
         self.folder.join("lost")
     }
 
+    /// The stream bytes that an unfinished restore has downloaded.
+    pub(crate) fn download(&self) -> PathBuf {
+        self.folder.join("download.new")
+    }
+
     /// The downloaded part of a commit that is not complete yet.
     pub(crate) fn incoming(&self) -> PathBuf {
         self.folder.join("incoming")

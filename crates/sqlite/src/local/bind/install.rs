@@ -29,6 +29,7 @@ pub(super) fn clear_log(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
 /// Removes the locked folder of a database that is not bound.
 pub(super) fn remove_folder(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
     clear(disk, layout)?;
+    remove_if_exists(disk, &layout.download())?;
     remove_if_exists(disk, &layout.lock)?;
     // A folder that holds anything else stays.
     drop(disk.remove_directory(&layout.log).and_then(|()| disk.remove_directory(&layout.folder)));
@@ -110,6 +111,7 @@ impl FirstSegment {
 /// must be durable.
 pub(super) fn commit(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), BindError> {
     let io_error = BindError::io(layout);
+    remove_if_exists(disk, &layout.download()).map_err(&io_error)?;
     let file = disk.open(&layout.meta_new, OpenMode::Create).map_err(&io_error)?;
     MetaFile::create(file, meta).map_err(&io_error)?;
     disk.rename(&layout.meta_new, &layout.meta).map_err(&io_error)?;

@@ -1,6 +1,7 @@
 //! Restoring a database from its stream.
 
 mod chunks;
+mod download;
 mod history;
 mod image;
 #[doc(hidden)]
@@ -44,7 +45,7 @@ pub struct Restored {
 /// Restores the database in the stream at `url` to the unused `path`, and binds it to that stream.
 ///
 /// Starts from the snapshot, if there is one, then verifies and applies every complete commit in order. Nothing appears
-/// at `path` until the restore is complete. After an interruption, it keeps the chunks that it had downloaded.
+/// at `path` until the restore is complete. After an interruption, it keeps what it had downloaded.
 /// The database claims the stream at its first write, and only then fences a
 /// running owner.
 /// # Errors

@@ -3,10 +3,13 @@
 //! An image is a copy of the database. A snapshot holds one or more, and its manifest lists them. The commits are
 //! read from the database's stream on the server, which has deleted everything before its *retained* offset.
 
+use super::download::DownloadCache;
 use super::store::{ChunkStore, corrupt_snapshot};
 use crate::formats::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
 use crate::formats::batch::{Boundary, Sink, StreamFault, StreamReader, Until};
 use crate::local::bind::{BindError, Restoring};
+use crate::local::engine::Layout;
+use crate::local::engine::open::remove_if_exists;
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::{Remote, StreamInfo};
 use bytes::Bytes;
@@ -174,12 +177,12 @@ impl<'a> Source<'a> {
         report: Report<'_>,
     ) -> Result<Rebuilt, StreamError> {
         for _ in 0..RESTARTS_MAX {
-            match self.rebuild_once(disk, path, until, report) {
+            match self.attempt(disk, path, until, true, report) {
                 Err(StreamError::NotFound { .. } | StreamError::Retained { .. }) => *self = Self::open(self.remote)?,
                 result => return result,
             }
         }
-        self.rebuild_once(disk, path, until, report)
+        self.attempt(disk, path, until, true, report)
     }
 
     /// Starts from the latest image at or before `until`, or from an older state if that image is unreadable.
@@ -190,6 +193,18 @@ impl<'a> Source<'a> {
         until: Until,
         report: Report<'_>,
     ) -> Result<Rebuilt, StreamError> {
+        self.attempt(disk, path, until, false, report)
+    }
+
+    fn attempt(
+        &self,
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        until: Until,
+        may_cache: bool,
+        report: Report<'_>,
+    ) -> Result<Rebuilt, StreamError> {
+        let layout = Layout::of(path);
         let retained = self.snapshot.head.retained.0;
         let fits = |image: &&Image| image.fits(until);
         let mut failure = StreamError::Retained { url: self.remote.url(), retained };
@@ -214,24 +229,50 @@ impl<'a> Source<'a> {
             );
             let mut reader = self.reader(start, until);
             let mut count = |bytes, lsn| meter.add(bytes, lsn);
-            match loaded
-                .and_then(|later| later.as_ref().unwrap_or(self).replay(&mut reader, &mut restoring, &mut count))
-            {
-                Ok(()) if restoring.is_consistent() => return Ok(Rebuilt { restoring, reader }),
+            let cache = may_cache.then(|| self.download_cache(&**disk, &layout, start.offset)).flatten();
+            let replayed = loaded.and_then(|later| {
+                later.as_ref().unwrap_or(self).replay_through(cache.as_ref(), &mut reader, &mut restoring, &mut count)
+            });
+            let kept_bytes = cache.map(|cache| cache.kept_bytes);
+            match replayed {
+                Ok(()) if restoring.is_consistent() => {
+                    remove_if_exists(&**disk, &layout.download()).map_err(BindError::Io)?;
+                    return Ok(Rebuilt { restoring, reader });
+                }
                 Ok(()) => failure = corrupt(&self.remote.url(), &reader, "it ends before its snapshot"),
-                // The next attempt keeps the chunks that have arrived.
-                Err(error) if chunked.is_some() && is_interruption(&error) => return Err(error),
+                // The next attempt keeps what has arrived.
+                Err(error)
+                    if (chunked.is_some() || (kept_bytes.is_some() && !try_older)) && is_interruption(&error) =>
+                {
+                    return Err(error);
+                }
                 Err(error) => failure = error,
             }
             // An image is verified only once it is consistent.
             try_older |= !restoring.is_consistent() && matches!(failure, StreamError::Damaged { .. });
             // The next attempt clears whatever this leaves.
             drop(restoring.abandon());
+            // The cache may have been damaged, or have taken the space that the database needs.
+            if kept_bytes.is_some_and(|kept| kept > 0 || matches!(failure, StreamError::Files(BindError::Io(_)))) {
+                return self.rebuild_once(disk, path, until, report);
+            }
             if !try_older {
                 break;
             }
         }
         Err(failure)
+    }
+
+    /// `None` if one request gets all commits from `start` on, or the disk has little space to spare.
+    fn download_cache(&self, disk: &dyn Disk, layout: &Layout, start: Offset) -> Option<DownloadCache> {
+        let bytes = self.snapshot.head.next.since(start);
+        let path = layout.download();
+        if bytes <= READ_BYTES || !(disk.exists(&path).ok()? || disk.free_bytes(&layout.folder).ok()? / 3 >= bytes) {
+            return None;
+        }
+        let StreamInfo { head, identity, .. } = &self.found;
+        let stream = format!("{} {} {}", identity.cluster_id, self.remote.url(), head.incarnation);
+        DownloadCache::open(disk, &path, &stream, start).ok()
     }
 
     pub fn reader(&self, start: Boundary, until: Until) -> StreamReader {
@@ -278,11 +319,28 @@ impl<'a> Source<'a> {
         sink: &mut dyn Sink,
         count: &mut dyn FnMut(usize, u64),
     ) -> Result<(), StreamError> {
+        self.replay_through(None, reader, sink, count)
+    }
+
+    fn replay_through(
+        &self,
+        cache: Option<&DownloadCache>,
+        reader: &mut StreamReader,
+        sink: &mut dyn Sink,
+        count: ProgressCounter<'_>,
+    ) -> Result<(), StreamError> {
         let mut at = reader.next();
         let end = self.snapshot.head.next;
         let mut has_more = false;
         let fetch = || {
+            if let Some(bytes) = cache.and_then(|cache| cache.read(at, READ_BYTES.min(end.since(at)))) {
+                at.0 += bytes.len() as u64;
+                return Ok((bytes, at >= end));
+            }
             let chunk = self.remote.read(at, READ_BYTES, self.found.head.incarnation)?;
+            if let Some(cache) = cache {
+                cache.write(at, &chunk.body).map_err(BindError::Io)?;
+            }
             at = chunk.next;
             has_more = !chunk.body.is_empty() && !chunk.up_to_date;
             Ok((chunk.body.clone(), !has_more || at >= end))

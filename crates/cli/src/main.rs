@@ -45,6 +45,7 @@ fn main() -> ExitCode {
         return guard::run().map_or_else(|error| exit::report(&error), |()| ExitCode::SUCCESS);
     }
     exit::quiet_on_closed_output();
+    highwater_client::observe_failovers(nodes::report_failover);
     let mut matches = arguments::command().get_matches();
     let server = addresses::server(&matches);
     if let Some(server) = server.clone() {

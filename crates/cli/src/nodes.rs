@@ -27,3 +27,9 @@ pub fn or_from_environment(flag: Option<Nodes>) -> Result<Nodes> {
     let nodes = flag.map_or_else(Nodes::from_environment, Ok);
     nodes.map_err(|error| exit::with(Status::Wrong, format!("HIGHWATER_NODES: {error}")))
 }
+
+/// A forgotten `HIGHWATER_NODES` can lead to another cluster than the URL's, such as production during a rehearsal.
+pub(crate) fn report_failover(wanted: &str, used: &str) {
+    static ONCE: std::sync::Once = std::sync::Once::new();
+    ONCE.call_once(|| eprintln!("highwater: warning: using the failover node {used} in place of {wanted}"));
+}

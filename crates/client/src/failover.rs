@@ -10,6 +10,15 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use ureq::http::Method;
 
+static OBSERVER: OnceLock<fn(&str, &str)> = OnceLock::new();
+
+/// Has `observer` called with a request's own node and the one that served it, whenever they differ. Only a process's
+/// first call counts.
+#[doc(hidden)]
+pub fn observe_failovers(observer: fn(&str, &str)) {
+    OBSERVER.get_or_init(|| observer);
+}
+
 /// Remembers the node that worked last. Threads may race on it: any node takes any request.
 #[derive(Debug, Default)]
 pub(crate) struct Failover {
@@ -70,6 +79,9 @@ impl Failover {
             let works = result.as_ref().is_ok_and(|reply| !matches!(reply.status, 401 | 502..=504));
             self.current.store(index + usize::from(!works), Relaxed);
             self.confirmed.store(works, Relaxed);
+            if let Some(observer) = OBSERVER.get().filter(|_| works && index > 0) {
+                observer(own, origin);
+            }
             match result {
                 Ok(reply) if !works && (reads || has_no_leader(&reply)) => rejection = Some(reply),
                 Ok(reply) => return Ok(reply),

@@ -115,6 +115,7 @@ pub mod websocket;
 pub use durable::{DurableStream, Follow};
 pub use error::Error;
 pub use exchange::{Client, Options, SetupError};
+pub use failover::observe_failovers;
 pub use head::{Expiry, Head};
 pub use highwater_base::{Incarnation, Offset};
 pub use mistake::{Mistake, Setting};

@@ -33,7 +33,9 @@ fn commands_fail_over_and_tail_continues() {
     highwater_with(["stream", "append", url, "--close", "--nodes", &nodes], b"two").ok();
     wait_for("the second append", || fs::read(&seen).ok().filter(|seen| seen == b"one two"));
     assert!(tail.wait().expect("it ends").success());
-    highwater(["plan", "create", "small", "--url", &first, "--nodes", &nodes]).ok();
+    let created = highwater(["plan", "create", "small", "--url", &first, "--nodes", &nodes]);
+    created.ok();
+    assert!(created.stderr.contains(&format!("{nodes} in place of {first}")), "{}", created.stderr);
     highwater(["stream", "head", url, "--nodes", "second"]).fails(2, &["\"second\" is not a node address"]);
     ProcessOutput::of(command.env("HIGHWATER_NODES", "second"), b"").fails(2, &["HIGHWATER_NODES"]);
 }

@@ -94,6 +94,7 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
     }
     let cluster = config.cold.as_ref().map(|cold| owner_of(cold, &config.data)).transpose()?.flatten();
     let offsite = serve::offsite::probe(&settings)?;
+    notes.extend(serve::offsite::write_warning(&settings));
     // Checked last: a missing key is expected before the first start, and must not hide a real error.
     if !data_exists && !has_peers && !has_admin_key {
         planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::usage_error)?;

@@ -97,6 +97,11 @@ fn a_strict_provider_is_backed_up_to_and_restored_from() {
     ];
     let mut refused = Server::command(&server.data, 0);
     ProcessOutput::of(refused.args(&server.options).envs(server.environment.clone()), b"").fails(5, &["AccessDenied"]);
+    let mut check = program(env!("CARGO_BIN_EXE_highwater"));
+    check.args(["check-config", "--listen", "127.0.0.1:0", "--data"]).arg(&server.data).args(&server.options);
+    let checked = ProcessOutput::of(check.envs(server.environment.clone()), b"");
+    checked.ok();
+    assert!(checked.stderr.contains("AccessDenied"), "{}", checked.stderr);
     assert!(!server.data.exists());
 
     provider.lock().unwrap().is_read_only = false;

@@ -49,7 +49,7 @@ pub fn accept_single_copy(server: &Server, json: bool) -> Result<()> {
         return output::json(&response);
     }
     println!(
-        "{} spools confirm writes with one copy. Each gets its numSync back when it has enough copies.",
+        "Spools that now confirm writes with one copy: {}. Each gets its numSync back when it has enough copies.",
         response::parse::<SingleCopyAccepted>(&response)?.spools
     );
     Ok(())

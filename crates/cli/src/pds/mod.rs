@@ -109,7 +109,7 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
     }
     if !target.json {
         let row = |relay: &Crawl| vec![text(&relay.url), text(&relay.outcome), text(&relay.message)];
-        columns(&["RELAY", "OUTCOME", ""], &relays.iter().map(row).collect::<Vec<_>>())?;
+        columns(&["RELAY", "OUTCOME", "MESSAGE"], &relays.iter().map(row).collect::<Vec<_>>())?;
     }
     let is = |outcome: &str| relays.iter().any(|relay| relay.outcome == outcome);
     if is("refused") {

@@ -75,7 +75,7 @@ fn list<T>(items: &[T], heading: &[&str], row: fn(&T) -> Vec<String>) -> Result<
 
 /// Prints the relays, unannounced accounts and subscribers below the status table.
 fn print_status_lists(status: &Status) -> Result<()> {
-    list(&status.relays, &["RELAY", "SAYS", "CHECKED", "AT", "ACCOUNTS", "LAST ASKED", ""], |relay| {
+    list(&status.relays, &["RELAY", "SAYS", "CHECKED", "AT", "ACCOUNTS", "LAST ASKED", "MESSAGE"], |relay| {
         vec![
             text(&relay.url),
             text(&relay.status),

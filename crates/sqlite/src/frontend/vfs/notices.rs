@@ -53,7 +53,7 @@ impl NoticeTracker {
 /// The line to log at exit, if any.
 pub(super) fn at_exit(seen: &Observation) -> Option<String> {
     let count = seen.pending_commits;
-    let cause = cause(seen);
+    let cause = if seen.trouble.is_empty() { "the upload has not finished" } else { &seen.trouble };
     match &seen.stop {
         _ if count == 0 => None,
         Some(reason) => Some(format!("exiting with {count} unsent commit(s): {reason}")),

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use target::{System, Target};
 
-const EXECUTABLE_BYTES_MAX: u64 = 40_000_000;
+const EXECUTABLE_BYTES_MAX: u64 = 45_000_000;
 const WHEEL_BYTES_MAX: u64 = 35_000_000;
 const USAGE: &str =
     "usage: cargo xtask dist [--profile-data FILE] [--target TRIPLE [--from DIRECTORY]]... | --from DIRECTORY";

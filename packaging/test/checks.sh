@@ -30,18 +30,17 @@ sql() {
   fi
 }
 
-# Splits the README's examples into those of databases, which need Python, and the others.
-extract_readme() {
+readme_examples() {
   tar -xOf "$tarball" --wildcards '*/doc/highwater/README.md' | python3 -c '
 import re, sys
-blocks = re.findall("```sh\n(?!cargo )(.*?)```", sys.stdin.read(), re.S)
-open("database.sh", "w").write("".join(blocks[:2]))
-open("others.sh", "w").write("".join(blocks[2:]))'
+print(*re.findall("```sh\n(?!cargo )(.*?)```", sys.stdin.read(), re.S))' >readme.sh
+  bash -e readme.sh >output
+  expect "$(grep -cE '^buy tea$|receipt 7$' output)" 2
 }
 
 expect_greeting() { expect "$(sqlite3 "$1" 'SELECT word FROM greeting')" hello; }
 
-# The README's example of the extension, for packages and targets without Python.
+# Uses the extension, for packages and targets without Python.
 database_example_in_sql() {
   highwater db bind app.db $database
   sql "CREATE TABLE greeting AS SELECT 'hello' AS word; SELECT highwater_synced('app.db', 120000)"
@@ -51,12 +50,16 @@ database_example_in_sql() {
 }
 
 other_examples() {
-  bash -e others.sh >output
+  highwater stream create chat/log
+  echo hello | highwater stream append chat/log
+  highwater stream read chat/log >output
+  highwater queue create greetings >/dev/null
+  highwater queue send greetings hello
+  highwater queue work greetings --until-empty -- cat >>output
   expect "$(grep -c ^hello output)" 2
 }
 
 check_wheel() {
-  extract_readme
   local started=${EPOCHREALTIME/./}
   python3 -m venv --without-pip environment
   PATH=$PWD/environment/bin:$PATH
@@ -70,8 +73,7 @@ check_wheel() {
     database_example_in_sql
   else
     "${install[@]}"
-    bash -e database.sh
-    expect_greeting app.db
+    readme_examples
   fi
   echo "From the wheel to the restored database: $(((${EPOCHREALTIME/./} - started) / 1000)) ms"
   other_examples
@@ -88,7 +90,6 @@ expect_s3_support() {
 }
 
 check_tarball() {
-  extract_readme
   install_tarball
   highwater --version | grep -E '^highwater [0-9.]+ \([0-9a-f]{12}'
   expect_s3_support
@@ -137,7 +138,6 @@ check_deb() {
   # An emulated root has no record of its packages.
   [ ! -d /debootstrap ] || options=(--force-depends)
   checksums() { find $data -type f -exec cksum {} + | sort; }
-  extract_readme
   dpkg-deb --raw-extract "$package" older
   sed -i 's/^Version: .*/&~older/' older/DEBIAN/control
   dpkg-deb -Znone --build older older.deb

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect, createServer } from "node:net";
 import { test } from "node:test";
+import { URL } from "node:url";
 import { Queue, Snooze } from "highwater-db";
 import { startServer, waitForJobs } from "highwater-db/testing";
 

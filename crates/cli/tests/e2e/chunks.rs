@@ -3,7 +3,7 @@
 //! Covers upload sizes, conversion from the older whole-file snapshots, concurrent writes, corruption and interrupted
 //! restores. The *window* is the retention period, within which every commit can be restored.
 
-use crate::content::stock;
+use crate::content::{stock, stock_write};
 use crate::fixture::{Server, folder, highwater, text, wait_for};
 use crate::history::Background;
 use crate::readers::{proxy, slow_restore, without_chunks};
@@ -275,7 +275,7 @@ fn killed_restore_without_a_snapshot_keeps_its_download_unless_that_is_damaged()
     let folder = folder();
     let server = Server::start(folder.path());
     let file = &folder.path().join("app.db");
-    stock(file, "CREATE TABLE t AS SELECT 0 AS n, randomblob(6000000) AS b");
+    stock_write(file, "CREATE TABLE t AS SELECT 0 AS n, randomblob(6000000) AS b");
     let expected = summary_of(file);
     highwater(["db", "bind", text(file), &server.url("apps/app")]).ok();
     highwater(["db", "push", text(file)]).ok();

@@ -35,6 +35,27 @@ class Database(Case):
         shutil.rmtree(self.folder / "lost")
         self.assertEqual(self.open("lost/app.db").execute("SELECT x FROM t").fetchall(), [("kept",)])
 
+    def test_output_to_closed_standard_descriptors_reaches_no_database_file(self):
+        self.owner().close()
+        daemon = """if True:
+            import contextlib, highwater_db, os, sqlite3, sys
+            loader = sqlite3.connect(":memory:")
+            loader.enable_load_extension(True)
+            loader.load_extension(highwater_db.loadable_path())
+            os.closerange(0, 3)
+            db = sqlite3.connect("file:copy/app.db?vfs=highwater", uri=True, isolation_level=None)
+            db.execute("INSERT INTO t VALUES (1)")
+            for descriptor in range(3):
+                with contextlib.suppress(OSError):
+                    os.write(descriptor, b"a log line")
+            os._exit(0)"""
+        (self.folder / "copy").mkdir()
+        highwater("db", "restore", self.url, self.folder / "copy/app.db")
+        subprocess.check_call([sys.executable, "-c", daemon], cwd=self.folder)
+        files = [path for path in (self.folder / "copy").rglob("*") if path.is_file()]
+        self.assertEqual([path.name for path in files if b"a log line" in path.read_bytes()], [])
+        self.assertEqual(self.open("copy/app.db").execute("SELECT x FROM t").fetchall(), [(1,)])
+
     def test_processes_that_start_together_bind_or_restore_once(self):
         script = """if True:
             import highwater_db, sys

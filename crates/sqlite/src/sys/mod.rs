@@ -6,6 +6,7 @@
 //! - `json_file`: small JSON files
 //! - `permissions`: owner and mode of the files beside a database
 //! - `spawn`: threads inside the application's process
+//! - `stdio`: keeping files off closed standard descriptors
 
 pub mod ffi;
 pub(crate) mod fork_generation;
@@ -13,3 +14,4 @@ pub(crate) mod guard;
 pub(crate) mod json_file;
 pub mod permissions;
 pub mod spawn;
+pub(crate) mod stdio;

@@ -56,6 +56,7 @@ fn restrict(folder: &Path, database: &Metadata) -> io::Result<()> {
 
 impl Disk for DatabaseDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        super::stdio::reserve();
         let creates = matches!(mode, OpenMode::Create | OpenMode::CreateNew);
         let Some((folder, database)) =
             path.parent().filter(|_| creates).and_then(|folder| Some((folder, database_of(folder)?)))

@@ -18,6 +18,7 @@ use crate::frontend::vfs::{Registered, Unbound};
 use crate::local::engine::OpenOptions;
 use crate::sys::ffi::{Api, Vfs, code};
 use crate::sys::permissions::DatabaseDisk;
+use crate::sys::stdio;
 use std::ffi::{CStr, c_int};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -77,6 +78,7 @@ impl Host {
         if below.is_null() || number >= HOSTS_MAX {
             return Err(code::ERROR);
         }
+        stdio::reserve();
         fork::install();
         api.pin();
         // SAFETY: the default VFS of a library stays registered.

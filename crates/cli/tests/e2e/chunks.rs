@@ -3,8 +3,8 @@
 //! Covers upload sizes, conversion from the older whole-file snapshots, concurrent writes, corruption and interrupted
 //! restores. The *window* is the retention period, within which every commit can be restored.
 
-use crate::content::{stock, stock_write};
-use crate::fixture::{Server, folder, highwater, text, wait_for};
+use crate::content::{SHELL, stock, stock_write};
+use crate::fixture::{ProcessOutput, Server, extension, folder, highwater, program, text, wait_for};
 use crate::history::Background;
 use crate::readers::{proxy, slow_restore, without_chunks};
 use crate::session::{Session, bound};
@@ -306,6 +306,24 @@ fn killed_restore_without_a_snapshot_keeps_its_download_unless_that_is_damaged()
         assert_eq!(reads.load(SeqCst) > 1, is_damaged, "{reads:?} reads");
         assert_eq!((summary_of(copy), leftovers.exists()), (expected.clone(), false));
     }
+}
+
+#[test]
+fn slow_restore_inside_an_application_prints_its_progress() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    filled(&bound(folder.path(), &server.url("apps/app")), 1).finish();
+    let (is_first, copy) = (AtomicBool::new(true), folder.path().join("copy.db"));
+    let (base, _) = proxy(server.port, move |_| {
+        if is_first.swap(false, SeqCst) {
+            std::thread::sleep(Duration::from_secs(5));
+        }
+    });
+    let open = format!(r#"SELECT highwater_bind('{}', '{base}/v1/stream/apps/app', '{{"open": true}}')"#, text(&copy));
+    let load = format!(".load {}", text(&extension()));
+    let output = ProcessOutput::of(program(SHELL).args(["-bail", ":memory:", &load, &open]), b"");
+    assert!(output.stderr.contains("copy.db: downloaded 1 of 1 MiB"), "{}", output.stderr);
+    assert_eq!(output.ok(), "restored\n");
 }
 
 #[test]

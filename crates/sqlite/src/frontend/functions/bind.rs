@@ -9,11 +9,16 @@ use crate::local::engine::Role;
 use crate::remote::handover::roles::has_role;
 use crate::remote::handover::{self, PrepareOptions, Prepared};
 use crate::remote::replicator::{self, ConnectOptions, StreamError};
+use crate::remote::restore::RestoreProgress;
 use crate::sys::ffi::code;
+use crate::sys::stdio;
 use highwater_client::{Nodes, Options as ClientOptions, TokenSource};
 use serde::{Deserialize, Deserializer};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The options, as a JSON object. Missing ones have defaults; tokens and certificates default to the environment.
 #[derive(Debug, Clone, Default, Deserialize, PartialEq, Eq)]
@@ -124,6 +129,20 @@ fn describe(bound: Bound) -> &'static str {
     }
 }
 
+/// Prints to standard error instead of adding notices, because the thread that logs those may be the one that waits.
+fn progress_printer(path: &Path) -> impl FnMut(RestoreProgress) {
+    stdio::reserve();
+    let mut printed_at = Instant::now();
+    move |at| {
+        if printed_at.elapsed() >= PROGRESS_INTERVAL {
+            printed_at = Instant::now();
+            let [done, total] = [at.bytes, at.bytes_total].map(|bytes| bytes.div_ceil(1 << 20));
+            let line = format!("highwater: {}: downloaded {done} of {total} MiB\n", path.display());
+            drop(std::io::stderr().write_all(line.as_bytes()));
+        }
+    }
+}
+
 /// Binds, restores or catches up, and keeps the options for the process's later connections.
 pub(crate) fn prepare(path: &Path, url: &str, options: Options) -> Result<&'static str, StreamError> {
     let registry = host::registry();
@@ -134,7 +153,7 @@ pub(crate) fn prepare(path: &Path, url: &str, options: Options) -> Result<&'stat
     let wanted = PrepareOptions { bind: options.bind(), timeout: Duration::ZERO, role: options.role };
     let client = || options.clone().client();
     let (prepared, check_error) =
-        handover::prepare_with_cause(registry.disk(), path, url, wanted, &client, &mut |_| ())?;
+        handover::prepare_with_cause(registry.disk(), path, url, wanted, &client, &mut progress_printer(path))?;
     let done = match prepared {
         Prepared::Bound(bound) => describe(bound),
         Prepared::Unchecked(why) => {

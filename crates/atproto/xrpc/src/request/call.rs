@@ -121,7 +121,8 @@ impl Call {
             account.standing.taken_down
                 && self.access().is_ok_and(|access| access.account == account.id && access.authority == Authority::Key)
         };
-        if !account.standing.erased && (self.is_admin() || is_appellant()) {
+        let admin = (!account.standing.erased && self.uses_basic_auth()).then(|| self.admin());
+        if matches!(admin, Some(Ok(()))) || !account.standing.erased && is_appellant() {
             return Ok(host.for_admin());
         }
         let shows = self.head.headers.contains_key(header::AUTHORIZATION);
@@ -130,7 +131,10 @@ impl Call {
         }
         self.context.check_not_waiting(account.id)?;
         let reason = if account.owner_reads() { Unserved::Inactive(Status::Deactivated) } else { unserved };
-        Err(reason.into())
+        let error = Error::from(reason);
+        // A hidden account must look like one that does not exist.
+        let Some(Err(rejected)) = admin.filter(|_| error.name() != Name::RepoNotFound) else { return Err(error) };
+        Err(Error::new(error.name(), format!("{}; {}", error.message(), rejected.message())))
     }
 
     /// The client to charge for rate limits and quotas.

@@ -75,6 +75,10 @@ fn admin_sees_what_was_taken_down() {
         assert_eq!(home.send(&method, &[("authorization", &basic("admin", "wrong"))], None).status, 400, "{query}");
         assert_eq!(home.admin(&method, None).status, 200, "{query}");
     }
+    let method = format!("com.atproto.sync.getRepo?did={did}");
+    let rejected = home.send(&method, &[("authorization", &basic("admin", "wrong"))], None).json();
+    assert_eq!(rejected["error"], "RepoTakendown");
+    assert!(text(&rejected["message"]).contains("password is wrong"), "{rejected}");
 }
 
 #[test]

@@ -6,11 +6,13 @@
 
 mod credentials;
 mod environment;
+mod errors;
 mod transport;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use environment::Environment;
+use errors::{describe, permanent_cause};
 use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier};
 use object_store::aws::AmazonS3;
@@ -28,22 +30,6 @@ const RETRY_FOR: Duration = Duration::from_secs(300);
 const FIRST_RETRY_FOR: Duration = Duration::from_secs(8);
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-
-/// Describes an error that no retry can fix, and names the setting to check. The library has no types for S3's codes.
-fn permanent_cause(error: &Error) -> Option<String> {
-    let text = error.to_string();
-    let causes = [
-        ("NoSuchBucket", "the bucket does not exist"),
-        ("InvalidAccessKeyId", "wrong credentials: AWS_ACCESS_KEY_ID is unknown"),
-        ("SignatureDoesNotMatch", "wrong credentials: AWS_SECRET_ACCESS_KEY does not match"),
-        ("AccessDenied", "the credentials lack a permission for this bucket"),
-        ("InvalidObjectState", "a lifecycle rule has archived the object; restore it at the provider"),
-    ];
-    match causes.into_iter().find(|(code, _)| text.contains(code)) {
-        Some((code, cause)) => Some(format!("{cause} ({code})")),
-        None => matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. }).then_some(text),
-    }
-}
 
 /// A bucket, or a prefix in it.
 pub struct Bucket {
@@ -132,10 +118,10 @@ impl Bucket {
             let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
             let retry_for = if self.has_responded.load(Ordering::Relaxed) { RETRY_FOR } else { FIRST_RETRY_FOR };
             if !self.is_command || failing_for >= retry_for {
-                return Err(ColdError::Unreachable(error.to_string()));
+                return Err(ColdError::Unreachable(describe(&error)));
             }
             if failing_for >= PAUSE_MAX {
-                eprintln!("highwater: retrying a request to {}: {error}", self.url);
+                eprintln!("highwater: retrying a request to {}: {}", self.url, describe(&error));
             }
             std::thread::sleep((failing_for / 2).clamp(PAUSE_MIN, PAUSE_MAX));
         }

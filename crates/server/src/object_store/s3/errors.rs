@@ -21,7 +21,7 @@ pub(super) fn permanent_cause(error: &Error) -> Option<String> {
     }
 }
 
-/// The library's message, which quotes the response, with an XML body reduced to its code and message.
+/// The library's message, which quotes the response, with an XML body reduced to what the user can act on.
 pub(super) fn describe(error: &Error) -> String {
     let text = error.to_string();
     let (head, body) = text.split_at(text.find('<').unwrap_or_default());
@@ -33,7 +33,7 @@ fn summarize(xml: &str) -> Option<String> {
     let mut parts = Vec::new();
     loop {
         match reader.read_event().ok()? {
-            Event::Start(tag) if matches!(tag.name().as_ref(), b"Code" | b"Message") => {
+            Event::Start(tag) if matches!(tag.name().as_ref(), b"Code" | b"Message" | b"Endpoint" | b"Region") => {
                 let span = reader.read_to_end(tag.name()).ok()?;
                 parts.push(unescape(xml.get(span.start as usize..span.end as usize)?).ok()?);
             }
@@ -52,6 +52,8 @@ mod tests {
         let described = |body: &str| describe(&Error::Generic { store: "S3", source: format!("500: {body}").into() });
         let xml = "<?xml version='1.0'?>\n<Error><Code>Busy</Code><Message>a &amp; b</Message><Id>7</Id></Error>";
         assert_eq!(described(xml), "Generic S3 error: 500: Busy: a & b");
+        let redirect = "<Error><Message>Use this endpoint</Message><Endpoint>eu.example.com</Endpoint></Error>";
+        assert!(described(redirect).ends_with("Use this endpoint: eu.example.com"));
         for body in ["", "1 < 2", "<h1>Bad Gateway</h1>", "<Error><Code>Bu"] {
             assert_eq!(described(body), format!("Generic S3 error: 500: {body}"));
         }

@@ -121,8 +121,14 @@ impl Call {
             account.standing.taken_down
                 && self.access().is_ok_and(|access| access.account == account.id && access.authority == Authority::Key)
         };
-        let admin = (!account.standing.erased && self.uses_basic_auth()).then(|| self.admin());
-        if matches!(admin, Some(Ok(()))) || !account.standing.erased && is_appellant() {
+        let mut admin_error = None;
+        if !account.standing.erased && self.uses_basic_auth() {
+            match self.admin() {
+                Ok(()) => return Ok(host.for_admin()),
+                Err(error) => admin_error = Some(error),
+            }
+        }
+        if !account.standing.erased && is_appellant() {
             return Ok(host.for_admin());
         }
         let shows = self.head.headers.contains_key(header::AUTHORIZATION);
@@ -133,7 +139,7 @@ impl Call {
         let reason = if account.owner_reads() { Unserved::Inactive(Status::Deactivated) } else { unserved };
         let error = Error::from(reason);
         // A hidden account must look like one that does not exist.
-        let Some(Err(rejected)) = admin.filter(|_| error.name() != Name::RepoNotFound) else { return Err(error) };
+        let Some(rejected) = admin_error.filter(|_| error.name() != Name::RepoNotFound) else { return Err(error) };
         Err(Error::new(error.name(), format!("{}; {}", error.message(), rejected.message())))
     }
 

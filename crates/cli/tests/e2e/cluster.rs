@@ -110,7 +110,10 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
         wait_for("the stream to expire", || (send("HEAD", url, "", "").status() == 404).then_some(()));
     }
 
-    let shown = lab.run(2, &["cluster", "status"]).ok();
+    // The PDS has an election of its own, which may end after those of the streams.
+    let shown = wait_for("the end of the outage", || {
+        Some(lab.run(2, &["cluster", "status"]).ok()).filter(|shown| !shown.contains("outage"))
+    });
     assert!(
         ["node 1 is down", "NOT fully replicated", "cannot connect to node 1"].iter().all(|part| shown.contains(part)),
         "{shown}"

@@ -1,13 +1,15 @@
-//! The fuzz target for capture's reader of the `-shm` and `-wal` files.
+//! The fuzz targets for what capture reads: the `-shm` and `-wal` files, a database's pages, and its own history.
 
 use highwater_disk::{Disk as _, OpenMode, SimDisk};
-use highwater_sqlite::capture::read_published;
+use highwater_sqlite::btree;
+use highwater_sqlite::capture::{read_published, recode_history};
 use std::path::Path;
 
 const INDEX_BYTES: usize = 136;
 const WAL_HEADER_BYTES: usize = 32;
-/// With the smallest page.
-const FRAME_BYTES: usize = 24 + 512;
+/// The smallest page.
+const PAGE_BYTES: usize = 512;
+const FRAME_BYTES: usize = 24 + PAGE_BYTES;
 
 /// The header of a `-shm`, followed by a `-wal`: as it is, and with valid checksums.
 pub fn sqlite_capture(data: &[u8]) {
@@ -19,6 +21,23 @@ pub fn sqlite_capture(data: &[u8]) {
         repair_checksums(index, wal);
         read(index, wal);
     }
+}
+
+/// A database of the smallest pages. The check ends, and reads only pages that exist.
+pub fn sqlite_btree(data: &[u8]) {
+    let pages = data.as_chunks::<PAGE_BYTES>().0;
+    if pages.is_empty() {
+        return;
+    }
+    drop(btree::check(PAGE_BYTES as u32, pages.len() as u32, &mut |number, page| {
+        page.copy_from_slice(&pages[number as usize - 1]);
+        Ok(())
+    }));
+}
+
+/// What is valid of a history file encodes to the same bytes.
+pub fn sqlite_history(data: &[u8]) {
+    assert!(data.starts_with(&recode_history(data)));
 }
 
 /// Copied and streamed frames give the same transactions, and never more pages than the index publishes.

@@ -52,6 +52,8 @@ const TARGETS: &[Target] = &[
     ("sqlite_outbox", crate::sqlite_outbox, &["crates/sqlite/golden/outbox-1"]),
     ("sqlite_position", crate::sqlite_position, &[]),
     ("sqlite_capture", crate::sqlite_capture, &[]),
+    ("sqlite_btree", crate::sqlite_btree, &[]),
+    ("sqlite_history", crate::sqlite_history, &["crates/sqlite/golden"]),
     ("sqlite_wal", crate::sqlite_wal, &[]),
     ("offsite_objects", crate::offsite_objects, &["crates/node/golden"]),
     ("backup_pds_files", crate::backup_pds_files, &[]),

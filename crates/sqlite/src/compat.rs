@@ -14,7 +14,7 @@ pub use crate::remote::{branch, catalog, handover, repair, replicator, restore, 
 pub use crate::sys::{ffi, permissions, spawn};
 
 #[doc(hidden)]
-pub use crate::formats::{journal_format, wal_format};
+pub use crate::formats::{btree, journal_format, wal_format};
 #[doc(hidden)]
 pub use crate::frontend::capture;
 #[doc(hidden)]

@@ -50,6 +50,9 @@ pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()>
         ask(url, &database)?;
     }
     stream::into_result(&stream, stream.delete(Some(incarnation)).1)?;
+    let options = highwater_sqlite::capture::Options { nodes: Some(nodes.clone()), ..Default::default() };
+    // A record that stays is harmless, and the next capture to this URL corrects it.
+    drop(highwater_sqlite::capture::forget_access(url, options));
 
     // If the server has gone since, the deletion still succeeded.
     let remaining = describe().unwrap_or(Some(database));

@@ -71,7 +71,20 @@ fn send_commits(
         Err(PushError::Synced(SyncedError::Timeout { commits, waited_ms, trouble })) => {
             Err(exit::with(Status::Later, timeout_message(commits, waited_ms, &trouble)))
         }
+        Err(error) if is_reset(&error) => match highwater_sqlite::capture::explain_stop(file) {
+            Some(text) => Err(exit::with(Status::Failed, format!("{}: {text}", error.code()))),
+            None => Err(exit::of(PushError::code)(error)),
+        },
         result => result.map_err(exit::of(PushError::code)),
+    }
+}
+
+/// Whether the stream no longer continues the database.
+fn is_reset(error: &PushError) -> bool {
+    match error {
+        PushError::Synced(SyncedError::Stopped(reason)) => reason.code.is_reset(),
+        PushError::Open(OpenError::Reset { .. }) | PushError::Lost { .. } | PushError::Replaced { .. } => true,
+        _ => false,
     }
 }
 

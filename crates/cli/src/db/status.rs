@@ -15,7 +15,13 @@ use std::path::Path;
 pub fn run(file: &Path, json: bool) -> Result<()> {
     let disk = disk();
     if !Engine::is_bound(disk.as_ref(), &captured::bound(file))? {
+        let capture = highwater_sqlite::capture::status(file).unwrap_or_default();
         let file = file.display();
+        if capture["running"] == true {
+            let condition =
+                capture["condition"].as_str().unwrap_or("capture is starting, or waits for it to be created");
+            return Err(exit::with(Status::NotFound, format!("{file} is not replicated yet: {condition}")));
+        }
         let message = format!("{file} is not bound to a stream; bind it with `highwater db bind {file} URL`");
         return Err(exit::with(Status::NotFound, message));
     }

@@ -37,6 +37,15 @@ pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result
         let pending = found.lsn - found.acknowledged_lsn;
         println!("{} pages compared at commit {}, including {pending} pending commits", found.pages, found.lsn);
     }
+    if found.different > 0 && uncaptured.is_empty() && captured::is_captured(file) {
+        let message = format!(
+            "{} pages of capture's private copy of {} differ from the stream. The next start of capture repairs that, or \
+             names the choices",
+            found.different,
+            file.display()
+        );
+        return Err(exit::with(Status::Differs, message));
+    }
     if found.different > 0 && found.stopped.is_some() {
         let file = file.display();
         let message = format!(

@@ -70,6 +70,11 @@ pub fn rejoin(
     };
     let found = find_stream(&remote, &meta)?;
     if found.head.incarnation == meta.binding.incarnation {
+        if found.head.next < meta.stream_end {
+            let text = "the server has an older copy of the stream, but was not marked as restored; nothing was changed. \
+                        Stop it, run `highwater mark-restored` on its data directory, start it, and rejoin again";
+            return Err(RepairError::Refused("server_lost_data", text.to_owned()));
+        }
         return Ok(None);
     }
     check_stream(&remote.bound(&found, found.head.next))?;

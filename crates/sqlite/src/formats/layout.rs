@@ -1,8 +1,19 @@
 //! The paths of the files that belong to a bound (replicated) database.
 
 use crate::formats::types::LogPosition;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+
+/// A captured `app.db` replicates through its mirror, the bound database `app.db-capture/mirror`.
+pub(crate) const CAPTURE_SUFFIX: &str = "-capture";
+pub(crate) const MIRROR: &str = "mirror";
+
+/// The captured database whose mirror has this path.
+pub(crate) fn captured_by(mirror: &Path) -> Option<&Path> {
+    let folder = mirror.parent().filter(|_| mirror.ends_with(MIRROR))?;
+    folder.as_os_str().as_bytes().strip_suffix(CAPTURE_SUFFIX.as_bytes()).map(|path| OsStr::from_bytes(path).as_ref())
+}
 
 /// The paths of one database: `app.db` and the folder `app.db-highwater/`.
 #[derive(Debug, Clone, PartialEq, Eq)]

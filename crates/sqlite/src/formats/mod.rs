@@ -7,11 +7,14 @@
 //! - `types`: what the formats and the engine share
 //! - `wal_format`: SQLite's `-wal` file
 //! - `journal_format`: SQLite's `-journal` file
+//! - `btree`, `reserved`: the pages of SQLite's database file
 
 pub mod batch;
+pub mod btree;
 pub mod journal_format;
 pub(crate) mod layout;
 pub mod meta;
 pub mod record;
+pub(crate) mod reserved;
 pub(crate) mod types;
 pub mod wal_format;

@@ -6,13 +6,14 @@
 mod changes;
 
 use crate::formats::meta::Meta;
+use crate::formats::reserved::protects_header;
 use crate::formats::wal_format::{self, Chain};
 use crate::local::bind::existing::{FileGeometry, roll_back_journal};
 use crate::local::bind::{BindError, BindProgress, Restoring, check_stream};
 use crate::local::engine::file_locks::{lock_database, lock_process};
 use crate::local::engine::open::{Recovery, bound, fingerprint, open_meta, remove_if_exists};
 use crate::local::engine::role::Role;
-use crate::local::engine::{Engine, Layout, OpenError, OpenOptions, StopCode, StopReason, lost, wall};
+use crate::local::engine::{Engine, Layout, OpenError, OpenOptions, StopCode, StopReason, about_mirror, lost, wall};
 use crate::local::log::{Entry, Log};
 use crate::remote::replicator::connect::Remote;
 use crate::remote::replicator::nodes::remember;
@@ -79,6 +80,10 @@ pub(crate) fn adopt_changes(
     progress: BindProgress<'_>,
 ) -> Result<Option<u64>, RepairError> {
     let layout = bound(&**disk, path)?;
+    // A change to capture's mirror is corruption, and must reach neither the stream nor the application's file.
+    if let Some(text) = about_mirror(&layout.database.to_string_lossy(), "it is never adopted") {
+        return Err(RepairError::Refused("foreign_write", text));
+    }
     let (_process, (file, _)) = (lock_process(&**disk, &layout)?, lock_database(&**disk, &layout)?);
     let ((mut meta_file, meta), recovery) = (open_meta(&**disk, &layout)?, Recovery { disk: &**disk, layout: &layout });
     let earlier_cookie =
@@ -166,7 +171,7 @@ fn apply_leftover_wal(
 pub(crate) fn raise_schema_cookie(database: &dyn File, earlier: u32) -> io::Result<()> {
     let mut cookie = [0; 4];
     database.read_exact_at(&mut cookie, SCHEMA_COOKIE as u64)?;
-    if u32::from_be_bytes(cookie) <= earlier {
+    if u32::from_be_bytes(cookie) <= earlier && !protects_header(database)? {
         database.write_at(&earlier.wrapping_add(1).to_be_bytes(), SCHEMA_COOKIE as u64)?;
     }
     Ok(())

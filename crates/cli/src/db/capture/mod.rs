@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+/// Each start may restore a database, with its own buffers and connections.
+const STARTS_MAX: usize = 16;
 const STOP_POLL: Duration = Duration::from_millis(20);
 
 /// SQLite leaves no trace of a lock that it failed to take, so capture cannot detect this itself.
@@ -84,16 +86,31 @@ fn databases(arguments: &Arguments, first: (&str, &Path)) -> Result<Vec<(String,
     Ok(databases)
 }
 
+/// Starts several databases at a time, so that they share their waits for the server.
 fn start(databases: &[(String, PathBuf)], options: &Options) -> Result<Arc<[Capture]>> {
     let mut captures = Vec::new();
-    for (url, file) in databases {
-        match Capture::start(url, file, options.clone()) {
-            Ok(capture) => captures.push(capture),
-            Err(error) => {
-                // The first error is the one to report.
-                drop(finish(&captures, databases));
-                return Err(exit::of(CaptureError::code)(error));
+    let mut started = Vec::new();
+    let mut failure = None;
+    for group in databases.chunks(STARTS_MAX) {
+        let results = std::thread::scope(|scope| {
+            let start = |(url, file): &(String, PathBuf)| Capture::start(url, file, options.clone());
+            let threads = Vec::from_iter(group.iter().map(|database| scope.spawn(move || start(database))));
+            Vec::from_iter(threads.into_iter().map(|thread| thread.join().expect("starting a capture does not panic")))
+        });
+        for (result, database) in results.into_iter().zip(group) {
+            match result {
+                Ok(capture) => {
+                    captures.push(capture);
+                    started.push(database.clone());
+                }
+                Err(error) if failure.is_none() => failure = Some(error),
+                Err(error) => eprintln!("highwater: {error}"),
             }
+        }
+        if let Some(error) = failure {
+            // The failed start is the error to report.
+            drop(finish(&captures, &started));
+            return Err(exit::of(CaptureError::code)(error));
         }
     }
     Ok(captures.into())

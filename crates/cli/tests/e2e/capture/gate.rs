@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 /// How long a test watches for something that must not happen.
 const SILENCE: Duration = Duration::from_millis(300);
 
-struct Gated {
-    capture: Running,
+pub struct Gated {
+    pub capture: Running,
     port: u16,
     listener: TcpListener,
 }
 
 impl Gated {
-    fn start(site: &Site, options: &[&str]) -> Self {
+    pub fn start(site: &Site, options: &[&str]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a working socket");
         let port = free_port();
         let route = format!("{port}={}", listener.local_addr().expect("a working socket"));
@@ -36,7 +36,7 @@ impl Gated {
     }
 
     /// The client's end and the application's end of a new connection.
-    fn connection(&self) -> (TcpStream, TcpStream) {
+    pub fn connection(&self) -> (TcpStream, TcpStream) {
         (self.client(), self.listener.accept().expect("a working socket").0)
     }
 }
@@ -46,13 +46,13 @@ fn execute(file: &Path, sql: &str) {
 }
 
 #[track_caller]
-fn assert_silent(stream: &TcpStream) {
+pub fn assert_silent(stream: &TcpStream) {
     stream.set_read_timeout(Some(SILENCE)).expect("a working socket");
     assert_eq!(stream.peek(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a working socket");
 }
 
-fn line(stream: &TcpStream) -> Result<String, ErrorKind> {
+pub fn line(stream: &TcpStream) -> Result<String, ErrorKind> {
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line).map(|_| line).map_err(|error| error.kind())
 }

@@ -1,6 +1,11 @@
 //! Tests `db exec --capture` on databases that stock SQLite writes.
 
+mod advice;
+mod evidence;
 mod gate;
+mod harm;
+mod histories;
+mod rebuilds;
 mod running;
 mod site;
 mod starts;

@@ -1,7 +1,9 @@
 //! A server, and capture processes that replicate to it.
 
 use crate::content::{SHELL, assert_integrity, stock};
-use crate::fixture::{ProcessOutput, Server, disk_folder, folder, highwater, program, signal, text, wait_for};
+use crate::fixture::{
+    ProcessOutput, Server, copy_folder, disk_folder, folder, highwater, program, signal, text, wait_for,
+};
 use rusqlite::Connection;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -79,6 +81,44 @@ impl Site {
         self.status()["lost"].as_array().expect("a list").iter().map(rows).collect()
     }
 
+    /// A file in capture's directory.
+    pub fn private(&self, name: &str) -> PathBuf {
+        PathBuf::from(format!("{}-capture/{name}", self.file.display()))
+    }
+
+    /// Makes the boot in which capture was killed an earlier one.
+    pub fn reboot(&self) {
+        let path = self.private("state.json");
+        let mut state: Value = serde_json::from_slice(&fs::read(&path).expect("a state")).expect("JSON");
+        if state["open_in_boot"].is_string() {
+            state["open_in_boot"] = "an earlier boot".into();
+        }
+        fs::write(path, state.to_string()).expect("it can be written");
+    }
+
+    /// Replaces the server with an empty one at the same address.
+    pub fn lose_server(&mut self) {
+        self.server.kill();
+        fs::remove_dir_all(&self.server.data).expect("it can be removed");
+        self.server.restart();
+    }
+
+    /// Copies the server's directory to `backup`.
+    pub fn back_server_up(&mut self) {
+        self.server.kill();
+        replace_folder(&self.server.data, &self.path("backup"));
+        self.server.restart();
+    }
+
+    pub fn restore_server(&mut self, marks: bool) {
+        self.server.kill();
+        replace_folder(&self.path("backup"), &self.server.data);
+        if marks {
+            highwater(["mark-restored", "--data", text(&self.server.data)]).ok();
+        }
+        self.server.restart();
+    }
+
     /// Compiles `faults.c`, and returns the value for `LD_PRELOAD`.
     pub fn faults(&self) -> PathBuf {
         let library = self.path("faults.so");
@@ -86,6 +126,27 @@ impl Site {
         ProcessOutput::of(program("cc").args(arguments), include_bytes!("faults.c")).ok();
         library
     }
+}
+
+/// Puts a copy of `from` in the place of `to`, with new inodes.
+pub fn replace_folder(from: &Path, to: &Path) {
+    let copy = to.with_extension("copy");
+    copy_folder(from, &copy);
+    if to.exists() {
+        fs::remove_dir_all(to).expect("it can be removed");
+    }
+    fs::rename(copy, to).expect("it can be renamed");
+}
+
+/// Runs the last command that a message recommends and that contains `word`, as a shell would.
+#[track_caller]
+pub fn follow(message: &str, word: &str) -> ProcessOutput {
+    let command = message.split('`').skip(1).step_by(2).filter(|command| command.contains(word)).last();
+    let words =
+        shlex::split(command.unwrap_or_else(|| panic!("no command has {word}: {message}"))).expect("valid words");
+    let mut command = program(if words[0] == "highwater" { env!("CARGO_BIN_EXE_highwater") } else { &words[0] });
+    // Without a terminal, a rollback cannot ask for confirmation.
+    ProcessOutput::of(command.args(&words[1..]).args(words.contains(&"rollback".to_owned()).then_some("--yes")), b"")
 }
 
 pub fn insert(n: u64) -> String {

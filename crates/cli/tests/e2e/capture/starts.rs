@@ -1,7 +1,7 @@
 //! What a start does with the files that it finds, and the other commands on a captured file.
 
-use super::site::{CREATE, ROWS, Site, insert};
-use crate::content::{SHELL, stock, stock_write};
+use super::site::{CREATE, ROWS, Site, insert, replace_folder};
+use crate::content::{SHELL, assert_integrity, stock, stock_write};
 use crate::fixture::{ProcessOutput, copy_folder, highwater, program, text, wait_for};
 use crate::session::Session;
 use crate::tcp_proxy::{self, Verdict};
@@ -100,7 +100,7 @@ fn empty_stale_or_foreign_file_never_overwrites_the_stream() {
 
 /// The golden state names another boot and other inodes, as after a power loss or a copy of the volume.
 #[test]
-fn after_a_power_loss_only_changes_in_the_wal_are_trusted() {
+fn intact_file_is_kept_after_a_power_loss() {
     let site = Site::start();
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../sqlite/golden/capture-1");
     let lose_power = || copy_folder(golden.as_ref(), &site.path("app.db-capture"));
@@ -109,8 +109,8 @@ fn after_a_power_loss_only_changes_in_the_wal_are_trusted() {
     assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,2\n");
     stock_write(&site.file, &insert(3));
     lose_power();
-    site.sql(&site.file, &[], ROWS).fails(0, &["unverified_file"]);
-    assert_eq!(site.lost_rows(), ["1,2,3"]);
+    assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,2,3\n");
+    assert_eq!((site.restored(ROWS).as_str(), site.lost_rows().len()), ("1,2,3", 0));
 
     let state = site.path("app.db-capture/state.json");
     fs::write(&state, fs::read_to_string(&state).unwrap().replace("\"version\":1", "\"version\":2")).unwrap();
@@ -216,4 +216,91 @@ fn start_claims_after_a_lost_acknowledgement() {
     let epoch = site.status()["epoch"].as_u64();
     let _capture = site.capture(&[]);
     assert!(site.status()["epoch"].as_u64() > epoch);
+}
+
+/// With `synchronous=OFF`, a power cut can take one page back and leave later ones.
+#[test]
+fn file_that_lost_a_replicated_write_is_set_aside_although_it_looks_intact() {
+    let mut site = Site::start();
+    site.sql(&site.file, &[], "CREATE TABLE later (n)").ok();
+    // The history is whole, then lacks what a power cut takes from it, and then has to come from the stream.
+    for (n, history) in (2..).zip(["whole", "unsynced", "missing"]) {
+        let before = fs::read(&site.file).unwrap();
+        let capture = site.capture(&[]);
+        let synced_history = fs::read(site.private("versions")).unwrap();
+        stock_write(&site.file, &format!("UPDATE t SET n = {n}"));
+        site.wait_for_rows(&n.to_string());
+        drop(capture);
+        stock_write(&site.file, "INSERT INTO later VALUES (1)");
+        let mut torn = fs::read(&site.file).unwrap();
+        torn[4096..8192].copy_from_slice(&before[4096..8192]);
+        fs::write(&site.file, torn).unwrap();
+        assert_integrity(&site.file);
+        site.reboot();
+        match history {
+            "whole" => site.server.kill(),
+            "unsynced" => fs::write(site.private("versions"), synced_history).unwrap(),
+            _ => fs::remove_file(site.private("versions")).unwrap(),
+        }
+        let started = site.sql(&site.file, &["--timeout-s", if history == "whole" { "0" } else { "60" }], ROWS);
+        assert!(started.stderr.contains("unverified_file"), "{history}: {}", started.stderr);
+        assert_eq!(started.stdout, format!("{n}\n").as_bytes(), "{history}");
+        if history == "whole" {
+            site.server.restart();
+        }
+    }
+}
+
+#[test]
+fn damaged_file_is_set_aside_and_never_replicated() {
+    let site = Site::start();
+    for damage in ["page", "length", "header"] {
+        drop(site.capture(&[]));
+        let mut bytes = fs::read(&site.file).unwrap();
+        match damage {
+            "page" => bytes[4096..].fill(7),
+            "length" => bytes.truncate(4096),
+            _ => bytes[..512].fill(0),
+        }
+        fs::write(&site.file, bytes).unwrap();
+        if damage == "header" {
+            site.sql(&site.file, &[], ROWS).fails(1, &["not_a_database", "move the file away"]);
+            site.reboot();
+        }
+        let started = site.sql(&site.file, &[], ROWS);
+        started.fails(0, &["unverified_file"]);
+        assert_eq!((started.ok().as_str(), site.restored(ROWS).as_str()), ("1\n", "1"), "{damage}");
+    }
+}
+
+#[test]
+fn adopt_makes_an_older_directory_win_but_not_a_missing_file() {
+    let mut site = Site::empty();
+    site.file = site.path("app/app.db");
+    site.sql(&site.file, &[], CREATE).ok();
+    replace_folder(&site.path("app"), &site.path("old"));
+    site.sql(&site.file, &[], &insert(2)).ok();
+    replace_folder(&site.path("old"), &site.path("app"));
+    site.sql(&site.file, &[], ROWS).fails(0, &["it is a copy of commit", "db rollback"]);
+    replace_folder(&site.path("old"), &site.path("app"));
+    assert_eq!(site.sql(&site.file, &["--adopt"], ROWS).ok(), "1\n");
+    fs::write(&site.file, "").unwrap();
+    assert_eq!(site.sql(&site.file, &["--adopt"], ROWS).ok(), "1\n");
+    site.lose_server();
+    fs::remove_file(&site.file).unwrap();
+    assert_eq!(site.sql(&site.file, &["--adopt"], ROWS).ok(), "1\n", "the mirror is the last copy");
+    assert_eq!(site.restored(ROWS), "1");
+}
+
+/// The file equalled its mirror, so it counted as only behind, and was deleted.
+#[test]
+fn file_is_kept_if_its_server_went_back_and_another_machine_wrote() {
+    let mut site = Site::start();
+    site.back_server_up();
+    site.sql(&site.file, &[], &insert(2)).ok();
+    site.restore_server(false);
+    let longer = "CREATE TABLE big AS SELECT randomblob(17500000); INSERT INTO t VALUES (3); INSERT INTO t VALUES (4)";
+    site.sql(&site.path("other.db"), &[], longer).ok();
+    assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,3,4\n");
+    assert_eq!(site.lost_rows(), ["1,2"]);
 }

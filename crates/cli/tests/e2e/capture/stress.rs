@@ -31,7 +31,7 @@ const SCHEMA: &str = "
 const FAULTS_MIN: u32 = 40;
 const RESETS_MIN: usize = 20;
 
-fn setting(name: &str, default: u64) -> u64 {
+pub fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
 }
 

@@ -3,7 +3,7 @@
 //! A batch holds either record bytes or a claim. A claim starts a new owner's epoch, and voids (discards) any
 //! incomplete record before it. A record may span several batches.
 
-use super::codec::{Batch, Body, Claim, Fault, Header};
+use super::codec::{Batch, Body, Claim, Fault, Header, NONCE_BYTES};
 use super::note::{CLOCK_TOLERANCE_MS, ClaimNote};
 use super::splitter::Splitter;
 use crate::formats::record::{Decoder, Event, RecordError};
@@ -117,6 +117,9 @@ pub struct StreamReader {
     /// Later commits reached the server after this time.
     arrived_after: Option<Millis>,
     by_arrival: bool,
+    /// The lineage in the last claim, and in the last one before a commit.
+    claimant: Option<[u8; NONCE_BYTES]>,
+    writer: Option<[u8; NONCE_BYTES]>,
 }
 
 impl Default for StreamReader {
@@ -146,6 +149,8 @@ impl StreamReader {
             retention_ms: None,
             arrived_after: None,
             by_arrival: false,
+            claimant: None,
+            writer: None,
         }
     }
 
@@ -159,6 +164,11 @@ impl StreamReader {
     #[must_use]
     pub fn retention_ms(&self) -> Option<Option<u64>> {
         self.retention_ms
+    }
+
+    /// The lineage of the log that the last commit came from, if this reader has read its claim.
+    pub(crate) fn writer(&self) -> Option<[u8; NONCE_BYTES]> {
+        self.writer
     }
 
     pub(crate) fn is_inside_commit(&self) -> bool {
@@ -236,6 +246,7 @@ impl StreamReader {
             return Err(StreamFault::Rule(text));
         }
         self.epoch = claim.epoch;
+        self.claimant = Some(claim.lineage);
         if let Some(note) = ClaimNote::read(&claim.nonce).filter(|_| !active(Bug::TrustCommitTime)) {
             self.retention_ms = Some(note.retention_ms);
             let earliest = note.server_time.map(|time| Millis(time.0.saturating_sub(CLOCK_TOLERANCE_MS)));
@@ -293,6 +304,7 @@ impl StreamReader {
             let offset = Offset(self.splitter.offset() - back);
             let time = self.arrival();
             self.last = Boundary { offset, skip, epoch: self.epoch, lsn: commit.lsn, time };
+            self.writer = self.claimant;
             sink.describe(commit);
             sink.committed(commit.lsn)?;
         }

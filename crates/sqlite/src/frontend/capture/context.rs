@@ -1,5 +1,7 @@
 //! What every part of capture shares: the options, the paths and the reporting of events.
 
+use super::code::Code;
+use crate::formats::layout::{CAPTURE_SUFFIX, MIRROR};
 use crate::local::engine::{Layout, OpenError};
 use crate::remote::replicator::ConnectOptions;
 use crate::sys::permissions::DatabaseDisk;
@@ -16,8 +18,6 @@ use std::{fs, io};
 pub type CaptureError = crate::remote::repair::RepairError;
 pub(super) type Result<T> = std::result::Result<T, CaptureError>;
 
-pub(super) const FOLDER_SUFFIX: &str = "-capture";
-pub(super) const MIRROR: &str = "mirror";
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 /// What capture reports while it works.
@@ -70,7 +70,7 @@ pub(super) struct Context {
 impl Context {
     pub fn new(file: &Path, options: Options) -> Self {
         let source = Layout::of(file);
-        let folder = source.sidecar(FOLDER_SUFFIX);
+        let folder = source.sidecar(CAPTURE_SUFFIX);
         let mirror = Layout::of(&folder.join(MIRROR));
         Self { disk: Arc::new(DatabaseDisk::default()), source, folder, mirror, options, abandoned: None }
     }
@@ -92,8 +92,8 @@ impl Context {
     }
 
     /// `text` continues a sentence that starts with the file's name.
-    pub fn error(&self, code: &'static str, text: impl Display) -> CaptureError {
-        CaptureError::Refused(code, format!("{} {text}", self.name()))
+    pub fn error(&self, code: Code, text: impl Display) -> CaptureError {
+        CaptureError::Refused(code.as_str(), format!("{} {text}", self.name()))
     }
 
     pub fn has_mirror(&self) -> io::Result<bool> {
@@ -106,6 +106,17 @@ impl Context {
             Ok(file) => file.is_file() && file.len() == 0,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }
+    }
+
+    /// Fails unless the folder's disk has this much free space. `purpose` follows "needs … MiB".
+    pub fn require_space(&self, bytes: u64, purpose: &str) -> Result<()> {
+        // Not every file system can tell. A write then fails, and is cleaned up.
+        let free_bytes = self.disk.free_bytes(&self.folder).unwrap_or(u64::MAX);
+        if free_bytes >= bytes {
+            return Ok(());
+        }
+        let (needed, free) = (bytes.div_ceil(1 << 20), free_bytes >> 20);
+        Err(self.error(Code::DiskFull, format!("needs about {needed} MiB {purpose}, but its disk has {free} MiB free")))
     }
 
     /// Creates the folder, and keeps other capture processes out of it until the result is dropped.
@@ -125,7 +136,7 @@ impl Context {
         let started = Instant::now();
         while !file.try_lock_range(0, 1)? {
             if started.elapsed() >= self.options.timeout {
-                return Err(self.error("busy", "is being captured by another process; stop that one first"));
+                return Err(self.error(Code::Busy, "is being captured by another process; stop that one first"));
             }
             std::thread::sleep(LOCK_RETRY);
         }

@@ -1,15 +1,19 @@
 //! The interface of one captured database.
 
+use super::code::Code;
 use super::context::{Context, Options, Result};
 use super::hold::{Decision, Hold, Progress};
+use super::machine::{Input, Machine, Outcome};
 use super::mirror::Mirror;
-use super::queue::{Queue, Shared, Tail};
+use super::queue::{Queue, Shared};
+use super::start::undo::Undo;
 use super::worker::Worker;
-use super::{lock_thread, start};
+use super::{access, advice, lock_thread, offline, start};
 use crate::local::bind::BindError;
 use crate::remote::replicator::errors::cause_suffix;
 use crate::sys::guard::lock;
 use highwater_disk::File;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -51,20 +55,28 @@ impl Capture {
     /// The file or the stream cannot be used.
     pub fn start(url: &str, file: &Path, options: Options) -> Result<Self> {
         if let Some(parent) = file.parent() {
-            std::fs::create_dir_all(parent).map_err(BindError::io(&crate::local::engine::Layout::of(file)))?;
+            access::create_directories(parent).map_err(BindError::io(&crate::local::engine::Layout::of(file)))?;
         }
         let mut context = Context::new(file, options);
         let folder_lock = context.lock()?;
-        let shared = Arc::new(Shared::default());
-        let mut source = None;
-        let mut first_lsn = 0;
-        if let Some((mirror, image)) = start::prepare(&mut context, url)? {
-            first_lsn = shared.mirror.get_or_init(|| mirror).engine.last_lsn();
-            lock(&shared.queue).progress.logged_lsn = first_lsn;
-            source = Some(image.source.clone());
-            lock_thread::follow(&shared, image)?;
+        let undo = Undo::before_start(&context);
+        let prepared = offline::move_from_extension(&context, url).and_then(|()| start::prepare(&mut context, url));
+        if let Err(error) = &prepared {
+            undo.after_failure(&context, error);
         }
-        let worker = Worker::new(context.clone(), url, shared.clone(), source);
+        let (shared, source, first_lsn) = match prepared? {
+            None => (Arc::new(Shared::new(Machine::unopened())), None, 0),
+            Some((mirror, image)) => {
+                let first_lsn = mirror.engine.last_lsn();
+                let shared = Arc::new(Shared::new(Machine::following(first_lsn)));
+                shared.mirror.get_or_init(|| mirror);
+                let source = image.source.clone();
+                lock_thread::follow(&shared, image, None)?;
+                (shared, Some(source), first_lsn)
+            }
+        };
+        let mut worker = Worker::new(context.clone(), url, shared.clone(), source);
+        worker.publish_access();
         let thread = std::thread::Builder::new().name("highwater-capture".into()).spawn(move || worker.run())?;
         let worker = Mutex::new(Some(thread));
         Ok(Self {
@@ -82,19 +94,26 @@ impl Capture {
     #[must_use]
     pub fn ticket(&self) -> u64 {
         let mut queue = lock(&self.shared.queue);
-        if self.shared.mirror.get().is_none() && self.context.is_source_empty() {
-            queue.responded_without_source = true;
+        queue.responded_at.get_or_insert_with(Instant::now);
+        let mirror = self.shared.mirror.get();
+        if mirror.is_none() && self.context.is_source_empty() {
             return 0;
         }
-        if self.shared.poll(&mut queue).is_none() || queue.tail.as_ref().is_some_and(Tail::is_replaced) {
-            queue.ticket += 1;
-            self.shared.hurry(&mut queue);
-            return queue.ticket;
+        let ticket = queue.ticket();
+        if ticket > queue.machine.progress().logged_ticket
+            && let Some(mirror) = mirror
+            && let Some((_, Some(taken))) =
+                queue.start_job(Input::Offer { has_room: mirror.engine.admit_write().is_ok() })
+        {
+            drop(queue);
+            // The worker's comparison meets a failure again, and reports it.
+            let logged = catch_unwind(AssertUnwindSafe(|| taken.log(mirror)));
+            let failed = Outcome::Failed { is_temporary: true };
+            queue = lock(&self.shared.queue);
+            queue.step(Input::Done(logged.ok().and_then(|result| result.ok()).unwrap_or(failed)));
+            self.shared.logged.notify_all();
         }
-        let ticket = queue.ticket;
-        if ticket > queue.progress.logged_ticket {
-            self.shared.log_or_hurry(queue);
-        }
+        self.shared.wake_worker(&mut queue);
         ticket
     }
 
@@ -110,7 +129,8 @@ impl Capture {
                 Decision::Release => return true,
                 Decision::Reset => {
                     // The worker may not have noticed yet that the mirror has stopped.
-                    self.shared.hurry(&mut queue);
+                    queue.step(Input::Check);
+                    self.shared.wake_worker(&mut queue);
                     return false;
                 }
                 Decision::AwaitLog => drop(self.shared.logged.wait_timeout(queue, HOLD_POLL)),
@@ -145,13 +165,14 @@ impl Capture {
     }
 
     fn progress(&self, queue: &Queue) -> Progress {
-        let Some(mirror) = self.shared.mirror.get() else { return queue.progress };
+        let progress = queue.machine.progress();
+        let Some(mirror) = self.shared.mirror.get() else { return progress };
         let replicated = mirror.engine.progress();
         Progress {
             acknowledged_lsn: replicated.acknowledged_lsn,
             acknowledged_bytes: replicated.acknowledged.0,
-            is_stopped: queue.progress.is_stopped || mirror.engine.stop_reason().is_some(),
-            ..queue.progress
+            is_stopped: progress.is_stopped || mirror.engine.stop_reason().is_some(),
+            ..progress
         }
     }
 
@@ -168,10 +189,10 @@ impl Capture {
     /// # Errors
     /// Why capture stopped, or `synced_timeout`. Unsent commits stay in the mirror.
     pub fn finish(&self) -> Result<Finished> {
-        lock(&self.shared.queue).is_finishing = true;
+        lock(&self.shared.queue).step(Input::Finish);
         self.shared.work.notify_one();
         let joined = lock(&self.worker).take().and_then(|worker| worker.join().ok());
-        let captured = joined.unwrap_or_else(|| Err(self.context.error("internal", "is no longer captured")));
+        let captured = joined.unwrap_or_else(|| Err(self.context.error(Code::Internal, "is no longer captured")));
         let Some(mirror) = self.shared.mirror.get() else {
             return captured.map(|()| Finished { commits: 0, lsn: 0 });
         };
@@ -192,15 +213,16 @@ impl Capture {
         let mut progressed_at = Instant::now();
         while pending > 0 {
             self.await_stream(mirror.engine.last_lsn());
-            mirror.require_running(&self.context)?;
+            mirror.require_running()?;
             if mirror.engine.pending_bytes() < pending {
                 pending = mirror.engine.pending_bytes();
                 progressed_at = Instant::now();
                 self.context.progress("sending", total.saturating_sub(pending), total);
             } else if progressed_at.elapsed() >= self.context.options.timeout {
                 let cause = cause_suffix(&mirror.replication.trouble());
-                let text = format!("has unsent commits{cause}; `highwater db push` or the next start sends them");
-                return Err(self.context.error("synced_timeout", text));
+                let push = advice::on_file(&self.context, "push", &[]);
+                let text = format!("has unsent commits{cause}; {push} or the next start sends them");
+                return Err(self.context.error(Code::SyncedTimeout, text));
             }
         }
         Ok(())

@@ -42,18 +42,21 @@ pub struct Hold {
     timeout_ms: u64,
     /// Fixed once the ticket is logged, so that later commits do not extend the wait.
     lsn: Option<u64>,
-    /// The ticket and the bytes that were last seen, and since when.
-    last: Option<((u64, u64), u64)>,
+    /// What the last step saw.
+    seen: Option<Progress>,
+    progressed_at_ms: u64,
 }
 
 impl Hold {
     /// `timeout_ms` limits the time without progress, not the whole wait.
     #[must_use]
     pub fn new(ticket: u64, timeout_ms: u64) -> Self {
-        Self { ticket, timeout_ms, lsn: None, last: None }
+        Self { ticket, timeout_ms, lsn: None, seen: None, progressed_at_ms: 0 }
     }
 
     /// Decides at `now_ms`, on a monotonic clock.
+    /// # Panics
+    /// If a ticket or a commit goes back.
     pub fn step(&mut self, now_ms: u64, progress: Progress) -> Decision {
         if progress.is_stopped {
             return Decision::Reset;
@@ -61,16 +64,28 @@ impl Hold {
         if self.lsn.is_none() && progress.logged_ticket >= self.ticket {
             self.lsn = Some(progress.logged_lsn);
         }
-        let position = (progress.logged_ticket.min(self.ticket), progress.acknowledged_bytes);
-        let since_ms = self.last.filter(|(last, _)| *last == position).map_or(now_ms, |(_, since_ms)| since_ms);
-        self.last = Some((position, since_ms));
+        if self.seen.is_none_or(|seen| self.has_progressed(seen, progress)) {
+            self.progressed_at_ms = now_ms;
+        }
+        self.seen = Some(progress);
         let timeouts = if self.lsn.is_none() && progress.is_working { LOCAL_WORK_TIMEOUTS } else { 1 };
         match self.lsn {
-            Some(lsn) if progress.acknowledged_lsn >= lsn => Decision::Release,
-            _ if now_ms - since_ms >= self.timeout_ms.saturating_mul(timeouts) => Decision::Reset,
+            Some(lsn) if progress.acknowledged_lsn >= lsn => {
+                assert!(progress.logged_ticket >= self.ticket, "a response leaves only after its ticket is logged");
+                Decision::Release
+            }
+            _ if now_ms - self.progressed_at_ms >= self.timeout_ms.saturating_mul(timeouts) => Decision::Reset,
             Some(lsn) => Decision::AwaitStream(lsn),
             None => Decision::AwaitLog,
         }
+    }
+
+    /// Later tickets do not count, or a busy application would keep the wait going.
+    fn has_progressed(&self, before: Progress, now: Progress) -> bool {
+        assert!(now.logged_ticket >= before.logged_ticket, "tickets went back: {before:?}, {now:?}");
+        assert!(now.logged_lsn >= before.logged_lsn, "the mirror went back: {before:?}, {now:?}");
+        assert!(now.acknowledged_lsn >= before.acknowledged_lsn, "the stream went back: {before:?}, {now:?}");
+        now.logged_ticket.min(self.ticket) > before.logged_ticket || now.acknowledged_bytes != before.acknowledged_bytes
     }
 }
 

@@ -1,7 +1,8 @@
 //! The source as of one commit, and its comparison with the mirror.
 
 use super::context::Context;
-use super::source::{ReadLocks, Source};
+use super::source::{ReadLocks, Source, Stamp};
+use crate::formats::btree::{self, CheckError, ReadPage, Uses};
 use crate::formats::meta::Checkpoint;
 use crate::formats::record::{is_zero, lock_page, page_hash};
 use crate::formats::wal_format::{Chain, read_page};
@@ -20,6 +21,8 @@ pub(super) struct Image {
     /// The position after its last frame.
     pub end: Option<Chain>,
     pub pages: PageNumber,
+    /// The database file when the image was taken.
+    pub stamp: Stamp,
     /// The last frame of each page that is in the `-wal`.
     frames: BTreeMap<PageNumber, u32>,
 }
@@ -28,6 +31,8 @@ pub(super) struct Image {
 pub(super) struct Difference {
     /// Ascending. Empty only if the two are equal.
     pub pages: Vec<PageNumber>,
+    /// The image's hash of each page that differs.
+    pub hashes: Vec<u64>,
     /// The image's database checksum.
     pub checksum: u64,
     /// Valid frames account for every page of the mirror that differs.
@@ -37,6 +42,7 @@ pub(super) struct Difference {
 impl Image {
     pub fn take(source: &Arc<Source>) -> io::Result<Self> {
         let locks = ReadLocks::both(source)?;
+        let stamp = source.stamp()?;
         let (end, pages, frames) = match source.published()? {
             Some(all) if all.end.page_size != source.page_size => {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "the -wal file belongs to another database"));
@@ -44,7 +50,50 @@ impl Image {
             Some(all) => (Some(all.end), all.pages_after, all.frames),
             None => (None, pages_in_file(source)?, BTreeMap::new()),
         };
-        Ok(Self { source: source.clone(), locks, end, pages, frames })
+        Ok(Self { source: source.clone(), locks, end, pages, stamp, frames })
+    }
+
+    /// Fails if a writer that ignores the locks has changed the image, so that what was read of it may be torn.
+    pub fn require_unchanged(&self) -> io::Result<()> {
+        let salt = Chain::read(&*self.source.wal, 0)?.map(|start| start.salt);
+        if self.source.stamp()? == self.stamp && self.end.is_none_or(|end| Some(end.salt) == salt) {
+            return Ok(());
+        }
+        Err(io::Error::other("it was changed while it was read, by a writer that ignores SQLite's locks"))
+    }
+
+    pub fn is_in_wal(&self, number: PageNumber) -> bool {
+        self.frames.contains_key(&number)
+    }
+
+    /// The hashes of what the database file holds in place of the pages in the `-wal`.
+    pub fn hidden_hashes(&self) -> io::Result<Vec<u64>> {
+        let mut page = vec![0; self.source.page_size as usize];
+        let mut hashes = Vec::new();
+        for &number in self.frames.keys() {
+            if self.source.database.read_at(&mut page, self.offset(number))? == page.len() {
+                hashes.push(page_hash(number, &page));
+            }
+        }
+        Ok(hashes)
+    }
+
+    /// The database checksum.
+    pub fn checksum(&self, context: &Context) -> io::Result<u64> {
+        let page_size = self.source.page_size;
+        let mut checksum = 0;
+        self.scan(context, "checking", self.pages, |first, block| {
+            for (page, number) in block.chunks(page_size as usize).zip(first..) {
+                checksum ^= if number == lock_page(page_size) { 0 } else { page_hash(number, page) };
+            }
+            Ok(())
+        })?;
+        Ok(checksum)
+    }
+
+    /// `None` if it is broken.
+    pub fn structure(&self, context: &Context) -> io::Result<Option<Uses>> {
+        check_structure(context, self.source.page_size, self.pages, &mut |number, page| self.read(number, page))
     }
 
     /// The stream must not get a state that a power loss could take from the source.
@@ -105,7 +154,8 @@ impl Image {
     /// Compares with the mirror's file, which is at commit `at` and has the same page size.
     pub fn compare(&self, context: &Context, mirror: &dyn File, at: Checkpoint) -> io::Result<Difference> {
         let page_bytes = self.source.page_size as usize;
-        let mut difference = Difference { pages: Vec::new(), checksum: at.checksum, is_only_in_wal: true };
+        let mut difference =
+            Difference { pages: Vec::new(), hashes: Vec::new(), checksum: at.checksum, is_only_in_wal: true };
         let mut mirrored = vec![0; BLOCK_BYTES];
         self.scan(context, "comparing", self.pages.max(at.pages), |first, block| {
             let read = mirror.read_at(&mut mirrored[..block.len()], self.offset(first))?;
@@ -114,9 +164,11 @@ impl Image {
                 if new == old || number == lock_page(self.source.page_size) {
                     continue;
                 }
-                difference.checksum ^= page_hash(number, new) ^ page_hash(number, old);
+                let hash = page_hash(number, new);
+                difference.checksum ^= hash ^ page_hash(number, old);
                 if number <= self.pages {
                     difference.pages.push(number);
+                    difference.hashes.push(hash);
                     // SQLite can add a free page without writing it. The mirror then has zeros, and the file anything.
                     difference.is_only_in_wal &=
                         self.frames.contains_key(&number) || (number <= at.pages && is_zero(old));
@@ -128,6 +180,29 @@ impl Image {
             difference.pages.push(1);
         }
         Ok(difference)
+    }
+}
+
+/// `None` if the database is broken.
+pub(super) fn check_structure(
+    context: &Context,
+    page_size: u32,
+    pages: PageNumber,
+    read: ReadPage<'_>,
+) -> io::Result<Option<Uses>> {
+    let total = u64::from(pages) * u64::from(page_size);
+    let mut done = 0;
+    let checked = btree::check(page_size, pages, &mut |number, page| {
+        done += u64::from(page_size);
+        if done.is_multiple_of(BLOCK_BYTES as u64) {
+            context.progress("checking", done, total);
+        }
+        read(number, page)
+    });
+    context.progress("checking", total, total);
+    match checked {
+        Err(CheckError::Io(error)) => Err(error),
+        verdict => Ok(verdict.ok()),
     }
 }
 

@@ -3,9 +3,11 @@
 
 use super::image::Image;
 use super::locks::{Lock, Locks, Observation};
+use super::machine::{Input, Outcome};
 use super::os::Watch;
-use super::queue::{Shared, Tail};
+use super::queue::Shared;
 use super::source::{ReadLocks, Source};
+use super::tail::Tail;
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
 use std::io;
@@ -24,23 +26,22 @@ const RESET_LAG_FRAMES: u32 = 64;
 const WAITING_POLL: Duration = Duration::from_millis(10);
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Queues every commit after `image`, until the queue's tail is dropped.
-pub(super) fn follow(shared: &Arc<Shared>, image: Image) -> io::Result<()> {
-    let Image { source, locks, end, .. } = image;
+/// Queues every commit after `image`, until the queue's tail is dropped. `outcome` ends the job that took the image.
+pub(super) fn follow(shared: &Arc<Shared>, image: Image, outcome: Option<Outcome>) -> io::Result<()> {
     let (cancelled, cancel) = io::pipe()?;
+    let tail = Tail::after(&image, cancel);
+    let Image { source, locks, .. } = image;
     let watch = Watch::new(&source.paths, cancelled);
     let mut queue = lock(&shared.queue);
     queue.generation += 1;
-    let mut thread = LockThread { shared: shared.clone(), source: source.clone(), locks, generation: queue.generation };
+    let mut thread = LockThread { shared: shared.clone(), source, locks, generation: queue.generation };
     spawn("highwater-locks", move || {
         let error = thread.run(&watch).err();
         // The locks are still held, so no frame is read without them.
         let mut queue = lock(&thread.shared.queue);
-        if queue.generation == thread.generation
-            && let Some(tail) = &mut queue.tail
-        {
-            tail.error = tail.error.take().or(error);
-            thread.shared.hurry(&mut queue);
+        if let Some(error) = error.filter(|_| queue.generation == thread.generation) {
+            queue.fail(error);
+            thread.shared.wake_worker(&mut queue);
         }
         while queue.generation == thread.generation && queue.tail.is_some() {
             drop(queue);
@@ -48,8 +49,11 @@ pub(super) fn follow(shared: &Arc<Shared>, image: Image) -> io::Result<()> {
             queue = lock(&thread.shared.queue);
         }
     })?;
-    queue.tail = Some(Tail::new(source, end, cancel));
-    shared.poll(&mut queue);
+    queue.tail = Some(tail);
+    if let Some(outcome) = outcome {
+        queue.step(Input::Done(outcome));
+    }
+    queue.poll();
     Ok(())
 }
 
@@ -63,7 +67,12 @@ struct LockThread {
 impl LockThread {
     fn poll(&self) -> Option<Observation> {
         let mut queue = lock(&self.shared.queue);
-        if queue.generation == self.generation { self.shared.poll(&mut queue) } else { None }
+        if queue.generation != self.generation {
+            return None;
+        }
+        let seen = queue.poll();
+        self.shared.wake_worker(&mut queue);
+        seen
     }
 
     fn run(&mut self, watch: &Watch) -> io::Result<()> {
@@ -97,7 +106,7 @@ impl LockThread {
             } else if watch.wait(if is_quiet && seen.is_copied && action.is_none() { IDLE } else { WAITING_POLL }) {
                 active_at = Instant::now();
                 if self.source.replaced().is_some() {
-                    self.shared.hurry(&mut lock(&self.shared.queue));
+                    return Err(io::Error::other("one of its files was replaced"));
                 }
             }
         }

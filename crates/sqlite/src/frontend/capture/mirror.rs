@@ -1,24 +1,32 @@
 //! The mirror: a bound database that gets its commits from capture instead of a SQLite connection.
 
+use super::advice;
+use super::code::Code;
 use super::context::{CaptureError, Context, Result};
 use super::frames::Span;
+use super::history::{Entry, History, Past};
 use super::image::{Difference, Image};
-use super::state::History;
+use super::state::State;
 use crate::formats::meta::Meta;
-use crate::formats::wal_format::Transaction;
-use crate::local::engine::open::open_meta;
-use crate::local::engine::{AppendFailed, CommitShape, Engine, OpenError, OpenOptions, StopReason};
+use crate::formats::record::{Event, page_hash};
+use crate::local::engine::open::{Observer, open_meta, recover_closed, remove_if_exists};
+use crate::local::engine::pages::PageTable;
+use crate::local::engine::{AppendFailed, CommitShape, Engine, Layout, OpenError, OpenOptions, StopReason};
 use crate::local::shared::Word;
 use crate::remote::handover::watch::OwnerWatch;
-use crate::remote::replicator::Replication;
+use crate::remote::replicator::nodes::remember;
+use crate::remote::replicator::{ConnectOptions, Replication};
 use crate::remote::snapshot::Scheduler;
+use crate::sys::guard::lock;
 use highwater_client::Options as ClientOptions;
-use highwater_disk::File;
+use highwater_disk::{File, OpenMode};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// Recently logged pages that stay in memory. A page that is neither there nor in the mirror's file is logged whole.
 const RECENT_BYTES: u64 = 8 << 20;
+/// Log bytes after which the mirror is checkpointed. Frames wait meanwhile.
+const CHECKPOINT_BYTES: u64 = 8 << 20;
 
 type Logged = std::result::Result<(), AppendFailed>;
 
@@ -26,14 +34,14 @@ pub(super) struct Mirror {
     pub engine: Arc<Engine>,
     pub replication: Arc<Replication>,
     pub snapshots: Arc<Scheduler>,
-    history: History,
+    context: Context,
+    history: Mutex<History>,
 }
 
 /// Writes every logged commit of a closed database into its file, even if it has stopped.
-pub(super) fn recover(context: &Context, layout: &crate::local::engine::Layout) -> Result<Meta> {
-    match Engine::open(context.disk.clone(), &layout.database, OpenOptions { timer: false, ..OpenOptions::default() }) {
-        Ok(engine) => engine.close(),
-        Err(OpenError::Reset { .. }) => {}
+pub(super) fn recover_bound(context: &Context, layout: &Layout, observer: Observer<'_>) -> Result<Meta> {
+    match recover_closed(&context.disk, &layout.database, observer) {
+        Ok(()) | Err(OpenError::Reset { .. }) => {}
         // Catching up finishes a replacement that was interrupted.
         Err(OpenError::Missing { .. }) if open_meta(&*context.disk, layout)?.1.stop.is_some() => {}
         Err(error) => return Err(error.into()),
@@ -41,13 +49,83 @@ pub(super) fn recover(context: &Context, layout: &crate::local::engine::Layout) 
     Ok(open_meta(&*context.disk, layout)?.1)
 }
 
+/// Recovers the mirror. Its log also has the end of the history, which a crash may have lost.
+pub(super) fn recover(context: &Context) -> Result<Meta> {
+    let Context { disk, mirror: layout, .. } = context;
+    // A mirror must never become a standby while the application runs.
+    remove_if_exists(&**disk, &layout.role())?;
+    if ConnectOptions::default().or_remembered(&**disk, layout).is_err() {
+        remember(&**disk, &layout.database, &context.options.nodes.clone().unwrap_or_default())?;
+    }
+    let meta = open_meta(&**disk, layout)?.1;
+    // During a start, the log may hold other machines' commits, which the source never had.
+    let is_own = State::load(context)?.base_checksum.is_none();
+    if !is_own || !Past::load(context, meta.checkpoint).has_last {
+        return recover_bound(context, layout, &mut |_, _| Ok(()));
+    }
+    let mut history = History::open(context)?;
+    let mut page = vec![0; meta.binding.page_size as usize];
+    let mut replaced = Vec::new();
+    let recovered = recover_bound(context, layout, &mut |event, file| {
+        match event {
+            Event::Begin(_) => {}
+            Event::Pages { numbers, .. } => {
+                for &number in *numbers {
+                    if file.read_at(&mut page, u64::from(number - 1) * u64::from(meta.binding.page_size))? == page.len()
+                    {
+                        replaced.push(page_hash(number, &page));
+                    }
+                }
+            }
+            Event::Commit { header, checksum, .. } => {
+                history.push(Entry { lsn: header.lsn, checksum: *checksum, replaced: std::mem::take(&mut replaced) });
+            }
+        }
+        Ok(())
+    })?;
+    history.write()?;
+    Ok(recovered)
+}
+
+/// Checks every page of the recovered mirror. Opening it trusts a file whose size and time are unchanged.
+pub(super) fn verify(context: &Context, meta: &Meta) -> Result<()> {
+    let io_error = OpenError::io(&context.mirror);
+    let file = context.disk.open(&context.mirror.database, OpenMode::Read).map_err(&io_error)?;
+    let total = u64::from(meta.checkpoint.pages) * u64::from(meta.binding.page_size);
+    let mut done = 0;
+    let table = PageTable::new(meta.binding.page_size, meta.checkpoint.pages, 0);
+    let checksum = table.scan(&*file, &mut |page| {
+        done += page.len() as u64;
+        if done.is_multiple_of(1 << 20) || done == total {
+            context.progress("verifying", done, total);
+        }
+    });
+    if checksum.map_err(&io_error)? == meta.checkpoint.checksum && file.length()? >= total {
+        return Ok(());
+    }
+    let path = context.mirror.database.display().to_string();
+    Err(OpenError::Foreign { path, what: "its checksum differs".into(), url: meta.binding.url.clone() }.into())
+}
+
+/// Why a mirror is no longer replicated, with capture's advice in place of the extension's.
+pub(super) fn stopped(context: &Context, url: &str, StopReason { code, text }: StopReason) -> CaptureError {
+    let text = match text.split_once("; ") {
+        Some((what, _)) if code.is_reset() => format!("{what}. {}", advice::after_stop(context, url, code)),
+        _ => text,
+    };
+    context.error(Code::Stopped(code), format!("is no longer replicated: {text}"))
+}
+
 impl Mirror {
     /// Nothing is sent before the first commit or claim.
     pub fn open(context: &Context) -> Result<Self> {
-        let history = History::open(context)?;
+        let history = Mutex::new(History::open(context)?);
         let max_pending_bytes = context.options.max_pending_bytes;
         let options = OpenOptions { sync_close_ms: 0, max_pending_bytes, ..OpenOptions::default() };
-        let engine = Engine::attach(context.disk.clone(), &context.mirror.database, options)?;
+        let engine = match Engine::attach(context.disk.clone(), &context.mirror.database, options) {
+            Err(OpenError::Reset { reason, url }) => return Err(stopped(context, &url, reason)),
+            attached => attached?,
+        };
         engine.keep_recent_pages(RECENT_BYTES);
         let replication = Replication::start_with(engine.clone(), context.client())?;
         let owner = OwnerWatch::new(engine.clone(), ClientOptions::from_environment);
@@ -59,83 +137,119 @@ impl Mirror {
                 scheduler.poll();
             }
         }));
-        let last = engine.last_commit();
-        history.record(last.lsn, &[last.checksum.to_le_bytes()]);
-        Ok(Self { engine, replication, snapshots, history })
+        Ok(Self { engine, replication, snapshots, context: context.clone(), history })
     }
 
     pub fn is_claimed(&self) -> bool {
         self.engine.shared.get(Word::Claimed) != 0
     }
 
-    pub fn require_running(&self, context: &Context) -> Result<()> {
+    pub fn require_running(&self) -> Result<()> {
         let reason = self.engine.stop_reason().or_else(|| self.engine.corruption());
-        reason.map_or(Ok(()), |reason| Err(Self::error(context, AppendFailed::Stopped(reason))))
+        reason.map_or(Ok(()), |reason| Err(self.error(AppendFailed::Stopped(reason))))
     }
 
-    pub fn error(context: &Context, failed: AppendFailed) -> CaptureError {
+    pub fn error(&self, failed: AppendFailed) -> CaptureError {
+        let context = &self.context;
         match failed {
-            AppendFailed::Stopped(StopReason { code, text }) => {
-                context.error(code.as_str(), format!("is no longer replicated: {text}"))
+            AppendFailed::Stopped(reason) => stopped(context, &self.engine.binding().url, reason),
+            AppendFailed::Full => context.error(Code::DiskFull, "cannot be captured until its disk has more space"),
+            AppendFailed::LeavesWal => context.error(Code::JournalMode, "has left WAL mode, and cannot be captured"),
+            AppendFailed::PageSize { .. } => {
+                context.error(Code::PageSize, "has a new page size; capture it to a new URL")
             }
-            AppendFailed::Full => context.error("disk_full", "cannot be captured until its disk has more space"),
-            AppendFailed::LeavesWal => context.error("journal_mode", "has left WAL mode, and cannot be captured"),
-            AppendFailed::PageSize { .. } => context.error("page_size", "has a new page size; capture it to a new URL"),
-            other => context.error("io", format!("cannot be captured: {other}")),
+            other => context.error(Code::Io, format!("cannot be captured: {other}")),
         }
     }
 
     /// Log bytes that are not in the mirror's file yet.
-    pub fn checkpoint_lag_bytes(&self) -> u64 {
+    fn checkpoint_lag_bytes(&self) -> u64 {
         let end = self.engine.confirmed_end();
         end.since(self.engine.meta().checkpoint.position)
     }
 
+    pub fn needs_checkpoint(&self) -> bool {
+        self.checkpoint_lag_bytes() >= CHECKPOINT_BYTES
+    }
+
+    pub fn sync_history(&self) -> io::Result<()> {
+        lock(&self.history).sync(&self.context)
+    }
+
     pub fn checkpoint(&self) -> io::Result<()> {
-        if self.checkpoint_lag_bytes() == 0 { Ok(()) } else { self.engine.replay_log() }
+        if self.checkpoint_lag_bytes() == 0 {
+            return Ok(());
+        }
+        // A start notices an incomplete history and reads the stream's, so a full disk need not keep the log.
+        drop(self.sync_history());
+        self.engine.replay_log()
     }
 
-    pub fn compare(&self, context: &Context, image: &Image) -> io::Result<Difference> {
+    pub fn compare(&self, image: &Image) -> io::Result<Difference> {
         self.checkpoint()?;
-        image.compare(context, &*self.engine.database(), self.engine.last_commit())
+        image.compare(&self.context, &*self.engine.database(), self.engine.last_commit())
     }
 
+    /// Makes the mirror equal to the image.
     pub fn log_difference(&self, image: &Image, difference: &Difference) -> Logged {
         image.sync()?;
         let pages = &difference.pages;
         if !pages.is_empty() {
             let shape = CommitShape { page_size: image.source.page_size, pages_after: image.pages, pages };
-            self.engine.append_commit(shape, &mut |at, page| image.read(pages[at], page))?;
-            self.engine.confirm();
-            self.history.record(self.engine.last_lsn(), &[difference.checksum.to_le_bytes()]);
+            self.commit(shape, &mut |at, page| {
+                image.read(pages[at], page)?;
+                // Before the commit is complete, so that a torn image never becomes one.
+                if at + 1 == pages.len() { image.require_unchanged() } else { Ok(()) }
+            })?;
         }
+        let last = self.engine.last_commit();
+        assert_eq!(last.checksum, difference.checksum, "the mirror equals the image that it was compared with");
+        // A lost checkpoint would uncover these pages, which may never have been logged.
+        self.record(image.hidden_hashes()?);
+        self.write_history();
         Ok(())
     }
 
-    fn log_transaction(&self, transaction: Transaction, read: &impl Fn(u32, &mut [u8]) -> io::Result<()>) -> Logged {
-        let Transaction { frames, pages_after, end } = transaction;
-        let (pages, frames): (Vec<_>, Vec<_>) = frames.into_iter().unzip();
-        let shape = CommitShape { page_size: end.page_size, pages_after, pages: &pages };
-        self.engine.append_commit(shape, &mut |at, page| read(frames[at], page))?;
+    fn commit(&self, shape: CommitShape<'_>, read: &mut dyn FnMut(usize, &mut [u8]) -> io::Result<()>) -> Logged {
+        let before = self.engine.last_lsn();
+        let replaced = self.engine.page_hashes(shape.pages)?;
+        self.engine.append_commit(shape, read)?;
         self.engine.confirm();
+        assert_eq!(self.engine.last_lsn(), before + 1, "only capture writes the mirror");
+        self.record(replaced);
         Ok(())
+    }
+
+    fn record(&self, replaced: Vec<u64>) {
+        let last = self.engine.last_commit();
+        lock(&self.history).push(Entry { lsn: last.lsn, checksum: last.checksum, replaced });
+    }
+
+    fn write_history(&self) {
+        // The next call writes the same entries again.
+        drop(lock(&self.history).write());
     }
 
     /// Logs each transaction as one commit. The caller has synced the `-wal`.
     pub fn log_span(&self, span: &mut Span, wal: &dyn File) -> Logged {
-        let first_lsn = self.engine.last_lsn() + 1;
-        let mut checksums = Vec::new();
         while let Some(transaction) = span.next_transaction(wal)? {
-            self.log_transaction(transaction, &|frame, page| span.read_page(wal, frame, page))?;
-            checksums.push(self.engine.last_commit().checksum.to_le_bytes());
+            let (pages, frames): (Vec<_>, Vec<_>) = transaction.frames.into_iter().unzip();
+            let shape = CommitShape {
+                page_size: transaction.end.page_size,
+                pages_after: transaction.pages_after,
+                pages: &pages,
+            };
+            self.commit(shape, &mut |at, page| span.read_page(wal, frames[at], page))?;
         }
-        self.history.record(first_lsn, &checksums);
+        self.write_history();
         Ok(())
     }
 }
 
 impl Drop for Mirror {
     fn drop(&mut self) {
+        // Closing may checkpoint.
+        drop(self.sync_history());
         self.engine.close();
     }
 }

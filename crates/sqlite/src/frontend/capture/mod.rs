@@ -3,27 +3,38 @@
 //!
 //! The application's file is the *source*. Each of its transactions becomes a commit of the *mirror*, a private bound
 //! database that replicates like any other.
+//!
+//! `start::decision`, `machine`, `evidence`, `locks` and `hold` decide, and do no I/O. The other modules serve them.
 
+mod access;
+mod advice;
+mod code;
 mod context;
+pub mod evidence;
 mod frames;
 mod handle;
+mod history;
 pub mod hold;
 mod image;
 mod index;
-mod install;
 mod lock_thread;
 pub mod locks;
+pub mod machine;
 mod mirror;
+mod monitor;
 mod offline;
 mod os;
+mod processes;
 mod queue;
-mod reconcile;
 mod source;
 mod start;
 mod state;
+mod tail;
 mod worker;
 
+pub use access::forget_access;
 pub use context::{CaptureError, Event, Options};
 pub use frames::read_published;
 pub use handle::{Capture, Finished};
-pub use offline::{differing_pages, log_changes, mirror_of, move_to_extension, source_of, status};
+pub use history::recode_history;
+pub use offline::{differing_pages, explain_stop, log_changes, mirror_of, move_to_extension, source_of, status};

@@ -3,14 +3,17 @@
 //! A move renames the `-highwater` directory between the source and the mirror while the two are equal. That is atomic,
 //! and keeps unsent commits.
 
-use super::context::{Context, FOLDER_SUFFIX, MIRROR, Options, Result};
+use super::advice;
+use super::code::Code;
+use super::context::{Context, Options, Result};
 use super::image::Image;
-use super::install::{self, Replacement};
 use super::mirror::{self, Mirror};
 use super::os::Identity;
-use super::reconcile::{self, Plan};
 use super::source::Source;
+use super::start::install::{self, Replacement};
+use super::start::reconcile::{self, Plan};
 use super::state::State;
+use crate::formats::layout::captured_by;
 use crate::local::bind::{BindError, bound_to};
 use crate::local::engine::file_locks::{lock_attach, lock_database, lock_process};
 use crate::local::engine::open::{open_meta, remove_if_exists};
@@ -19,9 +22,7 @@ use crate::remote::replicator::StreamError;
 use highwater_client::StreamUrl;
 use highwater_disk::OpenMode;
 use serde_json::{Value, json};
-use std::ffi::OsStr;
 use std::fs;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,8 +41,7 @@ pub fn mirror_of(file: &Path) -> Option<PathBuf> {
 /// The captured database whose mirror has this path.
 #[must_use]
 pub fn source_of(mirror: &Path) -> Option<PathBuf> {
-    let folder = mirror.parent().filter(|_| mirror.ends_with(MIRROR))?;
-    folder.as_os_str().as_bytes().strip_suffix(FOLDER_SUFFIX.as_bytes()).map(|path| OsStr::from_bytes(path).into())
+    captured_by(mirror).map(Path::to_owned)
 }
 
 /// The `capture` field of the status.
@@ -60,6 +60,18 @@ pub fn status(file: &Path) -> Result<Value> {
     )
 }
 
+/// What to say instead of the extension's advice, if `mirror` is one and its stream does not continue it.
+#[must_use]
+pub fn explain_stop(mirror: &Path) -> Option<String> {
+    let context = Context::new(captured_by(mirror)?, Options::default());
+    let url = bound_to(&*context.disk, mirror).ok()??.url;
+    let start = advice::plain_start(&context, &url);
+    Some(format!(
+        "the stream no longer continues {}. Run {start}, which repairs that or names the choices",
+        context.name()
+    ))
+}
+
 /// Logs what has changed in a captured database since capture ended. If capture is running, waits until it has done that.
 /// # Errors
 /// `stale_file` if the file does not continue its mirror.
@@ -69,15 +81,20 @@ pub fn log_changes(file: &Path, options: Options) -> Result<()> {
         return Ok(());
     }
     let _lock = context.lock()?;
+    // Another command may be using the mirror, and has then recovered it.
+    drop(mirror::recover(&context));
     let mirror = Mirror::open(&context)?;
     mirror.replication.stop();
     let meta = mirror.engine.meta().clone();
-    match reconcile::plan(&context, &meta)? {
+    match reconcile::plan_offline(&context, &meta)? {
         Plan::Replace(Replacement { keep: None, .. }) => {}
         Plan::Replace(_) => {
-            let text = "does not continue its stream. `highwater db exec --capture` sets it aside and restores the \
-                        database; `highwater db adopt --force` replicates it anyway";
-            return Err(context.error("stale_file", text));
+            let text = format!(
+                "does not continue its stream. {} sets it aside and restores the database; {} replicates it anyway",
+                advice::plain_start(&context, &meta.binding.url),
+                advice::on_file(&context, "adopt", &["--force"])
+            );
+            return Err(context.error(Code::StaleFile, text));
         }
         plan => drop(close(&context, &reconcile::apply(&context, &mirror, plan)?)?),
     }
@@ -98,7 +115,7 @@ fn flush(context: &Context) -> Result<bool> {
             is_requested = true;
         }
         if started.elapsed() >= context.options.timeout {
-            return Err(context.error("busy", "has commits that are not captured yet; see `highwater db status`"));
+            return Err(context.error(Code::Busy, "has commits that are not captured yet; see `highwater db status`"));
         }
         std::thread::sleep(FLUSH_POLL);
     }
@@ -118,13 +135,13 @@ fn close(context: &Context, image: &Image) -> Result<bool> {
 pub fn differing_pages(file: &Path, options: Options) -> Result<Vec<u32>> {
     let context = Context::new(file, options);
     let source = Source::open(&context, context.options.timeout)?;
-    let source = Arc::new(source.ok_or_else(|| context.error("database_missing", "is missing or empty"))?);
+    let source = Arc::new(source.ok_or_else(|| context.error(Code::DatabaseMissing, "is missing or empty"))?);
     let image = Image::take(&source)?;
     let at = open_meta(&*context.disk, &context.mirror)?.1.checkpoint;
     let difference = image.compare(&context, &*context.disk.open(&context.mirror.database, OpenMode::Read)?, at)?;
     source.close(&context)?;
     if !difference.pages.is_empty() && difference.is_only_in_wal && context.is_running() {
-        return Err(context.error("busy", "is being written; try again when it has been idle for two seconds"));
+        return Err(context.error(Code::Busy, "is being written; try again when it has been idle for two seconds"));
     }
     Ok(difference.pages)
 }
@@ -153,7 +170,6 @@ fn move_binding(context: &Context, from: &Layout, to: &Layout) -> Result<()> {
 /// Makes a bound database a captured one. The caller holds the capture lock.
 pub(super) fn move_from_extension(context: &Context, url: &str) -> Result<()> {
     let Context { disk, source, mirror, .. } = context;
-    require_url(context, mirror, url)?;
     if !disk.exists(&source.meta)? {
         return Ok(());
     }
@@ -161,17 +177,17 @@ pub(super) fn move_from_extension(context: &Context, url: &str) -> Result<()> {
     if context.has_mirror()? {
         let folder = context.folder.display();
         return Err(
-            context.error("exists", format!("is bound, but {folder} belongs to an earlier file; move that away"))
+            context.error(Code::Exists, format!("is bound, but {folder} belongs to an earlier file; move that away"))
         );
     }
     if Role::read(&**disk, source)? == Role::Replica {
-        return Err(context.error("replica", "is a replica, and capturing it would take its stream over"));
+        return Err(context.error(Code::Replica, "is a replica, and capturing it would take its stream over"));
     }
     let _attach_lock = lock_attach(&**disk, source)?;
     if context.options.adopt {
         crate::remote::repair::adopt(disk, &source.database, false, &mut |_, _| ())?;
     }
-    mirror::recover(context, source)?;
+    mirror::recover_bound(context, source, &mut |_, _| Ok(()))?;
     let _locks = (lock_process(&**disk, source)?, lock_database(&**disk, source)?);
     install::copy(context, &source.database, &mirror.database)?;
     State::following(context, Identity::at(&source.database)).save(context)?;
@@ -197,8 +213,8 @@ pub fn move_to_extension(file: &Path, url: &str, options: Options) -> Result<()>
     }
     let _lock = lock?;
     require_url(context, &context.mirror, url)?;
-    let meta = mirror::recover(context, &context.mirror)?;
-    let is_closed = match reconcile::plan(context, &meta)? {
+    let meta = mirror::recover(context)?;
+    let is_closed = match reconcile::plan_offline(context, &meta)? {
         Plan::Replace(replacement) => install::replace_source(context, &meta, &replacement).map(|()| true)?,
         Plan::Continue(image, difference) if difference.pages.is_empty() => close(context, &image)?,
         plan => {
@@ -210,7 +226,7 @@ pub fn move_to_extension(file: &Path, url: &str, options: Options) -> Result<()>
     if !is_closed {
         return Err(OpenError::InUse { path: context.name().to_string() }.into());
     }
-    mirror::recover(context, &context.mirror)?;
+    mirror::recover(context)?;
     move_binding(context, &context.mirror, &context.source)?;
     // What stays after a failure has no binding, and is ignored.
     drop(fs::remove_dir_all(&context.folder));

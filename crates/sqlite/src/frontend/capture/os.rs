@@ -106,6 +106,15 @@ impl LockFile {
     }
 }
 
+/// Whether `file` is on another mount than `folder`, as a file that is mounted alone is. It cannot be replaced then.
+pub(super) fn is_on_other_mount(file: &Path, folder: &Path) -> bool {
+    let link = folder.join("probe.new");
+    drop(std::fs::remove_file(&link));
+    let linked = std::fs::hard_link(file, &link);
+    drop(std::fs::remove_file(&link));
+    linked.is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
+}
+
 /// Waits for files to be written, renamed or deleted.
 pub(super) struct Watch {
     events: Option<File>,

@@ -2,13 +2,16 @@
 //!
 //! The database and the `-wal` are written only under SQLite's exclusive lock, when no connection uses them.
 
+use super::code::Code;
 use super::context::{CaptureError, Context, Result};
 use super::frames::Span;
 use super::index::Index;
 use super::locks::{Action, Lock};
 use super::os::{Access, Identity, LockFile};
+use super::{advice, processes};
 use crate::formats::record::{header_page_size, is_page_size};
-use crate::formats::wal_format::{Transaction, committed};
+use crate::formats::reserved::protects_header;
+use crate::formats::wal_format::{Chain, FRAME_HEADER_BYTES, Transaction, committed};
 use crate::local::bind::BindError;
 use crate::local::bind::existing::{FileGeometry, roll_back_journal};
 use crate::local::bind::install::require_regular_file;
@@ -35,6 +38,9 @@ const ATTACHED: Range<u64> = 128..129;
 
 /// Readers prefer low slots, and the mark of slot 1 is never unused for long.
 const SLOTS: [u8; 3] = [4, 3, 2];
+/// Where the header says which journal a database has, and the value for a rollback journal.
+const JOURNAL_MODE: u64 = 18;
+const ROLLBACK_JOURNAL: [u8; 2] = [1, 1];
 const LOCK_RETRY: Duration = Duration::from_millis(1);
 
 pub(super) struct Source {
@@ -50,12 +56,21 @@ pub(super) struct Source {
     shm_lock: LockFile,
     /// The database file was written without a checkpoint, so the `-wal` no longer belongs to it.
     pub is_overwritten: AtomicBool,
+    /// A writer has ignored SQLite's locks, so they do not show whether it is gone.
+    pub had_unlocked_writer: AtomicBool,
+}
+
+/// What a write to the database file changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub header: [u8; 100],
+    modified_ns: Option<u64>,
 }
 
 pub(super) fn exclusive_lock(context: &Context) -> CaptureError {
     let text = "is locked by another process, and cannot be captured until that ends. PRAGMA locking_mode=EXCLUSIVE is \
-                not supported";
-    context.error("exclusive_lock", text)
+                not supported, nor is a driver that locks with a directory FILE.lock";
+    context.error(Code::ExclusiveLock, text)
 }
 
 impl Source {
@@ -81,11 +96,20 @@ impl Source {
         let database = disk.open(&layout.database, OpenMode::Write)?;
         // In rollback mode, a shared lock would make the application's commits fail.
         if wal_page_size(context, &*database)?.is_none() {
-            if !database_lock.try_lock(Access::Exclusive, EXCLUSIVE)? {
+            // Drivers without POSIX locks create this directory instead. Their journal would look like a crash's.
+            if layout.sidecar(".lock").is_dir() || !database_lock.try_lock(Access::Exclusive, EXCLUSIVE)? {
                 return Ok(None);
             }
-            switch_to_wal(context, &*database)?;
+            let has_switched = switch_to_wal(context, &*database)?;
             database_lock.lock(Access::Unlocked, EXCLUSIVE)?;
+            if has_switched {
+                context.notice(format!(
+                    "switched to WAL mode. While it is captured, a program that sets another journal_mode or exclusive \
+                     locking fails with \"database is locked\", perhaps only at its next start. To switch back after \
+                     capture, run {}",
+                    advice::leave_wal(context)
+                ));
+            }
         }
         if !database_lock.try_lock(Access::Shared, SHARED)? {
             return Ok(None);
@@ -119,12 +143,55 @@ impl Source {
             database_lock,
             shm_lock,
             is_overwritten: false.into(),
+            had_unlocked_writer: false.into(),
         };
         Ok(source.replaced().is_none().then_some(source))
     }
 
     pub fn index(&self) -> io::Result<Index> {
         Index::read(&*self.shm)
+    }
+
+    pub fn stamp(&self) -> io::Result<Stamp> {
+        let mut header = [0; 100];
+        self.database.read_at(&mut header, 0)?;
+        Ok(Stamp { header, modified_ns: self.database.modified_ns()? })
+    }
+
+    /// The position of the frame after `cursor`, or of the first one after a reset, if one was written there.
+    pub fn next_frame(&self, cursor: Option<Chain>) -> io::Result<Option<Chain>> {
+        let Some(start) = Chain::read(&*self.wal, 0)? else { return Ok(None) };
+        let next = cursor.filter(|cursor| cursor.salt == start.salt).unwrap_or(start);
+        let mut header = [0; FRAME_HEADER_BYTES];
+        self.wal.read_at(&mut header, next.offset())?;
+        Ok((header[8..16] == next.salt).then_some(next))
+    }
+
+    /// How many commits a recovery would find after `at`. Counting stops at two.
+    pub fn commits_after(&self, at: Chain) -> io::Result<u32> {
+        let next = |at: Chain| at.transaction(&|buffer, offset| self.wal.read_at(buffer, offset), Chain::accept);
+        let Some(first) = next(at)? else { return Ok(0) };
+        // Recovery ends at a frame without a checksum, which the index may have published.
+        if committed(&*self.wal)?.is_none_or(|all| all.end.frames <= at.frames) {
+            return Ok(0);
+        }
+        Ok(if next(first.end)?.is_some() { 2 } else { 1 })
+    }
+
+    /// Whether recovery would find commits that the index does not publish.
+    fn has_unpublished(&self) -> io::Result<bool> {
+        let index = self.index()?;
+        let next = if index.is_built { self.next_frame(index.end)? } else { None };
+        next.map_or(Ok(false), |next| Ok(self.commits_after(next)? > 0))
+    }
+
+    /// Makes unpublished commits count, as they would for SQLite's first connection, unless a connection is left.
+    pub fn clear_index(&self) -> io::Result<()> {
+        if !self.shm_lock.try_lock(Access::Exclusive, ATTACHED)? {
+            return Ok(());
+        }
+        let clear = || if self.has_unpublished()? { self.shm_lock.0.set_len(0) } else { Ok(()) };
+        clear().and(self.shm_lock.lock(Access::Shared, ATTACHED))
     }
 
     /// Every transaction that a new reader would see in the `-wal`, as one. The caller prevents a reset.
@@ -147,6 +214,7 @@ impl Source {
 
     /// Moves the published transactions into the database, and deletes the `-wal`. Connections must be excluded.
     pub fn checkpoint(&self, context: &Context) -> io::Result<()> {
+        assert!(!self.is_overwritten.load(Ordering::SeqCst), "the -wal is applied only to its own database");
         if let Some(all) = self.published()? {
             self.wal.sync_data()?;
             all.backfill(&*self.wal, &*self.database)?;
@@ -172,6 +240,20 @@ impl Source {
         Ok(self.database_lock.other_lock(EXCLUSIVE)? != Access::Unlocked)
     }
 
+    /// Whether a connection uses the wal-index.
+    pub fn is_attached(&self) -> io::Result<bool> {
+        Ok(self.shm_lock.other_lock(ATTACHED)? != Access::Unlocked)
+    }
+
+    /// Whether a process is known to use the `-wal` without the wal-index. It reads all of `/proc`.
+    pub fn has_unlocked_user(&self) -> bool {
+        processes::unlocked_user(&self.paths[1], &self.paths[2]).is_some()
+    }
+
+    pub fn is_write_locked(&self) -> io::Result<bool> {
+        Ok(self.shm_lock.other_lock(WRITE)? != Access::Unlocked)
+    }
+
     /// Whether a write transaction or a checkpoint is running.
     pub fn is_busy(&self) -> io::Result<bool> {
         Ok(self.shm_lock.other_lock(WRITE.start..CHECKPOINT.end)? != Access::Unlocked)
@@ -179,22 +261,21 @@ impl Source {
 
     /// Whether a write transaction is running. Some checkpoints take the write lock too.
     pub fn is_writing(&self) -> io::Result<bool> {
-        Ok(self.shm_lock.other_lock(WRITE)? != Access::Unlocked
-            && self.shm_lock.other_lock(CHECKPOINT)? == Access::Unlocked)
+        Ok(self.is_write_locked()? && self.shm_lock.other_lock(CHECKPOINT)? == Access::Unlocked)
     }
 
     /// Keeps connections out from now on, unless there is one.
     pub fn try_exclude(&self) -> io::Result<bool> {
         // A connection to a file that replaced the database shows only in the `-shm`.
-        Ok(self.database_lock.try_lock(Access::Exclusive, EXCLUSIVE)?
-            && self.shm_lock.other_lock(ATTACHED)? == Access::Unlocked)
+        Ok(self.database_lock.try_lock(Access::Exclusive, EXCLUSIVE)? && !self.is_attached()?)
     }
 
     /// Unlocks the database. As SQLite's last connection does, it first checkpoints and deletes the `-wal`.
     /// Returns whether it did that.
     pub fn close(&self, context: &Context) -> io::Result<bool> {
-        let is_last = self.try_exclude()? && self.is_in_place(1);
-        if is_last && self.is_overwritten.load(Ordering::SeqCst) {
+        let is_overwritten = self.is_overwritten.load(Ordering::SeqCst);
+        let is_last = self.try_exclude()? && self.is_in_place(1) && (is_overwritten || self.may_delete_wal()?);
+        if is_last && is_overwritten {
             set_wal_aside(context)?;
         } else if is_last {
             self.checkpoint(context)?;
@@ -202,6 +283,11 @@ impl Source {
         self.shm_lock.lock(Access::Unlocked, ATTACHED)?;
         self.database_lock.lock(Access::Unlocked, EXCLUSIVE)?;
         Ok(is_last)
+    }
+
+    /// A checkpoint would drop the commits of a writer that ignores the locks, or delete the `-wal` under it.
+    fn may_delete_wal(&self) -> io::Result<bool> {
+        Ok(!self.had_unlocked_writer.load(Ordering::SeqCst) && !self.has_unpublished()? && !self.has_unlocked_user())
     }
 }
 
@@ -223,14 +309,45 @@ fn wal_page_size(context: &Context, database: &dyn File) -> io::Result<Option<u3
     Ok((is_wal && !is_hot(&*context.disk, &context.source.sidecar("-journal"))?).then_some(page_size))
 }
 
-/// The caller holds the exclusive lock. Open connections follow at their next transaction.
-fn switch_to_wal(context: &Context, database: &dyn File) -> Result<()> {
+/// The caller holds the exclusive lock. Open connections follow at their next transaction. Returns whether it had to.
+fn switch_to_wal(context: &Context, database: &dyn File) -> Result<bool> {
+    // Also before the rollback, so that a refused file stays untouched.
+    require_plain_header(context, database)?;
     roll_back_journal(&*context.disk, &context.source, database)?;
-    if database.length()? > 0 && wal_page_size(context, database)?.is_none() {
-        // One sector, so the write is atomic. The first comparison syncs it, outside the lock.
-        database.write_at(&FileGeometry::of(database, &context.source)?.header, 0)?;
+    if database.length()? == 0 || wal_page_size(context, database)?.is_some() {
+        return Ok(false);
+    }
+    require_plain_header(context, database)?;
+    // One sector, so the write is atomic. The first comparison syncs it, outside the lock.
+    database.write_at(&FileGeometry::of(database, &context.source)?.header, 0)?;
+    Ok(true)
+}
+
+pub(super) fn has_rollback_journal(context: &Context) -> bool {
+    let mut mode = [0; 2];
+    let mut read = || context.disk.open(&context.source.database, OpenMode::Read)?.read_at(&mut mode, JOURNAL_MODE);
+    context.source.database.is_file() && read().is_ok() && mode == ROLLBACK_JOURNAL
+}
+
+/// Undoes the switch to WAL mode, unless the database is open or has a `-wal`.
+pub(super) fn switch_back(context: &Context) -> io::Result<()> {
+    let lock = LockFile::open(&context.source.database)?;
+    let database = context.disk.open(&context.source.database, OpenMode::Write)?;
+    let is_closed = lock.try_lock(Access::Exclusive, EXCLUSIVE)? && !context.source.sidecar("-wal").exists();
+    if is_closed && wal_page_size(context, &*database)?.is_some() && !protects_header(&*database)? {
+        database.write_at(&ROLLBACK_JOURNAL, JOURNAL_MODE)?;
+        context.notice("switched back from WAL mode");
     }
     Ok(())
+}
+
+fn require_plain_header(context: &Context, database: &dyn File) -> Result<()> {
+    if !protects_header(database)? {
+        return Ok(());
+    }
+    let text = "has page checksums or encryption, which a switch to WAL mode from outside would break; nothing was \
+                changed. Run PRAGMA journal_mode=WAL in the program itself, and start again";
+    Err(context.error(Code::JournalMode, text))
 }
 
 /// A new file appears with the database's owner and mode, because the application may run as another user.

@@ -1,21 +1,23 @@
 //! What capture stores beside the mirror, to decide at the next start whether the source continues it
 //! (`docs/formats/capture.md`).
 
+use super::access::Access;
+use super::code::Code;
 use super::context::{Context, Result};
 use super::os::Identity;
+use crate::formats::meta::Meta;
+use crate::local::bind::{Lineage, bound_to};
 use crate::local::engine::open::bytes_of;
 use crate::local::settings;
 use crate::sys::json_file::read_json;
-use highwater_disk::{File, OpenMode};
 use serde::{Deserialize, Serialize};
-use std::io;
-use std::sync::Arc;
+use std::io::{self, ErrorKind};
 use std::time::UNIX_EPOCH;
 
 const VERSION: u32 = 1;
 const FILE: &str = "state.json";
-/// One MiB of checksums.
-const HISTORY_COMMITS: u64 = 1 << 17;
+/// No database has this checksum, so nothing shows that a source continues a mirror with this base.
+const NO_BASE: u64 = 0;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
@@ -34,19 +36,29 @@ pub(super) struct State {
     pub base_checksum: Option<u64>,
     /// Why commits are not being captured.
     pub condition: Option<String>,
+    /// The mirror through which the source wrote last. The stream's claims name it.
+    pub lineage: Option<Lineage>,
+    pub access: Option<Access>,
 }
 
 impl State {
+    /// A damaged file counts as a missing one.
     pub fn load(context: &Context) -> Result<Self> {
         let path = context.folder.join(FILE);
-        let why = match read_json(&*context.disk, &path).and_then(|json| Ok(serde_json::from_value::<Self>(json)?)) {
-            Ok(state) if state.version == VERSION => return Ok(state),
-            Ok(state) => format!("its version is {}, which needs a newer release", state.version),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+        let why = match read_json(&*context.disk, &path) {
+            Ok(json) => match json["version"].as_u64() {
+                Some(version) if version > VERSION.into() => {
+                    format!("its version is {version}, which needs a newer release")
+                }
+                _ => return Ok(serde_json::from_value(json).unwrap_or_default()),
+            },
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
+                return Ok(Self::default());
+            }
             Err(error) => error.to_string(),
         };
-        Err(context
-            .error("capture_state", format!("cannot be captured, because {} is unreadable: {why}", path.display())))
+        let text = format!("cannot be captured, because {} is unreadable: {why}", path.display());
+        Err(context.error(Code::CaptureState, text))
     }
 
     pub fn save(&self, context: &Context) -> io::Result<()> {
@@ -56,13 +68,42 @@ impl State {
 
     pub fn update(context: &Context, change: impl FnOnce(&mut Self)) -> Result<()> {
         let mut state = Self::load(context)?;
+        let before = state.clone();
         change(&mut state);
-        Ok(state.save(context)?)
+        if state != before {
+            state.save(context)?;
+        }
+        Ok(())
     }
 
     /// The state of a mirror that follows this file from now on.
     pub fn following(context: &Context, source: Option<Identity>) -> Self {
-        Self { source, folder: Identity::at(&context.folder), open_in_boot: Some(boot()), ..Self::default() }
+        let binding = bound_to(&*context.disk, &context.mirror.database).ok().flatten();
+        Self {
+            source,
+            folder: Identity::at(&context.folder),
+            open_in_boot: Some(boot()),
+            lineage: binding.map(|binding| binding.lineage),
+            access: Access::at(&context.source.database),
+            ..Self::default()
+        }
+    }
+
+    /// Records where the mirror is before it catches up, unless an earlier attempt has.
+    pub fn record_base(&mut self, mirror: &Meta) {
+        if self.base_checksum.is_none() {
+            self.base_checksum = Some(mirror.checkpoint.checksum);
+            self.lineage.get_or_insert(mirror.binding.lineage);
+        }
+    }
+
+    /// Records that the next mirror does not descend from the one that followed the source.
+    pub fn forget_mirror(&mut self) {
+        self.base_checksum = Some(NO_BASE);
+    }
+
+    pub fn is_mirror_new(&self) -> bool {
+        self.base_checksum == Some(NO_BASE)
     }
 
     /// Records an orderly end. `is_closed` says that the source is synced, has no `-wal`, and equals the mirror.
@@ -91,30 +132,4 @@ fn boot() -> String {
 pub(super) fn modified_ns(context: &Context) -> Option<u64> {
     let modified = context.source.database.metadata().ok()?.modified().ok()?;
     Some(modified.duration_since(UNIX_EPOCH).ok()?.as_nanos() as u64)
-}
-
-/// The database checksums of recent commits, by which an old copy of the source is recognized.
-pub(super) struct History(Arc<dyn File>);
-
-impl History {
-    pub fn open(context: &Context) -> io::Result<Self> {
-        context.disk.open(&context.folder.join("history"), OpenMode::Create).map(Self)
-    }
-
-    /// Records consecutive commits. A lost entry only weakens a check, so nothing is synced and errors are ignored.
-    pub fn record(&self, first_lsn: u64, mut checksums: &[[u8; 8]]) {
-        let mut slot = first_lsn % HISTORY_COMMITS;
-        while !checksums.is_empty() {
-            let (part, rest) = checksums.split_at(checksums.len().min((HISTORY_COMMITS - slot) as usize));
-            drop(self.0.write_at(part.as_flattened(), slot * 8));
-            checksums = rest;
-            slot = 0;
-        }
-    }
-
-    pub fn contains(&self, checksum: u64) -> io::Result<bool> {
-        let mut entries = vec![[0; 8]; HISTORY_COMMITS as usize];
-        self.0.read_at(entries.as_flattened_mut(), 0)?;
-        Ok(entries.contains(&checksum.to_le_bytes()))
-    }
 }

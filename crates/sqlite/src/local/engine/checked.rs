@@ -2,6 +2,7 @@
 //!
 //! SQLite builds a commit from the pages it reads. A page that changed on disk must fail that read, or it reaches the stream.
 
+use super::error::about_mirror;
 use crate::local::shared::{Shared, Table, Text, Word};
 use highwater_disk::File;
 use std::io;
@@ -86,6 +87,8 @@ impl CheckedFile {
             index + 1,
             self.path.display()
         );
+        let what = format!("page {} fails its checksum", index + 1);
+        let text = about_mirror(&self.path.to_string_lossy(), what).unwrap_or(text);
         self.shared.set_text_once(Text::Corruption, text.as_bytes());
         io::Error::new(io::ErrorKind::InvalidData, text)
     }

@@ -51,6 +51,21 @@ impl Engine {
         Ok(if page_hash(number, page) == hash { PageLookup::Image } else { PageLookup::OnlyInLog })
     }
 
+    /// The hash of each page as of the last confirmed commit.
+    pub(crate) fn page_hashes(&self, numbers: &[PageNumber]) -> io::Result<Vec<u64>> {
+        let _committing = self.shared.lock(Lock::Commit);
+        let hashes = self.hashes();
+        let mut found = Vec::with_capacity(numbers.len());
+        for &number in numbers {
+            let hash = hashes.hash(number)?;
+            if hashes.known(number)?.is_none() {
+                hashes.remember(number, hash)?;
+            }
+            found.push(hash);
+        }
+        Ok(found)
+    }
+
     /// Reads a page as a new SQLite reader would.
     pub(super) fn read_published(&self, number: PageNumber, page: &mut [u8]) -> io::Result<()> {
         let Some(frame) = Index(self.shared.clone()).find_frame(number) else {

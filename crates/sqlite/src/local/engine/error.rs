@@ -1,8 +1,10 @@
 //! Why a database does not open.
 
+use crate::formats::layout::captured_by;
 use crate::formats::meta::MetaError;
 use crate::local::engine::{Layout, StopReason};
 use crate::local::log::ScanError;
+use std::fmt::Display;
 use std::io;
 use thiserror::Error;
 
@@ -32,10 +34,10 @@ pub enum OpenError {
         path: String,
     },
     /// The database file is gone.
-    #[error(
-        "database_missing: {path} is missing, but its -highwater directory exists and may hold unreplicated commits. \
+    #[error("database_missing: {}", about_mirror(path, "it is missing").unwrap_or_else(|| format!(
+        "{path} is missing, but its -highwater directory exists and may hold unreplicated commits. \
          Keep it, and restore to another path with `highwater db restore {url} FILE`"
-    )]
+    )))]
     Missing {
         /// The database's path.
         path: String,
@@ -43,12 +45,12 @@ pub enum OpenError {
         url: String,
     },
     /// Something else changed the file.
-    #[error(
-        "foreign_write: {path} was changed by another program while it was closed ({what}); nothing was touched. \
+    #[error("foreign_write: {}", about_mirror(path, "it does not match its log").unwrap_or_else(|| format!(
+        "{path} was changed by another program while it was closed ({what}); nothing was touched. \
          To keep and replicate the change, run `highwater db adopt {path}`. Otherwise \
          restore to another path with `highwater db restore {url} FILE`, or rename this file and bind it to a new \
          stream"
-    )]
+    )))]
     Foreign {
         /// The database's path.
         path: String,
@@ -58,10 +60,10 @@ pub enum OpenError {
         url: String,
     },
     /// The log is corrupt.
-    #[error(
-        "log_damaged: {damage}; nothing was changed. Keep {path} and its -highwater directory, and restore to \
+    #[error("log_damaged: {}", about_mirror(path, damage).unwrap_or_else(|| format!(
+        "{damage}; nothing was changed. Keep {path} and its -highwater directory, and restore to \
          another path with `highwater db restore {url} FILE`"
-    )]
+    )))]
     Damaged {
         /// The database's path.
         path: String,
@@ -71,9 +73,9 @@ pub enum OpenError {
         url: String,
     },
     /// `meta` cannot be read.
-    #[error(
-        "meta_damaged: {path} cannot be read: {error}; keep the directory, and restore the database from its stream"
-    )]
+    #[error("meta_damaged: {}", about_mirror(path.trim_end_matches("-highwater/meta"), error).unwrap_or_else(|| format!(
+        "{path} cannot be read: {error}; keep the directory, and restore the database from its stream"
+    )))]
     Meta {
         /// The file.
         path: String,
@@ -96,6 +98,16 @@ pub enum OpenError {
         /// The I/O error.
         error: io::Error,
     },
+}
+
+/// The message about corruption in `path`, if that is capture's mirror. The extension's advice would make the
+/// corrupt copy the database.
+pub(crate) fn about_mirror(path: &str, what: impl Display) -> Option<String> {
+    let file = captured_by(path.as_ref())?.display();
+    Some(format!(
+        "capture's private copy of {file} cannot be used ({what}). The file itself is not affected, and the next start \
+         of capture rebuilds a damaged copy"
+    ))
 }
 
 impl OpenError {

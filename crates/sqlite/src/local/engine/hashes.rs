@@ -57,7 +57,7 @@ impl Hashes<'_> {
         u64::from(number - 1) * u64::from(self.page_size)
     }
 
-    fn hash(&self, number: PageNumber) -> io::Result<u64> {
+    pub fn hash(&self, number: PageNumber) -> io::Result<u64> {
         let (state, hash) = self.get(number)?;
         if state != IN_FILE {
             return Ok(hash);

@@ -39,6 +39,7 @@ pub use crate::formats::types::*;
 #[doc(hidden)]
 pub use delta::decode as decode_delta;
 pub use error::OpenError;
+pub(crate) use error::about_mirror;
 pub use inspect::{StatusRead, has_foreign_write, inspect, read_status};
 pub use integrity::decode_checksum_cache;
 pub use role::Role;

@@ -4,7 +4,7 @@
 //! and update `meta` last. After a crash at any step, recovery starts over.
 
 use crate::formats::meta::{Checkpoint, FINGERPRINT_HEADER_BYTES, Fingerprint, Meta, MetaError, MetaFile};
-use crate::formats::record::pages_of;
+use crate::formats::record::{Event, pages_of};
 use crate::local::engine::apply::Applier;
 use crate::local::engine::checked::{UNKNOWN, checksum};
 use crate::local::engine::file_locks::{Locks, lock_database, lock_process};
@@ -33,6 +33,16 @@ pub(super) fn open(disk: &Arc<dyn Disk>, path: &Path) -> Result<Opened, OpenErro
     recover(disk, layout, process)
 }
 
+/// Sees each event of the log that recovery replays, and the database file just before the event is written to it.
+pub(crate) type Observer<'a> = &'a mut dyn FnMut(&Event<'_>, &dyn File) -> io::Result<()>;
+
+/// Writes every logged commit of a closed database into its file.
+pub(crate) fn recover_closed(disk: &Arc<dyn Disk>, path: &Path, observer: Observer<'_>) -> Result<(), OpenError> {
+    let layout = bound(&**disk, path)?;
+    let process = lock_process(&**disk, &layout)?;
+    recover_observed(disk, layout, process, observer).map(drop)
+}
+
 pub(crate) fn bound(disk: &dyn Disk, path: &Path) -> Result<Layout, OpenError> {
     let layout = Layout::of(path);
     if !disk.exists(&layout.meta).map_err(OpenError::io(&layout))? {
@@ -43,6 +53,15 @@ pub(crate) fn bound(disk: &dyn Disk, path: &Path) -> Result<Layout, OpenError> {
 
 /// Recovers the database. `process` is its lock file, locked exclusively.
 pub(super) fn recover(disk: &Arc<dyn Disk>, layout: Layout, process: Arc<dyn File>) -> Result<Opened, OpenError> {
+    recover_observed(disk, layout, process, &mut |_, _| Ok(()))
+}
+
+fn recover_observed(
+    disk: &Arc<dyn Disk>,
+    layout: Layout,
+    process: Arc<dyn File>,
+    observer: Observer<'_>,
+) -> Result<Opened, OpenError> {
     let io_error = OpenError::io(&layout);
     let (meta_file, meta) = open_meta(&**disk, &layout)?;
     if meta_file.is_fresh() {
@@ -55,7 +74,7 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, layout: Layout, process: Arc<dyn Fil
     let database = disk.open(&layout.database, OpenMode::Write).map_err(&io_error)?;
 
     let recovery = Recovery { disk: &**disk, layout: &layout };
-    let (meta_file, meta, log) = recovery.run(disk, &database, meta_file, meta)?;
+    let (meta_file, meta, log) = recovery.run(disk, &database, meta_file, meta, observer)?;
     remove_if_exists(&**disk, &layout.wal).map_err(&io_error)?;
     if let Some(reason) = meta.stop {
         // Report the reset only now, so that a copy of the file contains every logged commit.
@@ -147,6 +166,7 @@ impl Recovery<'_> {
         database: &Arc<dyn File>,
         mut meta_file: MetaFile,
         meta: Meta,
+        observer: Observer<'_>,
     ) -> Result<(MetaFile, Meta, Log), OpenError> {
         let io_error = OpenError::io(self.layout);
         let scanned = self.scan(&meta)?;
@@ -171,6 +191,7 @@ impl Recovery<'_> {
             let mut previous = pages_of(&**database);
             let range = (from.position, end);
             read_records_onto(self.disk, self.layout, &segments, range, &mut previous, &mut |event| {
+                observer(&event, &**database)?;
                 applier.event(&event)
             })
             .map_err(&io_error)?;

@@ -1,0 +1,76 @@
+//! Capture's private files are a cache: a start rebuilds them from the application's file and the stream.
+
+use super::site::{ROWS, Site, insert, replace_folder};
+use crate::content::stock_write;
+use crate::fixture::{highwater, text};
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+/// Zeroes the second page, and leaves the file's size and time, as a bad block does.
+fn rot(path: &Path) {
+    let file = fs::File::options().write(true).open(path).expect("it opens");
+    let modified = file.metadata().and_then(|file| file.modified()).expect("a time");
+    file.write_all_at(&[0; 4096], 4096).and_then(|()| file.set_modified(modified)).expect("it can be written");
+}
+
+/// Large enough for the mirror to have a checksum cache, with which opening it reads no page.
+fn large_site() -> Site {
+    let site = Site::start();
+    site.sql(&site.file, &[], "CREATE TABLE big AS SELECT randomblob(300000)").ok();
+    site
+}
+
+#[test]
+fn bad_block_in_the_mirror_reaches_neither_the_file_nor_the_stream() {
+    let mut site = large_site();
+    let (file, mirror) = (text(&site.file).to_owned(), site.private("mirror"));
+    rot(&mirror);
+    for command in [&["db", "push", &file][..], &["db", "bind", &file, &site.url], &["db", "adopt", text(&mirror)]] {
+        let failed = highwater(command);
+        assert!(!failed.fails(1, &["private copy", "next start"]).contains('`'), "{}", failed.stderr);
+    }
+    site.server.kill();
+    let offline = site.sql(&site.file, &["--timeout-s", "0"], ROWS);
+    offline.fails(0, &["rebuilt from the file"]);
+    site.server.restart();
+
+    rot(&mirror);
+    stock_write(&site.file, &insert(2));
+    site.sql(&site.file, &[], ROWS).fails(0, &["rebuilt from the stream"]);
+    rot(&mirror);
+    fs::remove_file(&site.file).unwrap();
+    assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,2\n");
+    assert_eq!(site.restored(ROWS), "1,2");
+    assert!(!site.private("mirror-highwater/lost").exists(), "the stream had all of each damaged mirror");
+}
+
+#[test]
+fn later_commits_survive_a_directory_from_another_moment() {
+    let site = Site::start();
+    replace_folder(&site.private(""), &site.path("old"));
+    site.sql(&site.file, &[], &insert(2)).ok();
+    stock_write(&site.file, &insert(3));
+    replace_folder(&site.path("old"), &site.path("app.db-capture"));
+    assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,2,3\n");
+
+    site.sql(&site.path("other.db"), &[], &insert(4)).ok();
+    stock_write(&site.file, &insert(5));
+    replace_folder(&site.path("old"), &site.path("app.db-capture"));
+    site.sql(&site.file, &[], ROWS).fails(0, &["fenced"]);
+    assert_eq!((site.restored(ROWS).as_str(), site.lost_rows()), ("1,2,3,4", vec!["1,2,3,5".to_owned()]));
+}
+
+#[test]
+fn damaged_mirror_with_the_only_copy_of_a_commit_is_kept() {
+    let mut site = large_site();
+    site.server.kill();
+    site.sql(&site.file, &["--timeout-s", "0"], &insert(2)).fails(5, &["unsent"]);
+    fs::remove_file(&site.file).unwrap();
+    rot(&site.private("mirror"));
+    site.sql(&site.file, &["--timeout-s", "0"], ROWS).fails(5, &["needs the server"]);
+    site.server.restart();
+    site.sql(&site.file, &[], ROWS).fails(0, &["earlier copy is kept"]);
+    let kept = fs::read_dir(site.private("mirror-highwater/lost")).unwrap().next().unwrap().unwrap().path();
+    assert!(kept.join("mirror").exists() && kept.join("mirror-highwater/meta").exists());
+}

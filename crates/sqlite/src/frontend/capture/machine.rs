@@ -1,0 +1,556 @@
+//! Decides what a running capture does next, and which tickets that completes. It does no I/O.
+//!
+//! The lock thread, the worker and the gate's connections step it under one lock, and so does the simulator.
+//!
+//! A *ticket* stands for every commit that the application had made when it was issued. It is *covered* once those
+//! commits are known to be queued or logged, and *logged* once the mirror has them. Only [`Evidence::Explained`] covers
+//! a ticket, so no response passes on the strength of silence.
+
+use super::evidence::Evidence;
+use super::hold::Progress;
+
+/// Memory for copied frames. Further ones stay in the `-wal`, which cannot be reset until they are logged.
+const COPIED_BYTES_MAX: u64 = 32 << 20;
+/// The most that is copied at once, since the gate waits meanwhile.
+const SPAN_BYTES_MAX: u64 = 8 << 20;
+/// The most that a connection of the gate logs itself.
+const DIRECT_BYTES_MAX: u64 = 256 << 10;
+/// How long frames wait for others to share their sync of the `-wal`, unless a response waits for them.
+const LINGER_MS: u64 = 20;
+const MAINTENANCE_INTERVAL_MS: u64 = 1_000;
+/// How often a database that does not exist yet is looked for.
+const CREATION_POLL_MS: u64 = 100;
+/// After a failure, the pause is this many times as long as the attempt, which may read the whole database.
+const RETRY_FACTOR: u64 = 4;
+const RETRY_MS_MIN: u64 = 100;
+const RETRY_MS_MAX: u64 = 10_000;
+/// A writer without locks can only be followed by comparisons, so it must not cause them in a tight loop.
+const UNLOCKED_RETRY_MS: u64 = 2_000;
+/// Comparisons that the end may take before it gives up.
+const LAST_COMPARISONS_MAX: u32 = 3;
+
+/// What has happened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Input {
+    /// Published frames were added to the queue.
+    Queued {
+        /// Their size.
+        bytes: u64,
+        /// They are in memory, which [`Machine::may_copy`] has allowed.
+        is_copied: bool,
+    },
+    /// The lock thread cannot go on.
+    Interrupted(Evidence),
+    /// A response needs a ticket. The evidence was gathered after it was read.
+    Response(Evidence),
+    /// The thread of that response offers to log its frames, which saves two wake-ups.
+    Offer {
+        /// The mirror takes commits.
+        has_room: bool,
+    },
+    /// The worker has no job.
+    Ready {
+        /// Gathered after every ticket so far was issued.
+        evidence: Evidence,
+        /// The mirror takes commits.
+        has_room: bool,
+    },
+    /// The running job has ended.
+    Done(Outcome),
+    /// The state of replication must be checked now.
+    Check,
+    /// The application has ended.
+    Finish,
+    /// Capture cannot continue, as when it was fenced.
+    Stop,
+}
+
+/// What the caller does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Output {
+    /// Hold the response with this ticket.
+    Ticket(u64),
+    /// Run the job, and report [`Input::Done`]. Only one runs at a time.
+    Run(Job),
+    /// Drop the queue and release the reader locks, so that the application's checkpoints go on.
+    Detach,
+}
+
+/// Work that needs the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Job {
+    /// Open the database if it exists, and give it a mirror.
+    Open {
+        /// A response waits for it.
+        is_awaited: bool,
+    },
+    /// Log every queued frame.
+    Log,
+    /// Log the pages that differ from the mirror, and queue the frames after them.
+    Compare(Comparison),
+    /// Fail with the error that describes this obstacle.
+    Report(Obstacle),
+    /// Check replication, and checkpoint the mirror if that is due.
+    Maintain,
+    /// Keep new connections out, unless there is one.
+    Exclude,
+    /// Sync the mirror's log.
+    End,
+}
+
+/// What a comparison must establish first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Comparison {
+    /// Nothing: any difference is the work of commits that were made while no lock was held.
+    Resume,
+    /// That no writer ignores the wal-index any longer. The commits that the index lacks then count.
+    Recover,
+    /// That frames explain every difference.
+    Verify,
+}
+
+/// Why capture cannot go on for now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// The mirror takes no commits.
+    BacklogFull,
+    /// What was seen in the application's files.
+    Seen(Evidence),
+}
+
+/// How a job ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// It succeeded.
+    Succeeded,
+    /// [`Job::Open`] found no database to open yet.
+    NoDatabase,
+    /// [`Job::Log`] succeeded.
+    Logged {
+        /// The mirror's last commit.
+        lsn: u64,
+        /// The mirror's log has grown long.
+        needs_checkpoint: bool,
+    },
+    /// [`Job::Maintain`] succeeded, and saw this of the mirror's stream.
+    Maintained {
+        /// The epoch that was claimed last.
+        epoch: u64,
+        /// The last commit that the stream has.
+        acknowledged_lsn: u64,
+    },
+    /// [`Comparison::Verify`] found a difference that no frame explains.
+    Unexplained,
+    /// It failed.
+    Failed {
+        /// Waiting can help.
+        is_temporary: bool,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// There is no database or no mirror yet.
+    Unopened,
+    /// No reader lock is held. Only this comparison finds the commits of that time.
+    Detached(Comparison),
+    /// Frames are queued as they are published.
+    Following,
+    /// The locks are still held, but no further frame is queued.
+    Interrupted(Evidence),
+    /// The file has a change that must not be replicated, and later commits depend on it. Only a start decides.
+    Blocked,
+    Stopped,
+}
+
+/// The steps of an orderly end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    Logging,
+    Excluding,
+    LoggingLast,
+    Syncing,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Frames {
+    copied_bytes: u64,
+    has_uncopied: bool,
+}
+
+impl Frames {
+    fn is_empty(self) -> bool {
+        self.copied_bytes == 0 && !self.has_uncopied
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Running {
+    job: Job,
+    started_ms: u64,
+    /// What a [`Job::Log`] has taken, and the ticket that this completes.
+    frames: Frames,
+    ticket: u64,
+}
+
+/// The capture of one database.
+#[derive(Debug)]
+pub struct Machine {
+    phase: Phase,
+    running: Option<Running>,
+    queued: Frames,
+    /// When the oldest frame that no job has taken was queued.
+    queued_at_ms: u64,
+
+    issued_ticket: u64,
+    /// The last ticket that a response got.
+    awaited_ticket: u64,
+    covered_ticket: u64,
+    logged_ticket: u64,
+    logged_lsn: u64,
+    epoch: u64,
+    acknowledged_lsn: u64,
+
+    open_at_ms: u64,
+    retry_at_ms: u64,
+    maintain_at_ms: u64,
+
+    ending: Option<Ending>,
+    last_comparisons: u32,
+    has_failed_at_end: bool,
+}
+
+impl Machine {
+    /// For a database that the application has yet to create.
+    #[must_use]
+    pub fn unopened() -> Self {
+        Self {
+            phase: Phase::Unopened,
+            running: None,
+            queued: Frames::default(),
+            queued_at_ms: 0,
+            issued_ticket: 0,
+            awaited_ticket: 0,
+            covered_ticket: 0,
+            logged_ticket: 0,
+            logged_lsn: 0,
+            epoch: 0,
+            acknowledged_lsn: 0,
+            open_at_ms: 0,
+            retry_at_ms: 0,
+            maintain_at_ms: MAINTENANCE_INTERVAL_MS,
+            ending: None,
+            last_comparisons: 0,
+            has_failed_at_end: false,
+        }
+    }
+
+    /// For a database that equals its mirror at this commit, and whose reader locks are held.
+    #[must_use]
+    pub fn following(lsn: u64) -> Self {
+        Self { phase: Phase::Following, logged_lsn: lsn, ..Self::unopened() }
+    }
+
+    /// Takes one input. The clock is monotonic, and starts at 0.
+    /// # Panics
+    /// If the input breaks the protocol, or a position goes back.
+    pub fn step(&mut self, now_ms: u64, input: Input) -> Option<Output> {
+        let output = match input {
+            Input::Queued { bytes, is_copied } => {
+                self.queue(now_ms, bytes, is_copied);
+                None
+            }
+            Input::Interrupted(evidence) => {
+                assert_ne!(evidence, Evidence::Explained, "an interruption has a cause");
+                self.observe(evidence);
+                None
+            }
+            Input::Response(evidence) => Some(Output::Ticket(self.issue(now_ms, evidence))),
+            Input::Offer { has_room } => {
+                let is_small = !self.queued.has_uncopied && self.queued.copied_bytes <= DIRECT_BYTES_MAX;
+                let is_idle = self.running.is_none() && self.ending.is_none();
+                (has_room && is_small && is_idle && self.is_following()).then(|| self.run(now_ms, Job::Log))
+            }
+            Input::Ready { evidence, has_room } => self.ready(now_ms, evidence, has_room),
+            Input::Done(outcome) => self.done(now_ms, outcome),
+            Input::Check => {
+                self.maintain_at_ms = now_ms;
+                None
+            }
+            Input::Finish => {
+                self.ending.get_or_insert(Ending::Logging);
+                None
+            }
+            Input::Stop => Some(self.detach(Phase::Stopped)),
+        };
+        assert!(
+            self.logged_ticket <= self.covered_ticket && self.covered_ticket <= self.issued_ticket,
+            "a ticket is issued, then covered, then logged: {self:?}"
+        );
+        output
+    }
+
+    /// When the worker must next report [`Input::Ready`]. Any step can change that.
+    #[must_use]
+    pub fn deadline_ms(&self) -> u64 {
+        if self.running.is_some() || self.is_stopped() {
+            u64::MAX
+        } else if self.ending.is_some() {
+            0
+        } else {
+            self.work_at_ms().min(self.maintain_at_ms)
+        }
+    }
+
+    /// Whether published frames are to be queued.
+    #[must_use]
+    pub fn is_following(&self) -> bool {
+        self.phase == Phase::Following
+    }
+
+    /// Whether capture has ended, in order or not.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.phase == Phase::Stopped
+    }
+
+    /// Whether the application has ended.
+    #[must_use]
+    pub fn is_finishing(&self) -> bool {
+        self.ending.is_some()
+    }
+
+    /// Whether frames of this size may be copied into memory.
+    #[must_use]
+    pub fn may_copy(&self, bytes: u64) -> bool {
+        bytes <= SPAN_BYTES_MAX && self.queued.copied_bytes + self.taken().copied_bytes + bytes <= COPIED_BYTES_MAX
+    }
+
+    /// Whether no queued frame needs to stay in the `-wal`.
+    #[must_use]
+    pub fn is_copied(&self) -> bool {
+        !self.queued.has_uncopied && !self.taken().has_uncopied
+    }
+
+    /// What a held response needs to know, without the acknowledgements, which are the mirror's.
+    #[must_use]
+    pub fn progress(&self) -> Progress {
+        Progress {
+            logged_ticket: self.logged_ticket,
+            logged_lsn: self.logged_lsn,
+            // Opening may wait for the server, and that is no local work.
+            is_working: self.running.is_some() && self.phase != Phase::Unopened,
+            is_stopped: self.is_stopped(),
+            ..Progress::default()
+        }
+    }
+
+    fn taken(&self) -> Frames {
+        self.running.map(|running| running.frames).unwrap_or_default()
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.awaited_ticket > self.logged_ticket
+    }
+
+    fn queue(&mut self, now_ms: u64, bytes: u64, is_copied: bool) {
+        assert!(self.is_following(), "frames are queued only under the locks of a comparison");
+        if self.queued.is_empty() {
+            self.queued_at_ms = now_ms;
+        }
+        if is_copied {
+            assert!(bytes > 0 && self.may_copy(bytes), "copied frames stay within their memory");
+            self.queued.copied_bytes += bytes;
+        } else {
+            self.queued.has_uncopied = true;
+        }
+        self.issued_ticket += 1;
+    }
+
+    fn observe(&mut self, evidence: Evidence) {
+        match evidence {
+            _ if !self.is_following() => {}
+            Evidence::Explained => self.covered_ticket = self.issued_ticket,
+            _ => self.phase = Phase::Interrupted(evidence),
+        }
+    }
+
+    fn issue(&mut self, now_ms: u64, evidence: Evidence) -> u64 {
+        self.observe(evidence);
+        if !self.is_following() {
+            // The last ticket may be covered already, and must not stand for commits that were not seen.
+            self.issued_ticket += 1;
+            self.open_at_ms = now_ms;
+        }
+        self.awaited_ticket = self.issued_ticket;
+        self.issued_ticket
+    }
+
+    fn work_at_ms(&self) -> u64 {
+        let due_ms = match self.phase {
+            Phase::Unopened => self.open_at_ms,
+            Phase::Detached(_) | Phase::Interrupted(_) => 0,
+            Phase::Following if self.is_awaited() || self.queued.has_uncopied => 0,
+            Phase::Following if self.issued_ticket > self.logged_ticket => self.queued_at_ms + LINGER_MS,
+            Phase::Following | Phase::Blocked | Phase::Stopped => u64::MAX,
+        };
+        due_ms.max(self.retry_at_ms)
+    }
+
+    fn ready(&mut self, now_ms: u64, evidence: Evidence, has_room: bool) -> Option<Output> {
+        // The next writer overwrites an abandoned commit. It matters only if it might be confirmed, or left behind.
+        let may_matter = self.awaited_ticket > self.covered_ticket || self.is_finishing();
+        let is_harmless = evidence == Evidence::AbandonedCommit && !may_matter;
+        self.observe(if is_harmless { Evidence::Explained } else { evidence });
+        if self.running.is_some() || self.is_stopped() {
+            return None;
+        }
+        let job = match self.ending {
+            Some(ending) => self.last_job(ending),
+            None if now_ms >= self.maintain_at_ms => Job::Maintain,
+            None if now_ms < self.work_at_ms() => return None,
+            // An interruption is cleared up while the locks are still held.
+            None if has_room || matches!(self.phase, Phase::Interrupted(_)) => self.next_job(),
+            // Frames in memory can wait without holding the application back.
+            None if self.is_following() && self.is_copied() => {
+                self.retry_at_ms = now_ms + LINGER_MS;
+                return None;
+            }
+            None => Job::Report(Obstacle::BacklogFull),
+        };
+        Some(self.run(now_ms, job))
+    }
+
+    fn next_job(&self) -> Job {
+        match self.phase {
+            Phase::Unopened => Job::Open { is_awaited: self.is_awaited() || self.is_finishing() },
+            Phase::Detached(comparison) => Job::Compare(comparison),
+            Phase::Following => Job::Log,
+            Phase::Interrupted(Evidence::Failed) => Job::Report(Obstacle::Seen(Evidence::Failed)),
+            // These frames were queued before the interruption, so they are sound.
+            Phase::Interrupted(_) if !self.queued.is_empty() => Job::Log,
+            Phase::Interrupted(Evidence::DatabaseChanged) => Job::Compare(Comparison::Verify),
+            Phase::Interrupted(Evidence::UnlockedWriter) if !self.is_finishing() => {
+                Job::Report(Obstacle::Seen(Evidence::UnlockedWriter))
+            }
+            Phase::Interrupted(_) => Job::Compare(Comparison::Recover),
+            Phase::Blocked | Phase::Stopped => Job::Report(Obstacle::Seen(Evidence::DatabaseChanged)),
+        }
+    }
+
+    /// The end ignores the backlog limit and every pause.
+    fn last_job(&self, ending: Ending) -> Job {
+        match (ending, self.phase) {
+            (Ending::Syncing, _) => Job::End,
+            (Ending::Excluding, Phase::Following) => Job::Exclude,
+            (_, Phase::Interrupted(evidence)) if self.last_comparisons >= LAST_COMPARISONS_MAX => {
+                Job::Report(Obstacle::Seen(evidence))
+            }
+            _ => self.next_job(),
+        }
+    }
+
+    fn run(&mut self, now_ms: u64, job: Job) -> Output {
+        assert!(self.running.is_none(), "only one thread writes the mirror");
+        let frames = if job == Job::Log { std::mem::take(&mut self.queued) } else { Frames::default() };
+        if let Job::Compare(_) = job {
+            assert!(
+                self.queued.is_empty() && !self.is_following(),
+                "queued frames would be logged after a later state"
+            );
+            self.last_comparisons += u32::from(self.is_finishing());
+        }
+        self.running = Some(Running { job, started_ms: now_ms, frames, ticket: self.covered_ticket });
+        Output::Run(job)
+    }
+
+    fn done(&mut self, now_ms: u64, outcome: Outcome) -> Option<Output> {
+        let running = self.running.take().expect("a job was running");
+        match (running.job, outcome) {
+            (_, Outcome::Failed { is_temporary }) => return Some(self.fail(now_ms, running, is_temporary)),
+            (Job::Compare(Comparison::Verify), Outcome::Unexplained) => return Some(self.detach(Phase::Blocked)),
+            (Job::End, Outcome::Succeeded) => return Some(self.detach(Phase::Stopped)),
+            (Job::Open { is_awaited: true }, Outcome::NoDatabase) if self.is_finishing() => {
+                self.ending = Some(Ending::Syncing);
+            }
+            (Job::Open { .. }, Outcome::NoDatabase) => self.open_at_ms = now_ms + CREATION_POLL_MS,
+            (Job::Open { .. }, Outcome::Succeeded) => self.phase = Phase::Detached(Comparison::Resume),
+            (Job::Compare(_), Outcome::Succeeded) => {
+                self.phase = Phase::Following;
+                // The comparison may have logged a commit, which the next response must wait for.
+                self.issued_ticket += 1;
+            }
+            (Job::Log, Outcome::Logged { lsn, needs_checkpoint }) => {
+                self.logged(running.ticket, lsn);
+                if needs_checkpoint {
+                    self.maintain_at_ms = now_ms;
+                }
+            }
+            (Job::Maintain, Outcome::Maintained { epoch, acknowledged_lsn }) => {
+                assert!(epoch >= self.epoch, "the mirror's epoch went back from {} to {epoch}", self.epoch);
+                assert!(
+                    acknowledged_lsn >= self.acknowledged_lsn,
+                    "commit {acknowledged_lsn} is not the last acknowledged"
+                );
+                self.epoch = epoch;
+                self.acknowledged_lsn = acknowledged_lsn;
+                self.maintain_at_ms = now_ms + MAINTENANCE_INTERVAL_MS;
+            }
+            (Job::Exclude, Outcome::Succeeded) => self.ending = Some(Ending::LoggingLast),
+            (job, outcome) => panic!("{job:?} cannot end with {outcome:?}"),
+        }
+        None
+    }
+
+    fn logged(&mut self, ticket: u64, lsn: u64) {
+        assert!(ticket >= self.logged_ticket, "ticket {ticket} was logged after {}", self.logged_ticket);
+        assert!(lsn >= self.logged_lsn, "the mirror went back from commit {} to {lsn}", self.logged_lsn);
+        self.logged_ticket = ticket;
+        self.logged_lsn = lsn;
+        self.ending = match self.ending {
+            Some(Ending::Logging) if self.is_following() => Some(Ending::Excluding),
+            Some(Ending::LoggingLast) if self.is_following() => Some(Ending::Syncing),
+            other => other,
+        };
+    }
+
+    /// A failed job may have lost frames that it took, so only a comparison can continue.
+    fn fail(&mut self, now_ms: u64, running: Running, is_temporary: bool) -> Output {
+        let may_retry = if self.is_finishing() { !self.has_failed_at_end } else { is_temporary };
+        self.has_failed_at_end = self.is_finishing();
+        let pause_ms = match running.job {
+            Job::Report(Obstacle::Seen(Evidence::UnlockedWriter)) | Job::Compare(Comparison::Recover) => {
+                UNLOCKED_RETRY_MS
+            }
+            _ => RETRY_MS_MIN,
+        };
+        self.retry_at_ms = now_ms + ((now_ms - running.started_ms) * RETRY_FACTOR).clamp(pause_ms, RETRY_MS_MAX);
+        if running.job == Job::Maintain {
+            self.maintain_at_ms = now_ms + MAINTENANCE_INTERVAL_MS;
+        }
+        let phase = match self.phase {
+            _ if !may_retry || running.job == Job::End => Phase::Stopped,
+            Phase::Interrupted(Evidence::UnlockedWriter | Evidence::AbandonedCommit) => {
+                Phase::Detached(Comparison::Recover)
+            }
+            Phase::Following | Phase::Interrupted(_) => Phase::Detached(Comparison::Resume),
+            unchanged => unchanged,
+        };
+        self.detach(phase)
+    }
+
+    fn detach(&mut self, phase: Phase) -> Output {
+        self.phase = phase;
+        self.queued = Frames::default();
+        Output::Detach
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,70 @@
+use super::*;
+
+const FRAME: Input = Input::Queued { bytes: 4_120, is_copied: true };
+const READY: Input = Input::Ready { evidence: Evidence::Explained, has_room: true };
+
+fn logged(lsn: u64) -> Input {
+    Input::Done(Outcome::Logged { lsn, needs_checkpoint: false })
+}
+
+/// Each row has the time, an input and its output.
+#[track_caller]
+fn check(machine: &mut Machine, rows: &[(u64, Input, Option<Output>)]) {
+    for (now_ms, input, output) in rows {
+        assert_eq!(machine.step(*now_ms, *input), *output, "{input:?} at {now_ms}");
+    }
+}
+
+fn run(job: Job) -> Option<Output> {
+    Some(Output::Run(job))
+}
+
+#[test]
+fn frames_linger_unless_a_response_waits() {
+    let mut machine = Machine::following(1);
+    check(&mut machine, &[(5, FRAME, None), (24, READY, None), (25, READY, run(Job::Log)), (26, logged(2), None)]);
+    check(&mut machine, &[(30, FRAME, None), (30, Input::Response(Evidence::Explained), Some(Output::Ticket(2)))]);
+    check(&mut machine, &[(30, Input::Offer { has_room: true }, run(Job::Log)), (30, READY, None)]);
+    check(&mut machine, &[(31, logged(3), None)]);
+    assert_eq!((machine.progress().logged_ticket, machine.deadline_ms()), (2, MAINTENANCE_INTERVAL_MS));
+}
+
+#[test]
+fn unexplained_change_blocks_for_good_and_fails_the_end() {
+    let mut machine = Machine::following(1);
+    let report = run(Job::Report(Obstacle::Seen(Evidence::DatabaseChanged)));
+    let failed = Input::Done(Outcome::Failed { is_temporary: false });
+    check(
+        &mut machine,
+        &[
+            (0, Input::Response(Evidence::DatabaseChanged), Some(Output::Ticket(1))),
+            (0, READY, run(Job::Compare(Comparison::Verify))),
+            (1, Input::Done(Outcome::Unexplained), Some(Output::Detach)),
+            (900, READY, None),
+            (901, Input::Finish, None),
+            (901, READY, report),
+            (901, failed, Some(Output::Detach)),
+            (901, READY, report),
+            (901, failed, Some(Output::Detach)),
+        ],
+    );
+    assert!(machine.is_stopped());
+    assert_eq!(machine.progress().logged_ticket, 0);
+}
+
+#[test]
+fn end_gives_up_on_a_writer_that_never_pauses() {
+    let mut machine = Machine::following(1);
+    machine.step(0, Input::Finish);
+    let mut jobs = 0;
+    while let Some(Output::Run(job)) =
+        machine.step(0, Input::Ready { evidence: Evidence::UnlockedWriter, has_room: false })
+    {
+        let is_report = matches!(job, Job::Report(_));
+        machine
+            .step(0, Input::Done(if is_report { Outcome::Failed { is_temporary: true } } else { Outcome::Succeeded }));
+        jobs += 1;
+        assert!(jobs < 10, "{machine:?}");
+    }
+    assert!(machine.is_stopped());
+}

@@ -1,0 +1,130 @@
+//! Warns about what does not stop capture: a database that the application does not use, trouble with replication, and a
+//! large `-wal`.
+
+use super::context::{Context, Options};
+use super::mirror::Mirror;
+use super::processes;
+use super::source::Source;
+use crate::formats::layout::captured_by;
+use crate::frontend::vfs::notices::{NoticeTracker, Observation};
+use crate::remote::replicator::report::Report;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// How long after its first response an application may take to open an existing database.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// When an application that has not responded is first checked, and how often that and a warning are repeated.
+const SILENT_TIMEOUT: Duration = Duration::from_secs(8);
+const UNUSED_INTERVAL: Duration = Duration::from_secs(60);
+const NAMES_MAX: usize = 8;
+/// A `-wal` with this much that is not checkpointed is reported after [`LARGE_WAL_TICKS`] ticks with commits.
+const LARGE_WAL_BYTES: u64 = 64 << 20;
+const LARGE_WAL_TICKS: u32 = 5;
+const LARGE_WAL_TICK: Duration = Duration::from_millis(900);
+
+pub(super) struct Monitor {
+    started: Instant,
+    is_used: bool,
+    use_checked_at: Option<Instant>,
+    /// Why the database seems to be the wrong one.
+    pub warning: Option<String>,
+    wal_checked_at: Instant,
+    large_wal_ticks: u32,
+    notices: NoticeTracker,
+}
+
+impl Monitor {
+    pub fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            is_used: false,
+            use_checked_at: None,
+            warning: None,
+            wal_checked_at: Instant::now(),
+            large_wal_ticks: 0,
+            notices: NoticeTracker::default(),
+        }
+    }
+
+    /// A mistyped path looks like a database that is idle, or that the application has yet to create.
+    pub fn check_use(&mut self, context: &Context, source: Option<&Source>, responded_at: Option<Instant>) {
+        let is_missing = source.is_none() && context.is_source_empty();
+        // Capture clears a wal-index that no connection uses, and the first connection builds it again.
+        self.is_used |= source.map_or(!is_missing, |source| source.index().is_ok_and(|index| index.is_built));
+        if self.is_used {
+            self.warning = None;
+            return;
+        }
+        let suspect_at = responded_at.map(|at| if is_missing { at } else { at + OPEN_TIMEOUT });
+        let suspect_at = suspect_at.filter(|at| *at <= Instant::now());
+        let is_due = match self.use_checked_at {
+            Some(at) => at.elapsed() >= UNUSED_INTERVAL || suspect_at > Some(at),
+            None => suspect_at.is_some() || self.started.elapsed() >= SILENT_TIMEOUT,
+        };
+        if !is_due {
+            return;
+        }
+        self.use_checked_at = Some(Instant::now());
+        if !is_missing && processes::is_open(&context.source.database) {
+            self.is_used = true;
+            return;
+        }
+        let command = processes::descendants();
+        // Without a response, only the command's own files say anything.
+        let others = if command.is_empty() && responded_at.is_none() { Vec::new() } else { uncaptured(&command) };
+        let finding = match (is_missing, suspect_at) {
+            (true, _) => "database_missing: it is still missing or empty, so nothing is replicated",
+            (false, None) if others.is_empty() => return,
+            (false, _) => "database_unused: the application has never opened it, so none of its writes is replicated",
+        };
+        let mut warning = format!("{finding}. Check that the application uses this path");
+        if !others.is_empty() {
+            let names = Vec::from_iter(others.iter().take(NAMES_MAX).map(|path| path.display().to_string())).join(", ");
+            let user = if command.is_empty() { "Other processes have" } else { "It has" };
+            warning += &format!(". {user} these SQLite files open: {names}");
+        }
+        context.notice(&warning);
+        self.warning = Some(warning);
+    }
+
+    pub fn check_replication(&mut self, context: &Context, mirror: &Mirror) {
+        let progress = mirror.engine.progress();
+        let seen = Observation {
+            stop: None,
+            trouble: mirror.replication.trouble(),
+            acknowledged: progress.acknowledged,
+            pending_commits: progress.last_lsn - progress.acknowledged_lsn,
+        };
+        if !seen.trouble.is_empty() && Report::load(&mirror.engine.shared).staleness().is_some() {
+            // The round trip stops a mirror that was fenced while it was idle.
+            drop(mirror.replication.sync_point());
+        }
+        if let Some(line) = self.notices.observe(self.started.elapsed().as_millis() as u64, &seen) {
+            context.notice(line);
+        }
+    }
+
+    /// Called while commits arrive.
+    pub fn check_wal_size(&mut self, context: &Context, source: &Source) {
+        if self.wal_checked_at.elapsed() < LARGE_WAL_TICK {
+            return;
+        }
+        self.wal_checked_at = Instant::now();
+        let lag_frames = source.index().map_or(0, |index| index.frames().saturating_sub(index.backfilled));
+        let is_large = u64::from(lag_frames) * u64::from(source.page_size) >= LARGE_WAL_BYTES;
+        self.large_wal_ticks = if is_large { self.large_wal_ticks.saturating_add(1) } else { 0 };
+        if self.large_wal_ticks == LARGE_WAL_TICKS {
+            context.notice(
+                "large_wal: its -wal file is not being checkpointed, which capture leaves to the application. Remove \
+                 PRAGMA wal_autocheckpoint=0, or end long read transactions",
+            );
+        }
+    }
+}
+
+/// The open databases that no capture is running for.
+fn uncaptured(processes: &[u32]) -> Vec<PathBuf> {
+    let is_captured =
+        |path: &PathBuf| captured_by(path).is_some() || Context::new(path, Options::default()).is_running();
+    processes::open_databases(processes).into_iter().filter(|path| !is_captured(path)).collect()
+}

@@ -1,0 +1,97 @@
+//! Finds out from `/proc` which files other processes have open.
+//!
+//! It cannot see other containers, other users' processes unless it runs as root, or anything on macOS. So finding a
+//! process is evidence, and finding none is not.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs::{self, Metadata};
+use std::io::Read as _;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// A file that a process has open.
+struct Descriptor {
+    /// Its entry in `/proc`.
+    link: PathBuf,
+    /// Its path as that process knows it.
+    path: PathBuf,
+}
+
+impl Descriptor {
+    /// The name is compared first, because examining every open file can hang on a network file system.
+    fn is(&self, name: Option<&OsStr>, file: &Metadata) -> bool {
+        let is_same = |open: Metadata| (open.dev(), open.ino()) == (file.dev(), file.ino());
+        self.path.file_name() == name && self.link.metadata().is_ok_and(is_same)
+    }
+
+    fn is_database(&self) -> bool {
+        let mut magic = [0; 16];
+        let open = || fs::File::options().read(true).custom_flags(libc::O_NONBLOCK).open(&self.link);
+        // Reading a pseudo file can consume its content, and such a file has no size.
+        self.link.metadata().is_ok_and(|file| file.is_file() && file.len() >= 512)
+            && open().and_then(|mut file| file.read_exact(&mut magic)).is_ok()
+            && magic == *b"SQLite format 3\0"
+    }
+}
+
+fn others() -> Vec<u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(|id| *id != std::process::id())
+        .collect()
+}
+
+fn descriptors(process: u32) -> Vec<Descriptor> {
+    let entries = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+    let all = entries.filter_map(|entry| Some(Descriptor { path: entry.path().read_link().ok()?, link: entry.path() }));
+    all.filter(|descriptor| descriptor.path.is_absolute()).collect()
+}
+
+/// The processes that have `path` open, but not `without`.
+fn find_user(path: &Path, without: Option<&Path>) -> Option<u32> {
+    let has = |open: &[Descriptor], path: &Path| {
+        path.metadata().is_ok_and(|file| open.iter().any(|descriptor| descriptor.is(path.file_name(), &file)))
+    };
+    others().into_iter().find(|process| {
+        let open = descriptors(*process);
+        has(&open, path) && !without.is_some_and(|without| has(&open, without))
+    })
+}
+
+/// A process that has the `-wal` open without the wal-index.
+pub(super) fn unlocked_user(wal: &Path, shm: &Path) -> Option<u32> {
+    // SQLite opens and closes the two one after the other, so one sighting is not enough.
+    let process = find_user(wal, Some(shm))?;
+    std::thread::sleep(std::time::Duration::from_millis(5));
+    find_user(wal, Some(shm)).filter(|again| *again == process)
+}
+
+pub(super) fn is_open(path: &Path) -> bool {
+    find_user(path, None).is_some()
+}
+
+fn parent_of(process: u32) -> Option<u32> {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
+}
+
+/// The processes that this one has started, directly or not.
+pub(super) fn descendants() -> Vec<u32> {
+    let mut parents = BTreeMap::from_iter(others().into_iter().filter_map(|id| Some((id, parent_of(id)?))));
+    let mut found = Vec::new();
+    let mut unvisited = vec![std::process::id()];
+    while let Some(next) = unvisited.pop() {
+        let children = Vec::from_iter(parents.extract_if(.., |_, parent| *parent == next).map(|(child, _)| child));
+        unvisited.extend(&children);
+        found.extend(children);
+    }
+    found
+}
+
+/// The SQLite databases that these processes have open, or else any other process.
+pub(super) fn open_databases(processes: &[u32]) -> BTreeSet<PathBuf> {
+    let processes = if processes.is_empty() { others() } else { processes.to_vec() };
+    processes.into_iter().flat_map(descriptors).filter(Descriptor::is_database).map(|open| open.path).collect()
+}

@@ -1,0 +1,236 @@
+//! Gathers the facts about a source whose mirror is usable.
+
+use super::decision::{Facts, File, MirrorState, Origin, Pages, Stream, Structure, Writer};
+use super::install::is_being_overwritten;
+use super::replay;
+use crate::formats::btree::Uses;
+use crate::formats::meta::Meta;
+use crate::formats::record::pages_of;
+use crate::formats::reserved::is_encrypted;
+use crate::frontend::capture::context::{CaptureError, Context, Result};
+use crate::frontend::capture::history::Past;
+use crate::frontend::capture::image::{Difference, Image, check_structure};
+use crate::frontend::capture::os::Identity;
+use crate::frontend::capture::source::Source;
+use crate::frontend::capture::state::State;
+use crate::local::bind::BindError;
+use crate::local::bind::existing::FileGeometry;
+use crate::remote::repair::SCHEMA_COOKIE;
+use highwater_disk::OpenMode;
+use std::io;
+use std::sync::Arc;
+
+const CHANGE_COUNTER: usize = 24;
+
+/// The facts, and what they were found in.
+pub(super) struct Examination {
+    pub facts: Facts,
+    /// `None` if the source is missing or unreadable.
+    pub image: Option<Image>,
+    /// `None` also if it has another page size.
+    pub difference: Option<Difference>,
+    pub past: Past,
+    /// Why the source or the stream's history could not be read.
+    pub error: Option<CaptureError>,
+    state: State,
+    uses: Option<Uses>,
+}
+
+impl Facts {
+    /// All that matters without a usable mirror.
+    pub fn basic(context: &Context, stream: Stream, mirror: MirrorState) -> Self {
+        let is_missing = context.is_source_empty() || is_being_overwritten(context);
+        Self {
+            adopt: context.options.adopt,
+            stream,
+            mirror,
+            file: if is_missing { File::Missing } else { File::Changed },
+            origin: Origin::NeverCaptured,
+            writer: Writer::Unknown,
+            is_open: false,
+            may_be_torn: true,
+            is_earlier: false,
+            is_only_in_wal: false,
+            structure: Structure::Unchecked,
+            pages: Pages::Unknown,
+            has_read_history: stream != Stream::Database,
+        }
+    }
+}
+
+impl Examination {
+    /// Compares the source with the mirror, whose file holds all its commits.
+    pub fn new(context: &Context, meta: &Meta, stream: Stream) -> Result<Self> {
+        let mut this = Self {
+            facts: Facts::basic(context, stream, MirrorState::Usable),
+            image: None,
+            difference: None,
+            past: Past::default(),
+            error: None,
+            state: State::load(context)?,
+            uses: None,
+        };
+        if this.facts.file != File::Missing {
+            this.facts.file = this.compare(context, meta)?;
+        }
+        if !matches!(this.facts.file, File::Missing | File::Equal) {
+            this.past = Past::load(context, meta.checkpoint);
+            this.find_origin(context, meta);
+            this.date_pages(meta);
+        }
+        Ok(this)
+    }
+
+    fn compare(&mut self, context: &Context, meta: &Meta) -> Result<File> {
+        let opened = Source::open(context, context.options.timeout);
+        let image =
+            match opened.and_then(|source| Ok(source.map(|source| Image::take(&Arc::new(source))).transpose()?)) {
+                Ok(Some(image)) => &*self.image.insert(image),
+                Ok(None) => return Ok(File::Missing),
+                Err(error) => {
+                    let Some(file) = unreadable(context) else { return Err(error) };
+                    self.error = Some(error);
+                    return Ok(file);
+                }
+            };
+        self.facts.is_open = image.source.has_connections()?;
+        if image.source.page_size != meta.binding.page_size {
+            self.facts.has_read_history = true;
+            return Ok(File::OtherPageSize);
+        }
+        let mirror = context.disk.open(&context.mirror.database, OpenMode::Read)?;
+        let difference = self.difference.insert(image.compare(context, &*mirror, meta.checkpoint)?);
+        Ok(if difference.pages.is_empty() {
+            File::Equal
+        } else if self.state.base_checksum == Some(difference.checksum) {
+            File::Behind
+        } else if has_older_header(context, image)? {
+            File::OlderHeader
+        } else {
+            File::Changed
+        })
+    }
+
+    fn find_origin(&mut self, context: &Context, meta: &Meta) {
+        let Self { state, facts, past, .. } = self;
+        let is_other_folder = state.folder != Identity::at(&context.folder);
+        // A database of one page has no table.
+        let is_blank = self.image.as_ref().is_some_and(|image| image.pages <= 1);
+        facts.origin = match state.source {
+            _ if state.overwritten => Origin::Replaced,
+            None if past.has_last => Origin::Copied,
+            None if is_blank => Origin::Replaced,
+            None => Origin::NeverCaptured,
+            source if source == Identity::at(&context.source.database) => Origin::Followed,
+            Some(_) if is_other_folder => Origin::Copied,
+            Some(_) => Origin::Replaced,
+        };
+        let has_moved = state.base_checksum.is_some_and(|base| base != meta.checkpoint.checksum);
+        // Such a mirror does not show how far this file had got.
+        let is_other_mirror = state.is_mirror_new() || (is_other_folder && facts.origin == Origin::Followed);
+        facts.writer = if meta.stop.is_some() {
+            Writer::Another
+        } else if !has_moved || past.has_last {
+            Writer::ThisFile
+        } else if is_other_mirror {
+            Writer::Unknown
+        } else {
+            Writer::Another
+        };
+        facts.may_be_torn = is_other_folder || state.may_have_lost_power() || facts.writer == Writer::Unknown;
+        // Whatever its stream has, such a file is set aside.
+        facts.has_read_history |= facts.origin == Origin::Replaced;
+    }
+
+    /// Looks the differing pages up in the past.
+    fn date_pages(&mut self, meta: &Meta) {
+        let Self { facts, past, uses, .. } = self;
+        let Some((image, difference)) = self.image.as_ref().zip(self.difference.as_ref()) else { return };
+        let pages = || difference.pages.iter().copied().zip(difference.hashes.iter().copied());
+        // Every page was zero before its first write.
+        let is_earlier = |number, hash| past.was_replaced(hash) || (hash == 0 && number <= meta.checkpoint.pages);
+        // Frames are chained by checksums, so one that was never logged vouches for all that precede it.
+        let is_wal_later = pages().any(|(number, hash)| image.is_in_wal(number) && !is_earlier(number, hash));
+        let is_lost_write = |(number, hash)| {
+            let is_free = uses.as_ref().is_some_and(|uses| uses.is_free(number));
+            is_earlier(number, hash) && !is_free && !(is_wal_later && image.is_in_wal(number))
+        };
+        let has_nothing_later = pages().all(|(number, hash)| is_earlier(number, hash));
+        facts.is_earlier = past.commit_with(difference.checksum).is_some()
+            || (facts.origin == Origin::NeverCaptured
+                && facts.has_read_history
+                && has_nothing_later
+                && past.is_complete);
+        facts.is_only_in_wal = difference.is_only_in_wal && is_wal_later;
+        facts.pages = if pages().any(is_lost_write) {
+            Pages::SomeEarlier
+        } else if past.is_complete {
+            Pages::AllLater
+        } else {
+            Pages::Unknown
+        };
+    }
+
+    pub fn check_structure(&mut self, context: &Context, meta: &Meta) -> Result<()> {
+        self.uses = self.image.as_ref().expect("a readable source is checked").structure(context)?;
+        self.facts.structure = if self.uses.is_some() {
+            Structure::Intact
+        } else {
+            let mirror = context.disk.open(&context.mirror.database, OpenMode::Read)?;
+            let uses =
+                check_structure(context, meta.binding.page_size, meta.checkpoint.pages, &mut pages_of(&*mirror))?;
+            if uses.is_some() { Structure::Broken } else { Structure::Opaque }
+        };
+        self.date_pages(meta);
+        Ok(())
+    }
+
+    /// Learns from the stream what the private files could not tell.
+    pub fn read_history(&mut self, context: &Context, meta: &Meta) {
+        self.facts.has_read_history = true;
+        let pages = self.difference.as_ref().map_or(&[][..], |difference| &difference.pages);
+        let replayed = match replay::replay(context, meta, pages) {
+            Ok(replayed) => replayed,
+            Err(error) => {
+                self.error = Some(error);
+                return;
+            }
+        };
+        self.past.add(replayed.entries);
+        self.past.is_complete = true;
+        if let Some((own, last)) = self.state.lineage.zip(replayed.writer)
+            && self.facts.writer == Writer::Unknown
+        {
+            // A copy of the directory has the same lineage as its original.
+            let is_this_file = own == last && self.facts.origin == Origin::Followed;
+            self.facts.writer = if is_this_file { Writer::ThisFile } else { Writer::Another };
+        }
+        self.date_pages(meta);
+    }
+}
+
+/// What is wrong with a source that is a regular file, but no database.
+fn unreadable(context: &Context) -> Option<File> {
+    let is_file = context.source.database.symlink_metadata().is_ok_and(|file| file.is_file());
+    let file = is_file.then(|| context.disk.open(&context.source.database, OpenMode::Read).ok()).flatten()?;
+    let Err(BindError::NotADatabase { .. }) = FileGeometry::of(&*file, &context.source) else { return None };
+    let mut magic = [0; 16];
+    file.read_at(&mut magic, 0).ok()?;
+    Some(if magic == *b"SQLite format 3\0" { File::Truncated } else { File::WithoutHeader })
+}
+
+/// A field of the database header in the source and in the mirror. `None` if one of them is encrypted there.
+pub(super) fn header_fields(context: &Context, image: &Image, at: usize) -> io::Result<Option<(u32, u32)>> {
+    let mut source = vec![0; image.source.page_size as usize];
+    image.read(1, &mut source)?;
+    let mut mirror = [0; 100];
+    context.disk.open(&context.mirror.database, OpenMode::Read)?.read_at(&mut mirror, 0)?;
+    let field = |header: &[u8]| u32::from_be_bytes(header.as_chunks().0[at / 4]);
+    Ok((!is_encrypted(&source) && !is_encrypted(&mirror)).then(|| (field(&source), field(&mirror))))
+}
+
+/// SQLite only raises these two counters.
+fn has_older_header(context: &Context, image: &Image) -> io::Result<bool> {
+    let counters = [header_fields(context, image, CHANGE_COUNTER)?, header_fields(context, image, SCHEMA_COOKIE)?];
+    Ok(counters.iter().flatten().any(|(source, mirror)| source < mirror))
+}

@@ -1,0 +1,221 @@
+//! Replaces the source with a copy of the mirror.
+//!
+//! After a crash at any step, the path holds the old database with all its commits, nothing, or the complete copy.
+//! A file that is mounted alone is overwritten instead, and starts with a marker until it is complete.
+
+use super::decision::Reason;
+use crate::formats::meta::Meta;
+use crate::frontend::capture::access::{self, Access as FileAccess};
+use crate::frontend::capture::advice;
+use crate::frontend::capture::code::Code;
+use crate::frontend::capture::context::{CaptureError, Context, Result};
+use crate::frontend::capture::os::{Access, Identity, LockFile, is_on_other_mount};
+use crate::frontend::capture::source::{self, EXCLUSIVE};
+use crate::frontend::capture::state::{State, modified_ns};
+use crate::local::engine::lost::SetAside;
+use crate::local::engine::open::{is_hot, remove_if_exists};
+use crate::local::engine::wall;
+use crate::remote::handover;
+use crate::sys::permissions;
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::{FileExt as _, MetadataExt, fchown};
+use std::path::Path;
+use std::{fs, io};
+
+/// Bytes between two reports of progress.
+const COPY_BYTES: u64 = 64 << 20;
+
+/// Takes the place of the database header, and so fits into the same sector.
+const MARKER: &[u8; 32] = b"Highwater is restoring this file";
+
+impl Reason {
+    fn code_and_text(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Fenced => ("fenced", "another machine took over before its last commits were replicated"),
+            Self::Replaced => ("file_replaced", "it is not the file that was captured"),
+            Self::Stale => ("stale_file", "it is older than its stream"),
+            Self::Broken => ("unverified_file", "it is damaged, as a power loss or an interrupted copy leaves a file"),
+            Self::Unverified => ("unverified_file", "a power loss or a copy may have taken replicated commits from it"),
+        }
+    }
+}
+
+pub(super) fn in_use(context: &Context, meta: &Meta) -> CaptureError {
+    let text = format!(
+        "must be restored from its stream, but another program has it open. Stop that program, and start it after \
+         capture. To use the file instead, stop the program and run {}",
+        advice::adopt(context, &meta.binding.url)
+    );
+    context.error(Code::InUse, text)
+}
+
+/// Whether a restore into the source itself was interrupted.
+pub(super) fn is_being_overwritten(context: &Context) -> bool {
+    let mut start = [0; MARKER.len()];
+    let mut read = || fs::File::open(&context.source.database)?.read_exact(&mut start);
+    context.source.database.is_file() && read().is_ok() && start == *MARKER
+}
+
+/// Copies a closed database to a new, synced file, with the owner and mode of the source.
+pub(in crate::frontend::capture) fn copy(context: &Context, from: &Path, to: &Path) -> Result<fs::File> {
+    remove_if_exists(&*context.disk, to)?;
+    let from = fs::File::open(from)?;
+    context.require_space(from.metadata()?.len(), "for another copy")?;
+    let target = fs::File::create_new(to)?;
+    if let Ok(source) = context.source.database.metadata() {
+        permissions::inherit(&target, &source)?;
+    } else {
+        // Only root can. An application that runs as another user usually owns its directory.
+        let parent = context.source.parent().metadata()?;
+        drop(fchown(&target, Some(parent.uid()), Some(parent.gid())));
+    }
+    if let Err(error) = copy_rest(context, &from, &target) {
+        drop(fs::remove_file(to));
+        return Err(error.into());
+    }
+    Ok(target)
+}
+
+/// Copies from each file's position on, and syncs.
+fn copy_rest(context: &Context, from: &fs::File, mut to: &fs::File) -> io::Result<()> {
+    let total = from.metadata()?.len();
+    for done in (0..total).step_by(COPY_BYTES as usize) {
+        io::copy(&mut from.take(COPY_BYTES), &mut to)?;
+        context.progress("copying", total.min(done + COPY_BYTES), total);
+    }
+    to.sync_all()
+}
+
+/// The decision to replace the source.
+pub(in crate::frontend::capture) struct Replacement {
+    /// With a reason, the source may have commits of its own, and is set aside.
+    pub keep: Option<Reason>,
+    /// The source's modification time when it was examined.
+    pub modified_ns: Option<u64>,
+    /// It had no `-wal` then. A file that cannot be read keeps its own.
+    pub is_checkpointed: bool,
+}
+
+impl Replacement {
+    /// For a source that was just found missing or empty.
+    pub fn of_nothing() -> Self {
+        Self { keep: None, modified_ns: None, is_checkpointed: false }
+    }
+}
+
+pub(in crate::frontend::capture) fn replace_source(
+    context: &Context,
+    meta: &Meta,
+    replacement: &Replacement,
+) -> Result<()> {
+    let Context { disk, source: layout, .. } = context;
+    let old = disk.exists(&layout.database)?.then(|| LockFile::open(&layout.database)).transpose()?;
+    if let Some(old) = &old
+        && !old.try_lock(Access::Exclusive, EXCLUSIVE)?
+    {
+        return Err(in_use(context, meta));
+    }
+    // The decision holds only for the file that was examined.
+    let has_new_wal = replacement.is_checkpointed && is_hot(&**disk, &layout.sidecar("-wal"))?;
+    let is_unchanged = modified_ns(context) == replacement.modified_ns && !has_new_wal;
+    if !is_unchanged && !context.is_source_empty() && !is_being_overwritten(context) {
+        return Err(in_use(context, meta));
+    }
+    match &old {
+        Some(old) if is_on_other_mount(&layout.database, &context.folder) => {
+            overwrite(context, meta, old, replacement.keep)?
+        }
+        _ => exchange(context, meta, old.as_ref(), replacement.keep)?,
+    }
+    context.notice(format!("restored to commit {}", meta.checkpoint.lsn));
+    Ok(())
+}
+
+fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option<Reason>) -> Result<()> {
+    let Context { disk, source: layout, .. } = context;
+    let access = if old.is_some() { None } else { earlier_access(context, meta)? };
+    let new = context.folder.join("source.new");
+    let file = copy(context, &context.mirror.database, &new)?;
+    if let Some(access) = access {
+        access.apply(&file);
+        file.sync_all()?;
+        access.claim_directory(context)?;
+    }
+    if old.map_or(layout.database.exists(), LockFile::is_open_elsewhere) {
+        disk.remove(&new)?;
+        return Err(in_use(context, meta));
+    }
+    let access = FileAccess::at(&new);
+    vacate(context, meta, keep, &layout.database)?;
+    let mut state = State::following(context, Identity::at(&new));
+    state.access = access;
+    state.save(context)?;
+    // Unlike a rename, a link does not replace a file that an application has just created.
+    match fs::hard_link(&new, &layout.database) {
+        Ok(()) => disk.remove(&new)?,
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(in_use(context, meta)),
+        Err(_) => disk.rename(&new, &layout.database)?,
+    }
+    Ok(disk.sync_directory(&layout.parent())?)
+}
+
+/// The mode and owner that a missing source had.
+fn earlier_access(context: &Context, meta: &Meta) -> Result<Option<FileAccess>> {
+    let state = State::load(context)?;
+    // A mirror that an earlier release captured restores without the server.
+    if state.access.is_some() || !state.is_mirror_new() {
+        return Ok(state.access);
+    }
+    let directory = context.source.parent().metadata()?;
+    Ok(access::fetch(context, &meta.binding.url)?.map(|access| access.adapted_to(&directory)))
+}
+
+/// Restores a file that cannot be renamed or deleted.
+fn overwrite(context: &Context, meta: &Meta, old: &LockFile, keep: Option<Reason>) -> Result<()> {
+    if old.is_open_elsewhere() {
+        return Err(in_use(context, meta));
+    }
+    let kept = context.folder.join("source.new");
+    if keep.is_some() {
+        copy(context, &context.source.database, &kept)?;
+    }
+    vacate(context, meta, keep, &kept)?;
+    let LockFile(file) = old;
+    let mut mirror = fs::File::open(&context.mirror.database)?;
+    let mut header = [0; MARKER.len()];
+    mirror.read_exact(&mut header)?;
+    file.write_all_at(MARKER, 0)?;
+    file.sync_all()?;
+    file.set_len(mirror.metadata()?.len())?;
+    (&*file).seek(SeekFrom::Start(MARKER.len() as u64))?;
+    copy_rest(context, &mirror, file)?;
+    file.write_all_at(&header, 0)?;
+    file.sync_all()?;
+    Ok(State::following(context, Identity::at(&context.source.database)).save(context)?)
+}
+
+/// Sets `old` aside or removes it. The source's journals go too, because SQLite would apply them to the new file.
+fn vacate(context: &Context, meta: &Meta, keep: Option<Reason>, old: &Path) -> io::Result<()> {
+    let Context { disk, source: layout, .. } = context;
+    // Sorts after a mirror that was set aside at the same commit, which has less.
+    let path = context.mirror.lost().join(format!("{:020}-source-{}.db", meta.acknowledged_lsn, wall().0));
+    if is_hot(&**disk, &layout.sidecar("-wal"))? {
+        source::set_wal_aside(context)?;
+    }
+    if let Some((code, text)) = keep.map(Reason::code_and_text) {
+        // Whatever the file has beyond the stream counts as one commit.
+        let acknowledged = meta.acknowledged_lsn;
+        let record = SetAside { path, reason: code.to_owned(), acknowledged, commit: acknowledged + 1 };
+        handover::keep(&**disk, &context.mirror, old, &record)?;
+        context.notice(format!(
+            "{code}: {text}, so it is kept in {}. To use it instead, stop capture, copy it back and run {}",
+            record.path.display(),
+            advice::adopt(context, &meta.binding.url)
+        ));
+    }
+    remove_if_exists(&**disk, old)?;
+    for suffix in ["-wal", "-shm", "-journal"] {
+        remove_if_exists(&**disk, &layout.sidecar(suffix))?;
+    }
+    disk.sync_directory(&layout.parent())
+}

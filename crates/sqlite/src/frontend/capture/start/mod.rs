@@ -1,0 +1,278 @@
+//! Prepares a database before its application runs: gets a usable mirror, claims the stream, and makes the source and
+//! the mirror equal.
+//!
+//! `decision` decides every step. This module and `examine` find its facts, and the other modules carry it out.
+
+mod decision;
+mod examine;
+pub(super) mod install;
+pub(super) mod rebuild;
+pub(super) mod reconcile;
+mod replay;
+mod stream;
+pub(super) mod undo;
+
+use super::advice;
+use super::code::{Code, is_damage};
+use super::context::{CaptureError, Context, Result};
+use super::image::Image;
+use super::mirror::{self, Mirror};
+use super::os::is_on_other_mount;
+use super::source::Source;
+use super::state::State;
+use crate::formats::meta::Meta;
+use crate::local::engine::StopCode;
+use crate::local::engine::open::{open_meta, remove_if_exists};
+use crate::local::outbox::detect::may_have_outbox;
+use crate::remote::handover;
+use crate::remote::replicator::StreamError;
+use decision::{Decision, Facts, MirrorState, Refusal, Stream, decide};
+use highwater_client::StreamUrl;
+use install::Replacement;
+use rebuild::Retired;
+use std::sync::Arc;
+use std::time::Instant;
+use stream::CatchUp;
+
+/// The first claim fences a running owner, and the second follows its last commits.
+const CLAIMS_MIN: u32 = 3;
+
+/// `None` if there is no database yet. The application creates it, because some skip their setup if the file exists.
+pub(super) fn prepare(context: &mut Context, url: &str) -> Result<Option<(Mirror, Image)>> {
+    let url = StreamUrl::parse(url).map_err(StreamError::from)?;
+    replay::clean_up(context);
+    if is_on_other_mount(&context.source.database, &context.folder) {
+        context.notice(
+            "warning: the file is mounted alone, so its -wal and capture's directory are lost with the container. Mount \
+             its directory instead",
+        );
+    }
+    let mut start = Start {
+        context,
+        url: url.as_str(),
+        started: Instant::now(),
+        claims: 0,
+        damage: None,
+        has_repaired: false,
+        retired: None,
+        is_mirror_new: false,
+    };
+    let result = start.run();
+    if let Some(retired) = start.retired {
+        let checksum =
+            result.as_ref().ok().and_then(Option::as_ref).map(|(mirror, _)| mirror.engine.last_commit().checksum);
+        retired.settle(start.context, checksum);
+    }
+    result
+}
+
+struct Start<'a> {
+    context: &'a mut Context,
+    url: &'a str,
+    started: Instant,
+    claims: u32,
+    /// What is wrong with the mirror.
+    damage: Option<CaptureError>,
+    has_repaired: bool,
+    retired: Option<Retired>,
+    /// The mirror was just built, and so has just been verified.
+    is_mirror_new: bool,
+}
+
+enum Next {
+    Again,
+    /// The application may run.
+    Run(Option<Box<(Mirror, Image)>>),
+}
+
+/// The facts about the mirror and the stream, and what they were found in.
+struct Survey {
+    mirror: MirrorState,
+    stream: Stream,
+    meta: Option<Meta>,
+    /// The source, if the mirror is repairable.
+    twin: Option<Image>,
+    found: Option<Result<stream::Found>>,
+}
+
+impl Start<'_> {
+    fn run(&mut self) -> Result<Option<(Mirror, Image)>> {
+        loop {
+            match self.attempt() {
+                Ok(Next::Again) => {}
+                Ok(Next::Run(prepared)) => return Ok(prepared.map(|prepared| *prepared)),
+                // Damage to a mirror that this start has built means a failing disk, which rebuilding does not cure.
+                Err(error) if is_damage(&error) && self.damage.is_none() && !self.is_mirror_new => {
+                    self.damage = Some(error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn attempt(&mut self) -> Result<Next> {
+        let survey = self.survey()?;
+        let context = &*self.context;
+        if let (MirrorState::Usable, Some(meta)) = (survey.mirror, &survey.meta) {
+            return self.take_over(meta, survey.stream);
+        }
+        match decide(&Facts::basic(context, survey.stream, survey.mirror)) {
+            Decision::Create => return Ok(Next::Run(None)),
+            Decision::Refuse(refusal) => return Err(self.refuse(survey, refusal)),
+            Decision::Upload => {
+                let Some(source) = Source::open(context, context.options.timeout)? else { return Ok(Next::Run(None)) };
+                rebuild::upload(context, self.url, &Arc::new(source))?;
+                self.is_mirror_new = true;
+            }
+            Decision::Download => self.download(survey.found.and_then(|found| found.ok()?.written))?,
+            Decision::Repair => {
+                rebuild::repair(context, &survey.twin.expect("a repairable mirror has a twin"))?;
+                self.has_repaired = true;
+                self.damage = None;
+            }
+            Decision::Retire => {
+                if self.damage.take().is_some() {
+                    context.notice("capture's private copy is damaged, and is rebuilt from the stream");
+                }
+                self.retired = Some(rebuild::retire(context, survey.mirror == MirrorState::Orphaned)?);
+            }
+            Decision::Restore => {
+                let meta = mirror::recover(context)?;
+                mirror::verify(context, &meta)?;
+                install::replace_source(context, &meta, &Replacement::of_nothing())?;
+            }
+            other => unreachable!("{other:?} is decided only with a usable mirror"),
+        }
+        Ok(Next::Again)
+    }
+
+    fn survey(&mut self) -> Result<Survey> {
+        let context = &*self.context;
+        let has_mirror = context.has_mirror()?;
+        let meta = has_mirror.then(|| open_meta(&*context.disk, &context.mirror).ok()).flatten().map(|(_, meta)| meta);
+        let mut survey =
+            Survey { mirror: MirrorState::Missing, stream: Stream::Database, meta, twin: None, found: None };
+        if survey.meta.as_ref().is_some_and(|meta| meta.binding.url != self.url) {
+            survey.mirror = MirrorState::Orphaned;
+        } else if self.damage.is_some() {
+            survey.twin = if self.has_repaired { None } else { rebuild::twin_of_mirror(context) };
+            survey.mirror = if survey.twin.is_some() { MirrorState::Repairable } else { MirrorState::Damaged };
+        } else if has_mirror {
+            self.catch_up(&mut survey)?;
+        } else if context.mirror.database.exists() && context.is_source_empty() {
+            // Without `meta` it cannot be used, but it may be the only copy of its last commits.
+            survey.mirror = MirrorState::Damaged;
+        }
+        if matches!(survey.mirror, MirrorState::Usable | MirrorState::Repairable) {
+            return Ok(survey);
+        }
+        let found = stream::find(context, self.url, survey.meta.as_ref());
+        survey.stream = match &found {
+            Err(_) => Stream::Unreadable,
+            Ok(found) if found.written.is_none() || found.written == context.abandoned => Stream::Empty,
+            Ok(_) => Stream::Database,
+        };
+        if found.as_ref().is_ok_and(|found| found.mismatch.is_some()) {
+            survey.mirror = MirrorState::Orphaned;
+        }
+        Ok(Survey { found: Some(found), ..survey })
+    }
+
+    fn catch_up(&self, survey: &mut Survey) -> Result<()> {
+        let context = &*self.context;
+        let before = mirror::recover(context)?;
+        // Must precede catching up. An interrupted start's value stays, because the source is still where it was then.
+        State::update(context, |state| state.record_base(&before))?;
+        let is_replaced =
+            before.stop.as_ref().is_some_and(|stop| matches!(stop.code, StopCode::History | StopCode::Recreated));
+        let caught_up =
+            if is_replaced { CatchUp::Replaced } else { stream::catch_up(context, self.url, Some(&before))? };
+        survey.mirror = if caught_up == CatchUp::Replaced { MirrorState::Orphaned } else { MirrorState::Usable };
+        survey.stream = if caught_up == CatchUp::Unreachable { Stream::Unreadable } else { Stream::Database };
+        survey.meta = Some(mirror::recover(context)?);
+        Ok(())
+    }
+
+    fn download(&mut self, written: Option<crate::local::bind::BoundStream>) -> Result<()> {
+        let context = &*self.context;
+        remove_if_exists(&*context.disk, &context.mirror.database)?;
+        State::update(context, State::forget_mirror)?;
+        match stream::catch_up(context, self.url, None) {
+            // The machine that created the database was lost before it had sent all of it.
+            Err(error @ CaptureError::Stream(StreamError::Empty { .. })) => {
+                if stream::find(context, self.url, None)?.written != written {
+                    return Err(error);
+                }
+                self.context.abandoned = written;
+            }
+            Err(error) => return Err(error),
+            Ok(_) => self.is_mirror_new = true,
+        }
+        Ok(())
+    }
+
+    fn take_over(&mut self, meta: &Meta, stream: Stream) -> Result<Next> {
+        let context = &*self.context;
+        // Before the claim, so that a start that is refused fences no other machine.
+        let plan = reconcile::plan(context, meta, stream, self.is_mirror_new)?;
+        let mirror = Mirror::open(context)?;
+        if stream::claim(context, &mirror, stream != Stream::Unreadable) {
+            if may_have_outbox(&*mirror.engine.database(), meta.binding.page_size).unwrap_or(false) {
+                context.notice("outbox: its jobs stay in their table, because only the extension sends them");
+            }
+            let image = reconcile::apply(context, &mirror, plan)?;
+            return Ok(Next::Run(Some(Box::new((mirror, image)))));
+        }
+        if !handover::needs_restart(&*context.disk, &context.mirror.database) {
+            mirror.require_running()?;
+        }
+        self.claims += 1;
+        if self.claims >= CLAIMS_MIN && self.started.elapsed() >= context.options.timeout {
+            return Err(
+                context.error(Code::Busy, "cannot take its stream over from another machine; stop that one first")
+            );
+        }
+        std::thread::sleep(stream::RACE_PAUSE);
+        Ok(Next::Again)
+    }
+
+    fn refuse(&self, survey: Survey, refusal: Refusal) -> CaptureError {
+        let context = &*self.context;
+        match (refusal, survey.meta, survey.found) {
+            (Refusal::Orphaned, Some(meta), _) if meta.binding.url != self.url => {
+                let text = format!(
+                    "is captured to {}. If that server has moved, run {}. To continue the file on the new stream, run {}",
+                    meta.binding.url,
+                    advice::on_file(context, "set-url", &[self.url]),
+                    advice::adopt(context, self.url)
+                );
+                context.error(Code::BoundElsewhere, text)
+            }
+            (Refusal::Orphaned, meta, found) => {
+                let cause = found.and_then(|found| found.ok()?.mismatch).unwrap_or(StopCode::Recreated);
+                let what = match cause {
+                    StopCode::History => "its server was restored from a backup",
+                    _ => "its stream was deleted or recreated, or the server is new or has gone back to older data",
+                };
+                let code = meta.and_then(|meta| meta.stop).map_or(StopCode::Recreated, |stop| stop.code);
+                let text = format!("cannot be captured: {what}. {}", advice::after_stop(context, self.url, cause));
+                context.error(Code::Stopped(code), text)
+            }
+            (Refusal::NoServer, _, Some(Err(error))) => {
+                if survey.mirror == MirrorState::Damaged {
+                    context.notice("capture's private copy is damaged, and rebuilding it needs the server");
+                }
+                error
+            }
+            (Refusal::OnlyCopyDamaged, ..) => {
+                let text = format!(
+                    "is missing, its stream is empty, and capture's private copy is damaged. Check the URL. To start \
+                     with a new database, move {} away",
+                    context.folder.display()
+                );
+                context.error(Code::DatabaseMissing, text)
+            }
+            (other, ..) => unreachable!("{other:?} does not fit the survey"),
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Makes the source and a usable mirror equal, as the decision says.
+
+use super::decision::{Decision, File, Origin, Pages, Reason, Refusal, Stream, Structure, decide};
+use super::examine::{Examination, header_fields};
+use super::install::{self, Replacement};
+use crate::formats::meta::Meta;
+use crate::formats::reserved::protects_header;
+use crate::frontend::capture::advice;
+use crate::frontend::capture::code::{Code, is_outage};
+use crate::frontend::capture::context::{CaptureError, Context, Result};
+use crate::frontend::capture::image::{Difference, Image};
+use crate::frontend::capture::mirror::{self, Mirror};
+use crate::frontend::capture::source::Source;
+use crate::frontend::capture::state::{State, modified_ns};
+use crate::remote::repair::{SCHEMA_COOKIE, raise_schema_cookie};
+use std::sync::Arc;
+
+pub(in crate::frontend::capture) enum Plan {
+    /// Log the difference, if there is one.
+    Continue(Box<Image>, Difference),
+    /// Copy the mirror to the source.
+    Replace(Replacement),
+}
+
+/// Plans for a command that has not looked at the stream.
+pub(in crate::frontend::capture) fn plan_offline(context: &Context, meta: &Meta) -> Result<Plan> {
+    plan(context, meta, Stream::Database, false)
+}
+
+/// The mirror's file holds all its commits. `is_verified` says that it was just checked against their checksum.
+pub(super) fn plan(context: &Context, meta: &Meta, stream: Stream, is_verified: bool) -> Result<Plan> {
+    let mut found = Examination::new(context, meta, stream)?;
+    // Two equal files vouch for each other. Otherwise damage to the mirror would pass for a change of the source, or be
+    // copied over it.
+    if found.facts.file != File::Equal && !is_verified {
+        mirror::verify(context, meta)?;
+    }
+    loop {
+        match decide(&found.facts) {
+            Decision::CheckStructure => found.check_structure(context, meta)?,
+            Decision::ReadHistory => found.read_history(context, meta),
+            Decision::Adopt => {
+                let has_changed = raise_cookie(context, found.image.as_ref().expect("an adopted file is readable"))?;
+                if !has_changed {
+                    return Ok(keep(found));
+                }
+                drop(found);
+                return plan(context, meta, stream, true);
+            }
+            Decision::Keep => {
+                warn_of_earlier_pages(context, &found);
+                return Ok(keep(found));
+            }
+            Decision::Restore => return replace(context, meta, &found, None),
+            Decision::SetAside(reason) => return replace(context, meta, &found, Some(reason)),
+            Decision::Refuse(refusal) => return Err(refuse(context, meta, found, refusal)),
+            other => unreachable!("{other:?} is decided only without a usable mirror"),
+        }
+    }
+}
+
+fn keep(found: Examination) -> Plan {
+    let (image, difference) = found.image.zip(found.difference).expect("a kept file was compared");
+    Plan::Continue(Box::new(image), difference)
+}
+
+/// Without a power loss or a copy, the application has more likely changed a value back than lost a write.
+fn warn_of_earlier_pages(context: &Context, found: &Examination) {
+    if found.facts.pages == Pages::SomeEarlier && found.facts.structure == Structure::Intact {
+        context.notice(
+            "warning: some of its pages are as they were before replicated commits. If it is an old copy that was \
+             changed since, it lacks those commits",
+        );
+    }
+}
+
+fn replace(context: &Context, meta: &Meta, found: &Examination, keep: Option<Reason>) -> Result<Plan> {
+    let holds_nothing_else = matches!(found.facts.file, File::Missing | File::Behind);
+    assert!(keep.is_some() || holds_nothing_else, "a file is dropped only if the stream has it: {:?}", found.facts);
+    if let Some(image) = &found.image
+        && !image.close(context)?
+    {
+        return Err(install::in_use(context, meta));
+    }
+    // An operator or the application may have restored a backup of the whole directory on purpose.
+    let commit = found.difference.as_ref().and_then(|difference| found.past.commit_with(difference.checksum));
+    if let Some(commit @ 1..) = commit.filter(|_| keep.is_none() && found.facts.origin == Origin::Copied) {
+        let rollback = advice::rollback(&meta.binding.url, commit);
+        context.notice(format!(
+            "it is a copy of commit {commit}, and is restored. To return to that commit, run {rollback}"
+        ));
+    }
+    if found.facts.file == File::Missing {
+        return Ok(Plan::Replace(Replacement::of_nothing()));
+    }
+    Ok(Plan::Replace(Replacement { keep, modified_ns: modified_ns(context), is_checkpointed: found.image.is_some() }))
+}
+
+fn refuse(context: &Context, meta: &Meta, found: Examination, refusal: Refusal) -> CaptureError {
+    if let Some(image) = &found.image {
+        // If this fails, the `-wal` stays for the next connection.
+        drop(image.close(context));
+    }
+    let url = &meta.binding.url;
+    let choices = advice::both_choices(context, url);
+    match refusal {
+        Refusal::NotADatabase => {
+            let why = found.error.map(|error| format!(" ({error})")).unwrap_or_default();
+            let text =
+                format!("cannot be read{why}. To restore the database from {url}, move the file away and start again");
+            context.error(Code::NotADatabase, text)
+        }
+        Refusal::PageSize => {
+            context.error(Code::PageSize, "has another page size than its stream; capture it to a new URL")
+        }
+        Refusal::NotEmpty => context.error(
+            Code::NotEmpty,
+            format!("differs from the database at {url}. {choices}. To keep both, choose another URL"),
+        ),
+        Refusal::Undecided => {
+            let is_unread = found.facts.stream == Stream::Unreadable || found.error.as_ref().is_some_and(is_outage);
+            let why = found.error.map(|error| format!(" (its history is unreadable: {error})")).unwrap_or_default();
+            let retry = if is_unread { " A start that reaches the server may be able to tell." } else { "" };
+            let text =
+                format!("has changed, and nothing shows that it has every commit of {url}{why}.{retry} {choices}");
+            context.error(if is_unread { Code::Unreachable } else { Code::Undecided }, text)
+        }
+        other => unreachable!("{other:?} is refused only without a usable mirror"),
+    }
+}
+
+/// Makes connections on replicas read the schema of an adopted file. Returns whether it changed and closed the source.
+fn raise_cookie(context: &Context, image: &Image) -> Result<bool> {
+    let source = &image.source;
+    let Some((cookie, earlier)) = header_fields(context, image, SCHEMA_COOKIE)? else { return Ok(false) };
+    if cookie > earlier || earlier == u32::MAX || protects_header(&*source.database)? {
+        return Ok(false);
+    }
+    if !source.try_exclude()? || source.has_unlocked_user() {
+        return Err(context.error(Code::InUse, "cannot be adopted while another program has it open"));
+    }
+    source.checkpoint(context)?;
+    raise_schema_cookie(&*source.database, earlier)?;
+    source.close(context)?;
+    Ok(true)
+}
+
+/// Carries out the plan, and returns the source as of the mirror's last commit.
+pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, plan: Plan) -> Result<Image> {
+    let (image, difference) = match plan {
+        Plan::Continue(image, difference) => (*image, difference),
+        Plan::Replace(replacement) => {
+            let meta = mirror.engine.meta().clone();
+            install::replace_source(context, &meta, &replacement)?;
+            let source = Source::open(context, context.options.timeout)?;
+            let source =
+                source.ok_or_else(|| context.error(Code::FileReplaced, "was deleted while it was restored"))?;
+            // A sidecar's application may have opened it already.
+            let image = Image::take(&Arc::new(source))?;
+            let difference = mirror.compare(&image)?;
+            (image, difference)
+        }
+    };
+    // First, or a crash would make this commit look like another machine's.
+    State::following(context, Some(image.source.identities[0])).save(context)?;
+    let before = mirror.engine.last_lsn();
+    mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
+    if !difference.pages.is_empty() {
+        context.notice(format!(
+            "{} page(s) changed while it was not captured, and are commit {}; {} undoes that",
+            difference.pages.len(),
+            before + 1,
+            advice::rollback(&mirror.engine.binding().url, before)
+        ));
+    }
+    mirror.engine.sync_log()?;
+    mirror.sync_history()?;
+    Ok(image)
+}

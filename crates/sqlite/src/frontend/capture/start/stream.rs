@@ -1,0 +1,128 @@
+//! A start's requests to the stream: catching the mirror up, and claiming.
+
+use crate::formats::batch::{HEADER_BYTES, Header};
+use crate::formats::meta::Meta;
+use crate::frontend::capture::context::{Context, Result};
+use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::state::State;
+use crate::local::bind::BoundStream;
+use crate::local::engine::StopCode;
+use crate::local::engine::open::open_meta;
+use crate::remote::handover::standby::Standby;
+use crate::remote::handover::{self, CaughtUp, PrepareOptions, Prepared};
+use crate::remote::replicator::StreamError;
+use crate::remote::replicator::connect::Remote;
+use std::time::{Duration, Instant};
+
+/// How long a database with a mirror waits for the server before it starts anyway.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const RACE_PAUSE: Duration = Duration::from_millis(20);
+const UPLOAD_PAUSE: Duration = Duration::from_millis(500);
+
+fn remote(context: &Context, url: &str) -> Result<Remote> {
+    Ok(Remote::new(url, context.client())?.until(Instant::now().checked_add(context.options.timeout)))
+}
+
+/// The stream at a URL.
+pub(super) struct Found {
+    /// `None` if it is missing or empty.
+    pub written: Option<BoundStream>,
+    /// It does not continue the mirror: with `History` because its server was restored, and otherwise `Recreated`.
+    pub mismatch: Option<StopCode>,
+}
+
+pub(super) fn find(context: &Context, url: &str, mirror: Option<&Meta>) -> Result<Found> {
+    let remote = remote(context, url)?;
+    let Some(found) = remote.find()? else {
+        return Ok(Found { written: None, mismatch: mirror.map(|_| StopCode::Recreated) });
+    };
+    let mismatch = mirror.and_then(|Meta { binding, stream_end, .. }| {
+        let is_same_cluster = found.identity.cluster_id == binding.cluster_id;
+        if is_same_cluster && found.head.incarnation == binding.incarnation && found.head.next >= *stream_end {
+            return None;
+        }
+        // `db rejoin` continues only a restored stream that nothing has written to.
+        let is_restored = found.head.previous.is_some_and(|(_, restored_end)| found.head.next == restored_end);
+        Some(if is_same_cluster && is_restored { StopCode::History } else { StopCode::Recreated })
+    });
+    let written = remote.holds_database(&found.head)?.then(|| remote.bound(&found, found.head.next));
+    Ok(Found { written, mismatch })
+}
+
+/// How catching up ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CatchUp {
+    Current,
+    Unreachable,
+    /// The URL serves another stream or history.
+    Replaced,
+}
+
+/// Restores the mirror, or catches it up from `before`.
+pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> Result<CatchUp> {
+    let options = PrepareOptions { timeout: context.options.timeout.min(SERVER_TIMEOUT), ..PrepareOptions::default() };
+    let started = Instant::now();
+    loop {
+        let path = &context.mirror.database;
+        let prepared = handover::prepare_with(&context.disk, path, url, options, &|| context.client(), &mut |at| {
+            context.progress("restoring", at.bytes, at.bytes_total);
+        });
+        match (prepared, before) {
+            // Another machine has claimed a new stream, and is sending the database.
+            (Err(StreamError::Empty { .. }), _) if started.elapsed() < options.timeout => {
+                std::thread::sleep(UPLOAD_PAUSE);
+                continue;
+            }
+            (Ok(Prepared::Replaced), _) | (Err(StreamError::Replaced { .. }), Some(_)) => return Ok(CatchUp::Replaced),
+            (Err(error), _) => return Err(error.into()),
+            (Ok(Prepared::Unchecked(why)), _) => {
+                context.notice(format!("starting, although it may be behind its stream: {why}"));
+                return Ok(CatchUp::Unreachable);
+            }
+            (Ok(Prepared::CaughtUp(CaughtUp { set_aside: Some(set_aside), .. })), _) => context.notice(set_aside),
+            (Ok(Prepared::CaughtUp(_)), Some(before)) if !stream_has(context, before)? => {
+                // A source at that commit is then its only copy, and must not count as only behind.
+                State::update(context, State::forget_mirror)?;
+            }
+            (Ok(_), _) => {}
+        }
+        return Ok(CatchUp::Current);
+    }
+}
+
+/// Whether the stream had the last commit of a mirror that has caught up since. A server that was rolled back without
+/// a marker, and then written to, has not.
+fn stream_has(context: &Context, before: &Meta) -> Result<bool> {
+    // A replay verifies each commit against the one before, and keeps the lineage.
+    if open_meta(&*context.disk, &context.mirror)?.1.binding.lineage == before.binding.lineage {
+        return Ok(true);
+    }
+    let read =
+        remote(context, &before.binding.url)?.read(before.stream_end, HEADER_BYTES as u64, before.binding.incarnation);
+    Ok(match read {
+        Ok(next) => next.body.first_chunk().is_some_and(|header| Header::decode(header).is_ok()),
+        // Retention has dropped that commit on purpose.
+        Err(error) => matches!(error, StreamError::Retained { .. }),
+    })
+}
+
+/// Returns `false` if the mirror has to catch up again. Without a server, the replicator claims later; if another
+/// machine has written by then, that fences this one.
+pub(super) fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> bool {
+    let engine = &mirror.engine;
+    let standby = Standby::new(engine.clone(), Box::new(highwater_client::Options::from_environment));
+    if is_reachable && engine.is_standby() && standby.take_over().is_err() {
+        return false;
+    }
+    engine.leave_standby();
+    mirror.replication.push();
+    let deadline = Instant::now() + context.options.timeout.min(SERVER_TIMEOUT);
+    while is_reachable
+        && Instant::now() < deadline
+        && mirror.replication.wait_until(RACE_PAUSE, |_| mirror.is_claimed()) == Ok(false)
+    {
+        // The replicator drops the request if it finds that the stream already has the pending commits.
+        mirror.replication.push();
+    }
+    engine.stop_reason().is_none()
+}

@@ -1,0 +1,46 @@
+//! Leaves a database as it was if its first start fails.
+
+use crate::frontend::capture::code::{Code, is_outage};
+use crate::frontend::capture::context::{CaptureError, Context};
+use crate::frontend::capture::source::{Source, has_rollback_journal, switch_back};
+use crate::frontend::capture::state::State;
+use std::time::Duration;
+
+pub(in crate::frontend::capture) struct Undo {
+    is_first_start: bool,
+    had_rollback_journal: bool,
+}
+
+impl Undo {
+    pub fn before_start(context: &Context) -> Self {
+        let is_known = context.has_mirror().unwrap_or(true)
+            || context.mirror.database.exists()
+            || context.source.meta.exists()
+            || State::load(context).map_or(true, |state| state.source.is_some());
+        Self { is_first_start: !is_known, had_rollback_journal: has_rollback_journal(context) }
+    }
+
+    /// Each step may fail, since the start's own error is the one to report.
+    pub fn after_failure(&self, context: &Context, error: &CaptureError) {
+        if !self.is_first_start {
+            return;
+        }
+        if context.source.sidecar("-shm").exists()
+            && let Ok(Some(source)) = Source::open(context, Duration::ZERO)
+        {
+            drop(source.close(context));
+        }
+        // What was downloaded or logged is kept if the same start can succeed later.
+        let may_succeed_later = is_outage(error) || [Code::InUse, Code::Busy].iter().any(|code| code.is(error));
+        if may_succeed_later && context.mirror.folder.exists() {
+            return;
+        }
+        if self.had_rollback_journal && !has_rollback_journal(context) {
+            drop(switch_back(context));
+        }
+        if !context.mirror.lost().exists() {
+            // The next attempt may name another stream.
+            drop(std::fs::remove_dir_all(&context.folder));
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Follows the `-wal` after a comparison, and gathers the evidence that nothing else has changed.
+
+use super::evidence::{Evidence, Unpublished};
+use super::frames::Span;
+use super::image::Image;
+use super::index::Index;
+use super::source::{Source, Stamp};
+use crate::formats::wal_format::Chain;
+use std::collections::VecDeque;
+use std::io::{self, PipeWriter};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// Two writes within a tick of the file system's clock leave the same modification time. No tick is longer than this.
+const CLOCK_TICK_MAX: Duration = Duration::from_secs(1);
+
+/// What [`Tail::poll`] found.
+pub(super) enum Polled {
+    Read(Index),
+    Interrupted(Evidence),
+}
+
+pub(super) struct Tail {
+    pub source: Arc<Source>,
+    cursor: Option<Chain>,
+    /// The frames that the last checkpoint has copied, and how it left the database file.
+    checkpointed: Option<(u32, Stamp)>,
+    pub spans: VecDeque<Span>,
+    /// Why the evidence is [`Evidence::Failed`].
+    pub error: Option<io::Error>,
+    leftover: Option<Leftover>,
+    /// Closing it wakes the lock thread.
+    _cancel: PipeWriter,
+}
+
+/// Frames after the cursor that no running transaction explains, such as those of a rollback. They can be gigabytes,
+/// so they are read again only if the `-wal` changes.
+struct Leftover {
+    cursor: Option<Chain>,
+    modified_ns: Option<u64>,
+    first_seen_at: Instant,
+    /// They were read so long after that time that a further write would have changed it.
+    is_settled: bool,
+    commits: u32,
+    has_unlocked_user: bool,
+}
+
+impl Tail {
+    /// The image's locks must still be held.
+    pub fn after(image: &Image, cancel: PipeWriter) -> Self {
+        let index = image.source.index().ok();
+        Self {
+            source: image.source.clone(),
+            cursor: image.end,
+            checkpointed: index.map(|index| (index.backfilled, image.stamp)),
+            spans: VecDeque::new(),
+            error: None,
+            leftover: None,
+            _cancel: cancel,
+        }
+    }
+
+    /// Queues the frames that were published since the last call, as one span. They are copied if `may_copy` allows
+    /// their size.
+    pub fn poll(&mut self, may_copy: impl Fn(u64) -> bool) -> io::Result<Polled> {
+        // Read before the index, in which a checkpoint shows before it writes.
+        let stamp = self.source.stamp()?;
+        let index = self.source.index()?;
+        match self.checkpointed {
+            _ if index.attempted != index.backfilled => self.checkpointed = None,
+            Some((backfilled, expected)) if backfilled == index.backfilled => {
+                if stamp != expected {
+                    return self.explain_write(stamp.header != expected.header).map(Polled::Interrupted);
+                }
+            }
+            _ => self.checkpointed = Some((index.backfilled, self.source.stamp()?)),
+        }
+        // An empty `-wal` leaves the cursor alone, because a recovery can bring its old frames back.
+        if let Some(end) = index.end.filter(|end| Some(*end) != self.cursor) {
+            let mut span = Span::after(self.cursor, end, &*self.source.wal)?;
+            if may_copy(span.bytes()) {
+                span.copy(&*self.source.wal)?;
+            }
+            self.spans.push_back(span);
+            self.cursor = Some(end);
+        }
+        Ok(Polled::Read(index))
+    }
+
+    /// The database file was written, and no checkpoint shows in the index.
+    fn explain_write(&mut self, has_new_header: bool) -> io::Result<Evidence> {
+        let index = self.source.index()?;
+        let is_current = index.end.is_none_or(|end| Some(end) == self.cursor);
+        if (is_current && self.unpublished()?.commits > 0) || self.source.has_unlocked_user() {
+            // Such a writer's checkpoints show nowhere else, and the file is still its database.
+            return Ok(Evidence::UnlockedWriter);
+        }
+        if has_new_header {
+            self.source.is_overwritten.store(true, Ordering::SeqCst);
+            return Err(io::Error::other("the database file was overwritten"));
+        }
+        Ok(Evidence::DatabaseChanged)
+    }
+
+    /// Looks for commits after the last poll's. Some may have been published since, which only a further poll shows.
+    pub fn unpublished(&mut self) -> io::Result<Unpublished> {
+        let source = &self.source;
+        let Some(next) = source.next_frame(self.cursor)? else { return Ok(Unpublished::default()) };
+        let facts = Unpublished {
+            is_write_locked: source.is_write_locked()?,
+            is_index_built: source.index()?.is_built,
+            ..Unpublished::default()
+        };
+        if facts.is_being_published() {
+            return Ok(facts);
+        }
+        let modified_ns = source.wal.modified_ns()?;
+        let same = self.leftover.take().filter(|seen| seen.cursor == self.cursor && seen.modified_ns == modified_ns);
+        let leftover = match same {
+            Some(seen) if seen.is_settled => seen,
+            _ => {
+                let first_seen_at = same.map_or_else(Instant::now, |seen| seen.first_seen_at);
+                let is_settled = first_seen_at.elapsed() >= CLOCK_TICK_MAX;
+                let commits = source.commits_after(next)?;
+                let has_unlocked_user = commits > 0 && source.has_unlocked_user();
+                Leftover { cursor: self.cursor, modified_ns, first_seen_at, is_settled, commits, has_unlocked_user }
+            }
+        };
+        let Leftover { commits, has_unlocked_user, .. } = *self.leftover.insert(leftover);
+        Ok(Unpublished { commits, has_unlocked_user, has_connections: source.is_attached()?, ..facts })
+    }
+}

@@ -366,7 +366,16 @@ fn an_impaired_node_that_keeps_its_work_is_found() {
 fn random_faults_lose_no_gated_response() {
     explore(
         CAPTURE_FAULTS,
-        &["captured WAL reset", "response released", "connection reset", "wiped with held responses"],
+        &[
+            "captured WAL reset",
+            "response released",
+            "connection reset",
+            "wiped with held responses",
+            "capture paused",
+            "comparison after an unlocked writer",
+            "unexplained change",
+            "orderly end of capture",
+        ],
     );
 }
 

@@ -1,8 +1,10 @@
 //! An application behind capture's gate, whose machine is wiped now and then while the cluster fails.
 //!
-//! The lock protocol and the gate's decision are production code. The mirror is a list of row IDs, which is appended to
-//! a stream; the database simulation covers the real engine and replicator.
+//! Capture's state machine, its judgment of evidence, its lock protocol and the gate's decision are production code, and
+//! `host` performs their outputs on a model of the files. The mirror is a list of row IDs, which is appended to a stream;
+//! the database simulation covers the real engine and replicator.
 
+mod host;
 mod wal;
 
 pub use wal::check_capture_locks;
@@ -17,19 +19,20 @@ use highwater_node::api::route::group_of;
 use highwater_node::shard::{Answer, Input, Proposal};
 use highwater_sqlite::capture::hold::{Decision, Hold, Progress};
 use highwater_stream::{Append, Create, Operation, Outcome};
+use host::Host;
 use std::collections::BTreeSet;
-use wal::{STEPS, Step, Wal};
 
 const PATH: &str = "b/captured";
 const CONTENT_TYPE: &str = "application/octet-stream";
 const GATE_TIMEOUT_MS: u64 = 1_000;
 const REQUEST_TIMEOUT_MS: u64 = 1_500;
-const STEPS_PER_TURN: u32 = 12;
+/// Unsent rows at which the mirror takes no more.
+const BACKLOG_MAX: usize = 12;
 
 /// The capture workload.
 #[derive(Default)]
 pub struct Captured {
-    machine: Machine,
+    site: Site,
     last_row: u64,
     /// Rows that a client has seen.
     confirmed: BTreeSet<u64>,
@@ -39,16 +42,11 @@ pub struct Captured {
 
 /// What a wipe loses.
 #[derive(Default)]
-struct Machine {
-    wal: Wal,
-    /// The row of each frame in the `-wal`.
-    frames: Vec<u64>,
-    /// Committed rows that no response has shown yet.
-    unreported: Vec<u64>,
-    /// Every row that was copied. Their number is the ticket, and those up to `logged_lsn` are the mirror.
-    copied: Vec<u64>,
-    progress: Progress,
-    responses: Vec<(Hold, Vec<u64>)>,
+struct Site {
+    host: Host,
+    /// Each with the number of the host's rows that it shows.
+    responses: Vec<(Hold, usize)>,
+    acknowledged_lsn: u64,
     in_flight: Option<Request>,
 }
 
@@ -63,72 +61,63 @@ fn group() -> u32 {
 }
 
 impl Captured {
-    fn step(&mut self, cluster: &mut Cluster, step: Step) -> Checked {
-        let machine = &mut self.machine;
-        let before = machine.wal;
-        machine.wal.step(step).map_err(|why| Invariant::RestoreEqualsDatabase.violation(why))?;
-        if step == Step::Commit {
-            self.last_row += 1;
-            machine.frames.push(self.last_row);
-            machine.unreported.push(self.last_row);
-        } else if machine.wal.frames < before.frames {
-            cluster.trace.count("captured WAL reset");
-            machine.frames.clear();
-        } else {
-            machine.copied.extend(&machine.frames[before.copied as usize..machine.wal.copied as usize]);
-        }
-        Ok(())
+    fn has_room(&self) -> bool {
+        self.site.host.mirror.len() - (self.site.acknowledged_lsn as usize) < BACKLOG_MAX
     }
 
     fn run_application(&mut self, cluster: &mut Cluster) -> Checked {
-        if cluster.random.below(100) == 0 {
-            if !self.machine.responses.is_empty() {
-                cluster.trace.count("wiped with held responses");
+        match cluster.random.below(400) {
+            0 | 1 => {
+                if !self.site.responses.is_empty() {
+                    cluster.trace.count("wiped with held responses");
+                }
+                self.site = Site { host: Host::new(cluster.now()), ..Site::default() };
             }
-            self.machine = Machine::default();
+            2 => self.restart(cluster),
+            3 | 4 => self.site.host.finish(cluster),
+            _ => {}
         }
-        for _ in 0..STEPS_PER_TURN {
-            let step = STEPS[cluster.random.below(STEPS.len() as u64) as usize];
-            // These two keep a reset from happening, so they must be rarer than the steps that lead to one.
-            if !matches!(step, Step::Commit | Step::Recover) || cluster.chance(20) {
-                self.step(cluster, step)?;
-            }
-        }
+        self.site.host.run_application(cluster, &mut self.last_row)?;
         if cluster.chance(30) { self.respond(cluster) } else { Ok(()) }
     }
 
+    /// Capture starts again on the same files.
+    fn restart(&mut self, cluster: &Cluster) {
+        self.site.responses.clear();
+        self.site.host.restart(cluster.now());
+    }
+
     fn respond(&mut self, cluster: &mut Cluster) -> Checked {
-        self.step(cluster, Step::Read)?;
-        let Machine { copied, unreported, responses, .. } = &mut self.machine;
-        responses.push((Hold::new(copied.len() as u64, GATE_TIMEOUT_MS), std::mem::take(unreported)));
+        let ticket = self.site.host.ticket(cluster, self.has_room())?;
+        self.site.responses.push((Hold::new(ticket, GATE_TIMEOUT_MS), self.site.host.rows.len()));
         Ok(())
     }
 
-    fn run_gate(&mut self, cluster: &mut Cluster) {
-        for (mut held, rows) in std::mem::take(&mut self.machine.responses) {
-            match held.step(cluster.now(), self.machine.progress) {
+    fn run_gate(&mut self, cluster: &mut Cluster) -> Checked {
+        let Site { host, responses, acknowledged_lsn, .. } = &mut self.site;
+        let acknowledged_lsn = *acknowledged_lsn;
+        let progress = Progress { acknowledged_lsn, acknowledged_bytes: 8 * acknowledged_lsn, ..host.progress() };
+        for (mut held, shown) in std::mem::take(responses) {
+            match held.step(cluster.now(), progress) {
                 Decision::Release => {
                     cluster.trace.count("response released");
-                    self.confirmed.extend(rows);
+                    // Checked at once, because a wipe at this very moment is rare.
+                    hold(Invariant::ConfirmedSurvives, shown as u64 <= acknowledged_lsn, || {
+                        format!("a response shows {shown} rows, of which the stream has {acknowledged_lsn}")
+                    })?;
+                    self.confirmed.extend(&host.rows[..shown]);
                 }
-                Decision::Reset => {
-                    cluster.trace.count("connection reset");
-                    // A later read shows them.
-                    self.machine.unreported.extend(rows);
-                }
-                Decision::AwaitLog | Decision::AwaitStream(_) => self.machine.responses.push((held, rows)),
+                Decision::Reset => cluster.trace.count("connection reset"),
+                Decision::AwaitLog | Decision::AwaitStream(_) => responses.push((held, shown)),
             }
         }
+        Ok(())
     }
 
     fn replicate(&mut self, cluster: &mut Cluster) {
-        let Machine { copied, progress, in_flight, .. } = &mut self.machine;
-        if cluster.chance(60) {
-            progress.logged_ticket = copied.len() as u64;
-            progress.logged_lsn = progress.logged_ticket;
-        }
+        let Site { host, acknowledged_lsn, in_flight, .. } = &mut self.site;
         in_flight.take_if(|request| cluster.now() > request.sent_ms + REQUEST_TIMEOUT_MS);
-        let unsent = &copied[progress.acknowledged_lsn as usize..progress.logged_lsn as usize];
+        let unsent = &host.mirror[*acknowledged_lsn as usize..];
         let Some(node) = cluster.leader(group()).filter(|_| in_flight.is_none() && !unsent.is_empty()) else { return };
         let operation = if self.is_created {
             Operation::Append(Append::plain(CONTENT_TYPE, unsent.iter().flat_map(|row| row.to_le_bytes()).collect()))
@@ -136,7 +125,7 @@ impl Captured {
             Operation::Create(Create::plain(CONTENT_TYPE, Incarnation::issue(&mut cluster.random), Bytes::new()))
         };
         let id = cluster.request(node, |id| Input::request(id, Proposal::new(Millis(0), PATH.to_owned(), operation)));
-        *in_flight = Some(Request { id, lsn: progress.logged_lsn, sent_ms: cluster.now() });
+        *in_flight = Some(Request { id, lsn: host.mirror.len() as u64, sent_ms: cluster.now() });
     }
 }
 
@@ -147,19 +136,19 @@ impl Workload for Captured {
         } else {
             self.run_application(cluster)?;
         }
+        self.site.host.run_worker(cluster, self.has_room(), !self.is_finishing)?;
+        if self.site.host.progress().is_stopped {
+            self.restart(cluster);
+        }
         self.replicate(cluster);
-        self.run_gate(cluster);
-        Ok(())
+        self.run_gate(cluster)
     }
 
     fn response(&mut self, _cluster: &mut Cluster, _node: u64, id: u64, answer: Answer) -> Checked {
-        let Some(request) = self.machine.in_flight.take_if(|request| request.id == id) else { return Ok(()) };
+        let Some(request) = self.site.in_flight.take_if(|request| request.id == id) else { return Ok(()) };
         let Answer::Write(Ok(written)) = answer else { return Ok(()) };
         match written.result {
-            Ok(Outcome::Appended { .. }) => {
-                self.machine.progress.acknowledged_lsn = request.lsn;
-                self.machine.progress.acknowledged_bytes = 8 * request.lsn;
-            }
+            Ok(Outcome::Appended { .. }) => self.site.acknowledged_lsn = request.lsn,
             Ok(_) => self.is_created = true,
             Err(rejection) => return Err(Invariant::AcknowledgedIsThere.violation(format!("{PATH}: {rejection}"))),
         }
@@ -169,7 +158,11 @@ impl Workload for Captured {
     fn finish(&mut self, cluster: &mut Cluster) -> Checked {
         begin_final_check();
         self.is_finishing = true;
-        self.step(cluster, Step::Commit)?;
+        // Only a change that nothing explains needs an operator.
+        if self.site.host.needs_restart() {
+            self.restart(cluster);
+        }
+        self.site.host.write_last_row(&mut self.last_row)?;
         cluster.run_for(6_000, self)?;
         hold(Invariant::Heals, self.confirmed.contains(&self.last_row), || {
             "the gate still holds responses".to_owned()

@@ -32,7 +32,7 @@ pub(super) enum Step {
 
 use Step::*;
 
-pub(super) const STEPS: [Step; 13] = [
+const STEPS: [Step; 13] = [
     Commit,
     Reset,
     BeginCheckpoint,
@@ -59,6 +59,7 @@ pub(super) struct Wal {
     is_checkpointing: bool,
     /// The kernel's view of capture's two locks.
     released: [bool; 2],
+    is_detached: bool,
     machine: Locks,
     action: Option<Action>,
 }
@@ -68,12 +69,26 @@ impl Wal {
         !self.released[lock as usize]
     }
 
+    /// Releases both locks, as capture does when it pauses.
+    pub fn detach(&mut self) {
+        *self = Self { is_detached: true, released: [true; 2], action: None, ..*self };
+    }
+
+    /// Takes both locks for a comparison. Returns `false` while a checkpoint is in the way.
+    pub fn attach(&mut self) -> bool {
+        if !self.is_checkpointing {
+            let Self { frames, backfilled, attempted, .. } = *self;
+            *self = Self { frames, copied: frames, backfilled, attempted, ..Self::default() };
+        }
+        !self.is_checkpointing
+    }
+
     /// Does nothing if the step is blocked. Fails if a frame is lost or no lock is held.
     pub fn step(&mut self, step: Step) -> Result<(), String> {
         match step {
             Commit => self.frames += 1,
             Reset if self.frames > 0 && self.backfilled == self.frames && !self.holds(Lock::NoReset) => {
-                if self.copied < self.frames {
+                if self.copied < self.frames && !self.is_detached {
                     return Err(format!("a reset overwrites frames that were not copied: {self:?}"));
                 }
                 *self = Self { frames: 0, copied: 0, backfilled: 0, attempted: 0, ..*self };
@@ -113,7 +128,7 @@ impl Wal {
             FailToLock if self.action == Some(Action::Take(Lock::NoReset)) => self.action = None,
             _ => {}
         }
-        if self.released == [true; 2] { Err(format!("no lock is held: {self:?}")) } else { Ok(()) }
+        if self.released == [true; 2] && !self.is_detached { Err(format!("no lock is held: {self:?}")) } else { Ok(()) }
     }
 
     fn perform(&mut self) {

@@ -18,7 +18,11 @@ pub(crate) struct Frozen {
 impl Frozen {
     /// Takes over from a replica whose entries are all durable.
     pub fn new(id: ReplicaId, replica: &dyn Replication) -> Self {
-        Self { id, base: replica.base(), unapplied: replica.unapplied(), delivered: false }
+        let base = replica.base();
+        let unapplied = replica.unapplied();
+        let is_gapless = (base.index + 1..).zip(&unapplied).all(|(index, entry)| entry.index == index);
+        assert!(is_gapless, "the checkpoint that replaces the log must get every entry");
+        Self { id, base, unapplied, delivered: false }
     }
 }
 
@@ -60,6 +64,7 @@ impl Replication for Frozen {
     }
 
     fn applied(&mut self, index: u64) {
+        assert!(index > self.base.index, "the applied position must increase");
         if let Some(entry) = self.unapplied.iter().find(|entry| entry.index == index) {
             self.base.index = entry.index;
             self.base.term = entry.term;

@@ -2,6 +2,7 @@
 //! primary-copy replication; all other partitions use Raft.
 
 pub(crate) mod frozen;
+mod order;
 pub(crate) mod primary_copy;
 pub(crate) mod raft;
 pub(crate) mod staging;

@@ -1,6 +1,7 @@
 //! Implements `Replication` for spools (the replicated logs that store queues), by delegating to the primary-copy
 //! protocol in `SpoolCopy`.
 
+use super::order::Order;
 use super::{ClusterView, MembershipError, Outgoing, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
@@ -12,13 +13,14 @@ use highwater_replica::{Directive, Message, SpoolCopy};
 pub(crate) struct PrimaryCopy {
     id: ReplicaId,
     copy: SpoolCopy,
+    order: Order,
     /// The election state as of the last report: where the log ends once it is sealed (fenced), and the successor.
     reported: (Option<(u64, u64)>, Option<ReplicaId>),
 }
 
 impl PrimaryCopy {
     pub fn new(id: ReplicaId, copy: SpoolCopy) -> Self {
-        Self { id, copy, reported: (None, None) }
+        Self { id, order: Order::new(copy.status()), copy, reported: (None, None) }
     }
 }
 
@@ -100,14 +102,18 @@ impl Replication for PrimaryCopy {
     }
 
     fn ready(&mut self) -> Ready {
-        self.copy.ready()
+        let ready = self.copy.ready();
+        self.order.ready(&ready, self.copy.status());
+        ready
     }
 
     fn persisted(&mut self, batch: u64) {
+        self.order.persisted(batch);
         self.copy.persisted(batch);
     }
 
     fn applied(&mut self, index: u64) {
+        self.order.applied(index);
         self.copy.applied(index);
     }
 

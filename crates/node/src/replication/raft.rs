@@ -1,6 +1,7 @@
 //! Implements `Replication` with Raft, for stream groups, the control group and the PDS. A *handover* is a leadership
 //! transfer.
 
+use super::order::Order;
 use super::{ClusterView, MembershipError, Outgoing, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
@@ -25,7 +26,7 @@ pub(crate) struct Raft {
     outbox: Vec<Message>,
     /// Messages that must not be sent until the batch with this number is durable.
     held: VecDeque<(u64, Message)>,
-    batch_latest: u64,
+    order: Order,
     ticks: u64,
     commit_at_tick: u64,
     /// The commit index one tick earlier. A member that holds it counts as caught up.
@@ -43,12 +44,13 @@ impl Raft {
             group.campaign();
         }
         let commit = group.status().commit;
+        let order = Order::new(group.status());
         Self {
             id,
             group,
             outbox: Vec::new(),
             held: VecDeque::new(),
-            batch_latest: 0,
+            order,
             ticks: 0,
             commit_at_tick: commit,
             caught_up_index: commit,
@@ -146,9 +148,9 @@ impl Replication for Raft {
 
     fn ready(&mut self) -> Ready {
         let mut ready = self.group.ready();
-        self.batch_latest = ready.batch.as_ref().map_or(self.batch_latest, |batch| batch.number);
+        self.order.ready(&ready, self.group.status());
         self.outbox.append(&mut ready.messages);
-        self.held.extend(ready.messages_persisted.drain(..).map(|message| (self.batch_latest, message)));
+        self.held.extend(ready.messages_persisted.drain(..).map(|message| (self.order.batch(), message)));
         // Held messages accumulate while the disk is full. Drop the oldest, since Raft tolerates message loss.
         self.held.drain(..self.held.len().saturating_sub(1_024));
         ready
@@ -167,6 +169,7 @@ impl Replication for Raft {
     }
 
     fn persisted(&mut self, batch: u64) {
+        self.order.persisted(batch);
         self.group.persisted(batch);
         while let Some((_, message)) = self.held.pop_front_if(|(number, _)| *number <= batch) {
             self.outbox.push(message);
@@ -178,6 +181,7 @@ impl Replication for Raft {
     }
 
     fn applied(&mut self, index: u64) {
+        self.order.applied(index);
         self.group.applied(index);
         self.hand_over();
     }
@@ -227,6 +231,8 @@ impl Replication for Raft {
     }
 
     fn accepts_snapshot(&self, snapshot: &Base) -> bool {
-        self.group.accepts_snapshot(snapshot.index, snapshot.term)
+        let accepts = self.group.accepts_snapshot(snapshot.index, snapshot.term);
+        assert!(!accepts || snapshot.index > self.order.commit(), "a snapshot never replaces a later committed entry");
+        accepts
     }
 }

@@ -89,7 +89,8 @@ impl<W: AsRef<[u8]>> StagedWrites<W> {
         let followers = nodes.into_iter().map(|node| (node, Progress::Unsent)).collect();
         let staged =
             Staged { length: write.as_ref().len(), write: Some(write), store: Bytes::new(), followers, needed };
-        self.staged.insert(PayloadId { number: self.next_number, partition }, staged);
+        let replaced = self.staged.insert(PayloadId { number: self.next_number, partition }, staged);
+        assert!(replaced.is_none(), "a payload's number is never reused");
     }
 
     /// Takes the writes to propose now, oldest first.
@@ -110,7 +111,8 @@ impl<W: AsRef<[u8]>> StagedWrites<W> {
 
     /// Forgets the payload of a write that was due, but did not enter the log.
     pub fn discard(&mut self, id: PayloadId) {
-        self.staged.remove(&id);
+        let discarded = self.staged.remove(&id);
+        assert!(discarded.is_none_or(|staged| staged.write.is_none()), "a write is never dropped without a response");
     }
 
     /// Takes back writes that will not be proposed.

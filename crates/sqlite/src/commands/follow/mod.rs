@@ -9,6 +9,7 @@ use crate::formats::batch::{Boundary, StreamReader, Until};
 use crate::local::bind::BindError;
 use crate::local::engine::Layout;
 use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::errors::ErrorKind;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::remote::restore::RestoreProgress;
 use crate::remote::restore::source::{Rebuilt, Source};
@@ -148,5 +149,5 @@ impl Follower<'_> {
 }
 
 fn is_temporary(error: &StreamError) -> bool {
-    matches!(error.code(), "unreachable" | "unavailable")
+    error.kind() == ErrorKind::Unavailable
 }

@@ -213,7 +213,7 @@ fn maintain(work: &mut Work, idle_until: Instant) -> bool {
                 break;
             }
         }
-    } else if !standby.has_seen_owner() {
+    } else if !database.engine.has_seen_owner() {
         work.not_before = idle_until;
     }
     if database.engine.role() != Role::Single {

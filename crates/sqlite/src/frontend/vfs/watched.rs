@@ -9,7 +9,7 @@ use crate::frontend::vfs::registry::Registry;
 use crate::local::engine::{Engine, StopCode, wall};
 use crate::local::shared::{Lock, Word};
 use crate::remote::handover::copies;
-use crate::remote::handover::policy::{TENURE_MS_MIN, is_asked_to_resign};
+use crate::remote::handover::policy::is_asked_to_resign;
 use crate::remote::handover::standby::Standby;
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::threads::{Next, Pool, Schedule, Task};
@@ -22,7 +22,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// Long polls on busy streams that one process has open. Further streams are read once a second.
 const LONG_POLLS_MAX: usize = 32;
@@ -227,10 +227,8 @@ impl Watched {
         if view.epoch > epoch {
             reader.check_ownership();
         } else if is_asked_to_resign(&view, &self.identity.id, epoch) {
-            let tenure_ms = wall().0.abs_diff(engine.shared.get(Word::TookOverAt));
-            std::thread::sleep(Duration::from_millis(TENURE_MS_MIN.saturating_sub(tenure_ms)));
             let replication = self.registry.replication(database.path())?;
-            follower.while_attached(|| _ = database.hand_over(reader, &replication));
+            follower.while_attached(|| database.hand_over(reader, &replication));
             reader.announce(&self.identity);
         }
         engine.is_standby().then_some(true)

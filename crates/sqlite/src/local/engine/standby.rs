@@ -95,6 +95,11 @@ impl Engine {
         super::wall().0.abs_diff(self.shared.get(Word::VacantAt)) < VACANCY_VALID_MS
     }
 
+    /// Whether another machine has written to the stream recently.
+    pub(crate) fn has_seen_owner(&self) -> bool {
+        self.shared.get(Word::OwnerSeenAt) != 0
+    }
+
     /// Like [`Self::step_down`], on request. The caller must then check that no other writer came first.
     #[doc(hidden)]
     pub fn resign(&self) -> bool {

@@ -223,14 +223,14 @@ impl ClosedDatabase<'_> {
             drop(restoring.abandon());
             return Err(StreamError::Replaced { url: self.remote.url() });
         }
-        let set_aside = self.retire(&meta, changes_history)?;
+        let set_aside = self.retire(&meta, changes_history, reader.lsn())?;
         restoring.move_to(layout).map_err(BindError::io(layout))?;
         finish_bound(disk, layout, &source, restoring, &reader)?;
         Ok(CaughtUp { lsn: reader.lsn(), set_aside })
     }
 
     /// Frees the database's path. If this is interrupted, the next start repeats it or restores the missing file.
-    fn retire(&self, meta: &Meta, changes_history: bool) -> Result<Option<SetAside>, BindError> {
+    fn retire(&self, meta: &Meta, changes_history: bool, restored_lsn: u64) -> Result<Option<SetAside>, BindError> {
         let disk = &**self.disk;
         let layout = self.layout;
         let commit = Recovery { disk, layout }.scan(meta)?.index.last_lsn();
@@ -253,6 +253,8 @@ impl ClosedDatabase<'_> {
             }
             set_aside = Some(record);
         }
+        let is_covered = !changes_history && commit <= meta.acknowledged_lsn.min(restored_lsn);
+        assert!(set_aside.is_some() || is_covered, "a file is deleted only if its replacement has all its commits");
         for path in
             [layout.database.clone(), layout.sidecar("-wal"), layout.sidecar("-shm"), layout.sidecar("-journal")]
         {

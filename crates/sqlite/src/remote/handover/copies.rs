@@ -73,7 +73,7 @@ pub(crate) fn send(remote: &Remote, report: Report, wait_ms: u64) -> Result<Opti
     if update.lost.is_empty() {
         return Ok(update.databases.pop());
     }
-    Err(StreamError::Refused { code: "unavailable", url: remote.url(), found: "its group has no leader".to_owned() })
+    Err(StreamError::unavailable(remote.url(), "its group has no leader"))
 }
 
 /// Stores the copies for the status. It writes in place, which needs no sync and works on a full disk.

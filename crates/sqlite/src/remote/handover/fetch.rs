@@ -83,6 +83,7 @@ pub(super) fn set_aside(
     {
         return Ok(false);
     }
+    assert!(reader.offset() >= progress.stream_end, "a standby's position in the stream must never decrease");
     partial::keep(engine, reader.boundary().offset, download.start, &download.bytes)?;
     engine.save_acknowledged(Acknowledgement {
         upto: progress.acknowledged,
@@ -163,6 +164,8 @@ pub(super) fn round(
             Err(fault) => return Ok(Round::Diverged(fault.to_string())),
         }
     };
+    // Saving releases the log below that commit, and the next round begins after it.
+    assert!(catch_up.lsn() >= first_lsn, "a round never goes back to an earlier commit");
     catch_up.save().map_err(BindError::Io)?;
     partial::keep(engine, catch_up.resume_at(), chunk.0, &chunk.1).map_err(BindError::Io)?;
     *unfinished = catch_up.into_unfinished();

@@ -8,6 +8,8 @@ mod apply;
 mod closed;
 pub(crate) mod copies;
 pub(crate) mod fetch;
+#[doc(hidden)]
+pub mod machine;
 mod partial;
 #[doc(hidden)]
 pub mod policy;
@@ -15,7 +17,7 @@ mod position;
 pub(crate) mod roles;
 mod stale;
 pub(crate) mod standby;
-pub(crate) mod takeover;
+mod takeover;
 pub(crate) mod watch;
 
 pub use crate::local::engine::lost::SetAside;
@@ -29,6 +31,7 @@ use closed::CheckOutcome;
 
 use crate::local::bind::{BindError, BindOptions, Bound, bound_to};
 use crate::local::engine::Role;
+use crate::remote::replicator::errors::ErrorKind;
 use crate::remote::replicator::{ConnectOptions, StreamError, bind_with};
 use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
 use highwater_disk::Disk;
@@ -121,9 +124,9 @@ pub fn prepare_with_cause(
     let prepared = prepare_file(disk, path, url, options, client, progress)?;
     let Some(role) = options.role else { return Ok(prepared) };
     let mut attempts = 1;
-    while let Err(error) = set_role(&**disk, path, role) {
-        if error.code() != "busy" {
-            return Err(error.into());
+    while let Err(error) = set_role(&**disk, path, role).map_err(StreamError::from) {
+        if error.kind() != ErrorKind::Busy {
+            return Err(error);
         }
         if attempts == ROLE_ATTEMPTS {
             return Err(BindError::Option("the database is open in another role; close it in every process").into());
@@ -169,7 +172,7 @@ fn prepare_file(
             Some(result) => result.map(Prepared::Bound),
         };
         match result {
-            Err(error) if error.code() == "busy" => std::thread::sleep(RETRY),
+            Err(error) if error.kind() == ErrorKind::Busy => std::thread::sleep(RETRY),
             // Another process bound the file meanwhile.
             Err(_) if !was_bound && bound_to(&**disk, path)?.is_some() => {}
             result => return Ok((result?, check_error)),

@@ -40,6 +40,7 @@ pub(super) fn keep(engine: &Engine, needed: Offset, start: Offset, bytes: &[u8])
     if end <= kept.end {
         return Ok(());
     }
+    assert!(start <= kept.end, "the kept bytes have no gap");
     let file = engine.disk().open(&engine.layout().incoming(), OpenMode::Create)?;
     file.write_at(&bytes[kept.end.since(start) as usize..], kept.end.since(kept.start))?;
     engine.shared.set(Word::IncomingStart, kept.start.0);

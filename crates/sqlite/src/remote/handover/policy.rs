@@ -2,6 +2,7 @@
 //! use it. A wrong decision can cost a restart, but never a confirmed commit: epochs see to that.
 
 use highwater_api::copies::{Report, Role, View};
+use std::time::Duration;
 
 /// How long a live owner may take without sending anything, for example to finish a transaction.
 pub const STALL_MS: u64 = 5_000;
@@ -11,6 +12,8 @@ const LONG_STALL_MS: u64 = 20_000;
 pub const WAIT_MS_MAX: u64 = 60_000;
 /// How long a new owner keeps the stream in any case, so that the transactions that waited for it can run.
 pub const TENURE_MS_MIN: u64 = 100;
+/// Stream bytes that one round applies, so that the `-wal` can be checkpointed between rounds.
+pub(super) const ROUND_BYTES: u64 = 16 << 20;
 
 /// What a standby that wants to write does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,6 +75,11 @@ impl Turn {
 #[must_use]
 pub fn is_asked_to_resign(view: &View, id: &str, epoch: u64) -> bool {
     epoch > 0 && view.epoch == epoch && view.next_writer.as_deref().is_some_and(|next| next != id)
+}
+
+/// The pause before the next look at a lock or a backlog. Most waits are short, so it grows with the wait.
+pub(crate) fn poll_interval(waited: Duration) -> Duration {
+    (waited / 16).clamp(Duration::from_micros(500), Duration::from_millis(20))
 }
 
 #[cfg(test)]

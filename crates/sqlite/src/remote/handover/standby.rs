@@ -4,6 +4,7 @@
 
 use super::fetch::{self, Download, Round};
 use super::partial;
+use super::policy::ROUND_BYTES;
 use super::stale::{self, Staleness};
 use crate::formats::batch::StreamReader;
 use crate::local::bind::BindError;
@@ -26,8 +27,6 @@ use std::time::{Duration, Instant};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the server holds a read at the end of the stream. It must be well below [`REQUEST_TIMEOUT`].
 const LONG_POLL_MS: u64 = 1_000;
-/// Stream bytes that one round applies, so that the `-wal` can be checkpointed between rounds.
-pub(super) const ROUND_BYTES: u64 = 16 << 20;
 /// How long the stream must be idle before its owner is assumed to be gone.
 const OWNER_IDLE_MS: u64 = 30_000;
 /// Milliseconds between attempts after the local disk has failed, as when it is full.
@@ -181,11 +180,6 @@ impl Standby {
         Err(error.into())
     }
 
-    /// Whether another machine has written to the stream recently.
-    pub fn has_seen_owner(&self) -> bool {
-        self.engine.shared.get(Word::OwnerSeenAt) != 0
-    }
-
     /// For an owner with nothing to send, which would otherwise not hear of a change to its stream: reports in the
     /// status if the file has become stale. A failed request is no news, because nothing waits for it.
     ///
@@ -330,7 +324,7 @@ impl Standby {
         stale::continued(found, &binding, stream_end).map_err(NotFollowing::Stale)
     }
 
-    pub(super) fn has_unread_commits(&self, head: &Head) -> bool {
+    fn has_unread_commits(&self, head: &Head) -> bool {
         head.next > self.engine.progress().stream_end
     }
 

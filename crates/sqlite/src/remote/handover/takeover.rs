@@ -1,248 +1,172 @@
-//! Makes a standby the owner: it requests its turn, and appends a claim with a higher epoch, which fences any other owner.
+//! Makes a standby the owner, by performing the outputs of [`Takeover`] or [`FirstCommit`].
 
 use super::copies;
-use super::policy::{Step, Turn, WAIT_MS_MAX};
-use super::standby::{NotFollowing, ROUND_BYTES, Standby};
+use super::machine::FileState;
+use super::machine::claim::{CLAIM_TIMEOUT_MS, ClaimReply};
+use super::machine::first_commit::{self, FirstCommit, Stale};
+use super::machine::takeover::{Cause, Input, NotAcquired, Output, RETRY_MS, TURN_POLL_MS, Takeover};
+use super::policy::ROUND_BYTES;
+use super::standby::{NotFollowing, Standby};
 use crate::formats::batch::{CONTENT_TYPE, Claim, ClaimNote, PRODUCER_ID, encode_claim};
-use crate::local::engine::{ClaimWon, Role, wall};
+use crate::local::engine::{ClaimWon, wall};
 use crate::local::settings;
 use crate::local::shared::{Lock, Word};
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::errors::ErrorKind;
 use crate::remote::replicator::report::Report as Trouble;
-use highwater_api::copies::{Intent, Report};
+use highwater_api::copies::{Intent, Report, View};
 use highwater_base::Offset;
-use highwater_client::{Append, Key, Outcome, ProducerRejection, Written};
+use highwater_client::{Append, Key};
 use highwater_disk::SystemRandom;
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// How long the first write retries, which covers a change of leader.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Claims per takeover. The first one usually only learns the current epoch.
-const CLAIMS_MAX: u32 = 4;
-
-/// How long the server holds a request for the turn. The standby catches up between two of them.
-const TURN_POLL_MS: u64 = 250;
-/// The age of an outage up to which a takeover waits for its end.
-const OUTAGE_MS_MAX: u64 = 7_000;
-const RETRY: Duration = Duration::from_millis(200);
-
-/// Why the running transaction must not commit: the stream has, or probably has, commits that it did not see.
-pub(crate) struct Stale(pub &'static str);
-
-const MISSED_COMMIT: Stale =
-    Stale("stale: another machine committed during this transaction, which was rolled back; run it again");
-const OWNER_UNKNOWN: Stale = Stale(
-    "stale: the server does not respond, and another machine was writing just before; the transaction was rolled back",
-);
-
-const NOT_CLAIMED: Stale = Stale(
-    "stale: this machine is not the writer, so the transaction was rolled back. The server is down, or another \
-     writer or a rollback is still sending; see its status",
-);
-
-/// Why a standby has not become the owner.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NotAcquired {
-    Forbidden,
-    Unavailable,
-}
-
-const HELD: Stale = Stale("stale: a rollback holds the database, so the transaction was rolled back; run it again");
+const ENDS_WITH_DONE: &str = "a machine has outputs until it is done";
 
 impl Standby {
     /// Catches up and becomes the owner, before a transaction has read anything. The caller holds the write lock.
     pub fn acquire(&self, identity: &Report) -> Result<(), NotAcquired> {
         let _writers_wait = self.engine.shared.try_lock(Lock::Handover);
         let started = Instant::now();
-        let mut turn = Turn::new(0);
-        let mut failures = 0;
-        while self.engine.stop_reason().is_none() && started.elapsed() < Duration::from_millis(2 * WAIT_MS_MAX) {
-            let result = self.acquire_once(identity, &mut turn, started);
-            let is_temporary = matches!(&result, Err(NotFollowing::Failed(error)) if matches!(error.code(), "unreachable" | "unavailable"));
-            let is_forbidden = matches!(&result, Err(NotFollowing::Failed(error)) if error.code() == "forbidden");
-            match self.record(result) {
-                Some(Step::Claim) => return Ok(()),
-                Some(Step::GiveUp) => break,
-                None if is_forbidden => return Err(NotAcquired::Forbidden),
-                Some(Step::Wait) => {}
-                None => {
-                    failures += 1;
-                    let pause = RETRY.max(self.pause());
-                    let outage_ms =
-                        Trouble::load(&self.engine.shared).age_ms().max(failures * RETRY.as_millis() as u64);
-                    if !is_temporary || outage_ms + pause.as_millis() as u64 > OUTAGE_MS_MAX {
-                        break;
-                    }
-                    std::thread::sleep(pause);
+        let mut machine = Takeover::new(identity.clone(), 0);
+        let mut step = |input| machine.step(started.elapsed().as_millis() as u64, input, &FileState::of(&self.engine));
+        let mut outputs = VecDeque::from(step(Input::Start));
+        loop {
+            let result = match outputs.pop_front().expect(ENDS_WITH_DONE) {
+                Output::CatchUp => self.apply_round().map(|is_complete| Input::Applied { is_complete }),
+                Output::RequestTurn => self.request_turn(identity).map(Input::Turn),
+                Output::Claim { epoch, retry_ms } => self.claim(epoch, retry_ms).map(Input::Claimed),
+                Output::ApplyUpTo { end, retry_ms } => {
+                    self.apply_all(end, retry_ms).map(|is_complete| Input::Applied { is_complete })
                 }
-            }
+                Output::ReportContention => {
+                    Err(StreamError::unavailable(self.engine.binding().url, "another machine claims it too").into())
+                }
+                Output::Sleep { ms } => {
+                    std::thread::sleep(Duration::from_millis(ms));
+                    Ok(Input::Woke)
+                }
+                Output::ClearFailure => {
+                    self.record(Ok(()));
+                    continue;
+                }
+                Output::BecomeOwner(claim) => {
+                    self.become_owner(claim);
+                    continue;
+                }
+                Output::Done(result) => return result,
+            };
+            outputs.extend(step(result.unwrap_or_else(|error| self.report_failure(error))));
         }
-        Err(NotAcquired::Unavailable)
+    }
+
+    /// Claims the stream at the first commit. The caller holds the write lock.
+    pub fn take_over(&self) -> Result<(), Stale> {
+        use first_commit::{Input, Output};
+        let identity = Report { interval_ms: copies::INTERVAL_MS, ..copies::identify(&self.engine) };
+        let started = Instant::now();
+        let mut machine = FirstCommit::new(identity.clone(), 0);
+        let mut step = |input| machine.step(started.elapsed().as_millis() as u64, input, &FileState::of(&self.engine));
+        let mut outputs = VecDeque::from(step(Input::Start));
+        loop {
+            let input = match outputs.pop_front().expect(ENDS_WITH_DONE) {
+                Output::ReadHead { retry_ms } => {
+                    match self.remote(Duration::from_millis(retry_ms)).and_then(|remote| self.head(&remote)) {
+                        Err(NotFollowing::Stale(_)) => Input::Discontinued,
+                        head => self.record(head).map_or(Input::Failed, |head| Input::Head(head.next)),
+                    }
+                }
+                Output::RequestTurn => self.request_turn(&identity).map_or(Input::Failed, Input::Turn),
+                Output::Claim { epoch, retry_ms } => self.claim(epoch, retry_ms).map_or(Input::Failed, Input::Claimed),
+                Output::BecomeOwner(claim) => {
+                    self.become_owner(claim);
+                    continue;
+                }
+                Output::LeaveStandby => {
+                    self.engine.leave_standby();
+                    continue;
+                }
+                Output::Done(result) => return result,
+            };
+            outputs.extend(step(input));
+        }
     }
 
     /// For an owner: whether it still is. A busy one shows that by an acknowledgement, and an idle one by a read.
     pub fn confirm_ownership(&self) -> bool {
         let started = Instant::now();
         let before = self.engine.progress().stream_end;
-        while !self.engine.is_standby() && started.elapsed() < TAKEOVER_TIMEOUT {
+        while !self.engine.is_standby() && started.elapsed() < Duration::from_millis(CLAIM_TIMEOUT_MS) {
             if self.engine.progress().stream_end > before || self.check_ownership() {
                 return true;
             }
-            std::thread::sleep(RETRY);
+            std::thread::sleep(Duration::from_millis(RETRY_MS));
         }
         false
     }
 
-    /// Returns `Claim` once the database is the owner.
-    fn acquire_once(&self, identity: &Report, turn: &mut Turn, started: Instant) -> Result<Step, NotFollowing> {
+    /// Returns whether the round reached the stream's head.
+    fn apply_round(&self) -> Result<bool, NotFollowing> {
         let remote = self.remote(Duration::ZERO)?;
         let download = self.has_partial_commit().then(|| self.download(false)).flatten();
         let download = download.as_ref().filter(|download| !download.bytes.is_empty());
         if let Some(download) = download
             && self.set_aside(download)?
         {
-            return Ok(Step::Wait);
+            return Ok(false);
         }
-        // The owner keeps the stream until this file is current.
-        if !self.apply_up_to(&remote, self.head(&remote)?.next, download, ROUND_BYTES)? {
-            return Ok(Step::Wait);
-        }
-        let (step, epoch) = self.request_turn(&remote, identity, turn, started)?;
-        if step != Step::Claim {
-            return Ok(step);
-        }
-        let remote = self.remote(TAKEOVER_TIMEOUT)?;
-        let (start, claim) = self.claim(&remote, epoch + 1)?;
-        // The claim has ended the previous epoch, so these are its last commits.
-        if start != self.engine.progress().stream_end && !self.apply_up_to(&remote, claim.stream_end, None, u64::MAX)? {
-            return Ok(Step::Wait);
-        }
-        self.become_owner(ClaimWon { resume: self.engine.progress().acknowledged, ..claim }, &remote);
-        Ok(Step::Claim)
+        self.apply_up_to(&remote, self.head(&remote)?.next, download, ROUND_BYTES)
     }
 
-    /// Also returns the stream's epoch, or 0 if that is unknown.
-    fn request_turn(
-        &self,
-        remote: &Remote,
-        identity: &Report,
-        turn: &mut Turn,
-        started: Instant,
-    ) -> Result<(Step, u64), StreamError> {
+    fn apply_all(&self, end: Offset, retry_ms: u64) -> Result<bool, NotFollowing> {
+        self.apply_up_to(&self.remote(Duration::from_millis(retry_ms))?, end, None, u64::MAX)
+    }
+
+    fn request_turn(&self, identity: &Report) -> Result<Option<View>, NotFollowing> {
         let report = Report { intent: Intent::Write, ..copies::report(&self.engine, identity) };
-        let view = copies::send(remote, report, TURN_POLL_MS)?;
-        let step = turn.next(identity, view.as_ref(), started.elapsed().as_millis() as u64);
-        Ok((step, view.map_or(0, |view| view.epoch)))
+        Ok(copies::send(&self.remote(Duration::ZERO)?, report, TURN_POLL_MS)?)
     }
 
-    /// Lets an owner with the role `failover` step down first.
-    fn await_turn(&self) -> Result<(), Stale> {
-        let Ok(remote) = self.remote(Duration::ZERO) else { return Ok(()) };
-        let identity = Report { interval_ms: copies::INTERVAL_MS, ..copies::identify(&self.engine) };
-        let started = Instant::now();
-        let mut turn = Turn::new(0);
-        loop {
-            match self.request_turn(&remote, &identity, &mut turn, started) {
-                Ok((Step::Wait, _)) => {}
-                Ok((Step::GiveUp, _)) => return Err(HELD),
-                Ok((Step::Claim, _)) | Err(_) => return Ok(()),
-            }
-        }
-    }
-
-    /// Claims the stream at the first commit.
-    ///
-    /// If the server does not respond, the write goes ahead only if the stream was idle, and the replicator claims
-    /// later. If an owner was active, this file probably lacks commits, and a local commit would get it fenced.
-    /// A file with a role must have claimed before its transaction began.
-    pub fn take_over(&self) -> Result<(), Stale> {
-        if self.engine.role() != Role::Single {
-            return Err(NOT_CLAIMED);
-        }
-        let found = self.remote(TAKEOVER_TIMEOUT).and_then(|remote| Ok((self.head(&remote)?, remote)));
-        if matches!(found, Err(NotFollowing::Stale(_))) {
-            // The replicator finds the same, and stops or keeps the commit.
-            self.engine.leave_standby();
-            return Ok(());
-        }
-        if let Some((head, remote)) = self.record(found) {
-            let progress = self.engine.progress();
-            // The old owner keeps the stream until this file is nearly current.
-            if head.next.since(progress.stream_end) > ROUND_BYTES || progress.last_lsn > progress.acknowledged_lsn {
-                return Err(MISSED_COMMIT);
-            }
-            self.await_turn()?;
-            match self.claim(&remote, 1).ok() {
-                Some((start, claim)) if start == progress.stream_end => self.become_owner(claim, &remote),
-                // The old owner is fenced now, so the next attempt finds no further commits.
-                Some(_) => return Err(MISSED_COMMIT),
-                None if self.has_unread_commits(&head) => return Err(MISSED_COMMIT),
-                None => {}
-            }
-        }
-
-        if self.engine.is_standby() && self.has_seen_owner() {
-            return Err(OWNER_UNKNOWN);
-        }
-        self.engine.leave_standby();
-        Ok(())
-    }
-
-    /// Returns where the claim starts in the stream.
-    fn claim(&self, remote: &Remote, mut epoch: u64) -> Result<(Offset, ClaimWon), StreamError> {
-        let lost = || StreamError::Refused {
-            code: "unavailable",
-            url: remote.url(),
-            found: "another machine claims it too".to_owned(),
-        };
-        let progress = self.engine.progress();
+    fn claim(&self, epoch: u64, retry_ms: u64) -> Result<ClaimReply, NotFollowing> {
+        let remote = self.remote(Duration::from_millis(retry_ms))?;
+        let binding = self.engine.binding();
         let window = settings::retention_ms(self.engine.disk(), &self.engine.layout().database);
-        let note = ClaimNote::new(window, remote.server_time());
-        for _ in 0..CLAIMS_MAX {
-            let lineage = self.engine.binding().lineage;
-            let body = encode_claim(&Claim::with_random_nonce(
-                epoch,
-                lineage,
-                progress.acknowledged_lsn,
-                Some(note),
-                &mut SystemRandom,
-            ));
-            let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch, seq: 0 });
-            let incarnation = Some(self.engine.binding().incarnation);
-            let append = Append { body: &body, content_type: CONTENT_TYPE, incarnation, key, close: false };
-            let stream = remote.stream.with_owner_epoch(epoch);
-            let answer = remote.with_retries(|| stream.append(&append).1)?;
-            match &answer.outcome {
-                Outcome::Done(Written::Receipt(receipt)) if receipt.epoch == epoch && receipt.seq == 0 => {
-                    let (start, stream_end) = receipt.range.ok_or_else(lost)?;
-                    return Ok((start, ClaimWon { epoch, stream_end, resume: progress.acknowledged, next_seq: 1 }));
-                }
-                // The server confirms an old write of an epoch that is in use, without applying this one.
-                Outcome::Done(Written::Receipt(receipt)) => epoch = receipt.epoch + 1,
-                Outcome::Refused(rejection) => match rejection.producer.ok_or_else(|| remote.rejection(&answer))? {
-                    ProducerRejection::EpochClosed { epoch: current, .. }
-                    | ProducerRejection::StaleEpoch { epoch: current }
-                    | ProducerRejection::KeyConflict { epoch: current }
-                    | ProducerRejection::Expired { epoch: current } => epoch = epoch.max(current) + 1,
-                    ProducerRejection::SeqGap { .. } | ProducerRejection::EpochNotClaimed => {
-                        return Err(remote.rejection(&answer));
-                    }
-                },
-                _ => return Err(remote.rejection(&answer)),
-            }
-        }
-        Err(lost())
+        let note = Some(ClaimNote::new(window, remote.server_time()));
+        let base_lsn = self.engine.progress().acknowledged_lsn;
+        let body = encode_claim(&Claim::with_random_nonce(epoch, binding.lineage, base_lsn, note, &mut SystemRandom));
+        let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch, seq: 0 });
+        let incarnation = Some(binding.incarnation);
+        let append = Append { body: &body, content_type: CONTENT_TYPE, incarnation, key, close: false };
+        let stream = remote.stream.with_owner_epoch(epoch);
+        let answer = remote.with_retries(|| stream.append(&append).1)?;
+        ClaimReply::of(epoch, &answer.outcome).ok_or_else(|| remote.rejection(&answer).into())
+    }
+
+    /// Shows the failure in the status, and describes it to the machine.
+    fn report_failure(&self, error: NotFollowing) -> Input {
+        let cause = match &error {
+            NotFollowing::Failed(error) => match error.kind() {
+                ErrorKind::Unavailable => Cause::Temporary,
+                ErrorKind::Forbidden => Cause::Forbidden,
+                ErrorKind::Busy | ErrorKind::Other => Cause::Other,
+            },
+            NotFollowing::Stale(_) => Cause::Other,
+        };
+        self.record::<()>(Err(error));
+        // Rounded up, so that the pause is over afterwards.
+        let pause_ms = self.pause().as_nanos().div_ceil(1_000_000) as u64;
+        Input::Failed { cause, outage_ms: Trouble::load(&self.engine.shared).age_ms(), pause_ms }
     }
 
     /// Lets the replicator continue the epoch. If that cannot be saved, it finds the claim in the stream and claims again.
-    fn become_owner(&self, claim: ClaimWon, remote: &Remote) {
+    fn become_owner(&self, claim: ClaimWon) {
         let shared = &self.engine.shared;
         shared.increment(Word::Takeovers);
         shared.set(Word::VacantAt, 0);
         shared.set(Word::TookOverAt, wall().0);
         if self.engine.save_epoch(claim).is_ok() {
-            shared.set(Word::ClaimTime, remote.server_time().map_or(0, |time| time.0));
+            let server_time = self.remote(Duration::ZERO).ok().and_then(|remote| remote.server_time());
+            shared.set(Word::ClaimTime, server_time.map_or(0, |time| time.0));
             shared.set(Word::Claimed, 1);
             shared.increment(Word::ReplicationSteps);
             Trouble::store_owner(shared);

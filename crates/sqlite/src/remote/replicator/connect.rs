@@ -1,7 +1,7 @@
 //! Blocking requests to a database's stream, with retries. They are used to bind (attach a database file to a stream),
 //! restore and verify.
 
-use super::errors::StreamError;
+use super::errors::{StreamError, code};
 use super::setup;
 use crate::formats::batch::{CONTENT_TYPE, Opening, opening};
 use crate::local::bind::BoundStream;
@@ -248,9 +248,9 @@ impl Remote {
             _ if answer.code == "NOT_DATABASE_OWNER" => "fenced",
             (_, 401) => "unauthorized",
             (_, 402) => "payment_required",
-            (_, 403) => "forbidden",
+            (_, 403) => code::FORBIDDEN,
             (_, 404 | 410) => return StreamError::NotFound { url: self.url() },
-            (_, 408 | 429 | 500..=599) => "unavailable",
+            (_, 408 | 429 | 500..=599) => code::UNAVAILABLE,
             _ => "rejected",
         };
         StreamError::Refused { code, url: self.url(), found: answer.describe() }

@@ -2,7 +2,7 @@
 
 use super::setup::{key_advice, path_advice};
 use crate::local::bind::BindError;
-use crate::local::engine::{StopCode, StopReason};
+use crate::local::engine::{OpenError, StopCode, StopReason};
 use highwater_client::{SetupError, UrlError};
 use thiserror::Error;
 
@@ -183,13 +183,44 @@ pub enum StreamError {
     },
 }
 
+/// The codes of [`StreamError::Refused`] that have an [`ErrorKind`].
+pub(super) mod code {
+    pub const FORBIDDEN: &str = "forbidden";
+    pub const UNAVAILABLE: &str = "unavailable";
+}
+
+/// What this crate's decisions need to know of a [`StreamError`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ErrorKind {
+    /// Another process has the database open.
+    Busy,
+    /// The API key lacks a scope.
+    Forbidden,
+    /// The server does not respond, or cannot serve the request now.
+    Unavailable,
+    Other,
+}
+
 fn describe_refusal(code: &str, url: &str, found: &str) -> String {
     let separator = if url.is_empty() { "" } else { ": " };
-    let about_path = if code == "forbidden" { path_advice(url) } else { "" };
+    let about_path = if code == code::FORBIDDEN { path_advice(url) } else { "" };
     format!("{url}{separator}{found}{about_path}{}", key_advice(code))
 }
 
 impl StreamError {
+    pub(crate) fn unavailable(url: String, found: &str) -> Self {
+        Self::Refused { code: code::UNAVAILABLE, url, found: found.to_owned() }
+    }
+
+    pub(crate) fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Files(BindError::Open(OpenError::Busy { .. })) => ErrorKind::Busy,
+            Self::Refused { code: code::FORBIDDEN, .. } => ErrorKind::Forbidden,
+            Self::Refused { code: code::UNAVAILABLE, .. } | Self::Unreachable { .. } => ErrorKind::Unavailable,
+            _ => ErrorKind::Other,
+        }
+    }
+
     /// The code an application can switch on.
     #[must_use]
     pub fn code(&self) -> &str {

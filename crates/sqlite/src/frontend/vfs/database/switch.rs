@@ -1,20 +1,22 @@
 //! Changes the writer of an open database with the role `failover`, between two transactions.
 
 use super::Database;
-use super::incoming::Applied;
+use super::incoming::{Applied, LockHolder};
 use crate::frontend::vfs::failure::Failure;
 use crate::frontend::vfs::locks::ConnectionId;
-use crate::local::engine::Role;
-use crate::local::shared::Lock;
+use crate::local::engine::{Role, wall};
+use crate::local::shared::{Guard, Lock, Word};
 use crate::remote::handover::copies;
-use crate::remote::handover::policy::{STALL_MS, WAIT_MS_MAX};
+use crate::remote::handover::machine::FileState;
+use crate::remote::handover::machine::step_down::{self, Input, Output, StepDown};
+use crate::remote::handover::policy::{STALL_MS, WAIT_MS_MAX, poll_interval};
 use crate::remote::handover::standby::Standby;
 use crate::remote::replicator::Replication;
 use crate::sys::ffi::code;
 use crate::sys::guard::lock;
 use highwater_api::copies::Report;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::thread::{self, ThreadId};
@@ -126,29 +128,65 @@ impl Database {
         Ok(Applied::Done)
     }
 
-    /// Lets the running transaction end, sends every commit, and becomes a standby. `None` if it has stalled.
-    pub(crate) fn hand_over(&self, reader: &Standby, replication: &Replication) -> Option<()> {
+    /// Lets the running transaction end, sends every commit, and becomes a standby, unless one of those stalls.
+    pub(crate) fn hand_over(&self, reader: &Standby, replication: &Replication) {
         let engine = &self.engine;
-        let writers_wait = engine.shared.try_lock(Lock::Handover)?;
-        let _holder = poll(STALL_MS, || self.lock_for_writing().ok())?;
-        self.recover_commit().ok()?;
-        while let pending @ 1.. = engine.pending_bytes() {
-            replication.push();
-            poll(STALL_MS, || (engine.pending_bytes() < pending).then_some(()))?;
+        let started = Instant::now();
+        let mut machine = StepDown::new(wall().0.abs_diff(engine.shared.get(Word::TookOverAt)));
+        let mut step = |input| machine.step(started.elapsed().as_millis() as u64, input, &FileState::of(engine));
+        let result = |succeeded| if succeeded { Input::Succeeded } else { Input::Failed };
+        // Guards, so that a panic releases the locks too.
+        let mut held = Vec::new();
+        let mut outputs = VecDeque::from(step(Input::Start));
+        while let Some(output) = outputs.pop_front() {
+            let input = match output {
+                Output::TryLock(lock) => match self.try_step_down_lock(lock) {
+                    Some(guard) => {
+                        held.push((lock, guard));
+                        Input::Succeeded
+                    }
+                    None => Input::Failed,
+                },
+                Output::RecoverCommit => result(self.recover_commit().is_ok()),
+                Output::Resign => result(engine.resign()),
+                Output::ReadStreamEnd => reader.confirmed_end().map_or(Input::Failed, Input::StreamEnd),
+                Output::Sleep(pause) => {
+                    thread::sleep(pause);
+                    Input::Woke
+                }
+                Output::Push => {
+                    replication.push();
+                    continue;
+                }
+                Output::NoteDeposition => {
+                    engine.note_deposition();
+                    continue;
+                }
+                Output::Unlock(lock) => {
+                    held.retain(|(held, _)| *held != lock);
+                    continue;
+                }
+                Output::Done => break,
+            };
+            outputs.extend(step(input));
         }
-        let _senders_wait = engine.shared.try_lock(Lock::StepDown)?;
-        let _only_sender = poll(STALL_MS, || engine.shared.try_lock(Lock::Replicator))?;
-        if engine.is_standby() || !engine.resign() {
-            return None;
-        }
-        // This is the proof of ownership for every read so far. The next writer waits until it is done.
-        if reader.confirmed_end() != Some(engine.progress().stream_end) {
-            engine.note_deposition();
-        }
-        // Before the write lock, whose next holder may want the stream back.
-        drop(writers_wait);
-        Some(())
     }
+
+    fn try_step_down_lock(&self, lock: step_down::Lock) -> Option<StepDownGuard<'_>> {
+        let shared = |lock| self.engine.shared.try_lock(lock).map(|_guard| StepDownGuard::Shared { _guard });
+        match lock {
+            step_down::Lock::Handover => shared(Lock::Handover),
+            step_down::Lock::Write => self.lock_for_writing().ok().map(|_holder| StepDownGuard::Write { _holder }),
+            step_down::Lock::StepDown => shared(Lock::StepDown),
+            step_down::Lock::Replicator => shared(Lock::Replicator),
+        }
+    }
+}
+
+/// Releases a lock of a step-down when it is dropped.
+enum StepDownGuard<'a> {
+    Shared { _guard: Guard<'a> },
+    Write { _holder: LockHolder<'a> },
 }
 
 fn poll<T>(timeout_ms: u64, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
@@ -158,6 +196,6 @@ fn poll<T>(timeout_ms: u64, mut attempt: impl FnMut() -> Option<T>) -> Option<T>
         if result.is_some() || started.elapsed() >= Duration::from_millis(timeout_ms) {
             return result;
         }
-        thread::sleep((started.elapsed() / 16).clamp(Duration::from_micros(500), Duration::from_millis(20)));
+        thread::sleep(poll_interval(started.elapsed()));
     }
 }

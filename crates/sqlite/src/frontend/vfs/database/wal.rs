@@ -9,7 +9,7 @@ use crate::frontend::vfs::frames::Frames;
 use crate::frontend::vfs::locks::{ConnectionId, SLOT_WRITE};
 use crate::local::engine::{AppendFailed, CommitShape, PageNumber};
 use crate::local::shared::{Table, Word};
-use crate::remote::handover::takeover::Stale;
+use crate::remote::handover::machine::first_commit::Stale;
 use crate::sys::ffi::api::version_text;
 use crate::sys::ffi::code;
 use crate::sys::guard::lock;

@@ -180,6 +180,8 @@ impl Workload for Databases {
                 12..20 => site.read(cx)?,
                 // A machine that is cut off gets no message.
                 20..24 if site.process.link.state == State::Up => site.work(cx)?,
+                // Chance alone must not use up `JOBS_RESUME_MS`.
+                24..50 if site.process.link.state == State::Up && site.switch.view.vacant => site.work(cx)?,
                 _ => {}
             }
         }

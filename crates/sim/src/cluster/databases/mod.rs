@@ -1,4 +1,5 @@
-//! Databases as a workload of the cluster: the production engine, replicator and outbox relay, on limited links.
+//! Databases as a workload of the cluster: the production engine, replicator, handover and outbox relay, on limited
+//! links.
 //!
 //! [`Databases`] is one database on several machines, and [`Tenants`] many databases in one process.
 
@@ -9,7 +10,10 @@ mod process;
 mod relay;
 mod requests;
 mod site;
+mod standby;
+mod step_down;
 mod switch;
+mod takeover;
 mod tenants;
 
 pub use failover::Databases;

@@ -57,6 +57,10 @@ pub(super) struct Process {
     /// The version that a transaction sees.
     pub version: usize,
     pub waiters: BTreeMap<WaiterId, Observation>,
+    /// When it last became the writer.
+    pub took_over_at: u64,
+    /// Since when its attempts at a takeover have failed, as the status would show.
+    pub failing_since: Option<u64>,
     /// The replicator's request, with the size and digest of its body.
     sent: Option<(Request, u64, Digest)>,
 }
@@ -86,6 +90,8 @@ impl Process {
             relay: Relay::new(relay),
             version: 0,
             waiters: BTreeMap::new(),
+            took_over_at: 0,
+            failing_since: None,
             sent: None,
         };
         process.reload(cx)?;
@@ -143,6 +149,11 @@ impl Process {
         let shape = CommitShape { page_size: PAGE_BYTES as u32, pages_after: PAGES, pages: &pages };
         self.engine.append_commit(shape, &mut read_page).expect(SOUND);
         self.engine.confirm();
+        self.step(Event::Wanted, cx)
+    }
+
+    /// Makes the replicator send what is pending.
+    pub fn push(&mut self, cx: &mut Context<'_>) -> Checked {
         self.step(Event::Wanted, cx)
     }
 
@@ -218,7 +229,9 @@ impl Process {
                 }
                 Action::Stop(reason) if reason.code == StopCode::Fenced && self.engine.step_down() => {
                     self.reset_replicator();
-                    return self.resolve_all(cx);
+                    self.resolve_all(cx)?;
+                    // The application reads again at once, as the error of `synced()` advises.
+                    return self.resolve(self.observe(cx.ledger), cx);
                 }
                 Action::Stop(reason) => self.engine.stop(reason),
                 Action::Resolve { .. } | Action::RereadToken => {}

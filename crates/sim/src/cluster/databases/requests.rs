@@ -49,10 +49,18 @@ pub(super) fn head(stream: &BoundStream) -> Routed {
 }
 
 pub(super) fn read(stream: &BoundStream, at: Offset, length_max: u64) -> Routed {
+    read_from(stream, ReadFrom::At(at), length_max)
+}
+
+pub(super) fn stream_end(stream: &BoundStream) -> Routed {
+    read_from(stream, ReadFrom::Now, 1)
+}
+
+fn read_from(stream: &BoundStream, from: ReadFrom, length_max: u64) -> Routed {
     let request = ReadRequest {
         path: stream.url.clone(),
         incarnation: Some(stream.incarnation),
-        from: ReadFrom::At(at),
+        from,
         length_max,
         leader: true,
         wait_ms: None,

@@ -121,7 +121,7 @@ impl Site {
 impl Running {
     /// Reads, and confirms the read before that.
     pub fn read(&mut self, cx: &mut Context<'_>) -> Checked {
-        if !self.switch.is_steady() {
+        if !self.switch.may_confirm() {
             return Ok(());
         }
         let earlier = self.unconfirmed.replace(self.process.observe(cx.ledger));
@@ -131,8 +131,8 @@ impl Running {
     /// Runs a write transaction, or begins the takeover that it needs.
     pub fn write(&mut self, cx: &mut Context<'_>) -> Checked {
         let process = &mut self.process;
-        self.switch.request(process, cx.cluster.now());
-        if !self.switch.may_write(process, cx.cluster.now()) {
+        self.switch.request(process, cx);
+        if !self.switch.may_write(process) {
             return Ok(());
         }
         let mut transaction = process.begin(cx.ledger);
@@ -170,9 +170,9 @@ impl Running {
         let Some(&job) = cx.ledger.jobs.stored.difference(&cx.ledger.jobs.acked).next() else { return Ok(()) };
         if self.switch.view.vacant && process.engine.is_standby() {
             cx.cluster.trace.count("a worker took a vacant database over");
-            self.switch.request(process, cx.cluster.now());
+            self.switch.request(process, cx);
         }
-        if !self.switch.may_write(process, cx.cluster.now()) {
+        if !self.switch.may_write(process) {
             return Ok(());
         }
         if cx.ledger.ancestors(process.version).any(|version| cx.ledger.versions[version].marker == Some(job)) {

@@ -23,7 +23,12 @@ impl Provider {
     fn respond(&mut self, method: &Method, uri: &Uri, headers: &HeaderMap, body: Bytes) -> Response {
         let header = |name| headers.get(name).map_or("", |value| value.to_str().expect("a valid header"));
         let name = uri.path().trim_start_matches("/bucket/");
+        // Amazon S3 rejects these headers unless they are signed.
+        let signed = Vec::from_iter(header("authorization").split(['=', ';', ',']));
+        let must_be_signed =
+            |name: &str| ["host", "content-md5", "content-type"].contains(&name) || name.starts_with("x-amz-");
         if !header("authorization").contains(&format!("Credential={}/", self.key))
+            || headers.keys().any(|name| must_be_signed(name.as_str()) && !signed.contains(&name.as_str()))
             || (self.is_read_only && method != Method::GET)
         {
             return (StatusCode::FORBIDDEN, "AccessDenied").into_response();

@@ -4,8 +4,8 @@
 use super::credentials::CredentialsFile;
 use super::transport::Connector;
 use anyhow::{Context as _, Result, bail, ensure};
-use object_store::ClientConfigKey;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::{ClientConfigKey, ClientOptions};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -59,21 +59,41 @@ impl Environment {
         Ok(())
     }
 
-    /// `warn` gets what is wrong with a file that the client can do without.
-    pub fn builder(&self, warn: &mut dyn FnMut(String)) -> Result<AmazonS3Builder> {
+    /// Some providers reject a second checksum, and Amazon's directory buckets do not support `Content-MD5`.
+    pub fn wants_md5(&self) -> bool {
+        !self.is_true("AWS_S3_EXPRESS") && self.get("AWS_CHECKSUM_ALGORITHM").is_none()
+    }
+
+    /// The library's settings, each with the name and the value of its variable.
+    fn settings(&self) -> impl Iterator<Item = (Key, &String, &String)> {
+        let variables = self.0.iter().filter(|(name, _)| name.starts_with("AWS_"));
+        variables.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, name, value)))
+    }
+
+    /// The part of [`Self::builder`] that configures HTTP.
+    pub fn client_options(&self) -> ClientOptions {
+        let mut options = ClientOptions::new();
+        for (key, _, value) in self.settings() {
+            if let Key::Client(key) = key {
+                options = options.with_config(key, value);
+            }
+        }
+        options
+    }
+
+    /// Also returns the builder's connector. `warn` gets what is wrong with a file that the client can do without.
+    pub fn builder(&self, warn: &mut dyn FnMut(String)) -> Result<(AmazonS3Builder, Connector)> {
         // Objects are deleted one at a time anyway, and some providers have no bulk delete.
         let mut builder = AmazonS3Builder::new().with_config(Key::DisableBulkDelete, "true");
-        for (name, value) in self.0.iter().filter(|(name, _)| name.starts_with("AWS_")) {
-            if let Ok(key) = name.to_ascii_lowercase().parse() {
-                self.check(key, value).with_context(|| name.clone())?;
-                builder = builder.with_config(key, value);
-            }
+        for (key, name, value) in self.settings() {
+            self.check(key, value).with_context(|| name.clone())?;
+            builder = builder.with_config(key, value);
         }
         let connector = Connector::new(self.get("AWS_CA_BUNDLE")).or_else(|error| {
             warn(format!("AWS_CA_BUNDLE is ignored: {error:#}"));
             Connector::new(None)
         })?;
-        self.with_credentials(builder.with_http_connector(connector), warn)
+        Ok((self.with_credentials(builder.with_http_connector(connector.clone()), warn)?, connector))
     }
 
     /// No error repeats the value, which may be a secret.

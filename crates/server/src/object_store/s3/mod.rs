@@ -4,6 +4,7 @@
 //! uploaded in one request, because aborted multipart uploads stay in the bucket, unlisted but billed. That holds one
 //! 64 MiB file in memory at a time.
 
+mod checksum;
 mod credentials;
 mod environment;
 mod errors;
@@ -11,11 +12,13 @@ mod transport;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
+use checksum::Md5Uploads;
 use environment::Environment;
 use errors::{describe, permanent_cause};
 use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier};
 use object_store::aws::AmazonS3;
+use object_store::client::HttpConnector as _;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectStore as _, ObjectStoreExt as _, PutPayload, RetryConfig};
 use std::future::poll_fn;
@@ -34,6 +37,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A bucket, or a prefix in it.
 pub struct Bucket {
     bucket: AmazonS3,
+    /// `None` if uploads have another checksum, or none.
+    md5_uploads: Option<Md5Uploads>,
     prefix: String,
     url: String,
     is_command: bool,
@@ -68,12 +73,20 @@ pub fn open(url: &str, is_offsite: bool, is_command: bool) -> Result<Arc<dyn Col
             tracing::warn!(event = "bucket_setting_ignored", "{text}");
         }
     };
-    let built = environment.builder(&mut warn)?.with_bucket_name(name).with_retry(retry).build();
+    let (builder, connector) = environment.builder(&mut warn)?;
+    let builder = builder.with_bucket_name(name).with_retry(retry);
     // Before the runtime exists, because dropping one panics in an async task.
-    let bucket = built.context("cannot configure the S3 client")?;
+    let bucket = builder.clone().build().context("cannot configure the S3 client")?;
+    let mut md5_uploads = None;
+    if environment.wants_md5() {
+        let options = environment.client_options();
+        let connections = connector.connect(&options).context("cannot configure the S3 client")?;
+        md5_uploads = Some(Md5Uploads::new(builder, options, &bucket, connections));
+    }
     let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();
     Ok(Arc::new(Bucket {
         bucket,
+        md5_uploads,
         is_command,
         has_responded: AtomicBool::new(false),
         prefix: prefix.trim_matches('/').to_owned(),
@@ -162,7 +175,11 @@ impl ColdTier for Bucket {
         }
         let path = self.path(name);
         let payload = PutPayload::from_iter(payload);
-        self.wait(async || self.bucket.put(&path, payload.clone()).await).map(drop)
+        let client = match &self.md5_uploads {
+            Some(uploads) => uploads.client_for(&payload).map_err(|error| ColdError::Unreachable(describe(&error)))?,
+            None => self.bucket.clone(),
+        };
+        self.wait(async || client.put(&path, payload.clone()).await).map(drop)
     }
 
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {

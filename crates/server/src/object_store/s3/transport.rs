@@ -1,13 +1,10 @@
 //! The S3 library's HTTP client. Its own limits the time of a whole request; this one limits the time without progress.
 
 use anyhow::{Result, ensure};
-use base64::Engine as _;
 use bytes::Bytes;
 use highwater_client::settings_file;
 use http_body_util::BodyExt as _;
-use hyper::Method;
 use hyper::body::{Body, Frame, SizeHint};
-use md5::{Digest as _, Md5};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
@@ -34,7 +31,7 @@ pub(super) fn is_true(text: &str) -> bool {
     ["1", "true", "on", "yes", "y"].iter().any(|word| text.eq_ignore_ascii_case(word))
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Connector {
     roots: Vec<Certificate>,
 }
@@ -108,12 +105,9 @@ impl Transport {
         while let Some(frame) = body.frame().await {
             chunks.extend(frame?.into_data().ok().filter(|chunk| !chunk.is_empty()));
         }
-        let mut request = self.client.request(head.method.clone(), head.uri.to_string());
-        // Object Lock requires a checksum, and this is the one that every provider knows. Some reject a second one.
-        if head.method == Method::PUT && !head.headers.keys().any(|name| name.as_str().starts_with("x-amz-checksum-")) {
-            let digest = chunks.iter().fold(Md5::new(), |digest, chunk| digest.chain_update(chunk)).finalize();
-            request = request.header("content-md5", base64::engine::general_purpose::STANDARD.encode(digest));
-        }
+        // The request is signed already, so add no header here. The HTTP client adds only `Host`, which the signature
+        // covers, and `Accept`, `User-Agent` and `Content-Length`, which it need not cover.
+        let request = self.client.request(head.method, head.uri.to_string());
         let (sent, mut progress) = watch::channel(0);
         let body = if left == 0 { Bytes::new().into() } else { reqwest::Body::wrap(Upload { chunks, left, sent }) };
         let mut response = pin!(request.headers(head.headers).body(body).send());

@@ -58,6 +58,12 @@ impl FileExtent {
             ..self
         }
     }
+
+    /// The extent without the blocks that begin at or after object offset `end`, which must be after its start.
+    pub fn without_suffix(self, end: u64) -> Self {
+        let kept_bytes = (end - self.start).min(self.length.into()).next_multiple_of(BLOCK_PAYLOAD_BYTES as u64);
+        Self { length: kept_bytes.min(self.length.into()) as u32, ..self }
+    }
 }
 
 /// A part of an object in one WAL frame.
@@ -145,6 +151,47 @@ pub(crate) fn release(extents: &mut Vec<FileExtent>, start_offset: u64, mut free
             *first = rest;
         }
     }
+}
+
+/// Drops the blocks that are wholly inside `range`, and calls `freed` with each dropped part.
+///
+/// The first and the last block stay, because an index record replaces extents from the first one's offset on, and the
+/// last one shows where the object ends.
+pub(crate) fn release_range(extents: &mut Vec<FileExtent>, range: &Range<u64>, mut freed: impl FnMut(FileExtent)) {
+    let affected =
+        find(extents, range.start, FileExtent::end)..extents.partition_point(|extent| extent.start < range.end);
+    if affected.is_empty() {
+        return;
+    }
+    let mut kept = Vec::new();
+    for extent in &extents[affected.clone()] {
+        match blocks_inside(extents, extent, range) {
+            None => kept.push(*extent),
+            Some(gone) => {
+                kept.extend((extent.start < gone.start).then(|| extent.without_suffix(gone.start)));
+                kept.extend((gone.end() < extent.end()).then(|| extent.without_prefix(gone.end())));
+                freed(gone);
+            }
+        }
+    }
+    extents.splice(affected, kept);
+}
+
+/// Whether [`release_range`] would drop anything.
+pub(crate) fn has_blocks_inside(extents: &[FileExtent], range: &Range<u64>) -> bool {
+    let from_range = extents[find(extents, range.start, FileExtent::end)..].iter();
+    from_range
+        .take_while(|extent| extent.start < range.end)
+        .any(|extent| blocks_inside(extents, extent, range).is_some())
+}
+
+/// The part of one of `all` extents that [`release_range`] drops.
+fn blocks_inside(all: &[FileExtent], extent: &FileExtent, range: &Range<u64>) -> Option<FileExtent> {
+    let from = range.start.max(all.first()?.start + 1);
+    let until = range.end.min(all.last()?.end() - 1);
+    let start = if from <= extent.start { extent.start } else { extent.without_suffix(from).end() };
+    let end = if until >= extent.end() { extent.end() } else { extent.without_prefix(until).start };
+    (start < end).then(|| extent.without_prefix(start).without_suffix(end))
 }
 
 /// As [`release`], for extents in the WAL and exact to the byte. Returns the bytes dropped.

@@ -41,7 +41,7 @@ pub struct Store {
     removed: BTreeSet<u64>,
     /// Start offsets that were raised since then, and are not durable yet.
     start_offsets: BTreeMap<u64, u64>,
-    /// The ranges in which objects have lost extents since then.
+    /// The ranges in which objects have lost extents since then, or will once their bytes have left the WAL.
     holes: BTreeMap<u64, Vec<Range<u64>>>,
     /// States that were deferred, or that a failed checkpoint did not store.
     unsaved_states: BTreeMap<u64, Option<State>>,
@@ -74,7 +74,7 @@ struct InFlight {
     changed: BTreeMap<u64, Option<State>>,
     removed: BTreeSet<u64>,
     start_offsets: BTreeMap<u64, u64>,
-    holes: BTreeSet<u64>,
+    holes: BTreeMap<u64, Vec<Range<u64>>>,
     /// Objects removed since it began. Its work on them is discarded.
     removed_since: BTreeSet<u64>,
     /// The objects that it writes records for, in order, and whether each exists afterwards.
@@ -232,27 +232,31 @@ impl Store {
         *known = start_offset.max(*known);
     }
 
-    /// Releases bytes in the middle of an object, as far as that is cheap: the extents in data files that are wholly inside
-    /// `range`, except the object's first and last. Repeat it as the range grows.
+    /// Releases bytes in the middle of an object: the blocks in data files that are wholly inside `range`, except the
+    /// object's first and last. Bytes in the WAL are released once a checkpoint has moved them. Repeat it as the range grows.
     ///
     /// # Panics
     /// As [`Self::remove`].
     pub fn release_range(&mut self, object: u64, range: Range<u64>) {
         self.assert_in_memory(object);
-        if self.drop_extents(object, &range) {
-            self.holes.entry(object).or_default().push(range);
+        let first_logged = self.moving(object).first().or_else(|| self.fresh.get(&object)?.first());
+        let reaches_wal = first_logged.is_some_and(|first| first.start < range.end);
+        let has_dropped = self.drop_extents(object, &range);
+        if has_dropped || reaches_wal {
+            let holes = self.holes.entry(object).or_default();
+            holes.retain(|earlier| earlier.start < range.start || range.end < earlier.end);
+            holes.push(range);
         }
     }
 
-    /// Drops the extents that `release_range` frees. Returns whether there were any.
+    /// Drops the blocks that `release_range` frees. Returns whether there were any.
     fn drop_extents(&mut self, object: u64, range: &Range<u64>) -> bool {
-        let stored = self.residents.extents(object);
-        let first = stored.partition_point(|extent| extent.start < range.start).max(1);
-        let end = extent::find(stored, range.end, FileExtent::end).min(stored.len().saturating_sub(1));
-        if first < end {
-            self.residents.change(object, |extents| self.pending_free.extend(extents.drain(first..end)));
+        let has_any = extent::has_blocks_inside(self.residents.extents(object), range);
+        if has_any {
+            self.residents
+                .change(object, |extents| extent::release_range(extents, range, |gone| self.pending_free.push(gone)));
         }
-        first < end
+        has_any
     }
 
     /// The part of an object that the running checkpoint is moving.

@@ -6,10 +6,12 @@
 //!
 //! It never reads its own data files. It holds every object's extents in memory.
 
+mod excerpt;
 mod plan;
 mod source;
 mod writer;
 
+pub use excerpt::{Excerpt, Wanted};
 pub use source::{Changes, Source};
 pub use writer::Append;
 
@@ -30,6 +32,10 @@ use writer::{DataFiles, end_position};
 const DELTAS_MAX: u64 = 64;
 /// It also gets one when its deltas exceed both its base and this size.
 const DELTA_BYTES_MIN: u64 = 16 << 10;
+/// An index of up to this size is written anew at each change, because a delta is padded to 4 KiB.
+const SMALL_INDEX_BYTES: u64 = 5 << 10;
+/// Updates of a small index between two reads of the source's whole index, which merges and compactions need.
+const SMALL_UPDATES_MAX: u32 = 3;
 /// Mostly dead files that one update compacts.
 const VICTIMS_MAX: usize = 2;
 
@@ -41,6 +47,34 @@ struct Object {
 
 fn digest(state: &[u8]) -> [u8; 16] {
     *blake3::hash(state).as_bytes().first_chunk().expect("a hash has 32 bytes")
+}
+
+/// What a new base needs besides the extents. A mirror keeps it only while its index is small.
+#[derive(Default)]
+struct States {
+    by_key: BTreeMap<u64, Bytes>,
+    /// Updates since the source's whole index was read.
+    updates: u32,
+}
+
+impl States {
+    fn apply(&mut self, changes: &BTreeMap<u64, Option<Change>>) {
+        for (key, change) in changes {
+            match change {
+                None => drop(self.by_key.remove(key)),
+                Some(change) if change.has_state => drop(self.by_key.insert(*key, change.entry.state.clone())),
+                Some(_) => drop(self.by_key.entry(*key).or_default()),
+            }
+        }
+    }
+
+    /// Copies the states, each of which may keep a block of the source's index in memory.
+    fn detached(mut self) -> Self {
+        for state in self.by_key.values_mut() {
+            *state = Bytes::copy_from_slice(state);
+        }
+        self
+    }
 }
 
 /// See the [module](self).
@@ -55,6 +89,7 @@ pub struct Mirror {
     index: Option<Cursor>,
     /// How far it has followed the source's index.
     followed: Option<Cursor>,
+    small_states: Option<States>,
     /// Files with the only intact copy of some bytes.
     uncompactable: BTreeSet<u32>,
 }
@@ -72,6 +107,7 @@ impl Mirror {
             generation: 0,
             index: None,
             followed: None,
+            small_states: None,
             uncompactable: BTreeSet::new(),
         }
     }
@@ -161,6 +197,8 @@ impl Mirror {
         for (key, object) in changed {
             self.set(key, Some(object));
             self.index = None;
+            // Only the source's whole index says where to copy the lost bytes from, so the next base needs that.
+            self.small_states = None;
         }
     }
 
@@ -198,7 +236,9 @@ impl Mirror {
     /// # Errors
     /// As [`Source::read_index`].
     pub fn read_changes(&self, source: &Source<'_>) -> io::Result<Changes> {
-        match self.followed.filter(|_| self.appendable_index().is_some() && self.victims().is_empty()) {
+        let is_whole_due = self.small_states.as_ref().is_some_and(|states| states.updates >= SMALL_UPDATES_MAX);
+        match self.followed.filter(|_| !is_whole_due && self.appendable_index().is_some() && self.victims().is_empty())
+        {
             Some(cursor) => source.read_index_after(cursor, &self.head),
             None => source.read_index(self.data.owner),
         }
@@ -207,10 +247,17 @@ impl Mirror {
     /// Copies what it lacks, and appends a checkpoint. Corrupt bytes count as [lost](Self::lost_bytes).
     /// # Errors
     /// That of a read or of `append`. After [`Self::set_lengths`], the next update continues where this one stopped.
+    /// # Panics
+    /// If `changes` are deltas that [`Self::read_changes`] returned before an earlier update.
     pub fn update(&mut self, changes: Changes, source: &Source<'_>, append: Append<'_>) -> io::Result<()> {
         let Changes { cursor, head, is_whole, mut objects } = changes;
         // After an election or a failure, only what is missing is copied, because new writes have waited.
-        let is_steady = self.followed.take().is_some();
+        let followed = self.followed.take();
+        let is_steady = followed.is_some();
+        if let Some(earlier) = followed.filter(|_| !is_whole) {
+            let continues = cursor.identity.generation == earlier.identity.generation && cursor.end >= earlier.end;
+            assert!(continues, "deltas never go back in the source's index");
+        }
         let victims = if is_steady && is_whole { self.victims() } else { BTreeSet::new() };
         let mut index = self.appendable_index();
         self.index = None;
@@ -218,6 +265,11 @@ impl Mirror {
         self.head = head;
         for key in self.objects.keys().take_while(|_| is_whole) {
             objects.entry(*key).or_insert(None);
+        }
+        let earlier = self.small_states.take().map(|states| States { updates: states.updates + 1, ..states });
+        let mut states = if is_whole { Some(States::default()) } else { earlier };
+        if let Some(states) = &mut states {
+            states.apply(&objects);
         }
         let mut pass = Pass { reader: PayloadReader::new(source), append, victims, is_steady, is_whole };
         let mut records = Vec::new();
@@ -238,23 +290,26 @@ impl Mirror {
                 }
             }
         }
-        let mut index = match index {
-            Some(index) => index,
-            None if is_whole => {
-                records = self.base_records(objects);
+        let has_changed = !records.is_empty() || !has_same_head;
+        index.take_if(|index| has_changed && states.is_some() && index.end <= SMALL_INDEX_BYTES);
+        let mut index = match (index, &states) {
+            (Some(index), _) => index,
+            (None, Some(states)) => {
+                records = self.base_records(states);
                 self.generation += 1;
                 let identity = Identity { owner: self.data.owner, generation: self.generation };
                 Cursor { identity, checkpoint: 0, end: 0, base_bytes: 0, deltas: 0 }
             }
             // A base needs the state of every object.
-            None => return self.update(source.read_index(self.data.owner)?, source, pass.append),
+            (None, None) => return self.update(source.read_index(self.data.owner)?, source, pass.append),
         };
-        if index.end == 0 || !records.is_empty() || !has_same_head {
+        if index.end == 0 || has_changed {
             self.head.file_next = self.data.next;
             (pass.append)(&index::file_name(self.generation), &memory::encode(&mut index, &records, &self.head)?)?;
         }
         self.index = Some(index);
         self.followed = Some(cursor);
+        self.small_states = states.filter(|_| index.end <= SMALL_INDEX_BYTES).map(States::detached);
         self.uncompactable.extend(pass.victims);
         self.drop_dead_files();
         Ok(())
@@ -270,7 +325,7 @@ impl Mirror {
         let wanted = &change.entry.extents;
         let mut kept = needed.clone();
         if pass.is_steady {
-            plan::drop_merged(&mut kept, wanted);
+            plan::drop_for_merge(&mut kept, wanted, pass.is_whole);
         }
         kept.retain(|extent| !pass.victims.contains(&extent.file));
         let mut added = Vec::new();
@@ -288,13 +343,11 @@ impl Mirror {
         result
     }
 
-    fn base_records(&self, all: BTreeMap<u64, Option<Change>>) -> Vec<Record> {
+    fn base_records(&self, states: &States) -> Vec<Record> {
+        assert!(states.by_key.keys().eq(self.objects.keys()), "a base lists every object");
         let mut records = Vec::new();
-        for (key, change) in all {
-            if let Some(change) = change {
-                records
-                    .extend(ObjectEntry { extents: self.objects[&key].extents.to_vec(), ..change.entry }.records(key));
-            }
+        for ((key, state), object) in states.by_key.iter().zip(self.objects.values()) {
+            records.extend(ObjectEntry { state: state.clone(), extents: object.extents.to_vec() }.records(*key));
         }
         records
     }

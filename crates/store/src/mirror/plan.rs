@@ -10,6 +10,11 @@ use std::ops::Range;
 const MERGED_BYTES_MAX: u64 = 256 << 10;
 /// With this many unsettled last extents, they are merged too. A store reads all of those into memory at its next append.
 const UNSETTLED_MAX: usize = 12;
+/// A source merges an append below this size at almost every checkpoint. That costs a disk nothing, but it would
+/// upload the same bytes a dozen times.
+const SMALL_APPEND_BYTES: u64 = 4 << 10;
+/// The extents of small appends are merged this many at a time. More would cost more in the index than they save.
+const TIER_EXTENTS: usize = 12;
 
 /// The mirror's extents that still hold bytes of the object. Blocks begin at other offsets in the source, so they may
 /// also hold some that it has released.
@@ -17,8 +22,17 @@ pub(super) fn still_needed(old: &[FileExtent], change: &Change) -> Vec<FileExten
     let mut old = old.to_vec();
     extent::release(&mut old, change.start_offset, drop);
     let wanted = &change.entry.extents;
+    let Some(from) = change.from else { return old };
+    // The source lists nothing below `from`, because that is unchanged. Past its last extent, the object has no bytes.
+    let mut gap_start = from;
+    for extent in wanted {
+        if gap_start < extent.start {
+            extent::release_range(&mut old, &(gap_start..extent.start), drop);
+        }
+        gap_start = extent.end();
+    }
     let needed = |own: FileExtent| {
-        if change.from.is_none_or(|from| own.start < from) {
+        if own.start < from {
             return Some(own);
         }
         let next = wanted.get(extent::find(wanted, own.start, FileExtent::end))?;
@@ -27,8 +41,40 @@ pub(super) fn still_needed(old: &[FileExtent], change: &Change) -> Vec<FileExten
     old.into_iter().filter_map(needed).collect()
 }
 
+/// Drops last extents that are to be copied again with the new bytes, which keeps their number low. `is_whole` says
+/// whether `wanted` has all of the source's extents.
+pub(super) fn drop_for_merge(kept: &mut Vec<FileExtent>, wanted: &[FileExtent], is_whole: bool) {
+    let end = kept.last().map_or(0, FileExtent::end);
+    let added_bytes = wanted.last().map_or(0, |last| last.end().saturating_sub(end));
+    if added_bytes >= SMALL_APPEND_BYTES {
+        drop_merged(kept, wanted);
+    } else if added_bytes > 0 && is_whole {
+        drop_full_tiers(kept, added_bytes);
+    }
+}
+
+/// Drops the last extents whenever enough of them are about as large as the new run, or smaller. A byte is thus copied
+/// once more each time that its extent grows [`TIER_EXTENTS`] times.
+fn drop_full_tiers(kept: &mut Vec<FileExtent>, mut run_bytes: u64) {
+    loop {
+        let mut start = kept.last().map_or(0, FileExtent::end);
+        let mut count = 0;
+        for extent in kept.iter().rev() {
+            if extent.end() != start || u64::from(extent.length) >= (2 * run_bytes).min(SETTLED_BYTES) {
+                break;
+            }
+            start = extent.start;
+            count += 1;
+        }
+        if count + 1 < TIER_EXTENTS {
+            return;
+        }
+        run_bytes += kept.drain(kept.len() - count..).map(|extent| u64::from(extent.length)).sum::<u64>();
+    }
+}
+
 /// Drops the small last extents that the source has merged with new bytes. Merging them too keeps their number low.
-pub(super) fn drop_merged(kept: &mut Vec<FileExtent>, wanted: &[FileExtent]) {
+fn drop_merged(kept: &mut Vec<FileExtent>, wanted: &[FileExtent]) {
     let unsettled = kept.iter().rev().take_while(|extent| u64::from(extent.length) < SETTLED_BYTES).count();
     let bytes_max = if unsettled < UNSETTLED_MAX { MERGED_BYTES_MAX } else { SETTLED_BYTES };
     let end = kept.last().map_or(0, FileExtent::end);

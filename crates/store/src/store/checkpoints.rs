@@ -13,6 +13,7 @@ use crate::extent::{self, LogExtent};
 use crate::state::State;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// What changed since the last checkpoint was begun.
@@ -21,7 +22,7 @@ struct Changes<'a> {
     removed: &'a BTreeSet<u64>,
     start_offsets: &'a BTreeMap<u64, u64>,
     /// The objects that have new holes.
-    holes: &'a BTreeSet<u64>,
+    holes: &'a BTreeMap<u64, Vec<Range<u64>>>,
     /// The appends to copy out of the WAL.
     moving: &'a LogExtents,
 }
@@ -84,7 +85,7 @@ impl Store {
         }
         let removed = std::mem::take(&mut self.removed);
         let start_offsets = std::mem::take(&mut self.start_offsets);
-        let holes = std::mem::take(&mut self.holes).into_keys().collect();
+        let holes = std::mem::take(&mut self.holes);
         for key in &removed {
             all.entry(*key).or_insert(None);
         }
@@ -128,7 +129,7 @@ impl Store {
     /// A checkpoint's work, in key order.
     fn work(&self, changes: Changes<'_>, compaction: &Plan) -> Vec<Work> {
         let Changes { states, removed, start_offsets, holes, moving } = changes;
-        let changed = states.keys().chain(moving.keys()).chain(start_offsets.keys()).chain(holes).copied();
+        let changed = states.keys().chain(moving.keys()).chain(start_offsets.keys()).chain(holes.keys()).copied();
         let keys: BTreeSet<u64> = changed.chain(compaction.objects()).collect();
         let offloaded = self.files.offloaded();
         let mut work = Vec::with_capacity(keys.len());
@@ -154,7 +155,7 @@ impl Store {
                 let state = state.cloned().flatten();
                 let mut start_offset = start_offsets.get(&key).copied().unwrap_or_default();
                 let mut relocations = compaction.relocations(key, &stored[..kept]);
-                if holes.contains(&key) {
+                if holes.contains_key(&key) {
                     // The record lists every extent again, and so replaces those in the hole.
                     let unlisted = &stored[..kept - relocations.len()];
                     relocations.splice(..0, unlisted.iter().copied().map(Relocation::Stay));
@@ -226,6 +227,14 @@ impl Store {
                 self.drop_extents(object.key, &range);
             }
         }
+        // The checkpoint may have moved released bytes out of the WAL. The next one frees them.
+        for (key, ranges) in flight.holes {
+            if self.residents.contains(key) && !flight.removed_since.contains(&key) {
+                for range in ranges {
+                    self.release_range(key, range);
+                }
+            }
+        }
         self.applied = done.applied;
         self.apply_file_state(done.after);
         self.mark_indexed(&flight.recorded);
@@ -285,8 +294,10 @@ impl Store {
                 *known = start_offset.max(*known);
             }
         }
-        for key in flight.holes.difference(&flight.removed_since) {
-            self.holes.entry(*key).or_default();
+        for (key, ranges) in flight.holes {
+            if !flight.removed_since.contains(&key) {
+                self.holes.entry(key).or_default().extend(ranges);
+            }
         }
         self.pending_free.extend(flight.pending_free);
         self.removed.extend(flight.removed);

@@ -148,3 +148,44 @@ fn a_key_that_is_removed_and_used_again_keeps_no_old_bytes() {
         copy.open(&replica);
     }
 }
+
+#[test]
+fn small_appends_are_copied_few_times_and_leave_a_short_index() {
+    const APPENDS: u64 = 200;
+    let mut replica = World::new(&disk(1), small());
+    let mut copy = Copy::new();
+    let mut written = 0;
+    for _ in 0..APPENDS {
+        replica.append(1, 200);
+        written += copy.follow(&mut replica, u64::MAX).unwrap() as u64;
+        let (_, index) = copy.files.last_key_value().unwrap();
+        assert!(index.len() < 1 << 10, "{}", index.len());
+    }
+    assert!(written < 4 * 200 * APPENDS, "{written}");
+    copy.open(&replica);
+}
+
+#[test]
+fn a_mirror_and_its_source_keep_only_the_blocks_around_a_released_range() {
+    let mut replica = World::new(&disk(1), small());
+    let mut copy = Copy::new();
+    for _ in 0..8 {
+        replica.append(1, 250_000);
+    }
+    copy.follow(&mut replica, u64::MAX).unwrap();
+    // As under a retention policy with forks, each of which holds a little of every long extent.
+    for part in (0..1_000).step_by(250) {
+        replica.release_range(1, part + 1..part + 249);
+    }
+    for _ in 0..8 {
+        replica.compact(u64::MAX).unwrap();
+        copy.mirror.close_file();
+        copy.follow(&mut replica, u64::MAX).unwrap();
+    }
+    let blocks_bytes = 5 * 65_504;
+    assert!(replica.store.status().stored_bytes <= blocks_bytes, "{:?}", replica.store.status());
+    // The mirror's blocks begin at other offsets, so it may need two for each of the source's.
+    let mirrored = copy.open(&replica).store.status();
+    assert!(mirrored.stored_bytes <= 2 * blocks_bytes, "{mirrored:?}");
+    replica.reopen().unwrap().check_payload();
+}

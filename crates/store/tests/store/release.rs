@@ -59,6 +59,20 @@ fn object_with_a_growing_hole_keeps_few_files() {
 }
 
 #[test]
+fn range_that_is_released_in_the_wal_is_freed_without_a_repeat() {
+    let mut world = World::new(&new_disk(1), small());
+    for _ in 0..8 {
+        world.append(1, 250_000);
+    }
+    world.release_range(1, 1..999);
+    world.checkpoint().expect("succeeds");
+    assert!(world.store.released_bytes() > 1_800_000);
+    world.checkpoint().expect("succeeds");
+    assert!(world.store.status().stored_bytes <= 2 * 65_504, "{:?}", world.store.status());
+    world.reopen().expect("succeeds").check_payload();
+}
+
+#[test]
 fn bytes_released_before_checkpoint_are_not_stored() {
     let mut world = World::new(&new_disk(1), small());
     for _ in 0..10 {

@@ -8,6 +8,7 @@ use crate::local::bind::BoundStream;
 use crate::local::engine::Engine;
 use crate::remote::replicator::nodes::ConnectOptions;
 use crate::sys::guard::lock;
+use highwater_api::Code;
 use highwater_base::{Backoff, Incarnation, Millis, Offset, Random};
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{
@@ -20,7 +21,7 @@ use std::time::{Duration, Instant};
 
 /// Attempts per request. With a backoff from 100 ms to 2 s, this outlasts a leader change and reports a dead server
 /// within half a minute.
-const ATTEMPTS_MAX: u32 = 12;
+pub(crate) const ATTEMPTS_MAX: u32 = 12;
 const RETRY_AFTER_MS_MAX: u64 = 60_000;
 
 /// A client for one remote stream, with its retry limits.
@@ -154,9 +155,12 @@ impl Remote {
         if head.next == Offset(0) {
             return Ok(false);
         }
-        let chunk = match self.read(Offset(0), 4 << 10, head.incarnation) {
+        let chunk = match self.read_unless_corrupt(Offset(0), 4 << 10, head.incarnation, 1) {
             Err(StreamError::Retained { .. }) => return Ok(true),
-            chunk => chunk?,
+            // A snapshot may not need the start of the stream.
+            Ok(None) => return Ok(true),
+            Ok(Some(chunk)) => chunk,
+            Err(error) => return Err(error),
         };
         match opening(&chunk.body) {
             Opening::Ours(_) => Ok(true),
@@ -175,11 +179,52 @@ impl Remote {
         bytes_max: u64,
         incarnation: Incarnation,
     ) -> Result<ReadResponse, StreamError> {
-        let from = From::At(at);
-        let bytes_max = Some(bytes_max);
-        let request = Read { from, bytes_max, leader: true, incarnation: Some(incarnation), wait_ms: None };
-        let chunk = self.request(|| self.stream.read(&request).1)?;
+        let chunk = self.request(|| self.read_once(at, bytes_max, incarnation))?;
+        self.check_incarnation(chunk, incarnation)
+    }
+
+    /// As [`Self::read`], but `None` once the server has reported corrupt bytes `reports_max` times.
+    pub(crate) fn read_unless_corrupt(
+        &self,
+        at: Offset,
+        bytes_max: u64,
+        incarnation: Incarnation,
+        reports_max: u32,
+    ) -> Result<Option<ReadResponse>, StreamError> {
+        let chunk = self.request_unless_corrupt(reports_max, || self.read_once(at, bytes_max, incarnation))?;
+        chunk.map(|chunk| self.check_incarnation(chunk, incarnation)).transpose()
+    }
+
+    fn read_once(&self, at: Offset, bytes_max: u64, incarnation: Incarnation) -> Answer<ReadResponse> {
+        let request = Read {
+            from: From::At(at),
+            bytes_max: Some(bytes_max),
+            leader: true,
+            incarnation: Some(incarnation),
+            wait_ms: None,
+        };
+        self.stream.read(&request).1
+    }
+
+    fn check_incarnation(&self, chunk: ReadResponse, incarnation: Incarnation) -> Result<ReadResponse, StreamError> {
         if chunk.incarnation == incarnation { Ok(chunk) } else { Err(StreamError::Replaced { url: self.url() }) }
+    }
+
+    /// As [`Self::request`], but `None` once the server has reported corrupt bytes `reports_max` times.
+    pub(crate) fn request_unless_corrupt<T>(
+        &self,
+        reports_max: u32,
+        attempt: impl Fn() -> Answer<T>,
+    ) -> Result<Option<T>, StreamError> {
+        let mut reports = 0;
+        self.request(|| {
+            let mut answer = attempt().map(Some);
+            reports += u32::from(answer.code == Code::StoredBytesDamaged.name());
+            if reports == reports_max {
+                answer.outcome = Outcome::Done(None);
+            }
+            answer
+        })
     }
 
     /// Sends a request that is safe to repeat, with retries.

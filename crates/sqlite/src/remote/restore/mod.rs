@@ -4,6 +4,7 @@ mod chunks;
 mod download;
 mod history;
 mod image;
+mod intact;
 #[doc(hidden)]
 pub mod resume;
 pub(crate) mod source;

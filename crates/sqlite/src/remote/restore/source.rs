@@ -4,6 +4,7 @@
 //! read from the database's stream on the server, which has deleted everything before its *retained* offset.
 
 use super::download::DownloadCache;
+use super::intact::IntactReads;
 use super::store::{ChunkStore, corrupt_snapshot};
 use crate::formats::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
 use crate::formats::batch::{Boundary, Sink, StreamFault, StreamReader, Until};
@@ -332,12 +333,17 @@ impl<'a> Source<'a> {
         let mut at = reader.next();
         let end = self.snapshot.head.next;
         let mut has_more = false;
+        let mut corrupt_at = None;
+        let mut reads = IntactReads::new(self.remote, self.found.head.incarnation);
         let fetch = || {
             if let Some(bytes) = cache.and_then(|cache| cache.read(at, READ_BYTES.min(end.since(at)))) {
                 at.0 += bytes.len() as u64;
                 return Ok((bytes, at >= end));
             }
-            let chunk = self.remote.read(at, READ_BYTES, self.found.head.incarnation)?;
+            let Some(chunk) = reads.read(at, READ_BYTES)? else {
+                corrupt_at = Some(at);
+                return Ok((Bytes::new(), true));
+            };
             if let Some(cache) = cache {
                 cache.write(at, &chunk.body).map_err(BindError::Io)?;
             }
@@ -350,6 +356,9 @@ impl<'a> Source<'a> {
             count(bytes.len(), reader.lsn());
             Ok(reader.is_done())
         })?;
+        if let Some(Offset(at)) = corrupt_at.filter(|_| !reader.is_done()) {
+            return Err(corrupt(&self.remote.url(), reader, format!("the server has lost the bytes at offset {at}")));
+        }
         if !reader.is_done() && !has_more && reader.next() != reader.offset() {
             return Err(corrupt(&self.remote.url(), reader, "it ends inside a batch"));
         }

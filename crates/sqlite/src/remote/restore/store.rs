@@ -5,10 +5,9 @@ use crate::formats::batch::chunks::{Chunk, ChunkId, Chunked, chunk_id, decode_in
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::Remote;
 use bytes::Bytes;
-use highwater_api::Code;
 use highwater_base::{Digest, Offset};
+use highwater_client::Answer;
 use highwater_client::snapshot::Snapshots;
-use highwater_client::{Answer, Outcome};
 
 /// Reads that must fail before data counts as corrupt. A cluster may move to an intact replica meanwhile.
 const CORRUPT_READS_MAX: u32 = 4;
@@ -68,15 +67,7 @@ impl ChunkStore<'_> {
     }
 
     fn read<T>(self, request: impl Fn() -> Answer<T>) -> Result<T, StreamError> {
-        let mut corrupt_reads = 0;
-        let read = self.remote.request(|| {
-            let mut answer = request().map(Some);
-            corrupt_reads += u32::from(answer.code == Code::StoredBytesDamaged.name());
-            if corrupt_reads == CORRUPT_READS_MAX {
-                answer.outcome = Outcome::Done(None);
-            }
-            answer
-        })?;
+        let read = self.remote.request_unless_corrupt(CORRUPT_READS_MAX, request)?;
         read.ok_or_else(|| self.corrupt("the server reports corrupt data"))
     }
 

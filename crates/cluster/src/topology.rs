@@ -504,6 +504,12 @@ impl Topology {
         self.pds != Lineage::NONE
     }
 
+    /// Whether no PDS has served in this cluster. Since protocol 6, one is replicated as soon as it starts.
+    #[must_use]
+    pub fn never_had_pds(&self) -> bool {
+        self.supports(V6) && !self.replicates_pds()
+    }
+
     /// The nodes that should hold a partition of a cluster.
     #[must_use]
     pub fn placement(&self, id: PartitionId) -> Placement {

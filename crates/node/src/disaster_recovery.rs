@@ -136,6 +136,8 @@ struct Survivor {
     /// The lineage of the PDS that its control replica knows, and that of its own PDS replica.
     cluster_lineage: Lineage,
     own_lineage: Lineage,
+    /// Whether that control replica shows that the cluster has never had a PDS.
+    never_had_pds: bool,
     _log_and_lock: (Log, Arc<dyn File>),
 }
 
@@ -183,6 +185,7 @@ impl Survivor {
         let mut spools = Spools::default();
         let mut cluster_lineage = Lineage::NONE;
         let mut own_lineage = Lineage::NONE;
+        let mut never_had_pds = false;
         for number in numbers {
             let Some(found) = replays.remove(&stores.owner(number)).and_then(Result::transpose) else { continue };
             let replica = found.and_then(|mut replay| {
@@ -198,6 +201,7 @@ impl Survivor {
                 if let Some(control) = (&*replay.machine as &dyn Any).downcast_ref::<ControlState>() {
                     spools = control.topology.spools.clone();
                     cluster_lineage = control.topology.pds;
+                    never_had_pds = control.topology.never_had_pds();
                 }
                 if stores.id(number) == PartitionId::Pds {
                     replay.apply_all()?;
@@ -219,6 +223,7 @@ impl Survivor {
             spools,
             cluster_lineage,
             own_lineage,
+            never_had_pds,
             _log_and_lock: (log, lock),
         })
     }
@@ -449,13 +454,16 @@ impl Plan {
         self.steps.iter().map(|step| &step.choice)
     }
 
-    /// The node that created the PDS, if no survivor has a replica and it is not the one being recovered.
+    /// The node that created the PDS, if there may have been one, no survivor has a replica, and that node is not the
+    /// one being recovered.
     #[must_use]
     pub fn pds_elsewhere(&self) -> Option<u64> {
         let own = &self.survivors[0];
         let has_replica = self.steps.iter().any(|step| own.opener.stores.id(step.number) == PartitionId::Pds);
         let was_replicated = self.survivors.iter().any(|one| one.cluster_lineage != Lineage::NONE);
-        Some(own.member.pds_node).filter(|node| !has_replica && (was_replicated || *node != own.cluster.node.0))
+        let never_existed = !was_replicated && self.survivors.iter().any(|one| one.never_had_pds);
+        let was_on_lost_node = was_replicated || own.member.pds_node != own.cluster.node.0;
+        (!has_replica && !never_existed && was_on_lost_node).then_some(own.member.pds_node)
     }
 
     /// Recovers. `progress` gets the bytes copied and the total, for one partition after the other.

@@ -305,6 +305,12 @@ impl Link {
         self.topology().is_some_and(|topology| topology.replicates_pds())
     }
 
+    /// Whether this node is a member of a cluster in which no PDS has served.
+    #[must_use]
+    pub fn never_existed(&self) -> bool {
+        self.handle().is_some_and(|handle| handle.is_member() && handle.routes().topology.never_had_pds())
+    }
+
     /// Says whether this node can serve the PDS. If not, its replica lets another lead.
     pub fn set_hosting(&self, hosts: bool) {
         match &self.0 {

@@ -1,5 +1,6 @@
 //! Adds the PDS to the node's backups.
 
+use super::data::{PdsAbsence, pds_absence};
 use bytes::Bytes;
 use highwater_disk::OsDisk;
 use highwater_host::Host;
@@ -29,10 +30,13 @@ pub fn include_pds(handle: &Handle, data: &Path, running: impl Fn() -> Option<Ho
     handle.back_up_pds_with(Box::new(move || {
         let handle = node().ok_or("the server is shutting down")?;
         let link = handle.pds();
-        if !link.is_replicated()
-            && let Some(why) = super::data::pds_absent(&data, link.node()).map_err(|error| error.to_string())?
-        {
-            return Err(why);
+        if !link.is_replicated() {
+            match pds_absence(&data, link.node()).map_err(|error| error.to_string())? {
+                // A node that replaces the first one cannot know whether that had a PDS, and assumes so.
+                Some(PdsAbsence::Lost) if link.never_existed() => return Ok(None),
+                Some(why) => return Err(why.to_string()),
+                None => {}
+            }
         }
         let now = highwater_pds::Micros(handle.wall().0.saturating_mul(1_000));
         let snapshot = match running() {

@@ -61,6 +61,8 @@ pub use mount::Mounted;
 pub use network::Network;
 pub use options::HttpOptions;
 pub use policy::{ListenerPolicy, Services};
+#[doc(hidden)]
+pub use queues::restore as queue_restore;
 pub use router::router;
 pub use server::{Listener, ServeError, Server, serve};
 pub use service::Service;

@@ -52,7 +52,7 @@ pub mod transfer;
 
 pub use api::{Request, Response};
 pub use error::{Error, ItemError, check_name};
-pub use machine::{DeferredState, Effect, Handled, Machine};
+pub use machine::{DeferredState, Effect, Handled, Inspected, Machine};
 pub use mention::Mention;
 pub use message::{Batch, Content, Message};
 pub use rate::Rate;

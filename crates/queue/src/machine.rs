@@ -12,6 +12,7 @@ mod compact;
 mod expire;
 mod export;
 mod import;
+mod inspect;
 mod invariants;
 mod lookup;
 mod manage;
@@ -30,6 +31,7 @@ mod tokens;
 mod upkeep;
 
 pub use checkpoint::DeferredState;
+pub use inspect::Inspected;
 
 use crate::api::{Manage, Request, Response};
 use crate::chunk::{Chunk, Chunks};

@@ -223,6 +223,27 @@ impl Message {
 }
 
 impl Batch {
+    /// Encodes messages that a queue has accepted before, each with its position in `source`. The queue detects
+    /// repeats by those positions, so the contents keep their own origins.
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn restored(source: &str, messages: Vec<(u64, Message)>) -> Result<Self, Error> {
+        let source = source.to_owned();
+        check_text("source", Some(&source), 1..=LABEL_CHARS_MAX)?;
+        // A queue would take a message that is out of order for a repeat, and drop it.
+        if !messages.is_sorted_by(|(one, _), (next, _)| one < next) {
+            return Err(invalid("position", "must rise from one message to the next"));
+        }
+        let (positions, messages): (Vec<_>, _) = messages.into_iter().unzip();
+        let mut batch = Self::new(messages)?;
+        for (item, position) in batch.items.iter_mut().zip(positions) {
+            item.origin = Some(Box::new(Origin { source: source.clone(), sequence: (position, 0) }));
+            // The queue's SQS limits may have changed since it accepted the message.
+            item.sqs = None;
+        }
+        Ok(batch)
+    }
+
     /// The encoded contents. The batch's record ends with them.
     #[must_use]
     pub fn payload(&self) -> &[u8] {

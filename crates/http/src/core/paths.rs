@@ -70,7 +70,7 @@ pub(crate) fn is_queue_api(path: &str) -> bool {
 
 /// Whether a POST to this path sends messages.
 pub(crate) fn is_send(path: &str) -> bool {
-    matches!(below_queue(path), Some("messages" | "messages/batch"))
+    matches!(below_queue(path), Some("messages" | "messages/batch" | "messages/restore"))
 }
 
 /// Whether a POST to this path receives messages.

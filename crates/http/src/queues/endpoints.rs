@@ -4,7 +4,7 @@
 use super::call::{Call, Json};
 use super::input::{self, Empty};
 use super::problem::{Kind, Problem};
-use super::{leases, manage, messages, schedules, spools, tasks, usage};
+use super::{leases, manage, messages, restore, schedules, spools, tasks, usage};
 use crate::error::{Code, Error};
 use axum::body::Body;
 use axum::http::{Method, header};
@@ -95,6 +95,8 @@ endpoints! {
     POST "/v1/queues/{queue}/extend" [Receive] leases::extend(leases::Extend) -> api::messages::Extended, 200;
     /// Give up on a leased message.
     POST "/v1/queues/{queue}/dead-letter" [Receive] leases::dead_letter(leases::DeadLetter) -> Empty, 204;
+    /// Store up to 100 messages of a backup atomically, with their times and senders. Also needs the scope send.
+    POST "/v1/queues/{queue}/messages/restore" [Manage] restore::restore_messages(restore::RestoredBatch) -> api::messages::SentBatch, 201;
     /// List messages without leasing them.
     GET "/v1/queues/{queue}/messages" [Receive Manage] messages::browse(messages::Browse) -> api::messages::MessagePage, 200;
     /// Read one message without leasing it.
@@ -109,6 +111,8 @@ endpoints! {
     GET "/v1/queues/{queue}" [Send Receive Manage] manage::get_queue(Empty) -> api::queues::Queue, 200;
     /// Change settings.
     PATCH "/v1/queues/{queue}" [Manage] manage::update_queue(manage::QueueSettings) -> api::queues::Queue, 200;
+    /// Set what only SQS requests use, and add tags.
+    PUT "/v1/queues/{queue}/sqs" [Manage] restore::put_sqs_settings(restore::SqsQueue) -> Empty, 204;
     /// Delete a queue and its messages.
     DELETE "/v1/queues/{queue}" [Manage] manage::delete_queue(Empty) -> Empty, 204;
     /// Read a queue's statistics.

@@ -102,7 +102,7 @@ impl QueueSettings {
     }
 }
 
-fn render_queue(spool: String, queue: Description) -> Queue {
+pub(super) fn render_queue(spool: String, queue: Description) -> Queue {
     let limits = queue.limits().map(|one| LimitUse {
         name: one.name.to_owned(),
         used: one.used,

@@ -192,7 +192,10 @@ pub(crate) async fn store(
     let is_repeatable = |content: &Content| content.key.is_some() || content.origin.is_some();
     let retry =
         if messages.iter().all(|message| is_repeatable(&message.content)) { Retry::SameKey } else { Retry::Never };
-    let batch = Batch::new(messages)?;
+    store_batch(call, Batch::new(messages)?, retry).await
+}
+
+pub(super) async fn store_batch(call: &mut Call<'_>, batch: Batch, retry: Retry) -> Result<Vec<(u64, bool)>, Problem> {
     if let Some(account) = call.authority.view.account(call.account) {
         auth::check_storage(call.node, &call.authority.view, account, batch.bytes())
             .inspect_err(|_| call.node.note_send_over_quota(call.account, batch.bytes()))?;

@@ -10,6 +10,7 @@ mod manage;
 mod messages;
 mod openapi;
 mod problem;
+pub mod restore;
 mod schedules;
 mod spools;
 mod tasks;

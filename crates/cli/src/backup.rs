@@ -19,6 +19,7 @@ use highwater_disk::{Disk, OsDisk, SystemClock, SystemRandom, system};
 use highwater_host::Secrets;
 use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied, CopyError, Findings, Local};
 use highwater_node::data_dir::cluster_file::ClusterFile;
+use highwater_node::data_dir::rehearsal;
 use highwater_node::offsite::{Bucket, upload_backup};
 use highwater_node::{ColdOptions, Config, Node, OpenError};
 use highwater_server::serve::include_pds;
@@ -57,6 +58,16 @@ fn staging_directory() -> Result<tempfile::TempDir> {
 /// Uploads a verified backup directory, and returns the ID of its restore point.
 fn upload(bucket: &Bucket, folder: &Path, taken: &TakenBackup) -> Result<String> {
     let faults = Vec::from_iter(taken.pds_error.clone().map(|why| AbsentGroup { group: "pds".to_owned(), why }));
+    let cluster_id = &taken.copied.manifest.cluster_id;
+    if rehearsal::is_backup_id(cluster_id)
+        && let Err(highwater_node::offsite::Error::OtherCluster { url, owner }) = bucket.check_owner(Some(cluster_id))
+    {
+        let text = format!(
+            "nothing was uploaded: the server is a rehearsal, and {url} holds the backups of cluster {owner}. Back up \
+             production instead, or use another prefix"
+        );
+        return Err(usage_error(text));
+    }
     let total = taken.copied.manifest.bytes();
     let mut progress = Progress::new("uploading");
     let mut report = |bytes| progress.set(bytes, total);
@@ -137,6 +148,9 @@ fn create(arguments: BackupArguments, server: &str, bucket: Option<&Bucket>) -> 
             ("shared", output::bytes(shared_bytes)),
             ("PDS accounts", accounts.to_string()),
         ])?;
+    }
+    if rehearsal::is_backup_id(&manifest.cluster_id) {
+        eprintln!("highwater: this is a backup of a rehearsal, and restores only as one");
     }
     if let Some(why) = &pds_error {
         eprintln!("highwater: PDS accounts are NOT in this backup: {why}");

@@ -82,6 +82,15 @@ impl<'a> Snapshots<'a> {
         })
     }
 
+    /// The content type and the length of the snapshot at an offset.
+    #[must_use]
+    pub fn describe(self, offset: Offset) -> Answer<(String, u64)> {
+        self.parsed(&self.request(Method::HEAD, &format!("/snapshot/{offset}"), None), |Reply { headers, .. }| {
+            let bytes = headers.parsed("content-length", canonical_decimal).ok()??;
+            Some((headers.text("content-type").ok()??.to_owned(), bytes))
+        })
+    }
+
     /// Reads a non-empty range. The response is 404 once a later snapshot exists.
     #[must_use]
     pub fn read(self, offset: Offset, range: Range<u64>) -> Answer<Bytes> {
@@ -107,8 +116,21 @@ impl<'a> Snapshots<'a> {
     /// Replaces the stream's snapshot.
     #[must_use]
     pub fn publish(self, offset: Offset, digest: Digest, content: Content<'_>) -> Answer<Written> {
+        self.publish_as(CONTENT_TYPE, offset, digest, content)
+    }
+
+    /// As [`Self::publish`], for a snapshot of any content type. The digest covers that.
+    #[must_use]
+    pub fn publish_as(
+        self,
+        content_type: &str,
+        offset: Offset,
+        digest: Digest,
+        content: Content<'_>,
+    ) -> Answer<Written> {
         let list;
-        let mut request = self.request(Method::PUT, &format!("/snapshot/{offset}"), Some(&[]));
+        let mut request = self.request(Method::PUT, &format!("/snapshot/{offset}"), None);
+        request.headers.push(("content-type", content_type.to_owned()));
         request.headers.push(("stream-snapshot-digest", digest.to_string()));
         request.body = Some(match content {
             Content::Body(body) => body,

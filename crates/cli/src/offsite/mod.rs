@@ -26,11 +26,24 @@ pub struct Selected {
     pub last_complete: Option<Point>,
 }
 
+fn is_bucket(backup: &Path) -> bool {
+    backup.to_string_lossy().contains("://") || backup.join("points").is_dir()
+}
+
+/// The first restore point after `--at`, if there is one.
+pub fn select_after(backup: &Path, arguments: &PointArguments) -> Result<Option<Selected>> {
+    let Some(at) = arguments.at.filter(|_| is_bucket(backup)) else { return Ok(None) };
+    let bucket = open(&backup.to_string_lossy(), arguments.key.offsite_key_file.as_deref())?;
+    let Some(point) = offsite::first_after(&bucket.points().map_err(failure)?, at) else { return Ok(None) };
+    let backup = Backup::open(&bucket, point).map_err(failure)?;
+    Ok(Some(Selected { bucket, point, backup, last_complete: None }))
+}
+
 /// `None` if `backup` is a backup directory.
 pub fn select(backup: &Path, arguments: &PointArguments, except_damaged: bool) -> Result<Option<Selected>> {
     let PointArguments { at, point, key: KeyArguments { offsite_key_file } } = arguments;
     let location = backup.to_string_lossy();
-    if !location.contains("://") && !backup.join("points").is_dir() {
+    if !is_bucket(backup) {
         if at.is_some() || point.is_some() {
             return Err(exit::with(
                 Status::Wrong,

@@ -1,10 +1,12 @@
 //! `highwater restore`: restores a backup directory, or a restore point in a bucket, into a data directory.
 
 pub mod arguments;
+mod database;
 mod item;
 mod queue;
 pub mod source;
 mod staged;
+mod stream;
 
 use crate::exit::{self, Status};
 use crate::object_store::{self, Purpose};
@@ -15,6 +17,7 @@ use arguments::RestoreArguments;
 use highwater_disk::{Disk, OsDisk, SystemRandom};
 use highwater_node::ColdOptions;
 use highwater_node::backup::{self, Findings, Outcome, RestoreError, RestoreOptions};
+use highwater_node::data_dir::rehearsal;
 use highwater_node::offsite::Point;
 use serde_json::json;
 use source::{Source, failure, list_losses};
@@ -22,14 +25,27 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub fn run(arguments: &RestoreArguments) -> Result<()> {
+    let Some(data) = &arguments.data else { return run_for_item(arguments) };
     let source = Source::open(&arguments.backup, &arguments.point, arguments.except_damaged)?;
-    let Some(data) = &arguments.data else { return item::run(&source, arguments) };
+    source.warn_of_rehearsal();
     let outcome = restore(&source, data, arguments).map_err(|error| {
         let advice = if exit::is(&error, Status::Later) { "; run the command again to continue" } else { "" };
         error.context(format!("{} was not restored{advice}", data.display()))
     })?;
     print(&outcome, data, source.point(), arguments)?;
     report_losses(&outcome, source.incompleteness(&arguments.backup))
+}
+
+fn run_for_item(arguments: &RestoreArguments) -> Result<()> {
+    if let Some(to) = arguments.to.as_ref().filter(|to| to.exists()) {
+        return Err(exit::with(Status::Failed, format!("{} exists; choose a new file", to.display())));
+    }
+    match arguments {
+        RestoreArguments { database: Some(path), .. } => database::run(path.trim_matches('/'), arguments),
+        RestoreArguments { stream: Some(path), .. } => stream::run(path.trim_matches('/'), arguments),
+        RestoreArguments { queue: Some(name), .. } => queue::run(name, arguments),
+        _ => Err(exit::with(Status::Wrong, "nothing to restore; give --data, --database, --stream or --queue")),
+    }
 }
 
 fn restore(source: &Source, data: &Path, arguments: &RestoreArguments) -> Result<Outcome> {
@@ -99,6 +115,7 @@ fn report_losses(outcome: &Outcome, admitted: Option<String>) -> Result<()> {
 
 fn print(outcome: &Outcome, data: &Path, point: Option<Point>, arguments: &RestoreArguments) -> Result<()> {
     let Outcome { contents, findings, resumed_bytes, .. } = outcome;
+    let is_rehearsal = arguments.rehearsal || rehearsal::is_backup_id(&contents.cluster_id);
     if arguments.json {
         output::json(&json!({
             "data": data,
@@ -112,7 +129,7 @@ fn print(outcome: &Outcome, data: &Path, point: Option<Point>, arguments: &Resto
             "resumed_bytes": resumed_bytes,
             "lost": findings.losses,
             "omitted_forks": findings.omitted_forks,
-            "rehearsal": arguments.rehearsal,
+            "rehearsal": is_rehearsal,
         }))?;
     } else {
         let mut rows = vec![
@@ -124,7 +141,7 @@ fn print(outcome: &Outcome, data: &Path, point: Option<Point>, arguments: &Resto
         rows.extend(point.map(|point| ("point", point.to_string())));
         output::table(&rows)?;
     }
-    if arguments.rehearsal {
+    if is_rehearsal {
         eprintln!(
             "highwater: this is a rehearsal: a server on this directory calls nothing outside and changes no bucket"
         );

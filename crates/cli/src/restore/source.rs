@@ -7,6 +7,7 @@ use crate::output;
 use anyhow::Result;
 use highwater_disk::{Disk, OsDisk};
 use highwater_node::backup::{Directory, Loss, Reader, RestoreError};
+use highwater_node::data_dir::rehearsal;
 use highwater_node::offsite::{Error, Point};
 use std::path::Path;
 use std::sync::Arc;
@@ -42,6 +43,12 @@ impl Source {
 
     pub fn point(&self) -> Option<Point> {
         self.selected().map(|selected| selected.point)
+    }
+
+    pub fn warn_of_rehearsal(&self) {
+        if rehearsal::is_backup_id(&self.reader().describe().cluster_id) {
+            eprintln!("highwater: this backup was taken from a rehearsal, and may hold its test writes");
+        }
     }
 
     /// Says what the backup itself admits to lack.

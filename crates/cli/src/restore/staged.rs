@@ -5,6 +5,7 @@ use anyhow::{Context as _, Result};
 use highwater_client::{Options, TokenSource};
 use highwater_control::{CreateKey, Operation, Scopes};
 use highwater_http::{HttpOptions, Listener, ListenerPolicy, Server};
+use highwater_node::backup::Item;
 use highwater_node::{Config, Node};
 use std::path::Path;
 use tokio::net::TcpListener;
@@ -21,8 +22,14 @@ pub(super) struct Staged {
 impl Staged {
     pub fn serve(data: &Path) -> Result<Self> {
         let runtime = Runtime::new().context("cannot start the runtime")?;
-        let node =
-            runtime.block_on(crate::serve::open(Config { scrub_bytes_per_second: 0, ..Config::new(data) }, data))?;
+        let config = Config {
+            wal_segment_bytes: Item::WAL_SEGMENT_BYTES,
+            scrub_bytes_per_second: 0,
+            // The data files are sparse, and would be copied for nothing.
+            compaction_bytes_per_second: 0,
+            ..Config::new(data)
+        };
+        let node = runtime.block_on(crate::serve::open(config, data))?;
         let credential = random_credential();
         let create = Operation::CreateKey(CreateKey {
             id: credential.id,

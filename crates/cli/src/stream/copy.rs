@@ -5,6 +5,8 @@ use super::{fetch_head, into_result, is_json, is_transient};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result, ensure};
+use highwater_api::Code;
+use highwater_base::limits::READ_BYTES_MAX;
 use highwater_client::{Create, From, Head, Offset, Read, ReadResponse, Stream};
 use serde_json::json;
 use std::ops::Range;
@@ -45,7 +47,7 @@ pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, end: Opt
     }
     if base > Offset(0) && to.next == Offset(0) {
         eprintln!(
-            "highwater: the copy has no snapshot, and begins at offset {0}; continue it with --offset {0}",
+            "highwater: the copy begins at offset {0}; continue it with --offset {0}. Only a restore copies a snapshot",
             base.0
         );
     }
@@ -90,17 +92,27 @@ pub fn write(source: &Stream, end: Option<Offset>, out: &mut dyn std::io::Write)
     Ok(())
 }
 
-/// Where the first read of a damaged stream fails.
+/// The offset of the first byte, or JSON message, that cannot be read.
 pub fn first_unreadable(source: &Stream) -> Result<Option<Offset>> {
     let head = fetch_head(source)?;
     let mut at = head.retained;
     while at < head.next {
-        match into_result(source, source.read(&read_request(&head, at)).1) {
-            Ok(chunk) if chunk.next > at => at = chunk.next,
-            _ => return Ok(Some(at)),
+        match read_intact(source, &head, at, head.next.since(at)) {
+            Some(chunk) => at = chunk.next,
+            None => return Ok(Some(at)),
         }
     }
     Ok(None)
+}
+
+/// A read fails whole if any of its bytes is corrupt, so this tries shorter and shorter ones.
+fn read_intact(source: &Stream, head: &Head, at: Offset, bytes_max: u64) -> Option<ReadResponse> {
+    let first = bytes_max.min(READ_BYTES_MAX);
+    let mut lengths = std::iter::successors(Some(first), |bytes| (*bytes > 1).then_some(bytes / 2));
+    lengths.find_map(|bytes| {
+        let request = Read { bytes_max: Some(bytes), ..read_request(head, at) };
+        source.read(&request).1.done().filter(|chunk| chunk.next > at)
+    })
 }
 
 fn head_until(source: &Stream, end: Option<Offset>) -> Result<Head> {
@@ -126,6 +138,12 @@ fn read(stream: &Stream, head: &Head, at: Offset) -> Result<ReadResponse> {
     let started = Instant::now();
     loop {
         let (_, answer) = stream.read(&request);
+        // The damage may be after the bytes that are wanted.
+        if answer.code == Code::StoredBytesDamaged.name()
+            && let Some(chunk) = read_intact(stream, head, at, head.next.since(at))
+        {
+            return Ok(chunk);
+        }
         if !is_transient(stream, &answer) || started.elapsed() > RETRY_FOR {
             let chunk = into_result(stream, answer)?;
             ensure!(chunk.next > at, "{}: no data at offset {}", stream.url(), at.0);

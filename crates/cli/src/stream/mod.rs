@@ -8,7 +8,7 @@ mod last;
 mod list;
 mod producer;
 mod read;
-mod retention;
+pub mod retention;
 mod token;
 
 use crate::arguments::StreamCommand;

@@ -1,7 +1,8 @@
 //! Tests the off-site backup on real processes, with a directory as the bucket. `interop/s3` does so over S3.
 
+mod items;
 pub mod recovery;
-#[cfg(feature = "s3")]
+#[cfg(all(feature = "s3", feature = "system-tools"))]
 mod s3;
 
 use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, text, wait_for};

@@ -99,6 +99,8 @@ struct Copier<'a> {
 /// `progress` receives the number of bytes done. The manifest is written last.
 /// # Errors
 /// [`CopyError`].
+/// # Panics
+/// If a bug has left a file or a byte out.
 pub fn copy(
     plan: &BackupPlan,
     source: &dyn Source,
@@ -126,6 +128,13 @@ pub fn copy(
     let paths = plan.files.iter().map(|file| to.join(&file.path));
     target::in_folders(disk, paths, failed, || plan.files.iter().try_for_each(|file| copier.file(file)))?;
     let done = copier.done;
+    // The manifest declares the backup complete.
+    let listed = done.manifest.files.iter().map(|entry| (&entry.path, entry.bytes));
+    assert!(
+        listed.eq(plan.files.iter().map(|file| (&file.path, file.bytes))),
+        "a manifest lists every file of its plan"
+    );
+    assert_eq!(done.copied_bytes + done.shared_bytes, done.manifest.bytes(), "every byte was copied or linked");
     done.manifest.write(disk, to).map_err(|error| failed(to.to_owned(), error))?;
     Ok(done)
 }
@@ -179,6 +188,7 @@ impl Copier<'_> {
             (self.progress)(before + offset + bytes.len() as u64);
             Ok(bytes)
         })?;
+        assert_eq!(hasher.count(), file.bytes, "a digest covers the whole file");
         Ok(Digest(*hasher.finalize().as_bytes()))
     }
 }

@@ -3,7 +3,7 @@
 use super::CHUNK_BYTES;
 use super::error::{RestoreError, failed};
 use super::manifest::{Manifest, ManifestError};
-use super::reader::{Contents, Event, Observer, Reader};
+use super::reader::{Contents, Event, FileRanges, Observer, Reader};
 use crate::api::backup::PREFIX;
 use crate::data_dir::cluster_file::{self, ClusterFile};
 use highwater_base::Digest;
@@ -108,6 +108,38 @@ impl Reader for Directory {
 
     fn copy(&self, paths: &[&str], disk: &dyn Disk, to: &Path, observe: Observer<'_>) -> Result<(), RestoreError> {
         paths.iter().try_for_each(|path| self.read(path, &writer(disk, to.join(path))?, observe))
+    }
+
+    fn copy_ranges(
+        &self,
+        wanted: &FileRanges,
+        disk: &dyn Disk,
+        to: &Path,
+        observe: Observer<'_>,
+    ) -> Result<(), RestoreError> {
+        for (path, ranges) in wanted {
+            let from = self.root.join(path);
+            // What cannot be read stays blank, and fails its blocks' checksums.
+            let file = match self.disk.open(&from, OpenMode::Read) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                opened => opened.map_err(failed(&from))?,
+            };
+            let write = writer(disk, to.join(path))?;
+            for range in ranges {
+                for offset in range.clone().step_by(CHUNK_BYTES as usize) {
+                    let mut chunk = vec![0; CHUNK_BYTES.min(range.end - offset) as usize];
+                    if let Err(error) = file.read_at(&mut chunk, offset) {
+                        observe(Event::Damaged(
+                            path,
+                            RestoreError::Damaged { path: from.clone(), what: error.to_string() },
+                        ))?;
+                    }
+                    write(&chunk, offset)?;
+                    observe(Event::Copied(chunk.len() as u64))?;
+                }
+            }
+        }
+        Ok(())
     }
 
     fn check_in_place(&self, observe: Observer<'_>) -> Result<Option<&Path>, RestoreError> {

@@ -73,6 +73,13 @@ pub(super) fn topology_of(control: &Verified) -> Result<Topology, Box<dyn Error>
     Ok(if machine.is_empty() { Topology::default() } else { Topology::decode(&machine)? })
 }
 
+pub(super) fn load_queues(id: PartitionId, spool: &Verified) -> Result<highwater_queue::Machine, Box<dyn Error>> {
+    let mut machine =
+        highwater_queue::Machine::load(&Meta::of_partition(id, spool.meta.clone(), spool.applied)?.machine)?;
+    spool.objects.iter().try_for_each(|(key, state)| machine.load_object(*key, state))?;
+    Ok(machine)
+}
+
 /// Reads only the index of a store below `root`.
 pub(super) fn read_index(disk: &Arc<dyn Disk>, root: &Path, id: PartitionId) -> Option<Verified> {
     highwater_store::verify(Arc::clone(disk), &root.join(store_folder(id)), id.owner(), &mut |_| false).ok()
@@ -142,8 +149,7 @@ impl Examiner {
                 }
             }
             PartitionId::Spool(_) => {
-                let mut machine = highwater_queue::Machine::load(&machine)?;
-                store.objects.iter().try_for_each(|(key, state)| machine.load_object(*key, state))?;
+                let machine = load_queues(id, &store)?;
                 for (queue, first_id) in damaged.filter_map(|(object, _)| machine.holder_of(object)) {
                     self.found.lose("queue", queue, format!("messages that were stored together with ID {first_id}"));
                 }
@@ -198,6 +204,8 @@ impl Examiner {
             let (chain, is_held) = groups.chain(fork);
             let broken = chain.last().filter(|last| !is_held && !last.inherited.is_empty());
             if broken.is_some_and(|link| is_whole(&link.source) && is_whole(&link.id.path)) {
+                // A restore deletes it.
+                assert!(!is_held, "a fork whose source keeps its bytes is never omitted");
                 self.found.omitted_forks.push(fork.id.path.clone());
                 continue;
             }

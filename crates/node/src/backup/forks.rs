@@ -62,6 +62,11 @@ impl<'a> Groups<'a> {
         self.loaded.entry(group).or_insert_with(|| (self.load)(group)).as_ref()
     }
 
+    /// The groups that were needed so far.
+    pub fn into_loaded(self) -> BTreeMap<u32, Machine> {
+        self.loaded.into_iter().filter_map(|(group, machine)| Some((group, machine?))).collect()
+    }
+
     /// The fork and those of its ancestors that are forks too, each with the offsets that the first reads through it.
     /// Also returns whether the source of the last one keeps them.
     pub fn chain(&mut self, fork: &Fork) -> (Vec<Fork>, bool) {

@@ -28,6 +28,8 @@ pub(crate) enum Step {
     },
 }
 
+/// In the order of an attempt.
+#[derive(PartialEq, PartialOrd)]
 enum Stage {
     Begin,
     Control,
@@ -59,6 +61,7 @@ impl PinOrder {
 
     /// `now` is monotonic.
     pub fn next(&mut self, topology: &Arc<Topology>, now: u64) -> Result<Step, BackupError> {
+        assert!(now >= self.began, "the time between checkpoints is measured on a clock that never goes back");
         let (id, stage) = match self.stage {
             Stage::Begin => return self.begin(topology, now),
             Stage::Control => (PartitionId::Control, Stage::Spool(0)),
@@ -77,6 +80,7 @@ impl PinOrder {
                 return Ok(Step::TooSlow { may_repeat: now - self.first_began < REPEAT_MS_MAX });
             }
         };
+        assert!(stage > self.stage, "an attempt pins each partition once, and no spool after a stream group");
         self.stage = stage;
         Ok(Step::Pin(id))
     }

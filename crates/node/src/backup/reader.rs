@@ -5,6 +5,7 @@ use crate::api::backup::{AbsentGroup, PREFIX};
 use highwater_cluster::PartitionId;
 use highwater_disk::Disk;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::Path;
 
 /// What a backup consists of.
@@ -67,6 +68,9 @@ pub enum Event<'a> {
 /// Receives a reader's events. An error ends the copy.
 pub type Observer<'a> = &'a mut dyn FnMut(Event<'_>) -> Result<(), RestoreError>;
 
+/// Positions in files, by their paths.
+pub type FileRanges = BTreeMap<String, Vec<Range<u64>>>;
+
 /// A backup in one of the formats.
 pub trait Reader {
     /// What it consists of.
@@ -77,6 +81,20 @@ pub trait Reader {
     /// # Errors
     /// The backup cannot be reached, the disk failed, or `observe` did.
     fn copy(&self, paths: &[&str], disk: &dyn Disk, to: &Path, observe: Observer<'_>) -> Result<(), RestoreError>;
+
+    /// As [`Self::copy`], but need write only these positions of each file, which are in order and inside it. The
+    /// caller checks what the format's digests cannot.
+    /// # Errors
+    /// As [`Self::copy`].
+    fn copy_ranges(
+        &self,
+        wanted: &FileRanges,
+        disk: &dyn Disk,
+        to: &Path,
+        observe: Observer<'_>,
+    ) -> Result<(), RestoreError> {
+        self.copy(&Vec::from_iter(wanted.keys().map(String::as_str)), disk, to, observe)
+    }
 
     /// If its files are in a directory already, checks the format's digests there and returns that directory.
     /// # Errors

@@ -6,13 +6,13 @@ use super::directory::Directory;
 use super::error::failed;
 use super::examine::{Findings, examine};
 use super::forks;
-use super::item::Item;
+use super::item::{self, Item};
 use super::manifest::Manifest;
 use super::reader::{Contents, Event, Reader};
-use super::transfer::{Offloading, copy_files, files_of, remove_others, write_header};
+use super::transfer::{Offloading, REMOVABLE, copy_files, files_of, remove_others, write_header};
 use super::verify::Tally;
 use crate::api::ColdOptions;
-use crate::api::backup::PREFIX;
+use crate::api::backup::{AbsentGroup, PREFIX};
 use crate::data_dir::cluster_file::{self, ClusterFile};
 use crate::data_dir::restore_marker::Mark;
 use crate::data_dir::{rehearsal, small_file};
@@ -36,13 +36,13 @@ const UNFINISHED: &str = "restoring";
 pub struct RestoreOptions {
     /// Whether to go on when the backup's files are corrupt or missing.
     pub except_damaged: bool,
-    /// Whether to mark the result as a [rehearsal], which offloads nothing.
+    /// Whether to mark the result as a [rehearsal], which offloads nothing. That of a rehearsal's backup always is one.
     pub is_rehearsal: bool,
     /// Where to offload data files as they arrive.
     pub cold: Option<ColdOptions>,
     /// The PDS numbers its events above this.
     pub firehose_seq_min: Option<u64>,
-    /// Restores only the partitions that this needs. The others count as absent.
+    /// Restores only what this needs, and offloads nothing. Other partitions count as absent.
     pub only: Option<Item>,
 }
 
@@ -93,6 +93,8 @@ pub fn restore(
 /// receives the number of bytes done and their total, first for the copy and then for the reading.
 /// # Errors
 /// [`RestoreError`]. No server starts on the directory, and another restore continues in it.
+/// # Panics
+/// If a bug would make it delete, offload or publish what it must not.
 pub fn restore_from(
     reader: &dyn Reader,
     disk: &Arc<dyn Disk>,
@@ -102,25 +104,35 @@ pub fn restore_from(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Outcome, RestoreError> {
     let mut contents = reader.describe();
+    // A rehearsal's backup has test writes and production's keys, so its restore is a rehearsal too.
+    let is_rehearsal = options.is_rehearsal || rehearsal::is_backup_id(&contents.cluster_id);
+    let options = &RestoreOptions { is_rehearsal, ..options.clone() };
     // A restore that fits on the disk must not depend on the object store.
-    let cold = options.cold.as_ref().filter(|cold| !options.is_rehearsal && contents.bytes() > cold.local_bytes_max);
+    let may_offload = !options.is_rehearsal && options.only.is_none();
+    let cold = options.cold.as_ref().filter(|cold| may_offload && contents.bytes() > cold.local_bytes_max);
     let _lock = begin(&**disk, data, &contents, cold)?;
-    if let Some(item) = &options.only {
-        item.select(reader, &mut contents, disk, data)?;
-    }
+    let of_item = options.only.as_ref().map(|item| item.select(reader, &mut contents, disk, data)).transpose()?;
     let mark = Mark { nonce: random.next_u64() };
     let offloading = cold.map(|cold| begin_offloading(&**disk, data, cold, &contents, mark, random)).transpose()?;
-    let total = contents.bytes();
-    let mut report = |bytes| progress(bytes, total);
+    let total = match &of_item {
+        Some(wanted) => wanted.values().flatten().map(|range| range.end - range.start).sum(),
+        None => contents.bytes(),
+    };
+    let mut report = |bytes: u64| progress(bytes.min(total), total);
     let mut tally = Tally::new(&mut report);
     let mut observe = |event: Event<'_>| tally.note(event, options.except_damaged);
     let mut files = files_of(&contents);
     if let Some(offloading) = &offloading {
+        assert!(!options.is_rehearsal, "a rehearsal writes to no object store");
         offloading.copy(reader, &mut files, (disk, data), random, &mut observe)?;
     }
-    copy_files(reader, &files, &**disk, data, &mut observe)?;
+    match &of_item {
+        Some(wanted) => item::copy_ranges(reader, wanted, &**disk, data, &mut observe)?,
+        None => copy_files(reader, &files, &**disk, data, &mut observe)?,
+    }
     let found = tally.settle(&mut contents);
     if !found.faults.is_empty() {
+        assert!(options.except_damaged, "damaged files are deleted only if the operator has accepted damage");
         remove_leftovers(&**disk, data, &contents, true).map_err(failed(data))?;
     }
     let cold = offloading.as_ref().map(|offloading| &offloading.store);
@@ -143,7 +155,16 @@ pub fn restore_from(
     }
     forks::delete(disk, data, contents.groups, &findings.omitted_forks, cold)?;
     let has_control = contents.absent.iter().all(|absent| absent.group != OwnerId::CONTROL.to_string());
-    create_wal(disk, &data.join("wal"), (!has_control).then_some(NodeId(contents.node)), random)?;
+    let mut wal = highwater_wal::Options { identity_new: Some(random.next_u64()), ..Default::default() };
+    if options.only.is_some() {
+        wal.segment_bytes = Item::WAL_SEGMENT_BYTES;
+    }
+    create_wal(disk, &data.join("wal"), wal, (!has_control).then_some(NodeId(contents.node)))?;
+    let is_named = |absent: &AbsentGroup| findings.losses.iter().any(|loss| loss.name == absent.group);
+    assert!(
+        contents.absent.iter().chain(&contents.incomplete).all(is_named),
+        "a restore names each partition that it lacks"
+    );
     finish(&**disk, data, &contents, options, mark).map_err(failed(data))?;
     Ok(Outcome { contents, findings, resumed_bytes: tally.kept_bytes })
 }
@@ -195,7 +216,7 @@ fn begin(
 }
 
 fn remove_leftovers(disk: &dyn Disk, data: &Path, contents: &Contents, keeps_offloaded: bool) -> io::Result<()> {
-    for name in ["store", "pds", "wal", rehearsal::NAME] {
+    for name in REMOVABLE {
         remove_others(disk, data, name, contents, keeps_offloaded)?;
     }
     disk.sync_directory(data)
@@ -227,6 +248,7 @@ fn finish(disk: &dyn Disk, data: &Path, contents: &Contents, options: &RestoreOp
     if let Some(seq_min) = options.firehose_seq_min {
         raise_firehose(disk, &data.join(PREFIX), seq_min)?;
     }
+    assert!(options.is_rehearsal || !rehearsal::is_backup_id(&contents.cluster_id), "a rehearsal's backup stays one");
     if options.is_rehearsal {
         rehearsal::mark(disk, data)?;
     }
@@ -244,7 +266,9 @@ fn raise_firehose(disk: &dyn Disk, directory: &Path, seq_min: u64) -> io::Result
     let mut stored = [0; MARKER_BYTES_MAX];
     let length = disk.open(&directory.join(MARKER_NAME), OpenMode::Create)?.read_at(&mut stored, 0)?;
     let mut marker = Marker::parse(&stored[..length]).map_err(io::Error::other)?;
-    marker.seq_min = marker.seq_min.max(Some(seq_min));
+    let earlier = marker.seq_min;
+    marker.seq_min = earlier.max(Some(seq_min));
+    assert!(marker.seq_min >= earlier && marker.seq_min >= Some(seq_min), "firehose sequence numbers never go back");
     small_file::write(disk, directory, "pds.restored.tmp", MARKER_NAME, marker.to_string().as_bytes())
 }
 
@@ -264,10 +288,9 @@ fn check_empty(disk: &dyn Disk, data: &Path) -> Result<(), RestoreError> {
 fn create_wal(
     disk: &Arc<dyn Disk>,
     directory: &Path,
+    options: highwater_wal::Options,
     new_control_node: Option<NodeId>,
-    random: &mut dyn Random,
 ) -> Result<(), RestoreError> {
-    let options = highwater_wal::Options { identity_new: Some(random.next_u64()), ..Default::default() };
     let (mut log, _) =
         Log::open(Arc::clone(disk), directory, options).map_err(|error| RestoreError::Log(error.to_string()))?;
     if let Some(node) = new_control_node {

@@ -9,7 +9,8 @@ use super::CHUNK_BYTES;
 use super::order::{PinOrder, Step};
 use crate::api::backup::{AbsentGroup, LISTING, PREFIX, Provider};
 use crate::api::{GroupState, Unavailable};
-use crate::data_dir::cluster_file;
+use crate::data_dir::cluster_file::{self, ClusterFile};
+use crate::data_dir::rehearsal;
 use crate::handle::Handle;
 use crate::shard::Export;
 use crate::threads::Shared;
@@ -17,10 +18,8 @@ use crate::threads::backups::{PdsSnapshot, Session};
 use bytes::Bytes;
 use highwater_base::Digest;
 use highwater_cluster::PartitionId;
-use highwater_disk::OpenMode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -45,6 +44,8 @@ impl Handle {
     /// `except_damaged`, corrupt, stopped or leaderless groups are omitted and listed in the plan.
     /// # Errors
     /// [`BackupError`]. No backup was started.
+    /// # Panics
+    /// If a bug has left a group out without listing it.
     pub async fn begin_backup(&self, except_damaged: bool) -> Result<BackupPlan, BackupError> {
         let shared = Arc::clone(self.shared());
         shared.backups.expire(shared.clock.monotonic());
@@ -54,17 +55,22 @@ impl Handle {
         let began_ms = shared.clock.wall().0;
         let groups = self.groups();
         let Checkpoints { pins, mut absent, may_lack_jobs } = self.pin_all(except_damaged).await?;
+        for name in PartitionId::permanent(groups).map(|id| id.owner().to_string()) {
+            let is_omitted = absent.iter().any(|absent| absent.group == name);
+            assert!(pins.contains_key(&name) != is_omitted, "a backup either holds {name} or lists it as omitted");
+        }
+        assert!(except_damaged || absent.is_empty(), "a backup omits a group only on request");
         absent.sort_by(|a, b| a.group.cmp(&b.group));
-        let cluster = read_cluster(&shared)?;
+        let cluster_id = rehearsal::backup_id(&shared.identity.cluster_id);
+        let cluster = cluster_file_of(&shared, &cluster_id)?;
         let used_at = Mutex::new(shared.clock.monotonic());
         let session = Session { cluster, pins, pds: OnceLock::new(), except_damaged, used_at };
         let draw = shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64();
         let id = format!("{draw:016x}");
-        let identity = shared.identity.clone();
         let plan = BackupPlan {
             id: id.clone(),
-            cluster_id: identity.cluster_id,
-            node: identity.node_id,
+            cluster_id,
+            node: shared.identity.node_id,
             groups,
             began_ms,
             absent,
@@ -202,13 +208,10 @@ impl Handle {
     }
 }
 
-fn read_cluster(shared: &Shared) -> Result<Bytes, BackupError> {
-    let path = shared.data.join(cluster_file::NAME);
-    let read = |path: &Path| {
-        let file = shared.disk.open(path, OpenMode::Read)?;
-        let mut bytes = vec![0; file.length()?.min(cluster_file::FILE_BYTES_MAX) as usize];
-        file.read_exact_at(&mut bytes, 0).map(|()| bytes)
-    };
+/// The bytes of the backup's cluster file.
+fn cluster_file_of(shared: &Shared, cluster_id: &str) -> Result<Bytes, BackupError> {
     let failed = |error| BackupError::Io { path: cluster_file::NAME.to_owned(), error };
-    read(&path).map(Bytes::from).map_err(failed)
+    let own = ClusterFile::read(&*shared.disk, &shared.data).map_err(|error| failed(io::Error::other(error)))?;
+    let own = own.ok_or_else(|| failed(io::ErrorKind::NotFound.into()))?;
+    Ok(ClusterFile { cluster_id: cluster_id.to_owned(), ..own }.encode().into())
 }

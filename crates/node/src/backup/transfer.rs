@@ -1,10 +1,11 @@
 //! Copies a backup's files into a directory, durably, and offloads them as they arrive.
 
 use super::error::{RestoreError, failed};
-use super::reader::{Contents, Event, Observer, Reader, partition_of, store_folder};
+use super::reader::{Contents, Event, Observer, Reader, is_payload, partition_of, store_folder};
 use super::target::in_folders;
-use crate::data_dir::cluster_file;
+use crate::data_dir::{cluster_file, rehearsal};
 use highwater_base::Random;
+use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode};
 use highwater_store::{ColdStore, GenerationId, IncomingStore, MoveError, UploadId, blank_range};
 use std::collections::BTreeSet;
@@ -18,6 +19,9 @@ const BATCH_BYTES: u64 = 64 << 20;
 const HEADER_BYTES: u64 = 4 << 10;
 /// What follows a data file's name in that of its offload marker.
 const OFFLOADED: &str = ".cold";
+
+/// What a restore writes in a data directory and may delete again.
+pub(super) const REMOVABLE: [&str; 4] = ["store", "pds", "wal", rehearsal::NAME];
 
 /// Copies the files at `paths` below `to`, and syncs them.
 pub(super) fn copy_files(
@@ -79,6 +83,8 @@ pub(super) fn remove_others(
     contents: &Contents,
     keeps_offloaded: bool,
 ) -> io::Result<()> {
+    let root = name.split('/').next().unwrap_or_default();
+    assert!(REMOVABLE.contains(&root), "a restore deletes only what a restore has written, and not {name}");
     let path = data.join(name);
     let file = name.strip_suffix(OFFLOADED).filter(|_| keeps_offloaded).unwrap_or(name);
     if contents.files.contains_key(file) || !disk.exists(&path)? {
@@ -137,7 +143,9 @@ impl Offloading {
     ) -> Result<(), RestoreError> {
         let exists = |path: &str| disk.exists(&data.join(path)).unwrap_or(false);
         let mut chosen = self.choose(files);
+        let count = files.len();
         files.retain(|file| chosen.binary_search(file).is_err());
+        assert_eq!(files.len() + chosen.len(), count, "each file is either offloaded or stays");
         for (_, bytes) in chosen.extract_if(.., |(path, _)| !exists(path) && exists(&format!("{path}{OFFLOADED}"))) {
             observe(Event::Kept(bytes))?;
         }
@@ -152,6 +160,8 @@ impl Offloading {
             for batch in of_store.chunks((BATCH_BYTES / largest).max(1) as usize) {
                 copy_files(reader, batch, &**disk, data, observe)?;
                 for (path, _) in batch {
+                    // Offloading deletes the local file.
+                    assert!(is_payload(path) && id != PartitionId::Pds, "{path} must stay on the disk");
                     match store
                         .offload(&path[folder.len()..], UploadId { life: self.generation, nonce: random.next_u64() })
                     {

@@ -16,7 +16,7 @@ const NAME_TEMPORARY: &str = "cluster.tmp";
 const MAGIC: &[u8; 8] = b"HWCLUSTR";
 /// Version 1 had no control group.
 const VERSION: u16 = 2;
-const CLUSTER_ID_BYTES_MAX: usize = 64;
+pub(super) const CLUSTER_ID_BYTES_MAX: usize = 64;
 /// Far above any valid size, so that an unrelated file is not read in full.
 pub(crate) const FILE_BYTES_MAX: u64 = 4096;
 /// Limit on the number of groups, so that a corrupt value cannot create millions of them.
@@ -103,7 +103,7 @@ impl ClusterFile {
         crate::data_dir::small_file::write(disk, directory, NAME_TEMPORARY, NAME, &self.encode())
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::new();
         writer.raw(MAGIC).u16(VERSION).bool(self.bootstrapped).u64(self.node.0).u32(self.groups);
         writer.bytes(self.cluster_id.as_bytes());

@@ -3,6 +3,7 @@
 //! A file marks its directory. Opening that directory turns on a switch for the rest of the process's life. Each place
 //! that opens a connection or writes to a bucket calls [`check`], so no feature has to know of rehearsals.
 
+use super::cluster_file::CLUSTER_ID_BYTES_MAX;
 use super::small_file;
 use highwater_disk::Disk;
 use std::io;
@@ -11,6 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The file's name. Its contents do not matter.
 pub const NAME: &str = "rehearsal";
+
+/// Begins the cluster ID in a rehearsal's backups.
+const BACKUP_ID_PREFIX: &str = "rehearsal-";
 
 static IS_ON: AtomicBool = AtomicBool::new(false);
 
@@ -35,6 +39,21 @@ pub fn enter(disk: &dyn Disk, data: &Path) -> io::Result<bool> {
 #[must_use]
 pub fn is_on() -> bool {
     IS_ON.load(Ordering::Relaxed)
+}
+
+/// The cluster ID that this process gives its backups. A rehearsal's differs from production's, so production's bucket
+/// and object store reject those backups, and every directory that is restored from them.
+pub(crate) fn backup_id(cluster_id: &str) -> String {
+    if !is_on() || is_backup_id(cluster_id) {
+        return cluster_id.to_owned();
+    }
+    BACKUP_ID_PREFIX.chars().chain(cluster_id.chars()).take(CLUSTER_ID_BYTES_MAX).collect()
+}
+
+/// Whether a backup with this cluster ID was taken from a rehearsal.
+#[must_use]
+pub fn is_backup_id(cluster_id: &str) -> bool {
+    cluster_id.starts_with(BACKUP_ID_PREFIX)
 }
 
 /// Permits a call to the outside.

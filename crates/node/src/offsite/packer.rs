@@ -56,6 +56,11 @@ impl Packer {
         self.id = seed;
     }
 
+    /// Whether every range so far has been sent to the bucket.
+    pub fn is_flushed(&self) -> bool {
+        self.buffer.is_empty()
+    }
+
     pub fn must_move(&self, pack: &PackId) -> bool {
         self.lost.contains(pack) || self.sparse.contains(pack)
     }

@@ -165,6 +165,19 @@ pub(super) fn is_replaced(points: &[Point], own: History) -> bool {
     points.iter().any(|point| point.run.history.restores > own.restores && is_later(point))
 }
 
+/// The first restore point after the time `at` of the server that was writing then. A complete one is preferred.
+#[must_use]
+pub fn first_after(points: &[Point], at: Millis) -> Option<Point> {
+    // Each manual backup has a history of its own, which no point continues.
+    let (manual, continuous): (Vec<Point>, Vec<Point>) = points.iter().partition(|point| point.kind == Kind::Manual);
+    let candidates = match choose(&continuous, Some(at)) {
+        Ok(earlier) => continuous.into_iter().filter(|point| point.follows(&earlier)).collect(),
+        Err(Error::NoPoint) => [continuous, manual].concat(),
+        Err(_) => Vec::new(),
+    };
+    candidates.into_iter().filter(|point| point.time > at).min_by_key(|point| (point.kind == Kind::Partial, point.time))
+}
+
 /// The newest restore point, or the newest up to the time `at`.
 /// # Errors
 /// `NoPoint`, or `Ambiguous` if two servers wrote at the same time, or the times contradict the order.

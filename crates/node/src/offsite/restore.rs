@@ -5,7 +5,7 @@ use super::error::Error;
 use super::manifest::{Files, Manifest, Part, length};
 use super::point::Point;
 use crate::backup::error::failed;
-use crate::backup::reader::{Contents, Event, Observer, Reader, is_payload, store_folder};
+use crate::backup::reader::{Contents, Event, FileRanges, Observer, Reader, is_payload, store_folder};
 use crate::backup::{self, AbsentGroup, Entry, RestoreError, RestoreOptions};
 use crate::runtime::meta::Meta;
 use crate::services::pds::machine::PdsState;
@@ -201,6 +201,50 @@ impl Reader for Backup {
             file.write_at(&bytes, offset).map_err(Error::io(&path))?;
             file.start_writeback();
             Ok(observe(Event::Copied(bytes.len() as u64))?)
+        });
+        downloaded.map_err(Error::into_restore)
+    }
+
+    fn copy_ranges(
+        &self,
+        wanted: &FileRanges,
+        disk: &dyn Disk,
+        to: &Path,
+        observe: Observer<'_>,
+    ) -> Result<(), RestoreError> {
+        let mut stored = Vec::new();
+        // For each stored range: its file, its offset there, and the wanted positions that overlap it.
+        let mut targets = Vec::new();
+        for (name, positions) in wanted {
+            let mut offset = 0;
+            for range in self.files.get(name).into_iter().flatten() {
+                let end = offset + u64::from(range.bytes);
+                let first = positions.partition_point(|position| position.end <= offset);
+                let count = positions[first..].partition_point(|position| position.start < end);
+                if count > 0 {
+                    stored.push(*range);
+                    targets.push((name, offset, &positions[first..first + count]));
+                }
+                offset = end;
+            }
+        }
+        let mut bucket = self.bucket.clone();
+        bucket.workers = self.workers;
+        let downloaded = bucket.download(self.point.run.history, &stored, &mut |index, bytes| {
+            let (name, offset, positions) = targets[index];
+            let bytes = match bytes {
+                Ok(bytes) => bytes,
+                Err(error) => return Ok(observe(Event::Damaged(name, error.into_restore()))?),
+            };
+            let path = to.join(name);
+            let file = disk.open(&path, OpenMode::Write).map_err(Error::io(&path))?;
+            for position in positions {
+                let start = position.start.max(offset);
+                let part = &bytes[(start - offset) as usize..bytes.len().min((position.end - offset) as usize)];
+                file.write_at(part, start).map_err(Error::io(&path))?;
+                observe(Event::Copied(part.len() as u64))?;
+            }
+            Ok(())
         });
         downloaded.map_err(Error::into_restore)
     }

@@ -12,11 +12,12 @@ use super::retention::HOUR_MS;
 use super::source::Source;
 use crate::api::offsite::{History, Origin, Position};
 use crate::backup::order::{PinOrder, Step, active_spools};
+use crate::backup::reader::store_folder;
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::shard::Export;
 use highwater_base::Digest;
 use highwater_base::planted::{Bug, active};
-use highwater_cluster::PartitionId;
+use highwater_cluster::{PartitionId, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
@@ -51,6 +52,8 @@ pub(super) struct Rounds {
     /// By the name of each part of that manifest.
     usage: BTreeMap<String, Usage>,
     copies: BTreeMap<String, PartitionCopy>,
+    /// The spools whose parts in that manifest were found to hold no queue.
+    empty_spools: BTreeSet<PartitionId>,
     /// The replicas that were told of their corruption.
     reported: BTreeMap<PartitionId, Origin>,
     rivals_checked_at: u64,
@@ -76,6 +79,11 @@ fn usage_of<'a>(ranges: impl Iterator<Item = &'a Range>) -> Usage {
         *usage.entry(range.pack).or_default() += u64::from(range.bytes);
     }
     usage
+}
+
+/// Whether a partition is a spool in which the topology lists no queue.
+fn is_unused_spool(id: PartitionId, topology: &Topology) -> bool {
+    id.as_spool().is_some_and(|spool| topology.spools.queues.values().flatten().all(|(_, own)| *own != spool))
 }
 
 /// Whether a read found an object corrupt or missing. Other errors are passed on.
@@ -120,6 +128,7 @@ impl Rounds {
             },
             usage: BTreeMap::new(),
             copies: BTreeMap::new(),
+            empty_spools: BTreeSet::new(),
             reported: BTreeMap::new(),
             rivals_checked_at: 0,
             packer: Packer::new(bucket.clone(), history, sizes, salt(source)),
@@ -282,13 +291,41 @@ impl Rounds {
             && !self.uses_any(name, &self.packer.lost)
     }
 
+    /// Whether a spool holds no queue, now and in the bucket. That copy is then exact, even while the spool is down.
+    fn is_saved_unused(&self, id: PartitionId, topology: &Topology) -> bool {
+        self.empty_spools.contains(&id)
+            && is_unused_spool(id, topology)
+            && !self.uses_any(&name_of(id), &self.packer.lost)
+    }
+
+    /// Reads the index of an unused spool's part, to see whether that is empty too.
+    fn look_for_empty_spool(&mut self, id: PartitionId, topology: &Topology) -> Result<(), Error> {
+        let Some(part) = self.manifest.parts.get(&name_of(id)) else { return Ok(()) };
+        if !is_unused_spool(id, topology) || self.empty_spools.contains(&id) {
+            return Ok(());
+        }
+        let is_empty = self.bucket.with_index(self.run.history, &part.files, &store_folder(id), |store| {
+            store.read_index(id.owner()).is_ok_and(|index| index.states().next().is_none())
+        });
+        match is_empty {
+            Ok(true) => drop(self.empty_spools.insert(id)),
+            Err(error) if !error.is_damage() => return Err(error),
+            _ => {}
+        }
+        Ok(())
+    }
+
     /// Whether the bucket has every write that was acknowledged before this call. Sends nothing to the bucket.
     pub fn is_current(&mut self, source: &mut dyn Source) -> bool {
-        let spools = active_spools(&source.topology()).into_iter().map(PartitionId::Spool);
+        let topology = source.topology();
+        let spools = active_spools(&topology).into_iter().map(PartitionId::Spool);
         let ids = Vec::from_iter(PartitionId::permanent(self.manifest.groups).chain(spools));
         let are_saved = |ids: &[PartitionId]| {
             let mut positions = ids.iter().zip(source.positions(ids));
-            positions.all(|(id, position)| position.is_ok_and(|position| self.has_saved(&name_of(*id), &position)))
+            positions.all(|(id, position)| match position {
+                Ok(position) => self.has_saved(&name_of(*id), &position),
+                Err(_) => self.is_saved_unused(*id, &topology),
+            })
         };
         let is_current = !self.is_manifest_lost
             && self.manifest.defects().is_empty()
@@ -325,8 +362,15 @@ impl Rounds {
         let mut usage = BTreeMap::new();
         for (id, checkpoint) in checkpoints {
             let name = name_of(id);
+            let topology = source.topology();
+            match checkpoint {
+                Checkpoint::Unchanged => {}
+                Checkpoint::Failed(_) => self.look_for_empty_spool(id, &topology)?,
+                Checkpoint::Pinned(..) => drop(self.empty_spools.remove(&id)),
+            }
             let (part, used) = match checkpoint {
                 Checkpoint::Unchanged => self.earlier_part(&name, None),
+                Checkpoint::Failed(_) if self.is_saved_unused(id, &topology) => self.earlier_part(&name, None),
                 Checkpoint::Failed(why) => self.without(&name, why, source)?,
                 Checkpoint::Pinned(position, export) => match self.copy(id, position, export.as_deref(), source) {
                     Err(Error::Partition { why, .. }) => self.without(&name, why, source)?,
@@ -356,6 +400,8 @@ impl Rounds {
         let kind = if manifest.defects().is_empty() { Kind::Complete } else { Kind::Partial };
         let number = self.point.map_or(0, |point| point.number) + 1;
         let point = Point { run: self.run, number, time, kind, bytes: 0 };
+        assert!(number > self.run.after, "a point's number is above those of the run that it continues");
+        assert!(self.packer.is_flushed() || active(Bug::OffsiteManifestFirst), "a manifest is written after its packs");
         let written = self.bucket.put_object(&point_name(&point), &salt(source), &manifest);
         let bytes = if active(Bug::OffsiteSkipsFailedRound) { written.unwrap_or(0) } else { written? };
         if active(Bug::OffsiteManifestFirst) {

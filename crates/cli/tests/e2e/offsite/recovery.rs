@@ -9,7 +9,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 /// The sizes and paths of all files below a folder, the largest last.
-fn files(folder: &Path) -> Vec<(u64, PathBuf)> {
+pub(super) fn files(folder: &Path) -> Vec<(u64, PathBuf)> {
     let mut found = Vec::new();
     for path in
         fs::read_dir(folder).expect("the test's files exist").map(|entry| entry.expect("the test's files exist").path())
@@ -87,6 +87,97 @@ fn a_rehearsal_with_the_settings_of_production_changes_nothing_outside() {
 }
 
 #[test]
+fn no_backup_of_a_rehearsal_becomes_a_point_of_production() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    append(&base(&server), "real");
+    server.terminate();
+    let before = files(&bucket.folder);
+    bucket.replace(&mut server, &["--rehearsal"]);
+    append(&base(&server), " test");
+    bucket.run(&["backup", &base(&server)], &[]).fails(2, &["nothing was uploaded", "rehearsal"]);
+    let directory = folder.path().join("backup");
+    highwater(["backup", &base(&server), text(&directory)]).fails(0, &["backup of a rehearsal"]);
+    server.terminate();
+    bucket.run(&["backup", "--data", text(&server.data)], &[]).fails(2, &["rehearsal"]);
+
+    // Nor by way of a directory, even once the mark is removed.
+    fs::remove_dir_all(&server.data).unwrap();
+    assert_eq!(
+        highwater(["restore", text(&directory), "--data", text(&server.data), "--json"]).json()["rehearsal"],
+        true
+    );
+    server.restart();
+    assert!(has_problem(&server, "rehearsal"));
+    assert_eq!(notes(&server), "real test");
+    server.terminate();
+    fs::remove_file(server.data.join("rehearsal")).unwrap();
+    ProcessOutput::of(Server::command(&server.data, 0).args(&server.options), b"").fails(2, &["another cluster"]);
+    assert_eq!(files(&bucket.folder), before);
+}
+
+#[test]
+fn a_cluster_without_a_pds_has_whole_backups_after_a_replacement_and_a_recovery() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let lab = Lab::with(folder.path(), &[], &["--pds-enabled", "false"]);
+    append(lab.url(1), "one ");
+    lab.act("wipe", 1);
+    lab.act("start", 1);
+    highwater(["health", lab.url(1), "--wait", "40"]).ok();
+    lab.healthy();
+    highwater(["backup", lab.url(1), text(&folder.path().join("of-replacement"))]).ok();
+    // Some of these have their only replica on a node that is lost.
+    for spool in ["a", "b", "c"] {
+        lab.run(1, &["spool", "create", spool, "--replicas", "1", "--sync", "0"]).ok();
+    }
+    lab.healthy();
+    highwater(["lab", "down", "--dir", text(&lab.dir)]).ok();
+    let mut server = Server::new(folder.path());
+    server.data = lab.data(3);
+    let recovered = highwater(["cluster", "recover", "--accept-loss", "--json", "--data", text(&server.data)]).json();
+    assert!(recovered["pds_elsewhere"].is_null());
+    server.options =
+        [&bucket.flags("100ms")[..], &["--pds-enabled", "false"]].concat().into_iter().map(str::to_owned).collect();
+    server.restart();
+    append_and_wait(&base(&server), "two");
+    highwater(["backup", &base(&server), text(&folder.path().join("backup"))]).ok();
+    server.kill();
+    bucket.replace(&mut server, &[]);
+    assert_eq!(notes(&server), "one two");
+}
+
+#[test]
+fn a_spool_that_is_down_makes_a_point_partial_only_if_it_has_a_queue() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let lab = Lab::with(folder.path(), &[], &bucket.flags("200ms"));
+    let create = |spool| {
+        lab.run(1, &["spool", "create", spool, "--replicas", "1", "--sync", "0"]).ok();
+        wait_for("a primary", || lab.run(1, &["spool", "show", spool, "--json"]).json()["primary"].as_u64())
+    };
+    let (of_unused, of_used) = (create("unused"), create("used"));
+    assert_ne!(of_unused, of_used);
+    let survivor = lab.url(6 - of_unused - of_used);
+    lab.run(1, &["queue", "create", "jobs", "--spool", "used"]).ok();
+    append_and_wait(survivor, "one ");
+    lab.act("kill", of_unused);
+    append_and_wait(survivor, "two");
+    let mut server = Server::new(folder.path());
+    bucket.run(&["restore", "--data", text(&server.data)], &[]).ok();
+
+    lab.act("start", of_unused);
+    lab.healthy();
+    lab.act("kill", of_used);
+    wait_for("a partial point", || bucket.run(&["backup", "list"], &[]).ok().contains("partial").then_some(()));
+    drop(lab);
+    server.restart();
+    assert_eq!(notes(&server), "one two");
+    highwater(["queue", "create", "first", "--spool", "unused", "--url", &base(&server)]).ok();
+}
+
+#[test]
 fn damage_in_either_format_costs_only_the_streams_that_are_named() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
@@ -110,7 +201,13 @@ fn damage_in_either_format_costs_only_the_streams_that_are_named() {
         assert_eq!(fs::read(file).unwrap(), b"one");
         let start = backup.with_extension("start");
         restore(&["--stream", "logs/large", "--to", text(&start), "--except-damaged"]).fails(6, &["the copy ends at"]);
-        assert!(fs::read(start).unwrap().iter().all(|byte| *byte == b'x'));
+        let start = fs::read(start).unwrap();
+        // The damage is in the middle, and costs at most one range of 1 MiB.
+        assert!(
+            (900 << 10..3 << 19).contains(&start.len()) && start.iter().all(|byte| *byte == b'x'),
+            "{}",
+            start.len()
+        );
         assert!(restore(&["--data", text(&server.data)]).stderr.contains("--except-damaged"));
         let restored = restore(&["--data", text(&server.data), "--except-damaged"]);
         assert!(!restored.fails(6, &["stream logs/large: offsets", "stream logs/fork"]).contains("notes/one"));

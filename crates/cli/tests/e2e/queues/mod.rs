@@ -7,6 +7,7 @@ mod lagging;
 mod names;
 mod outbox;
 mod replication;
+mod restore;
 mod sharing;
 mod space;
 mod sqs;

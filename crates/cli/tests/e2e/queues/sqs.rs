@@ -6,7 +6,7 @@ use crate::lab::Lab;
 use serde_json::{Value, json};
 
 /// Runs an action on a queue, and returns the status and the output.
-fn sqs(url: &str, action: &str, queue: &str, mut input: Value) -> (u16, Value) {
+pub(super) fn sqs(url: &str, action: &str, queue: &str, mut input: Value) -> (u16, Value) {
     input["QueueUrl"] = format!("{url}/000000000000/{queue}").into();
     input["SourceArn"] = arn(queue).into();
     let agent = ureq::Agent::config_builder().http_status_as_error(false).build().new_agent();

@@ -23,11 +23,12 @@ pub struct DivergedCopy {
     remaining: Vec<(String, u64)>,
 }
 
-struct CheckpointOnly;
+/// The WAL of a store that has none.
+pub(crate) struct CheckpointOnly;
 
 impl LogSource for CheckpointOnly {
     fn read(&self, _: highwater_wal::Location) -> std::result::Result<Bytes, LogError> {
-        Err(LogError::Failed("a diverged copy has no WAL".into()))
+        Err(LogError::Failed("this copy has no WAL".into()))
     }
 }
 

@@ -17,6 +17,7 @@ mod stats;
 mod tasks;
 
 pub use crate::api::queue::QueueAnswer;
+pub(crate) use diverged::CheckpointOnly;
 pub use diverged::DivergedCopy;
 pub use highwater_cluster::spool::{ACTIVE_SPOOLS_MAX, REPLICAS_MAX};
 pub use outcome::{QueueError, Served};

@@ -1,0 +1,114 @@
+//! Sends restored messages in batches. Each has its position in the backup, so a repeated command adds none twice.
+
+use super::target::TargetQueue;
+use crate::exit::{self, Status};
+use crate::response;
+use anyhow::{Result, ensure};
+use highwater_api::messages::SentBatch;
+use highwater_base::Millis;
+use highwater_http::queue_restore::{RestoredMessage, show_message};
+use highwater_queue::api::Delivery;
+use highwater_queue::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
+use serde_json::{Value, json};
+
+const RESTORE: &str = "/messages/restore";
+
+pub(super) struct Sender<'a> {
+    target: &'a TargetQueue<'a>,
+    source: String,
+    /// Whether the server and the key allow the endpoint that keeps every field.
+    is_exact: bool,
+    batch: Vec<Value>,
+    batch_bytes: usize,
+    last_position: u64,
+    sent: usize,
+    duplicates: usize,
+}
+
+impl<'a> Sender<'a> {
+    pub fn new(target: &'a TargetQueue<'a>, source: String) -> Result<Self> {
+        let is_exact = match target.post(RESTORE, &json!({ "source": source, "messages": [] })) {
+            Ok(_) => true,
+            Err(error) if exit::is(&error, Status::Later) => return Err(error),
+            Err(error) => {
+                eprintln!(
+                    "highwater: the messages lose their send times, origins and SQS types. Keeping those needs a server \
+                     of this release, and a key with the scopes manage and send: {error:#}"
+                );
+                false
+            }
+        };
+        Ok(Self {
+            target,
+            source,
+            is_exact,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            last_position: 0,
+            sent: 0,
+            duplicates: 0,
+        })
+    }
+
+    pub fn push(&mut self, position: u64, due: Option<Millis>, message: Delivery) -> Result<()> {
+        assert!(position > self.last_position, "the queue would drop a message whose position does not rise");
+        self.last_position = position;
+        let encoded = if self.is_exact {
+            json!(RestoredMessage::new(position, message.content, due))
+        } else {
+            self.as_ordinary_send(position, due, message)
+        };
+        // A message's JSON is never smaller than it is.
+        let bytes = encoded.to_string().len();
+        if self.batch.len() == BATCH_MAX || self.batch_bytes + bytes > MESSAGE_BYTES_MAX {
+            self.flush()?;
+        }
+        self.batch.push(encoded);
+        self.batch_bytes += bytes;
+        Ok(())
+    }
+
+    fn as_ordinary_send(&self, position: u64, due: Option<Millis>, message: Delivery) -> Value {
+        // Counted from time 0, the delay is the due time.
+        let shown = show_message(Delivery { due_in_ms: Some(due.map_or(0, |due| due.0)), ..message }, Millis(0));
+        json!({
+            "body": shown["body"],
+            "encoding": shown["encoding"],
+            "attributes": shown["attributes"],
+            "group": shown["group"],
+            "priority": shown["priority"],
+            "notBefore": shown["dueAt"],
+            "origin": { "source": self.source, "sequence": [position, 0] },
+        })
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        let messages = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
+        if messages.is_empty() {
+            return Ok(());
+        }
+        let response = if self.is_exact {
+            self.target.post(RESTORE, &json!({ "source": self.source, "messages": messages }))?
+        } else {
+            self.target.post("/messages/batch", &json!({ "messages": messages }))?
+        };
+        let SentBatch { duplicates, .. } = response::parse(&response)?;
+        ensure!(
+            duplicates.len() == messages.len(),
+            "the server confirmed {} of {} messages",
+            duplicates.len(),
+            messages.len()
+        );
+        let known = duplicates.iter().filter(|is_duplicate| **is_duplicate).count();
+        self.duplicates += known;
+        self.sent += messages.len() - known;
+        Ok(())
+    }
+
+    /// Returns how many messages were new, and how many an earlier run had sent.
+    pub fn finish(mut self) -> Result<(usize, usize)> {
+        self.flush()?;
+        Ok((self.sent, self.duplicates))
+    }
+}

@@ -1,105 +1,89 @@
-//! The S3 client against a strict bucket: Object Lock, no bulk delete, and keys that expire.
+//! The S3 client against `strict_bucket.py`, which verifies signatures with botocore and enforces Amazon's rules.
 
 use super::{append_and_wait, notes};
-use crate::fixture::{ProcessOutput, Server, folder, program, text};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, program, script, text};
 use crate::pds::base;
-use axum::body::Bytes;
-use axum::http::{HeaderMap, Method, StatusCode, Uri};
-use axum::response::{IntoResponse as _, Response};
-use std::collections::BTreeMap;
+use serde_json::{Value, json};
 use std::fs;
-use std::sync::{Arc, Mutex};
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Stdio};
 
-#[derive(Default)]
-struct Provider {
-    objects: BTreeMap<String, Bytes>,
-    key: &'static str,
-    is_read_only: bool,
-    /// How many of the next reads of packs are throttled.
-    throttled: u32,
+/// It has characters that a path and a query must encode.
+const URL: &str = "s3://bucket/a b+c=d&é";
+
+struct StrictBucket {
+    process: Child,
+    endpoint: &'static str,
 }
 
-impl Provider {
-    fn respond(&mut self, method: &Method, uri: &Uri, headers: &HeaderMap, body: Bytes) -> Response {
-        let header = |name| headers.get(name).map_or("", |value| value.to_str().expect("a valid header"));
-        let name = uri.path().trim_start_matches("/bucket/");
-        // Amazon S3 rejects these headers unless they are signed.
-        let signed = Vec::from_iter(header("authorization").split(['=', ';', ',']));
-        let must_be_signed =
-            |name: &str| ["host", "content-md5", "content-type"].contains(&name) || name.starts_with("x-amz-");
-        if !header("authorization").contains(&format!("Credential={}/", self.key))
-            || headers.keys().any(|name| must_be_signed(name.as_str()) && !signed.contains(&name.as_str()))
-            || (self.is_read_only && method != Method::GET)
-        {
-            return (StatusCode::FORBIDDEN, "AccessDenied").into_response();
-        }
-        if let Some(prefix) = uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("prefix=")) {
-            let listed = self.objects.iter().filter(|(name, _)| name.starts_with(&prefix.replace("%2F", "/")));
-            let time = "<LastModified>2000-01-01T00:00:00Z</LastModified>";
-            let rows: String = listed
-                .map(|(name, object)| {
-                    format!("<Contents><Key>{name}</Key><Size>{}</Size>{time}</Contents>", object.len())
-                })
-                .collect();
-            return format!("<ListBucketResult>{rows}</ListBucketResult>").into_response();
-        }
-        match *method {
-            Method::PUT if header("content-md5").len() == 24 => drop(self.objects.insert(name.to_owned(), body)),
-            Method::DELETE => drop(self.objects.remove(name)),
-            Method::GET if self.throttled > 0 && name.contains("/packs/") => {
-                self.throttled -= 1;
-                return (StatusCode::SERVICE_UNAVAILABLE, "SlowDown").into_response();
-            }
-            Method::GET => {
-                let Some(object) = self.objects.get(name) else { return StatusCode::NOT_FOUND.into_response() };
-                let (first, last) =
-                    header("range").trim_start_matches("bytes=").split_once('-').expect("a valid header");
-                let (first, last) = (
-                    first.parse().expect("a valid header"),
-                    (object.len() - 1).min(last.parse().expect("a valid header")),
-                );
-                let range = [("content-range", format!("bytes {first}-{last}/{}", object.len()))];
-                return (StatusCode::PARTIAL_CONTENT, range, object.slice(first..=last)).into_response();
-            }
-            _ => return StatusCode::BAD_REQUEST.into_response(),
-        }
-        [("etag", "\"0\"")].into_response()
+impl StrictBucket {
+    fn start() -> Self {
+        let mut python = program("/usr/bin/python3");
+        let mut process = python.arg(script("strict_bucket.py")).stdout(Stdio::piped()).spawn().expect("Python runs");
+        let mut port = String::new();
+        BufReader::new(process.stdout.take().expect("it is piped")).read_line(&mut port).expect("a line");
+        let port: u16 = port.trim().parse().expect("the bucket starts; it needs python3-botocore");
+        Self { process, endpoint: format!("http://127.0.0.1:{port}").leak() }
     }
+
+    /// Changes its state, and returns all of it.
+    fn control(&self, changes: Value) -> Value {
+        let mut response =
+            ureq::post(format!("{}/control", self.endpoint)).send(changes.to_string()).expect("a response");
+        serde_json::from_slice(&response.body_mut().read_to_vec().expect("a body")).expect("JSON")
+    }
+
+    fn environment(&self, more: &[(&'static str, &'static str)]) -> Vec<(&'static str, &'static str)> {
+        let own = [
+            ("AWS_ACCESS_KEY_ID", "first"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+            ("AWS_SESSION_TOKEN", ""),
+            ("AWS_REGION", "eu-central-1"),
+            ("AWS_ALLOW_HTTP", "true"),
+            ("AWS_ENDPOINT_URL", self.endpoint),
+            ("AWS_ENDPOINT_URL_S3", self.endpoint),
+            ("AWS_METADATA_ENDPOINT", self.endpoint),
+        ];
+        [&own, more].concat()
+    }
+
+    fn violations(&self) -> Value {
+        self.control(json!({}))["violations"].take()
+    }
+}
+
+impl Drop for StrictBucket {
+    fn drop(&mut self) {
+        drop(self.process.kill().and_then(|()| self.process.wait()));
+    }
+}
+
+fn run(arguments: &[&str], environment: &[(&str, &str)]) -> ProcessOutput {
+    ProcessOutput::of(program(env!("CARGO_BIN_EXE_highwater")).args(arguments).envs(environment.iter().copied()), b"")
 }
 
 #[test]
 fn a_strict_provider_is_backed_up_to_and_restored_from() {
-    let provider = Arc::new(Mutex::new(Provider { is_read_only: true, ..Provider::default() }));
-    let shared = Arc::clone(&provider);
-    let router = axum::Router::new().fallback(move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
-        std::future::ready(shared.lock().unwrap().respond(&method, &uri, &headers, body))
-    });
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
-    let endpoint: &str = format!("http://{}", listener.local_addr().unwrap()).leak();
-    runtime.spawn(highwater_http::serve(listener, router, Default::default(), std::future::pending()));
+    let bucket = StrictBucket::start();
+    bucket.control(json!({"read_only": true}));
     let folder = folder();
     let credentials: &str = folder.path().join("credentials").display().to_string().leak();
     let rotate = |key| {
         fs::write(credentials, format!("[default]\naws_access_key_id = {key}\naws_secret_access_key = secret\n"))
             .unwrap();
-        provider.lock().unwrap().key = key;
+        bucket.control(json!({ "key": key }));
     };
     rotate("first");
     let mut server = Server::new(folder.path());
-    server.options =
-        ["--offsite=s3://bucket/backup", "--offsite-unencrypted", "--offsite-interval=100ms"].map(str::to_owned).into();
-    server.environment = vec![
+    server.options = ["--offsite", URL, "--offsite-unencrypted", "--offsite-interval=100ms"].map(str::to_owned).into();
+    server.environment = bucket.environment(&[
         ("AWS_ACCESS_KEY_ID", "of-another-provider"),
-        ("AWS_SECRET_ACCESS_KEY", "secret"),
-        ("AWS_ALLOW_HTTP", "true"),
-        ("AWS_METADATA_ENDPOINT", endpoint),
-        ("HIGHWATER_OFFSITE_AWS_ENDPOINT_URL", endpoint),
+        ("HIGHWATER_OFFSITE_AWS_ENDPOINT_URL", bucket.endpoint),
         ("HIGHWATER_OFFSITE_AWS_SHARED_CREDENTIALS_FILE", credentials),
         // As in an image without certificates.
         ("SSL_CERT_FILE", "/dev/null"),
         ("SSL_CERT_DIR", ""),
-    ];
+    ]);
     let mut refused = Server::command(&server.data, 0);
     ProcessOutput::of(refused.args(&server.options).envs(server.environment.clone()), b"").fails(5, &["AccessDenied"]);
     let mut check = program(env!("CARGO_BIN_EXE_highwater"));
@@ -109,17 +93,67 @@ fn a_strict_provider_is_backed_up_to_and_restored_from() {
     assert!(checked.stderr.contains("AccessDenied"), "{}", checked.stderr);
     assert!(!server.data.exists());
 
-    provider.lock().unwrap().is_read_only = false;
+    bucket.control(json!({"read_only": false}));
     server.restart();
-    assert!(!provider.lock().unwrap().objects.contains_key("backup/offsite-probe"));
+    assert!(!bucket.control(json!({}))["objects"].to_string().contains("offsite-probe"));
     rotate("second");
-    append_and_wait(&base(&server), "one");
+    for part in ["o", "n", "e"] {
+        append_and_wait(&base(&server), part);
+    }
     server.kill();
     fs::remove_dir_all(&server.data).unwrap();
-    provider.lock().unwrap().throttled = 12;
-    let mut restore = program(env!("CARGO_BIN_EXE_highwater"));
-    restore.args(["restore", "s3://bucket/backup", "--data", text(&server.data)]).envs(server.environment.clone());
-    ProcessOutput::of(&mut restore, b"").ok();
+    bucket.control(json!({"throttled": 12}));
+    run(&["restore", URL, "--data", text(&server.data)], &server.environment).ok();
     server.restart();
     assert_eq!(notes(&server), "one");
+    assert_eq!(bucket.violations(), json!([]));
+}
+
+#[test]
+fn every_header_that_a_setting_adds_is_signed() {
+    let bucket = StrictBucket::start();
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let back_up =
+        |setting| run(&["backup", &base(&server), URL, "--offsite-unencrypted"], &bucket.environment(&[setting]));
+    for setting in [
+        ("AWS_CHECKSUM_ALGORITHM", "sha256"),
+        ("AWS_UNSIGNED_PAYLOAD", "true"),
+        ("AWS_REQUEST_PAYER", "true"),
+        ("AWS_SERVER_SIDE_ENCRYPTION", "AES256"),
+        ("AWS_DEFAULT_CONTENT_TYPE", "application/octet-stream"),
+    ] {
+        back_up(setting).ok();
+    }
+    bucket.control(json!({"token": "temporary"}));
+    back_up(("AWS_SESSION_TOKEN", "temporary")).ok();
+    assert_eq!(bucket.violations(), json!([]));
+    bucket.control(json!({"token": null}));
+    back_up(("AWS_SECRET_ACCESS_KEY", "wrong")).fails(5, &["SignatureDoesNotMatch"]);
+}
+
+#[test]
+fn files_are_offloaded_to_a_strict_provider_and_read_back() {
+    let bucket = StrictBucket::start();
+    let folder = folder();
+    let mut server = Server::start(folder.path());
+    let bytes = Vec::from_iter((0..17 << 20).map(|at| (at % 251) as u8));
+    highwater(["stream", "create", &server.url("logs/large")]).ok();
+    highwater_with(["stream", "append", &server.url("logs/large")], &bytes).ok();
+    // An off-site backup has smaller data files than a server, so a restore from it has one to offload.
+    let backup = super::Bucket::new(folder.path());
+    server.terminate();
+    server.options = backup.flags("1h").map(str::to_owned).into();
+    server.restart();
+    server.terminate();
+    fs::remove_dir_all(&server.data).unwrap();
+    let flags = ["--object-store", URL, "--object-store-local-bytes=0"];
+    server.environment = bucket.environment(&[]);
+    let restore = ["restore", &backup.url, "--offsite-key-file", text(&backup.key), "--data", text(&server.data)];
+    run(&[&restore[..], &flags].concat(), &server.environment).ok();
+    assert!(bucket.control(json!({}))["objects"].to_string().contains("/data-"));
+    server.options = flags.map(str::to_owned).into();
+    server.restart();
+    assert!(highwater(["stream", "read", &server.url("logs/large")]).stdout == bytes);
+    assert_eq!(bucket.violations(), json!([]));
 }

@@ -1,0 +1,187 @@
+"""An S3 bucket named `bucket` that rejects what Amazon S3 rejects. botocore verifies each signature.
+
+It prints its port. `POST /control` replaces fields of `state` and returns all of them, and the keys of the objects.
+
+The rules come from:
+
+- [API] The S3 API reference, as botocore ships it: PutObject, GetObject, DeleteObject, ListObjectsV2, and the list of
+  error codes under Error.
+- [MD5] https://github.com/aristidb/aws/issues/243 and https://github.com/awslabs/aws-sigv4-proxy/issues/45: an unsigned
+  Content-MD5 gets 403.
+- [AMZ] https://github.com/apache/arrow-rs-object-store/issues/484: so does an unsigned x-amz- header.
+"""
+
+import base64
+import hashlib
+import json
+import re
+import threading
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
+from xml.sax.saxutils import escape
+
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+
+REGION = "eu-central-1"
+AUTHORIZATION = re.compile(r"AWS4-HMAC-SHA256 Credential=([^/]+)/([^,]+), ?SignedHeaders=([^,]+), ?Signature=(\w+)")
+# [API] A listing may have fewer keys than its limit of 1,000.
+PAGE_KEYS = 3
+
+objects = {}
+lock = threading.Lock()
+state = {
+    "key": "first",
+    "secret": "secret",
+    "token": None,
+    "read_only": False,
+    # How many of the next reads of packs get 503.
+    "throttled": 0,
+    # The requests that broke a rule.
+    "violations": [],
+}
+
+
+class Rejected(Exception):
+    def __init__(self, status, code, is_violation=True):
+        self.status, self.code, self.is_violation = status, code, is_violation
+
+
+def require(holds, status, code, is_violation=True):
+    if not holds:
+        raise Rejected(status, code, is_violation)
+
+
+def in_base64(digest):
+    return base64.b64encode(digest.digest()).decode()
+
+
+class Connection(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def log_message(self, *_):
+        pass
+
+    def serve(self):
+        self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        with lock:
+            try:
+                status, body, headers = self.respond()
+            except Rejected as error:
+                if error.is_violation:
+                    state["violations"].append(f"{error.code}: {self.command} {self.path}")
+                status, body, headers = error.status, f"<Error><Code>{error.code}</Code></Error>".encode(), {}
+        self.send_response(status)
+        for name, value in {"Content-Length": len(body), **headers}.items():
+            self.send_header(name, str(value))
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(body)
+
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = serve
+
+    def respond(self):
+        if self.path == "/control":
+            state.update(json.loads(self.body))
+            return 200, json.dumps({**state, "objects": sorted(objects)}).encode(), {}
+        url = urlsplit(self.path)
+        query = dict(parse_qsl(url.query, keep_blank_values=True))
+        bucket, _, key = unquote(url.path).removeprefix("/").partition("/")
+        # This also catches a request for the instance's credentials.
+        require(bucket == "bucket", 404, "NoSuchBucket")
+        self.check_signature(url.path, query)
+        require(len(key.encode()) <= 1024, 400, "KeyTooLongError")  # [API]
+        if self.command == "GET" and not key:
+            return self.list_objects(query)
+        # Some providers have no bulk delete, and nothing else needs a query.
+        require(key and not query and self.command != "POST", 501, "NotImplemented")
+        if self.command in ("GET", "HEAD"):
+            return self.get_object(key)
+        require(not state["read_only"], 403, "AccessDenied", is_violation=False)
+        if self.command == "PUT":
+            return self.put_object(key)
+        objects.pop(key, None)
+        return 204, b"", {}  # [API] Also for a missing object.
+
+    def check_signature(self, path, query):
+        parsed = AUTHORIZATION.fullmatch(self.headers.get("Authorization", ""))
+        require(parsed, 400, "AuthorizationHeaderMalformed")
+        key, scope, signed, signature = parsed.groups()
+        signed = signed.split(";")
+        # A request may race with a rotation of the keys.
+        require(key == state["key"], 403, "InvalidAccessKeyId", is_violation=False)
+        require(self.headers.get("x-amz-security-token") == state["token"], 400, "InvalidToken")
+        for name in map(str.lower, self.headers):
+            must_be_signed = name in ("host", "content-md5") or name.startswith("x-amz-")  # [MD5] [AMZ]
+            require(name in signed or not must_be_signed, 403, "AccessDenied")
+        timestamp = self.headers.get("x-amz-date", "")
+        require(scope == f"{timestamp[:8]}/{REGION}/s3/aws4_request", 400, "AuthorizationHeaderMalformed")
+        sent = datetime.strptime(timestamp, "%Y%m%dT%H%M%S%z")
+        require(abs(datetime.now(UTC) - sent).total_seconds() < 900, 403, "RequestTimeTooSkewed")  # [API]
+        digests = ("UNSIGNED-PAYLOAD", hashlib.sha256(self.body).hexdigest())
+        require(self.headers.get("x-amz-content-sha256") in digests, 400, "XAmzContentSHA256Mismatch")
+        # The signature covers the canonical encoding, whichever the client has sent.
+        url = f"http://{self.headers['Host']}{quote(unquote(path))}?{urlencode(query, quote_via=quote)}"
+        request = AWSRequest(self.command, url, {name: self.headers.get(name, "") for name in signed})
+        request.context["timestamp"] = timestamp
+        signer = S3SigV4Auth(Credentials(key, state["secret"]), "s3", REGION)
+        expected = signer.signature(signer.string_to_sign(request, signer.canonical_request(request)), request)
+        require(signature == expected, 403, "SignatureDoesNotMatch")
+
+    def put_object(self, key):
+        require("Content-Length" in self.headers, 411, "MissingContentLength")  # [API]
+        algorithms = {"content-md5": hashlib.md5, "x-amz-checksum-sha256": hashlib.sha256}
+        given = [name for name in algorithms if name in self.headers]
+        # [API] Object Lock needs a checksum. The client sends no second one.
+        require(len(given) == 1, 400, "InvalidRequest")
+        require(self.headers[given[0]] == in_base64(algorithms[given[0]](self.body)), 400, "BadDigest")  # [API]
+        objects[key] = self.body
+        return 200, b"", {"ETag": f'"{hashlib.md5(self.body).hexdigest()}"'}
+
+    def get_object(self, key):
+        if state["throttled"] and "/packs/" in key:
+            state["throttled"] -= 1
+            raise Rejected(503, "SlowDown", is_violation=False)  # [API]
+        require(key in objects, 404, "NoSuchKey", is_violation=False)
+        body = objects[key]
+        headers = {"ETag": f'"{hashlib.md5(body).hexdigest()}"', "Last-Modified": self.date_time_string()}
+        if "Range" not in self.headers:
+            return 200, body, headers
+        wanted = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers["Range"])
+        require(wanted, 501, "NotImplemented")  # [API] One range for each request.
+        first, last = int(wanted[1]), min(int(wanted[2]), len(body) - 1)
+        require(first <= last, 416, "InvalidRange", is_violation=False)  # [API]
+        return 206, body[first : last + 1], {**headers, "Content-Range": f"bytes {first}-{last}/{len(body)}"}
+
+    def list_objects(self, query):
+        known = {"list-type", "prefix", "delimiter", "continuation-token"}
+        require(query.get("list-type") == "2" and query.keys() <= known, 501, "NotImplemented")
+        prefix, delimiter = query.get("prefix", ""), query.get("delimiter")
+        # [API] The token is opaque. This one has characters that a query must encode.
+        after = base64.b64decode(query.get("continuation-token", "").removeprefix("+/="), validate=True).decode()
+        rows = {}
+        for key in (key for key in objects if key.startswith(prefix)):
+            if delimiter and delimiter in key[len(prefix) :]:
+                folder = key[: key.index(delimiter, len(prefix)) + len(delimiter)]
+                rows[folder] = f"<CommonPrefixes><Prefix>{escape(folder)}</Prefix></CommonPrefixes>"
+            else:
+                details = f"<Size>{len(objects[key])}</Size><LastModified>2000-01-01T00:00:00.000Z</LastModified>"
+                rows[key] = f"<Contents><Key>{escape(key)}</Key>{details}</Contents>"
+        names = sorted(name for name in rows if name > after)
+        page = "".join(sorted(rows[name] for name in names[:PAGE_KEYS]))
+        if len(names) > PAGE_KEYS:
+            token = "+/=" + base64.b64encode(names[PAGE_KEYS - 1].encode()).decode()
+            page += f"<IsTruncated>true</IsTruncated><NextContinuationToken>{token}</NextContinuationToken>"
+        return 200, f"<ListBucketResult>{page}</ListBucketResult>".encode(), {}
+
+
+class Bucket(ThreadingHTTPServer):
+    request_queue_size = 64
+
+
+bucket = Bucket(("127.0.0.1", 0), Connection)
+print(bucket.server_port, flush=True)
+bucket.serve_forever()

@@ -22,7 +22,9 @@ pub fn run(file: &Path, json: bool) -> Result<()> {
                 capture["condition"].as_str().unwrap_or("capture is starting, or waits for it to be created");
             return Err(exit::with(Status::NotFound, format!("{file} is not replicated yet: {condition}")));
         }
-        let message = format!("{file} is not bound to a stream; bind it with `highwater db bind {file} URL`");
+        let message = format!(
+            "{file} is not bound to a stream; bind it with `highwater db bind {file} URL`, or run it under capture"
+        );
         return Err(exit::with(Status::NotFound, message));
     }
     let report = read(file)?;
@@ -40,6 +42,11 @@ pub fn read(file: &Path) -> Result<Report> {
     let mut read = inspect(&*disk(), &captured::bound(file), true).context("cannot read the database's status")?;
     if captured::is_captured(file) {
         read.status["path"] = file.display().to_string().into();
+        // The rest of the explanation is the extension's advice.
+        if let Some((what, _)) = read.status["ownership"]["text"].as_str().and_then(|text| text.split_once("; ")) {
+            read.status["ownership"]["text"] =
+                format!("{what}; the next start of capture continues, or names the choices").into();
+        }
         read.status["capture"] = highwater_sqlite::capture::status(file)?;
         return Ok(Report { read, outbox_unread: false });
     }

@@ -304,3 +304,27 @@ fn file_is_kept_if_its_server_went_back_and_another_machine_wrote() {
     assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,3,4\n");
     assert_eq!(site.lost_rows(), ["1,2"]);
 }
+
+/// Such a backup has pages that were never replicated, and so looked like a later state.
+#[test]
+fn backup_from_vacuum_into_is_set_aside() {
+    let site = Site::start();
+    let backup = site.path("backup.db");
+    stock_write(&site.file, &format!("VACUUM INTO '{}'", backup.display()));
+    site.sql(&site.file, &[], &insert(2)).ok();
+    fs::write(&site.file, fs::read(backup).unwrap()).unwrap();
+    site.sql(&site.file, &[], ROWS).fails(0, &["stale_file"]);
+    assert_eq!(site.restored(ROWS), "1,2");
+}
+
+#[test]
+fn value_that_was_changed_back_is_no_lost_write_without_a_reboot() {
+    let site = Site::start();
+    let capture = site.capture(&[]);
+    stock_write(&site.file, "UPDATE t SET n = 2");
+    site.wait_for_rows("2");
+    drop(capture);
+    stock_write(&site.file, "UPDATE t SET n = 1; CREATE TABLE later (n)");
+    site.sql(&site.file, &[], ROWS).fails(0, &["warning: some of its pages"]);
+    assert_eq!(site.restored(ROWS), "1");
+}

@@ -4,6 +4,7 @@ use crate::local::bind::BindError;
 use crate::local::engine::{OpenError, StopCode};
 use crate::remote::repair::RepairError;
 use crate::remote::replicator::StreamError;
+use crate::remote::replicator::errors::ErrorKind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Code {
@@ -27,7 +28,6 @@ pub(super) enum Code {
     StaleFile,
     Stopped(StopCode),
     SyncedTimeout,
-    Unavailable,
     Undecided,
     UnexplainedChange,
     UnlockedWriter,
@@ -57,7 +57,6 @@ impl Code {
             Self::StaleFile => "stale_file",
             Self::Stopped(code) => code.as_str(),
             Self::SyncedTimeout => "synced_timeout",
-            Self::Unavailable => "unavailable",
             Self::Undecided => "undecided",
             Self::UnexplainedChange => "unexplained_change",
             Self::UnlockedWriter => "unlocked_writer",
@@ -72,7 +71,7 @@ impl Code {
 
 /// Whether the server could not be reached, or could not serve.
 pub(super) fn is_outage(error: &RepairError) -> bool {
-    Code::Unreachable.is(error) || Code::Unavailable.is(error)
+    matches!(error, RepairError::Stream(error) if error.kind() == ErrorKind::Unavailable) || Code::Unreachable.is(error)
 }
 
 /// Whether a running capture waits and tries again.

@@ -11,7 +11,7 @@ use crate::formats::meta::Meta;
 use crate::formats::record::{Event, page_hash};
 use crate::local::engine::open::{Observer, open_meta, recover_closed, remove_if_exists};
 use crate::local::engine::pages::PageTable;
-use crate::local::engine::{AppendFailed, CommitShape, Engine, Layout, OpenError, OpenOptions, StopReason};
+use crate::local::engine::{AppendFailed, CommitShape, Engine, Layout, OpenError, OpenOptions, StopCode, StopReason};
 use crate::local::shared::Word;
 use crate::remote::handover::watch::OwnerWatch;
 use crate::remote::replicator::nodes::remember;
@@ -111,6 +111,9 @@ pub(super) fn verify(context: &Context, meta: &Meta) -> Result<()> {
 pub(super) fn stopped(context: &Context, url: &str, StopReason { code, text }: StopReason) -> CaptureError {
     let text = match text.split_once("; ") {
         Some((what, _)) if code.is_reset() => format!("{what}. {}", advice::after_stop(context, url, code)),
+        Some((what, _)) if code == StopCode::LogFailed => {
+            format!("capture's private copy has failed: {what}. The next start repairs or rebuilds it")
+        }
         _ => text,
     };
     context.error(Code::Stopped(code), format!("is no longer replicated: {text}"))

@@ -11,7 +11,7 @@ use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::history::Past;
 use crate::frontend::capture::image::{Difference, Image, check_structure};
 use crate::frontend::capture::os::Identity;
-use crate::frontend::capture::source::Source;
+use crate::frontend::capture::source::{Source, has_rollback_journal};
 use crate::frontend::capture::state::State;
 use crate::local::bind::BindError;
 use crate::local::bind::existing::FileGeometry;
@@ -82,6 +82,7 @@ impl Examination {
     }
 
     fn compare(&mut self, context: &Context, meta: &Meta) -> Result<File> {
+        let had_left_wal = has_rollback_journal(context);
         let opened = Source::open(context, context.options.timeout);
         let image =
             match opened.and_then(|source| Ok(source.map(|source| Image::take(&Arc::new(source))).transpose()?)) {
@@ -104,7 +105,7 @@ impl Examination {
             File::Equal
         } else if self.state.base_checksum == Some(difference.checksum) {
             File::Behind
-        } else if has_older_header(context, image)? {
+        } else if has_older_header(context, image, had_left_wal)? {
             File::OlderHeader
         } else {
             File::Changed
@@ -230,7 +231,13 @@ pub(super) fn header_fields(context: &Context, image: &Image, at: usize) -> io::
 }
 
 /// SQLite only raises these two counters.
-fn has_older_header(context: &Context, image: &Image) -> io::Result<bool> {
-    let counters = [header_fields(context, image, CHANGE_COUNTER)?, header_fields(context, image, SCHEMA_COOKIE)?];
-    Ok(counters.iter().flatten().any(|(source, mirror)| source < mirror))
+fn has_older_header(context: &Context, image: &Image, had_left_wal: bool) -> io::Result<bool> {
+    // Leaving WAL mode and switching back are one change each. A copy from `VACUUM INTO` starts counting again.
+    let changes_min = if had_left_wal { 2 } else { 0 };
+    let is_lower = |at, steps| {
+        io::Result::Ok(
+            header_fields(context, image, at)?.is_some_and(|(source, mirror)| source < mirror.saturating_add(steps)),
+        )
+    };
+    Ok(is_lower(CHANGE_COUNTER, changes_min)? || is_lower(SCHEMA_COOKIE, 0)?)
 }

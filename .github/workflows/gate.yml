@@ -9,10 +9,6 @@ on:
 permissions:
   contents: read
 
-env:
-  CARGO_INCREMENTAL: "0"
-  CARGO_PROFILE_DEV_DEBUG: "false"
-
 jobs:
   linux:
     strategy:
@@ -29,7 +25,7 @@ jobs:
       - run: rustup toolchain install
       # Chromium's sandbox needs user namespaces.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: cargo xtask test --install
+      - run: bash .ci/run
 
   macos:
     runs-on: macos-15
@@ -47,4 +43,4 @@ jobs:
       - run: rustup toolchain install
       - run: brew install gnu-tar nginx python sqlite
       - run: echo /opt/homebrew/opt/sqlite/bin >> "$GITHUB_PATH"
-      - run: cargo xtask test
+      - run: cargo xtask test --all

@@ -23,7 +23,7 @@ pub fn check(arguments: &[&str]) -> Result<()> {
     let members = members()?;
     let mut affected = affected(&members, &files);
     if affected.is_empty() {
-        println!("no crate differs from {base}; `cargo xtask test` checks everything else");
+        println!("no crate differs from {base}; `cargo xtask test --all` checks everything else");
         return Ok(());
     }
     tools::check(&["format", "build", "tests"])?;

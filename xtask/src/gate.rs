@@ -1,11 +1,14 @@
-//! `cargo xtask test`, called the *gate*: runs the build, lints and all test steps, and changes no source file.
+//! `cargo xtask test`, which changes no source file. Its first tier is the product's tests and a short simulation.
+//! With `--all` it is the *gate*, and also runs the second: lints, packages, clients and the remaining simulations.
+//!
+//! Both tiers are one schedule, so that the second uses the cores that are idle while the first one's tests wait.
 
 use crate::process::{self, run};
 use crate::schedule::Concurrency::{Background, Exclusive, Shared};
 use crate::schedule::{self, State, Step};
-use crate::workspace::Linter;
+use crate::workspace::{Linter, Simulations, report_warnings, simulate};
 use crate::{console, dist, interop, packages, sqlite, tools, workspace};
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::sync::mpsc;
@@ -17,33 +20,44 @@ pub const ERROR_PREFIX: &str = "xtask: ";
 /// Lines of a step's error that the final report repeats.
 const ERROR_LINES_MAX: usize = 40;
 
+/// The steps that run without `--all`.
+const FIRST_TIER: [&str; 3] = ["build", "tests", "simulator-short"];
+
+/// Defaults for the steps' builds. In a single build, incremental state, debug information and splitting crates into
+/// units only cost time and space.
+const BUILD_SETTINGS: [(&str, &str); 3] =
+    [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")];
+
 const BUILD: &[&str] = &["build"];
+const BUILD_REST: &[&str] = &["build-rest"];
 
 /// Steps with the same concurrency start in this order, so the long ones come first.
 const STEPS: &[Step] = &[
     Step { name: "build", concurrency: Exclusive, needs: &[], run: workspace::build },
     Step { name: "tests", concurrency: Exclusive, needs: BUILD, run: workspace::test },
+    Step { name: "simulator-short", concurrency: Background, needs: BUILD, run: || simulate(Simulations::Short) },
+    Step { name: "build-rest", concurrency: Background, needs: BUILD, run: workspace::build_rest },
     Step { name: "packages", concurrency: Shared, needs: BUILD, run: packages::test },
     Step { name: "clients", concurrency: Shared, needs: BUILD, run: || interop::clients(&[]) },
     Step { name: "console", concurrency: Shared, needs: BUILD, run: console::test },
-    Step { name: "bench", concurrency: Shared, needs: BUILD, run: bench },
+    Step { name: "bench", concurrency: Shared, needs: BUILD_REST, run: bench },
     Step { name: "suite", concurrency: Shared, needs: BUILD, run: || interop::suite(&[]) },
     Step { name: "demo", concurrency: Shared, needs: BUILD, run: || process::demo(&["--quick"]) },
     Step { name: "haproxy", concurrency: Shared, needs: BUILD, run: crate::failover::haproxy },
     Step { name: "sqlite", concurrency: Shared, needs: BUILD, run: sqlite::test },
     Step { name: "format", concurrency: Background, needs: &[], run: || run("cargo", &["fmt", "--all", "--check"]) },
     Step { name: "downloads", concurrency: Background, needs: &[], run: downloads },
-    Step { name: "lints", concurrency: Background, needs: BUILD, run: || workspace::report_warnings(Linter::Clippy) },
-    Step { name: "docs", concurrency: Background, needs: BUILD, run: || workspace::report_warnings(Linter::Rustdoc) },
+    Step { name: "lints", concurrency: Background, needs: BUILD_REST, run: || report_warnings(Linter::Clippy) },
+    Step { name: "docs", concurrency: Background, needs: BUILD_REST, run: || report_warnings(Linter::Rustdoc) },
     Step { name: "scripts", concurrency: Background, needs: &["downloads"], run: lint_scripts },
     Step { name: "doctests", concurrency: Background, needs: BUILD, run: workspace::doctests },
-    Step { name: "simulator", concurrency: Background, needs: BUILD, run: workspace::simulate },
+    Step { name: "simulator-rest", concurrency: Background, needs: BUILD, run: || simulate(Simulations::Rest) },
 ];
 
-/// Runs every step, or those named. `--install` first installs the system packages that are missing.
+/// Runs the named steps, or else the first tier, or with `--all` both tiers.
+/// `--install` first installs the system packages that are missing.
 pub fn test(arguments: &[&str]) -> Result<()> {
-    let names: Vec<_> = arguments.iter().copied().filter(|word| *word != "--install").collect();
-    let steps = select(&names)?;
+    let steps = select(arguments)?;
     let names: Vec<_> = steps.iter().map(|step| step.name).collect();
     if arguments.contains(&"--install") {
         tools::install(&names)?;
@@ -52,17 +66,17 @@ pub fn test(arguments: &[&str]) -> Result<()> {
     // Read now, because the build replaces this executable.
     let xtask = std::env::current_exe()?;
     let started = Instant::now();
-    let results = schedule::run(&steps, |step| run_in_child(&xtask, step));
+    let results = schedule::run(&steps, |step| run_in_child(&xtask, step, started));
     let mut failures = Vec::new();
     for (step, (state, seconds)) in steps.iter().zip(results) {
         match state {
-            State::Passed => println!("== {:<10} passed in {seconds} s", step.name),
+            State::Passed => println!("== {:<15} passed in {seconds} s", step.name),
             State::Failed(why) => failures.push(format!("{} failed after {seconds} s: {why}", step.name)),
             _ => failures.push(format!("{} did not run: it needs {}", step.name, step.needs.join(" and "))),
         }
     }
     let seconds = started.elapsed().as_secs();
-    ensure!(failures.is_empty(), "the gate failed after {seconds} s\n== {}", failures.join("\n== "));
+    ensure!(failures.is_empty(), "the tests failed after {seconds} s\n== {}", failures.join("\n== "));
     println!("== all passed in {seconds} s");
     Ok(())
 }
@@ -73,24 +87,41 @@ pub fn step(name: &str) -> Result<()> {
 }
 
 fn find(name: &str) -> Result<&'static Step> {
-    let Some(step) = STEPS.iter().find(|step| step.name == name) else {
-        let names: Vec<_> = STEPS.iter().map(|step| step.name).collect();
-        bail!("there is no step {name}; there are {}", names.join(", "));
-    };
-    Ok(step)
+    STEPS.iter().find(|step| step.name == name).ok_or_else(|| unknown_step(name))
 }
 
-/// The named steps and those that they need; all steps if none is named.
-fn select(names: &[&str]) -> Result<Vec<&'static Step>> {
-    let mut wanted = names.to_vec();
-    for name in names {
-        wanted.extend(find(name)?.needs);
+fn unknown_step(name: &str) -> anyhow::Error {
+    let names: Vec<_> = STEPS.iter().map(|step| step.name).collect();
+    anyhow!("there is no step {name}; there are {}", names.join(", "))
+}
+
+/// The steps that the command line asks for, and those that they need.
+fn select(arguments: &[&str]) -> Result<Vec<&'static Step>> {
+    let mut wanted = Vec::new();
+    for name in arguments.iter().copied().filter(|word| !["--install", "--all"].contains(word)) {
+        // `simulator` selects `simulator-short` and `simulator-rest`.
+        let matches = |step: &&str| *step == name || step.split('-').next() == Some(name);
+        let parts = Vec::from_iter(STEPS.iter().map(|step| step.name).filter(matches));
+        ensure!(!parts.is_empty(), unknown_step(name));
+        wanted.extend(parts);
     }
-    Ok(STEPS.iter().filter(|step| names.is_empty() || wanted.contains(&step.name)).collect())
+    if wanted.is_empty() {
+        if arguments.contains(&"--all") {
+            return Ok(STEPS.iter().collect());
+        }
+        wanted.extend(FIRST_TIER);
+    }
+    // A step needs only earlier ones, so one pass backwards finds indirect needs too.
+    for step in STEPS.iter().rev() {
+        if wanted.contains(&step.name) {
+            wanted.extend(step.needs);
+        }
+    }
+    Ok(STEPS.iter().filter(|step| wanted.contains(&step.name)).collect())
 }
 
 /// Runs a step as a process, so that it has its own priority and its output can be labelled.
-fn run_in_child(xtask: &Path, step: &Step) -> Result<()> {
+fn run_in_child(xtask: &Path, step: &Step, gate_started: Instant) -> Result<()> {
     let name = step.name;
     println!("== {name} started");
     let started = Instant::now();
@@ -99,6 +130,7 @@ fn run_in_child(xtask: &Path, step: &Step) -> Result<()> {
         .args(["-n", if step.concurrency == Background { "19" } else { "0" }])
         .arg(xtask)
         .args(["step", name])
+        .envs(BUILD_SETTINGS.into_iter().filter(|(variable, _)| std::env::var_os(variable).is_none()))
         .stdout(input.try_clone()?)
         .stderr(input)
         .spawn()
@@ -122,7 +154,8 @@ fn run_in_child(xtask: &Path, step: &Step) -> Result<()> {
     // A process that the step left running keeps the pipe open, and must not block the gate.
     let error = errors.recv_timeout(Duration::from_secs(5)).unwrap_or_default();
     let verdict = if status.success() { "passed" } else { "FAILED" };
-    println!("== {name} {verdict} in {} s", started.elapsed().as_secs());
+    let (seconds, total_seconds) = (started.elapsed().as_secs(), gate_started.elapsed().as_secs());
+    println!("== {name} {verdict} in {seconds} s, {total_seconds} s after the start");
     ensure!(status.success(), "{}", if error.is_empty() { status.to_string() } else { error });
     Ok(())
 }
@@ -169,8 +202,33 @@ mod tests {
     fn build_is_added_only_for_steps_that_need_it() {
         assert_eq!(selected(&["demo"]), ["build", "demo"]);
         assert_eq!(selected(&["downloads", "format"]), ["format", "downloads"]);
-        assert_eq!(selected(&[]).len(), STEPS.len());
-        assert!(select(&["typo"]).is_err());
+        assert_eq!(selected(&["lints"]), ["build", "build-rest", "lints"]);
+        for typo in ["typo", "sim", "--al"] {
+            assert!(select(&[typo]).is_err(), "{typo}");
+        }
+    }
+
+    #[test]
+    fn first_tier_is_the_default_and_all_adds_every_other_step() {
+        assert_eq!(selected(&["--install"]), FIRST_TIER);
+        assert_eq!(selected(&["--install", "--all"]).len(), STEPS.len());
+        assert_eq!(selected(&["--all", "format"]), ["format"]);
+    }
+
+    #[test]
+    fn first_word_selects_all_parts_of_a_step() {
+        assert_eq!(selected(&["simulator"]), ["build", "simulator-short", "simulator-rest"]);
+        assert_eq!(selected(&["simulator-rest"]), ["build", "simulator-rest"]);
+        assert_eq!(selected(&["build"]), ["build", "build-rest"]);
+    }
+
+    #[test]
+    fn ci_runs_both_tiers_with_the_same_build_settings() {
+        let script = include_str!("../../.ci/run");
+        assert!(script.contains("cargo xtask test --install --all"));
+        for (variable, value) in BUILD_SETTINGS {
+            assert!(script.contains(&format!("{variable}={value}")), "{variable}");
+        }
     }
 
     #[test]

@@ -38,7 +38,7 @@ usage: cargo xtask <command>
 
   demo    a Django project's database is replicated, lost and restored; --install first installs Python and nginx,
           --quick writes less
-  test    the gate: format, lints, tests, end to end, published suite and clients, docs, benchmarks;
+  test    unit and end-to-end tests, and a short simulation; --all adds the rest of the gate;
           --install first installs missing system packages; step names select steps
   check   format, lint and test the crates that differ from a revision, HEAD by default, and their dependents
   suite   the published conformance suite; a pattern selects tests by name,

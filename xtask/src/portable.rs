@@ -16,7 +16,7 @@ pub fn test() -> Result<()> {
     // Its file locks do not exclude those of an ordinary build, so it must not replace that build's executable.
     let directory = format!("--target-dir={}", target_directory().join("portable").display());
     let packages = ["--package=highwater", "--package=highwater-sqlite", "--package=highwater-disk"];
-    let options = ["--locked", "--lib", "--features=highwater/portable,highwater/system-tools", &directory];
+    let options = ["--locked", "--features=highwater/portable,highwater/system-tools", &directory];
     let messages = workspace::build_selection(&[&packages[..], &options].concat())?;
     let mut failed = Vec::new();
     for (binary, arguments) in TESTS {

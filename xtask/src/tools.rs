@@ -92,7 +92,7 @@ pub fn check(steps: &[&str]) -> Result<()> {
     }
     ensure!(
         problems.is_empty(),
-        "tools are missing. On Debian or Ubuntu, `cargo xtask test --install` installs them.\n- {}",
+        "tools are missing. On Debian or Ubuntu, `cargo xtask test --all --install` installs them.\n- {}",
         problems.join("\n- ")
     );
     Ok(())

@@ -20,6 +20,9 @@ const END_TO_END: &str = "e2e";
 /// The simulator uses virtual time, so its tests have no timeouts and can run whenever a core is idle.
 const SIMULATOR: &str = "sim";
 
+/// Selects the short simulation: random faults on a cluster, for each service and for capture.
+const SHORT_SIMULATION: &str = "::random_faults_";
+
 /// Test binaries that start many servers. Those of the storage crates always use the disk.
 const IN_MEMORY: [&str; 3] = [END_TO_END, "http", "xrpc"];
 
@@ -29,6 +32,24 @@ const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
 /// What the gate builds. Any other selection resolves other features and compiles again.
 const WORKSPACE: [&str; 4] =
     ["--locked", "--workspace", "--features=highwater/s3,highwater/system-tools", FUZZ_TARGETS];
+
+/// The targets that the tests need. Choosing targets instead of packages keeps the features of [`WORKSPACE`].
+const TEST_TARGETS: [&str; 3] = ["--lib", "--bin=highwater", "--tests"];
+
+/// Adds the benchmarks, the fuzz targets, the examples and xtask.
+const ALL_TARGETS: [&str; 4] = ["--lib", "--bins", "--tests", "--examples"];
+
+/// The files that keep cargo's messages from [`build`] and from [`build_rest`]. A step may read the first while the
+/// second is written.
+const TEST_MESSAGES: &str = "build-messages.json";
+const ALL_MESSAGES: &str = "build-rest-messages.json";
+
+/// A part of the simulator's tests. Each test is in exactly one.
+#[derive(Debug, Clone, Copy)]
+pub enum Simulations {
+    Short,
+    Rest,
+}
 
 /// A tool whose warnings the build collects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +78,7 @@ impl TestBinary {
         })
     }
 
-    fn run(&self) -> Result<()> {
+    fn run(&self, filters: &[&str]) -> Result<()> {
         let name = format!("{} in {}", self.name, self.package.display());
         println!("-- started {name}");
         let begun = Instant::now();
@@ -69,7 +90,7 @@ impl TestBinary {
         if let Some(directory) = &memory {
             harness.env("TMPDIR", directory.path());
         }
-        let output = harness.current_dir(&self.package).output().context(name.clone())?;
+        let output = harness.args(filters).current_dir(&self.package).output().context(name.clone())?;
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         println!("-- finished {name} in {} s{stdout}{stderr}", begun.elapsed().as_secs());
         let failed = stdout.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
@@ -78,15 +99,19 @@ impl TestBinary {
     }
 }
 
-/// Builds programs, extension and tests together.
+/// Builds the executable, the extension and the tests together.
 pub fn build() -> Result<()> {
-    let messages = compile(&[&WORKSPACE[..], &["--lib"]].concat())?;
-    Ok(std::fs::write(messages_path(), serde_json::to_vec(&messages)?)?)
+    store_messages(TEST_MESSAGES, &compile(&WORKSPACE, &TEST_TARGETS)?)
 }
 
-/// Fails if `linter` had warnings in the last [`build`].
+/// Builds what [`build`] left out. Cargo repeats the warnings of the crates that were already built.
+pub fn build_rest() -> Result<()> {
+    store_messages(ALL_MESSAGES, &compile(&WORKSPACE, &ALL_TARGETS)?)
+}
+
+/// Fails if `linter` had warnings in the last [`build_rest`].
 pub fn report_warnings(linter: Linter) -> Result<()> {
-    ensure_no_warnings(&last_messages()?, linter)
+    ensure_no_warnings(&last_messages(ALL_MESSAGES)?, linter)
 }
 
 pub fn doctests() -> Result<()> {
@@ -99,21 +124,24 @@ pub fn doctests() -> Result<()> {
 ///
 /// It does not call cargo, which another step may have locked.
 pub fn test() -> Result<()> {
-    let mut binaries = test_binaries(&last_messages()?);
+    let mut binaries = test_binaries(&last_messages(TEST_MESSAGES)?);
     binaries.retain(|binary| binary.name != SIMULATOR);
-    run_tests(binaries)
+    run_tests(binaries, &[])
 }
 
 /// Runs the simulator's tests from the last [`build`].
-pub fn simulate() -> Result<()> {
-    let mut binaries = test_binaries(&last_messages()?);
+pub fn simulate(part: Simulations) -> Result<()> {
+    let mut binaries = test_binaries(&last_messages(TEST_MESSAGES)?);
     binaries.retain(|binary| binary.name == SIMULATOR);
-    run_tests(binaries)
+    match part {
+        Simulations::Short => run_tests(binaries, &[SHORT_SIMULATION]),
+        Simulations::Rest => run_tests(binaries, &["--skip", SHORT_SIMULATION]),
+    }
 }
 
 /// The command that runs one integration test binary of the last [`build`].
 pub fn test_command(name: &str) -> Result<Command> {
-    test_command_in(&last_messages()?, name)
+    test_command_in(&last_messages(TEST_MESSAGES)?, name)
 }
 
 /// As [`test_command`], for the build that returned `messages`.
@@ -129,27 +157,31 @@ fn test_binaries(messages: &[Value]) -> Vec<TestBinary> {
     messages.iter().filter_map(TestBinary::of).collect()
 }
 
-/// Builds and lints as the gate does, which compiles only what has changed. Then tests the crates in these directories.
+/// Builds and lints the workspace, which compiles only what has changed. Then tests the crates in these directories.
 pub fn check_crates(directories: &BTreeSet<&Path>) -> Result<()> {
-    let mut binaries = test_binaries(&build_selection(&[&WORKSPACE[..], &["--lib"]].concat())?);
+    let mut binaries = test_binaries(&build_selection(&WORKSPACE)?);
     binaries.retain(|binary| directories.contains(binary.package.as_path()));
-    run_tests(binaries)
+    run_tests(binaries, &[])
 }
 
 /// Builds and lints the crates that these cargo arguments select, and returns cargo's messages.
 pub fn build_selection(selection: &[&str]) -> Result<Vec<Value>> {
-    let messages = compile(selection)?;
+    let messages = compile(selection, &ALL_TARGETS)?;
     ensure_no_warnings(&messages, Linter::Clippy)?;
     ensure_no_warnings(&messages, Linter::Rustdoc)?;
     Ok(messages)
 }
 
-fn messages_path() -> PathBuf {
-    root().join(target()).join("debug/build-messages.json")
+fn messages_path(file: &str) -> PathBuf {
+    root().join(target()).join("debug").join(file)
 }
 
-fn last_messages() -> Result<Vec<Value>> {
-    let stored = std::fs::read(messages_path()).context("run the step `build` first")?;
+fn store_messages(file: &str, messages: &[Value]) -> Result<()> {
+    Ok(std::fs::write(messages_path(file), serde_json::to_vec(messages)?)?)
+}
+
+fn last_messages(file: &str) -> Result<Vec<Value>> {
+    let stored = std::fs::read(messages_path(file)).context("run `cargo xtask test build` first")?;
     Ok(serde_json::from_slice(&stored)?)
 }
 
@@ -163,10 +195,11 @@ fn cargo() -> Command {
 }
 
 /// Returns cargo's JSON messages, which name the test binaries and hold the warnings, also of unchanged crates.
-fn compile(selection: &[&str]) -> Result<Vec<Value>> {
+fn compile(selection: &[&str], targets: &[&str]) -> Result<Vec<Value>> {
     let output = cargo()
-        .args(["build", "--bins", "--tests", "--examples", "--keep-going", "--message-format=json"])
+        .args(["build", "--keep-going", "--message-format=json"])
         .args(selection)
+        .args(targets)
         .stderr(Stdio::inherit())
         .output()
         .context("cargo could not be started")?;
@@ -198,20 +231,20 @@ fn diagnostics(messages: &[Value], linter: Linter) -> BTreeSet<&str> {
 }
 
 /// Runs all test binaries, even after a failure.
-fn run_tests(mut binaries: Vec<TestBinary>) -> Result<()> {
+fn run_tests(mut binaries: Vec<TestBinary>, filters: &[&str]) -> Result<()> {
     ensure!(!binaries.is_empty(), "cargo reported no test binaries");
     // The slowest start first.
     binaries.sort_by_key(|binary| (binary.name != END_TO_END, !binary.integration, binary.name.clone()));
-    let failures = run_all(&binaries);
+    let failures = run_all(&binaries, filters);
     ensure!(failures.is_empty(), "tests failed:\n{}", failures.join("\n"));
     Ok(())
 }
 
 /// Returns one line for each binary that failed.
-fn run_all(binaries: &[TestBinary]) -> Vec<String> {
+fn run_all(binaries: &[TestBinary], filters: &[&str]) -> Vec<String> {
     let queue = Mutex::new(binaries.iter());
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
-    let work = || std::iter::from_fn(next).filter_map(|binary| binary.run().err()).collect::<Vec<_>>();
+    let work = || std::iter::from_fn(next).filter_map(|binary| binary.run(filters).err()).collect::<Vec<_>>();
     std::thread::scope(|scope| {
         let workers = [(); PARALLEL_BINARIES].map(|()| scope.spawn(work));
         let errors = workers.into_iter().flat_map(|worker| worker.join().expect("the runner does not panic"));
@@ -242,11 +275,22 @@ mod tests {
         let manifest = format!("--manifest-path={}", manifest.display());
         let target = format!("--target-dir={}", package.path().join("target").display());
         for _ in 0..2 {
-            let messages = compile(&[&manifest, &target, "--lib", "--quiet"]).expect("lints do not stop the build");
+            let messages =
+                compile(&[&manifest, &target, "--quiet"], &ALL_TARGETS).expect("lints do not stop the build");
             let error = |linter| ensure_no_warnings(&messages, linter).expect_err("warnings").to_string();
             assert!(error(Linter::Clippy).contains("eq_op"), "{}", error(Linter::Clippy));
             assert!(error(Linter::Clippy).contains("unused variable"), "{}", error(Linter::Clippy));
             assert!(error(Linter::Rustdoc).contains("unresolved link"), "{}", error(Linter::Rustdoc));
+        }
+    }
+
+    /// A filter that matches no test passes.
+    #[test]
+    fn short_simulation_has_tests_of_every_service() {
+        let definition = SHORT_SIMULATION.replace("::", "fn ");
+        for module in ["cluster", "databases", "pds"] {
+            let source = std::fs::read_to_string(root().join(format!("crates/sim/tests/sim/{module}.rs")));
+            assert!(source.expect("the module exists").contains(&definition), "{module} has no `{definition}`");
         }
     }
 
@@ -258,6 +302,6 @@ mod tests {
             package: crate::process::root(),
             integration: true,
         });
-        assert_eq!(run_all(&binaries).len(), 3);
+        assert_eq!(run_all(&binaries, &[]).len(), 3);
     }
 }

@@ -29,7 +29,7 @@ from receipts import JOB_SETTINGS, Jobs, order_numbers
 
 ROOT = Path(__file__).resolve().parent.parent
 DATA = ROOT / "demo-data"
-BUILT = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug"
+BUILT = Path(os.environ.get("DEMO_BUILT") or Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug")
 BINARY = BUILT / "highwater"
 EXTENSION = BUILT / f"libhighwater_sqlite.{'dylib' if sys.platform == 'darwin' else 'so'}"
 DJANGO = "Django>=5.2,<5.3"

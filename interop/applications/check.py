@@ -69,6 +69,21 @@ class Trial:
     def lab_status(self) -> Any:
         return json.loads(self.lab("status", "--json"))
 
+    def wipe_leader(self) -> int:
+        """Kills the node that leads the database's stream, deletes its data, and returns its number."""
+        leader = 0
+
+        def has_leader() -> bool:
+            nonlocal leader
+            # The database's stream is the only one, so its group has the longest log.
+            group = max(self.lab_status()["groups"], key=lambda group: group["commit"], default={})
+            leader = group.get("leader") or 0
+            return leader != 0
+
+        wait_for("a leader", has_leader)
+        self.lab("wipe", str(leader))
+        return leader
+
     def check_restore(self) -> None:
         copy = self.folder / "restored.db"
         nodes = ",".join(self.nodes)
@@ -191,9 +206,7 @@ def cluster(trial: Trial) -> None:
     trial.start_cluster()
     instance = Instance(trial, "machine")
     with instance.under_load():
-        # The database's stream is the only one, so its group has the longest log.
-        leader = max(trial.lab_status()["groups"], key=lambda group: group["commit"])["leader"]
-        trial.lab("wipe", str(leader))
+        trial.wipe_leader()
         instance.confirm_writes()
         instance.wipe()
 

@@ -3,6 +3,7 @@
 //!
 //! Both tiers are one schedule, so that the second uses the cores that are idle while the first one's tests wait.
 
+use crate::demo::Demo;
 use crate::process::{self, run};
 use crate::schedule::Concurrency::{Background, Exclusive, Shared};
 use crate::schedule::{self, State, Step};
@@ -42,9 +43,10 @@ const STEPS: &[Step] = &[
     Step { name: "console", concurrency: Shared, needs: BUILD, run: console::test },
     Step { name: "bench", concurrency: Shared, needs: BUILD_REST, run: bench },
     Step { name: "suite", concurrency: Shared, needs: BUILD, run: || interop::suite(&[]) },
-    Step { name: "demo", concurrency: Shared, needs: BUILD, run: || process::demo(&["--quick"]) },
+    Step { name: "demo-full", concurrency: Shared, needs: BUILD, run: || Demo::Quick.test() },
     Step { name: "haproxy", concurrency: Shared, needs: BUILD, run: crate::failover::haproxy },
     Step { name: "sqlite", concurrency: Shared, needs: BUILD, run: sqlite::test },
+    Step { name: "demo-short", concurrency: Shared, needs: BUILD, run: || Demo::Short.test() },
     Step { name: "format", concurrency: Background, needs: &[], run: || run("cargo", &["fmt", "--all", "--check"]) },
     Step { name: "downloads", concurrency: Background, needs: &[], run: downloads },
     Step { name: "lints", concurrency: Background, needs: BUILD_REST, run: || report_warnings(Linter::Clippy) },
@@ -200,7 +202,7 @@ mod tests {
 
     #[test]
     fn build_is_added_only_for_steps_that_need_it() {
-        assert_eq!(selected(&["demo"]), ["build", "demo"]);
+        assert_eq!(selected(&["demo"]), ["build", "demo-full", "demo-short"]);
         assert_eq!(selected(&["downloads", "format"]), ["format", "downloads"]);
         assert_eq!(selected(&["lints"]), ["build", "build-rest", "lints"]);
         for typo in ["typo", "sim", "--al"] {

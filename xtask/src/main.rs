@@ -5,6 +5,7 @@ mod applications;
 mod changed;
 mod console;
 mod cost;
+mod demo;
 mod dist;
 mod dist_test;
 mod failover;
@@ -30,14 +31,14 @@ mod tools;
 mod upgrade;
 mod workspace;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use std::process::ExitCode;
 
 const USAGE: &str = "\
 usage: cargo xtask <command>
 
-  demo    a Django project's database is replicated, lost and restored; --install first installs Python and nginx,
-          --quick writes less
+  demo    an unchanged program loses the cluster's leader and its own disk, and keeps its rows; --full adds Django,
+          jobs, deploys and nginx, and --quick writes less there; --from DIRECTORY skips the build; --install as below
   test    unit and end-to-end tests, and a short simulation; --all adds the rest of the gate;
           --install first installs missing system packages; step names select steps
   check   format, lint and test the crates that differ from a revision, HEAD by default, and their dependents
@@ -97,7 +98,7 @@ fn main() -> ExitCode {
 fn run() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        ["demo", rest @ ..] => demo(rest),
+        ["demo", rest @ ..] => demo::show(rest),
         ["test", rest @ ..] => gate::test(rest),
         ["step", name] => gate::step(name),
         ["check", rest @ ..] => changed::check(rest),
@@ -119,12 +120,12 @@ fn run() -> Result<()> {
         ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
         ["switch", rest @ ..] => {
             let is_built = rest.iter().any(|option| option.starts_with("--binaries") || *option == "--help");
-            tools::check(&["demo"])
+            tools::check(&["demo-full"])
                 .and_then(|()| if is_built { Ok(()) } else { process::build() })
                 .and_then(|()| failover::switch(rest))
         }
         ["failover", rest @ ..] => {
-            tools::check(&["demo"]).and_then(|()| process::build()).and_then(|()| failover::run(rest))
+            tools::check(&["demo-full"]).and_then(|()| process::build()).and_then(|()| failover::run(rest))
         }
         ["applications", rest @ ..] => applications::check(rest),
         ["upgrade", rest @ ..] => upgrade::check(rest),
@@ -199,16 +200,4 @@ fn bench_script(path: &str, mut arguments: Vec<&str>) -> Result<()> {
     let built = process::take_from(&mut arguments)?.map_or_else(|| dist::artifacts(&[]), Ok)?;
     let script = [path, &*built.to_string_lossy()];
     process::run(&process::python()?, &[&script[..], &arguments].concat())
-}
-
-fn demo(arguments: &[&str]) -> Result<()> {
-    let options = Vec::from_iter(arguments.iter().copied().filter(|word| *word != "--install"));
-    // The script would reject it too, but only after the build.
-    ensure!(options.iter().all(|option| *option == "--quick"), "usage: cargo xtask demo [--install] [--quick]");
-    if arguments.contains(&"--install") {
-        tools::install(&["demo"])?;
-    }
-    tools::check(&["demo"])?;
-    process::build()?;
-    process::demo(&options)
 }

@@ -110,28 +110,28 @@ pub fn chaos(minutes: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs the demo on the built server and extension.
-pub fn demo(arguments: &[&str]) -> Result<()> {
-    let script = root().join("demo/run.py");
-    let python = python()?;
-    let script = script.to_str().context("the work tree's path is not text")?;
-    run(&python, &[&[script], arguments].concat())
-}
-
 /// The first Python whose `sqlite3` can load extensions.
 pub fn python() -> Result<String> {
     const PROBE: &str = "import sqlite3, venv, ensurepip; sqlite3.connect(':memory:').enable_load_extension(True)";
-    let named = std::env::var("HIGHWATER_DEMO_PYTHON").ok();
-    let candidates = named.iter().map(String::as_str).chain(["/usr/bin/python3", "python3", "/usr/local/bin/python3"]);
-    for candidate in candidates {
-        let probe = Command::new(candidate).args(["-c", PROBE]).output();
-        if probe.is_ok_and(|output| output.status.success()) {
-            return Ok(candidate.to_owned());
-        }
-    }
-    bail!(
+    first_python(PROBE).context(
         "no Python here can load SQLite extensions and make environments. On Debian or Ubuntu: \
          apt-get install python3 python3-venv. Pythons of pyenv and of macOS are built without extension loading; \
-         name another one in HIGHWATER_DEMO_PYTHON."
+         name another one in HIGHWATER_DEMO_PYTHON.",
     )
+}
+
+/// The first Python that is new enough and has `sqlite3`, even if that cannot load extensions.
+pub fn plain_python() -> Result<String> {
+    first_python("import sqlite3, sys; sys.exit(sys.version_info < (3, 10))").context(
+        "no Python here has version 3.10 or later and the module sqlite3. On Debian or Ubuntu: \
+         apt-get install python3. Or name one in HIGHWATER_DEMO_PYTHON.",
+    )
+}
+
+/// The first Python that runs `probe` without an error.
+fn first_python(probe: &str) -> Option<String> {
+    let named = std::env::var("HIGHWATER_DEMO_PYTHON").ok();
+    let usual = ["/usr/bin/python3", "python3", "/usr/local/bin/python3"];
+    let works = |python: &&str| Command::new(python).args(["-c", probe]).output().is_ok_and(|ran| ran.status.success());
+    named.iter().map(String::as_str).chain(usual).find(works).map(str::to_owned)
 }

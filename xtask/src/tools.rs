@@ -12,7 +12,8 @@ pub const NODE_FALLBACK: &str = "22.23.5";
 const NEED_NODE: &[&str] =
     &["sqlite", "downloads", "suite", "clients", "console", "packages", "dist", "dist-test", "applications"];
 const NEED_PYTHON: &[&str] =
-    &["downloads", "demo", "haproxy", "clients", "packages", "dist", "dist-test", "applications"];
+    &["downloads", "demo-full", "haproxy", "clients", "packages", "dist", "dist-test", "applications"];
+const NEED_PLAIN_PYTHON: &[&str] = &["demo-short"];
 
 /// What provides a tool.
 enum Source {
@@ -40,7 +41,7 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["openssl", "version"], Debian("openssl"), &["tests", "clients"]),
     (&["/usr/bin/sqlite3", "--version"], Debian("sqlite3"), &["tests", "packages", "sqlite"]),
     (&["/usr/bin/python3", "-c", "import sqlite3, venv, ensurepip"], Debian("python3 python3-venv"), &["tests"]),
-    (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients", "demo"]),
+    (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients", "demo-full"]),
     (&["/usr/sbin/haproxy", "-v"], Debian("haproxy"), &["haproxy"]),
     (&["promtool", "--version"], Debian("prometheus"), &["monitoring"]),
     (&["chromium", "--version"], Debian("chromium"), &["console"]),
@@ -85,6 +86,11 @@ pub fn check(steps: &[&str]) -> Result<()> {
     {
         problems.push(error.to_string());
     }
+    if needed(NEED_PLAIN_PYTHON, steps)
+        && let Err(error) = process::plain_python()
+    {
+        problems.push(error.to_string());
+    }
     if needed(NEED_NODE, steps)
         && let Err(error) = check_node()
     {
@@ -92,7 +98,7 @@ pub fn check(steps: &[&str]) -> Result<()> {
     }
     ensure!(
         problems.is_empty(),
-        "tools are missing. On Debian or Ubuntu, `cargo xtask test --all --install` installs them.\n- {}",
+        "tools are missing. On Debian or Ubuntu, add `--install` to install them.\n- {}",
         problems.join("\n- ")
     );
     Ok(())
@@ -109,6 +115,9 @@ pub fn install(steps: &[&str]) -> Result<()> {
     }
     if needed(NEED_PYTHON, steps) && process::python().is_err() {
         packages.extend(["python3", "python3-venv"]);
+    }
+    if needed(NEED_PLAIN_PYTHON, steps) && process::plain_python().is_err() {
+        packages.push("python3");
     }
     if !packages.is_empty() {
         println!("== installing {}", packages.join(" "));

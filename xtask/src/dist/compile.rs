@@ -137,11 +137,25 @@ mod tests {
         let manifest: toml::Table = include_str!("../../../Cargo.toml").parse().expect("TOML");
         let mut count = 0;
         for (profile, settings) in manifest["profile"].as_table().expect("a table") {
+            // Its overrides only undo those of `release`, as the next test checks.
+            if profile == "demo" {
+                continue;
+            }
             for (name, package) in settings.get("package").and_then(toml::Value::as_table).into_iter().flatten() {
                 assert!(profile == "dev" || package["opt-level"].as_integer() != Some(0), "{name} in {profile}");
                 count += 1;
             }
         }
         assert!((1..=40).contains(&count), "{count} overrides");
+    }
+
+    #[test]
+    fn demo_profile_optimizes_no_package() {
+        let manifest: toml::Table = include_str!("../../../Cargo.toml").parse().expect("TOML");
+        let overrides = |profile: &str| manifest["profile"][profile]["package"].as_table().expect("a table");
+        assert!(overrides("demo").keys().eq(overrides("release").keys()));
+        for settings in overrides("demo").values().chain([&manifest["profile"]["demo"]]) {
+            assert_eq!(settings["opt-level"].as_integer(), Some(0));
+        }
     }
 }

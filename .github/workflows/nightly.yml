@@ -13,7 +13,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command: [simulate, chaos, upgrade, fuzz, portable]
+        command:
+          - stress simulate
+          - stress chaos
+          - stress fuzz
+          - release upgrade
+          - release portable
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
@@ -24,7 +29,7 @@ jobs:
       - run: rustup toolchain install
       - run: sudo apt-get update && sudo apt-get install -y libsqlite3-dev python3-venv sqlite3
       - run: cargo xtask ${{ matrix.command }}
-      - if: failure() && matrix.command == 'fuzz'
+      - if: failure() && matrix.command == 'stress fuzz'
         uses: actions/upload-artifact@v5
         with:
           name: fuzz-failures

@@ -24,8 +24,8 @@ jobs:
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: sudo apt-get update && sudo apt-get install -y libsqlite3-dev python3-venv sqlite3
       - run: cargo install --locked cargo-semver-checks
-      - run: cargo xtask semver
-      - run: cargo xtask upgrade
+      - run: cargo xtask release semver
+      - run: cargo xtask release upgrade
 
   packages:
     runs-on: ubuntu-24.04
@@ -53,8 +53,8 @@ jobs:
             rustup target add "$target"
             options+=(--target "$target")
           done
-          cargo xtask dist "${options[@]}"
-      - run: cargo xtask dist-test --install
+          cargo xtask release dist "${options[@]}"
+      - run: cargo xtask release dist-test --install
       - uses: actions/upload-artifact@v5
         with:
           name: packages

@@ -2,16 +2,11 @@
 
 use crate::interop::{install_packages, install_python, target, unless_installed};
 use crate::process::{self, command, root, run};
-use crate::tools;
 use anyhow::{Context as _, Result, ensure};
 
-/// Arguments other than `--install` and `--from` go to `interop/applications/check.py`.
+/// Arguments other than `--from` go to `interop/applications/check.py`.
 pub fn check(arguments: &[&str]) -> Result<()> {
-    let mut words = Vec::from_iter(arguments.iter().copied().filter(|word| *word != "--install"));
-    if arguments.contains(&"--install") {
-        tools::install(&["applications"])?;
-    }
-    tools::check(&["applications"]).context("run `cargo xtask applications --install`")?;
+    let mut words = arguments.to_vec();
     let folder = root().join("interop/applications");
     let [python, conda, debug] =
         ["applications-venv", "applications-conda", "debug"].map(|name| root().join(target()).join(name));

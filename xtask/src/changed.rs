@@ -26,7 +26,7 @@ pub fn check(arguments: &[&str]) -> Result<()> {
         println!("no crate differs from {base}; `cargo xtask test --all` checks everything else");
         return Ok(());
     }
-    tools::check(&["format", "build", "tests"])?;
+    tools::check(&["format", "build", "tests"]).context("run `cargo xtask test --install format tests`")?;
     run("cargo", &["fmt", "--all", "--check"])?;
     // The tidy tests apply to every crate.
     let xtask = root().join("xtask");

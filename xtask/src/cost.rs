@@ -6,7 +6,6 @@ use anyhow::Result;
 
 /// Without `--from`, counts a `release` build. The packages' counts would also vary with their training.
 pub fn run(arguments: &[&str]) -> Result<()> {
-    crate::tools::check(&["build", "cost"])?;
     let release = format!("--from={}", target_directory().join("release").display());
     let mut line = [&["cost"], arguments].concat();
     if !arguments.iter().any(|word| word.starts_with("--from") || *word == "--help") {

@@ -11,11 +11,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-pub fn run(install_tools: bool) -> Result<()> {
-    if install_tools {
-        tools::install(&["dist-test"])?;
-    }
-    tools::check(&["dist-test"])?;
+pub fn run() -> Result<()> {
     let packages = dist::directory();
     let is_built = |target: &Target| packages.join(format!("{}.tar.gz", target.tarball_stem())).exists();
     let targets = Vec::from_iter(Target::all().filter(|target| target.system != System::MacOs).filter(is_built));

@@ -16,7 +16,6 @@ const COVERAGE: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-l
 /// Runs the named targets, or all of them, for `seconds` each. It goes on after a failure.
 pub fn run(seconds: &str, names: &[&str]) -> Result<()> {
     ensure!(seconds.parse::<u32>().is_ok_and(|seconds| seconds > 0), "--seconds takes a positive whole number");
-    crate::tools::check(&["fuzz"])?;
     let mut names = Vec::from_iter(names.iter().map(ToString::to_string));
     if names.is_empty() {
         let sources = files_below(&root().join("fuzz/fuzz_targets"))?;

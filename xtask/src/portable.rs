@@ -1,7 +1,7 @@
 //! Runs the code for macOS on Linux, through the feature `portable`.
 
 use crate::dist::compile::target_directory;
-use crate::{tools, workspace};
+use crate::workspace;
 use anyhow::{Result, ensure};
 
 /// The test binaries that reach platform code, each with its arguments.
@@ -12,7 +12,6 @@ const TESTS: [(&str, &[&str]); 3] = [
 ];
 
 pub fn test() -> Result<()> {
-    tools::check(&["build", "tests"])?;
     // Its file locks do not exclude those of an ordinary build, so it must not replace that build's executable.
     let directory = format!("--target-dir={}", target_directory().join("portable").display());
     let packages = ["--package=highwater", "--package=highwater-sqlite", "--package=highwater-disk"];

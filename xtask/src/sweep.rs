@@ -1,7 +1,7 @@
 //! Runs the seeded and stress tests for longer than `cargo xtask test` does.
 
 use crate::process::command;
-use crate::{tools, workspace};
+use crate::workspace;
 use anyhow::{Result, ensure};
 use std::process::Command;
 use std::time::UNIX_EPOCH;
@@ -26,7 +26,6 @@ const TEST_BINARIES: [(&str, &[&str]); 6] = [
 
 /// Runs every binary, even after a failure.
 pub fn run() -> Result<()> {
-    tools::check(&["build", "tests"])?;
     workspace::build()?;
     let mut failed = Vec::new();
     for (binary, filters) in TEST_BINARIES {

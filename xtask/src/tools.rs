@@ -41,7 +41,7 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["openssl", "version"], Debian("openssl"), &["tests", "clients"]),
     (&["/usr/bin/sqlite3", "--version"], Debian("sqlite3"), &["tests", "packages", "sqlite"]),
     (&["/usr/bin/python3", "-c", "import sqlite3, venv, ensurepip"], Debian("python3 python3-venv"), &["tests"]),
-    (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients", "demo-full"]),
+    (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients", "demo-full", "sqs"]),
     (&["/usr/sbin/haproxy", "-v"], Debian("haproxy"), &["haproxy"]),
     (&["promtool", "--version"], Debian("prometheus"), &["monitoring"]),
     (&["chromium", "--version"], Debian("chromium"), &["console"]),
@@ -98,7 +98,7 @@ pub fn check(steps: &[&str]) -> Result<()> {
     }
     ensure!(
         problems.is_empty(),
-        "tools are missing. On Debian or Ubuntu, add `--install` to install them.\n- {}",
+        "tools are missing. On Debian or Ubuntu, `--install` installs them.\n- {}",
         problems.join("\n- ")
     );
     Ok(())

@@ -1,0 +1,55 @@
+//! Starts the benchmark that `cargo xtask bench` names.
+
+use crate::{dist, interop, packages, process};
+use anyhow::{Result, bail};
+
+const USAGE: &str = "\
+usage: cargo xtask bench NAME
+
+  all|streams|growth|large|cluster|queues|backlogs|outbox|tenants|pds [--only ROW] [--seconds N], on dist builds
+  report [--from DIRECTORY]: measure a release build, and rewrite the tables and chart of docs/performance.md
+  install: the libraries that the job benchmarks of `queues` need
+  databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
+  capture [--from DIRECTORY] [ROW...]: db exec --capture and --gate beside stock SQLite and Litestream
+  replicas [--from DIRECTORY]: lag, takeover and read rate, beside stock SQLite and Litestream
+  offsite [--from DIRECTORY]: the off-site backup beside Litestream, on SeaweedFS
+  recovery [--from DIRECTORY] [--megabytes N] [--megabits N]: that backup across elections, and a restore
+  takeover [--from DIRECTORY] [ACCOUNTS [RECORDS_EACH]]: a takeover of @atproto/pds, and a restore
+  bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()";
+
+/// The tables that `highwater-bench` measures.
+const TABLES: [&str; 10] =
+    ["all", "streams", "growth", "large", "cluster", "queues", "backlogs", "outbox", "tenants", "pds"];
+
+pub fn run(arguments: &[&str]) -> Result<()> {
+    match arguments {
+        ["databases", rest @ ..] => script_without_options("bench/peers/databases.py", rest),
+        ["replicas", rest @ ..] => script_without_options("bench/peers/replicas.py", rest),
+        ["offsite", rest @ ..] => script_without_options("interop/s3/offsite_bench.py", rest),
+        ["capture", rest @ ..] => script("bench/peers/capture.py", rest.to_vec()),
+        ["recovery", rest @ ..] => script("interop/s3/recovery_bench.py", rest.to_vec()),
+        ["takeover", rest @ ..] => takeover(rest.to_vec()),
+        ["report", rest @ ..] => dist::report(rest),
+        ["install"] => dist::install_job_benchmarks(),
+        ["bindings", rest @ ..] => packages::bench(rest),
+        [table, ..] if TABLES.contains(table) => dist::bench(arguments),
+        _ => bail!(USAGE),
+    }
+}
+
+fn takeover(mut arguments: Vec<&str>) -> Result<()> {
+    let built = process::take_from(&mut arguments)?.map_or_else(|| dist::artifacts(&[]), Ok)?;
+    arguments.insert(0, "interop/pds/reference/measure-takeover.mjs");
+    interop::run_with_reference(&built, &arguments)
+}
+
+fn script(path: &str, mut arguments: Vec<&str>) -> Result<()> {
+    let built = process::take_from(&mut arguments)?.map_or_else(|| dist::artifacts(&[]), Ok)?;
+    let script = [path, &*built.to_string_lossy()];
+    process::run(&process::python()?, &[&script[..], &arguments].concat())
+}
+
+/// Accepts only `--from DIRECTORY`.
+fn script_without_options(path: &str, arguments: &[&str]) -> Result<()> {
+    process::run(&process::python()?, &[path, &dist::artifacts(arguments)?.to_string_lossy()])
+}

@@ -2,6 +2,7 @@
 
 mod cycles;
 mod dependencies;
+mod hidden_tests;
 mod http_layers;
 mod imports;
 mod rust_page;

@@ -2,8 +2,11 @@
 
 use axum::http::StatusCode;
 use serde_json::Value;
+use std::any::Any;
 use std::cell::Cell;
 use tokio::task::JoinError;
+
+type BoxedWork = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
 
 thread_local! {
     static IS_SIMULATED: Cell<bool> = const { Cell::new(false) };
@@ -23,5 +26,11 @@ pub fn adopt_thread() {
 pub(crate) async fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    if IS_SIMULATED.get() { Ok(work()) } else { tokio::task::spawn_blocking(work).await }
+    if IS_SIMULATED.get() {
+        return Ok(work());
+    }
+    // Tokio's task code is compiled again for each type of closure and result, so all callers share one of each.
+    let work: BoxedWork = Box::new(move || Box::new(work()));
+    let result = tokio::task::spawn_blocking(work).await?;
+    Ok(*result.downcast().expect("the result has the type that the work returns"))
 }

@@ -195,8 +195,8 @@ impl<'a> Call<'a> {
         if name == DEFAULT_SPOOL { Ok(()) } else { self.require_name(name) }
     }
 
-    /// Parses the query. The body is dropped, so that it can be drained.
-    pub fn query<T: DeserializeOwned>(&self, _body: Body) -> Result<T, Problem> {
+    /// Parses the query.
+    pub fn query<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         input::query(self.head.uri.query().unwrap_or_default())
     }
 

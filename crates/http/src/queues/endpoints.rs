@@ -9,6 +9,7 @@ use crate::error::{Code, Error};
 use axum::body::Body;
 use axum::http::{Method, header};
 use axum::response::Response;
+use bytes::Bytes;
 use highwater_api as api;
 use highwater_control::Scope;
 use std::pin::Pin;
@@ -16,7 +17,7 @@ use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
 
 type Handler =
-    for<'a> fn(&'a mut Call<'_>, Body) -> Pin<Box<dyn Future<Output = Result<Response, Problem>> + Send + 'a>>;
+    for<'a> fn(&'a mut Call<'_>, Bytes) -> Pin<Box<dyn Future<Output = Result<Response, Problem>> + Send + 'a>>;
 
 /// A type's name and schema, followed by those it refers to.
 pub(super) type Schemas = Vec<(String, RefOr<Schema>)>;
@@ -32,7 +33,7 @@ pub(super) struct Endpoint {
     pub path: &'static str,
     /// The key needs any one of these scopes.
     pub scopes: &'static [Scope],
-    pub handler: Handler,
+    handler: Handler,
     pub id: &'static str,
     pub summary: &'static str,
     pub input: fn() -> Schemas,
@@ -43,13 +44,13 @@ pub(super) struct Endpoint {
 /// Parses the query of a GET or DELETE, and otherwise the body. Only the parser that an endpoint needs is compiled.
 macro_rules! input {
     (GET $call:ident $body:ident) => {
-        $call.query($body)
+        $call.query()
     };
     (DELETE $call:ident $body:ident) => {
-        $call.query($body)
+        $call.query()
     };
     ($method:ident $call:ident $body:ident) => {
-        input::json(&$call.read_body($body).await?)
+        input::json(&$body)
     };
 }
 
@@ -63,6 +64,8 @@ macro_rules! endpoints {
             scopes: &[$(Scope::$scope),+],
             handler: |call, body| Box::pin(async move {
                 let input: $input = input!($method call body)?;
+                // The handler may wait for long, and needs only the parsed input.
+                drop(body);
                 $module::$handler(call, input).await.map(Json::<$output>::into_response)
             }),
             id: stringify!($handler),
@@ -160,6 +163,18 @@ endpoints! {
 }
 
 impl Endpoint {
+    /// Reads the body and calls the handler. Reading is outside the macro, so that it is compiled once.
+    pub async fn serve(&self, call: &mut Call<'_>, body: Body) -> Result<Response, Problem> {
+        let bytes = if matches!(self.method, "GET" | "DELETE") {
+            // Dropping the body lets the connection drain it.
+            drop(body);
+            Bytes::new()
+        } else {
+            call.read_body(body).await?
+        };
+        (self.handler)(call, bytes).await
+    }
+
     /// The parameters of a matching path. No valid name or ID needs percent-encoding.
     fn parameters<'a>(&self, path: &'a str) -> Option<[&'a str; 2]> {
         let mut found = [""; 2];

@@ -5,9 +5,9 @@ use highwater_queue::limits::{ATTRIBUTES_MAX, BATCH_MAX};
 use serde::de::{DeserializeOwned, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
-use serde_path_to_error::Segment;
+use serde_path_to_error::{Path, Segment};
 use std::collections::BTreeMap;
-use std::fmt::{self, Display};
+use std::fmt;
 use utoipa::ToSchema;
 
 /// The largest body that is parsed into a tree, which takes many times its size.
@@ -24,20 +24,43 @@ pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
         object @ [b'{', ..] => object,
         _ => return Err(Problem::new(Kind::InvalidRequest, "the request body must be a JSON object")),
     };
-    // Tracking the path is slow, so only a second pass does it.
     serde_json::from_slice(bytes).or_else(|error| {
-        if error.to_string().starts_with("invalid type: floating point")
-            && bytes.len() <= TREE_BYTES_MAX
-            && let Ok(mut tree) = serde_json::from_slice(bytes)
-        {
-            convert_integral_floats(&mut tree);
-            return serde_path_to_error::deserialize(tree).map_err(|error| locate(&error));
+        // Tracking the path is slow, so only a second pass does it.
+        let converted = with_integral_floats_converted(bytes, &error);
+        let mut second_pass = serde_json::Deserializer::from_slice(converted.as_deref().unwrap_or(bytes));
+        match serde_path_to_error::deserialize(&mut second_pass) {
+            Ok(value) if converted.is_some() => Ok(value),
+            second => Err(describe(&error, second.err(), converted.is_some())),
         }
-        Err(match serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(bytes)) {
-            Err(located) if error.is_data() => locate(&located),
-            _ => Problem::new(Kind::InvalidRequest, format!("the request body is not valid JSON: {error}")),
-        })
     })
+}
+
+/// The body again, if `error` may go away once its integral floats are integers. This returns text and not the tree,
+/// because each request type's parser is compiled again for each kind of input.
+fn with_integral_floats_converted(bytes: &[u8], error: &serde_json::Error) -> Option<Vec<u8>> {
+    if !error.to_string().starts_with("invalid type: floating point") || bytes.len() > TREE_BYTES_MAX {
+        return None;
+    }
+    let mut tree = serde_json::from_slice(bytes).ok()?;
+    convert_integral_floats(&mut tree);
+    serde_json::to_vec(&tree).ok()
+}
+
+/// The problem with a body, from the errors of both passes.
+fn describe(
+    first: &serde_json::Error,
+    second: Option<serde_path_to_error::Error<serde_json::Error>>,
+    was_converted: bool,
+) -> Problem {
+    let located = match second {
+        Some(located) if first.is_data() => located,
+        _ => return Problem::new(Kind::InvalidRequest, format!("the request body is not valid JSON: {first}")),
+    };
+    let (error, message) = (located.inner(), located.inner().to_string());
+    // A position in the converted text would mislead the client.
+    let position = format!(" at line {} column {}", error.line(), error.column());
+    let message = if was_converted { message.trim_end_matches(&position) } else { &message };
+    locate(located.path(), message)
 }
 
 /// JSON Schema counts `30.0` as an integer, and Python writes a duration that way.
@@ -66,13 +89,13 @@ fn convert_integral_floats(value: &mut Value) {
 
 pub(super) fn query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
     let pairs = serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
-    serde_path_to_error::deserialize(pairs).map_err(|error| locate(&error))
+    serde_path_to_error::deserialize(pairs).map_err(|error| locate(error.path(), &error.inner().to_string()))
 }
 
-fn locate(error: &serde_path_to_error::Error<impl Display>) -> Problem {
+fn locate(segments: &Path, message: &str) -> Problem {
     // The path and the message may each quote megabytes of input.
-    let short = |text: String| String::from_iter(text.chars().take(400));
-    let (path, message) = (short(error.path().to_string()), short(error.inner().to_string()));
+    let short = |text: &str| String::from_iter(text.chars().take(400));
+    let (path, message) = (short(&segments.to_string()), short(message));
     let named = message.strip_prefix("missing field `").or(message.strip_prefix("duplicate field `"));
     let field = match named.and_then(|rest| rest.split('`').next()) {
         Some(name) => format!("{path}.{name}"),
@@ -80,7 +103,7 @@ fn locate(error: &serde_path_to_error::Error<impl Display>) -> Problem {
     };
     let field = field.trim_start_matches('.');
     let problem = Problem::new(Kind::InvalidRequest, format!("{field}: {message}")).at(field);
-    match error.path().iter().nth(1) {
+    match segments.iter().nth(1) {
         Some(Segment::Seq { index }) if path.starts_with("messages") => problem.item(*index),
         _ => problem,
     }

@@ -62,7 +62,7 @@ async fn route(app: &Queues, head: &Parts, body: Body) -> Result<Response, Probl
     }
     let authority = call.authority;
     let served = async {
-        let mut response = finish(head, (endpoint.handler)(&mut call, body).await);
+        let mut response = finish(head, endpoint.serve(&mut call, body).await);
         if let Some(epoch) = call.epoch {
             headers::set_number(response.headers_mut(), SPOOL_EPOCH, epoch);
         }

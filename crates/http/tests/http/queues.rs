@@ -49,6 +49,22 @@ fn post(server: &Server, action: &str, body: Value) -> RawResponse {
 }
 
 #[test]
+fn integral_floats_count_as_integers_and_other_floats_name_their_field() {
+    let (_node, server) = open(&SimDisk::new(1));
+    let body = "caf\u{e9} \"1.0\"\n";
+    let sent = post(&server, "messages", json!({"body": body, "delaySeconds": 0.0}));
+    assert_eq!(sent.status, 201, "{}", sent.text());
+    let received = value(&post(&server, "receive", json!({"max": 1.0, "waitSeconds": 5.0})));
+    assert_eq!(received["messages"][0]["body"], body);
+
+    let messages = json!([{"body": "a", "delaySeconds": 1.0}, {"body": "b", "delaySeconds": 1.5}]);
+    let rejected = value(&post(&server, "messages/batch", json!({"messages": messages})));
+    assert_eq!(rejected["field"], "messages[1].delaySeconds", "{rejected}");
+    let detail = rejected["detail"].as_str().expect("a detail");
+    assert!(detail.contains("`1.5`") && !detail.contains("column"), "{detail}");
+}
+
+#[test]
 fn a_dead_long_poller_holds_no_message_and_a_live_one_gets_503_at_shutdown() {
     let (node, mut server) = open(&SimDisk::new(1));
     let parked = |count| until(|| node.handle().status().live_reads == count);

@@ -4,8 +4,8 @@ use crate::process::root;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
 
-/// Every Rust source file below `crates`, `bench` and `xtask`, with its number of lines.
-pub fn source_files() -> Result<Vec<(PathBuf, usize)>> {
+/// Every Rust source file below `crates`, `bench` and `xtask`.
+pub fn source_files() -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for folder in ["crates", "bench", "xtask"] {
         collect(&root().join(folder), &mut files)?;
@@ -14,14 +14,13 @@ pub fn source_files() -> Result<Vec<(PathBuf, usize)>> {
     Ok(files)
 }
 
-fn collect(folder: &Path, files: &mut Vec<(PathBuf, usize)>) -> Result<()> {
+fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
         if path.is_dir() {
             collect(&path, files)?;
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let lines = std::fs::read_to_string(&path)?.lines().count();
-            files.push((path, lines));
+            files.push(path);
         }
     }
     Ok(())
@@ -29,7 +28,11 @@ fn collect(folder: &Path, files: &mut Vec<(PathBuf, usize)>) -> Result<()> {
 
 /// Prints the median, the 90th percentile and the ten longest.
 pub fn report() -> Result<()> {
-    let mut files = source_files()?;
+    let mut files = Vec::new();
+    for path in source_files()? {
+        let lines = std::fs::read_to_string(&path)?.lines().count();
+        files.push((path, lines));
+    }
     files.sort_by_key(|(_, lines)| *lines);
     let at = |share: usize| files.get(files.len() * share / 100).map_or(0, |(_, lines)| *lines);
     println!("{} files, median {} lines, 90th percentile {}", files.len(), at(50), at(90));

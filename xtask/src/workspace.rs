@@ -14,6 +14,10 @@ use std::time::Instant;
 /// Cargo runs one test binary at a time, which leaves cores idle while tests sleep or the last one finishes.
 const PARALLEL_BINARIES: usize = 2;
 
+/// The output lists each binary's slowest tests, if they take at least this long.
+const SLOW_SECONDS: u64 = 10;
+const SLOW_TESTS_MAX: usize = 15;
+
 /// The end-to-end tests mostly wait for servers, so they get more threads than there are cores.
 const END_TO_END: &str = "e2e";
 
@@ -83,6 +87,9 @@ impl TestBinary {
         println!("-- started {name}");
         let begun = Instant::now();
         let mut harness = command(&self.executable);
+        // Prints each test's time. That option is unstable, and the harness accepts it if the variable has any value.
+        // The value 1 would also affect the tests that start cargo.
+        harness.args(["-Zunstable-options", "--report-time"]).env("RUSTC_BOOTSTRAP", "harness_only");
         if self.name == END_TO_END && std::env::var_os("RUST_TEST_THREADS").is_none() {
             harness.arg(format!("--test-threads={}", std::thread::available_parallelism()?.get() + 1));
         }
@@ -93,10 +100,28 @@ impl TestBinary {
         let output = harness.args(filters).current_dir(&self.package).output().context(name.clone())?;
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         println!("-- finished {name} in {} s{stdout}{stderr}", begun.elapsed().as_secs());
-        let failed = stdout.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+        for (seconds, test) in slowest(&stdout) {
+            println!("-- slow in {}: {seconds:>4} s {test}", self.name);
+        }
+        let failed = results(&stdout).filter(|(_, verdict)| verdict.starts_with("FAILED")).map(|(test, _)| test);
         ensure!(output.status.success(), "{name}: {} {:?}", output.status, Vec::from_iter(failed));
         Ok(())
     }
+}
+
+/// Each test in a harness's output, with its verdict, such as `ok <1.250s>`.
+fn results(output: &str) -> impl Iterator<Item = (&str, &str)> {
+    output.lines().filter_map(|line| line.strip_prefix("test ")?.split_once(" ... "))
+}
+
+/// The slow tests in a harness's output with their whole seconds, slowest first.
+fn slowest(output: &str) -> Vec<(u64, &str)> {
+    let seconds = |verdict: &str| verdict.split_once('<')?.1.split_once('.')?.0.parse().ok();
+    let mut tests = Vec::from_iter(results(output).filter_map(|(test, verdict)| Some((seconds(verdict)?, test))));
+    tests.retain(|(seconds, _)| *seconds >= SLOW_SECONDS);
+    tests.sort_by(|a, b| b.cmp(a));
+    tests.truncate(SLOW_TESTS_MAX);
+    tests
 }
 
 /// Builds the executable, the extension and the tests together.
@@ -282,6 +307,20 @@ mod tests {
             assert!(error(Linter::Clippy).contains("unused variable"), "{}", error(Linter::Clippy));
             assert!(error(Linter::Rustdoc).contains("unresolved link"), "{}", error(Linter::Rustdoc));
         }
+    }
+
+    #[test]
+    fn slow_tests_are_listed_slowest_first() {
+        let output =
+            "test a ... ok <9.999s>\ntest b ... FAILED <12.500s>\ntest c ... ignored\ntest d ... ok <100.000s>";
+        assert_eq!(slowest(output), [(100, "d"), (12, "b")]);
+    }
+
+    #[test]
+    fn harness_accepts_the_runners_options() {
+        let executable = std::env::current_exe().expect("this harness").display().to_string();
+        let binary = TestBinary { name: "xtask".to_owned(), executable, package: root(), integration: false };
+        binary.run(&["slow_tests_are_listed_slowest_first"]).expect("it passes");
     }
 
     /// A filter that matches no test passes.

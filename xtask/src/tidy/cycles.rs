@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Each crate's modules with their text, by the crate's directory. Test files and `compat.rs` are left out.
 fn crates() -> BTreeMap<String, BTreeMap<ItemPath, String>> {
     let mut crates = BTreeMap::<_, BTreeMap<_, _>>::new();
-    for (path, _) in source_files().expect("readable sources") {
+    for path in source_files().expect("readable sources") {
         let relative = path.strip_prefix(root()).expect("a path in the tree").with_extension("");
         let Some((directory, file)) = relative.to_str().and_then(|text| text.split_once("/src/")) else { continue };
         let names = file.split('/').filter(|name| *name != "mod" && !["lib", "main"].contains(&file));

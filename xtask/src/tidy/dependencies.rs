@@ -4,6 +4,7 @@ use crate::process::root;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
+use std::sync::LazyLock;
 
 /// Pure crates (no I/O, clocks or threads), each with the dependencies that it may have besides `highwater-base`.
 const PURE: [(&str, &[&str]); 11] = [
@@ -72,8 +73,11 @@ const LAYERS: [&str; 28] = [
 const PINNED: [&str; 9] = ["raft", "slog", "crc32c", "blake3", "zstd", "rustix", "k256", "p256", "primeorder"];
 
 /// Not `--offline`: the metadata covers crates of other platforms, which no build downloads.
-fn metadata() -> Value {
-    serde_json::from_slice(&cargo("metadata --format-version 1 --locked")).expect("cargo metadata prints JSON")
+fn metadata() -> &'static Value {
+    static METADATA: LazyLock<Value> = LazyLock::new(|| {
+        serde_json::from_slice(&cargo("metadata --format-version 1 --locked")).expect("cargo metadata prints JSON")
+    });
+    &METADATA
 }
 
 fn cargo(arguments: &str) -> Vec<u8> {
@@ -105,7 +109,7 @@ fn edges(metadata: &Value) -> BTreeMap<&str, Vec<(&str, &str)>> {
 #[test]
 fn pure_crates_depend_on_base_and_little_else() {
     let metadata = metadata();
-    let edges = edges(&metadata);
+    let edges = edges(metadata);
     for (name, outside) in PURE {
         for (dependency, _) in &edges[name] {
             let allowed = *dependency == "highwater-base" || outside.contains(dependency);
@@ -118,7 +122,7 @@ fn pure_crates_depend_on_base_and_little_else() {
 fn crates_depend_only_on_lower_layers() {
     let metadata = metadata();
     let rank = |name: &str| LAYERS.iter().position(|layer| *layer == name);
-    for (name, dependencies) in edges(&metadata) {
+    for (name, dependencies) in edges(metadata) {
         let own = rank(name).unwrap_or_else(|| panic!("{name} is not listed in the layers"));
         for (dependency, _) in dependencies {
             assert!(rank(dependency).is_none_or(|other| other < own), "{name} must not depend on {dependency}");
@@ -129,7 +133,7 @@ fn crates_depend_only_on_lower_layers() {
 #[test]
 fn no_raft_type_leaves_consensus() {
     let metadata = metadata();
-    for (name, dependencies) in edges(&metadata) {
+    for (name, dependencies) in edges(metadata) {
         let uses = dependencies.iter().any(|(dependency, _)| *dependency == "raft");
         assert!(!uses || name == "highwater-consensus", "{name} must not depend on raft");
     }
@@ -138,7 +142,7 @@ fn no_raft_type_leaves_consensus() {
 #[test]
 fn consensus_and_storage_are_pinned_exactly() {
     let metadata = metadata();
-    for (name, dependencies) in edges(&metadata) {
+    for (name, dependencies) in edges(metadata) {
         for (dependency, requirement) in dependencies {
             let exact = requirement.starts_with('=');
             assert!(exact || !PINNED.contains(&dependency), "{name}: {dependency} {requirement} is not exact");
@@ -160,11 +164,11 @@ fn shipped_binaries_contain_no_planted_bugs() {
 #[test]
 fn no_test_hides_in_a_disabled_harness() {
     let (metadata, files) = (metadata(), crate::sizes::source_files().expect("readable sources"));
-    let ours = packages(&metadata).iter().filter(|package| package["source"].is_null());
+    let ours = packages(metadata).iter().filter(|package| package["source"].is_null());
     let targets = ours.flat_map(|package| package["targets"].as_array().expect("a list"));
     for target in targets.filter(|target| target["test"] == false) {
         let folder = std::path::Path::new(text(target, "src_path")).parent().expect("a folder");
-        for (path, _) in files.iter().filter(|(path, _)| folder.ends_with("src") && path.starts_with(folder)) {
+        for path in files.iter().filter(|path| folder.ends_with("src") && path.starts_with(folder)) {
             let has_tests = std::fs::read_to_string(path).expect("readable").contains("#[cfg(test)]");
             assert!(!has_tests, "{} has tests: remove `test = false` from its Cargo.toml", path.display());
         }
@@ -181,7 +185,7 @@ fn every_dependency_has_a_permitted_licence_and_comes_from_the_registry() {
     let (deny, metadata) = (deny_file(), metadata());
     let listed = deny["licenses"]["allow"].as_array().expect("a list");
     let allowed: BTreeSet<&str> = listed.iter().filter_map(toml::Value::as_str).collect();
-    for package in packages(&metadata).iter().filter(|package| !package["source"].is_null()) {
+    for package in packages(metadata).iter().filter(|package| !package["source"].is_null()) {
         let name = text(package, "name");
         assert!(text(package, "source").starts_with("registry+"), "{name} does not come from the registry");
         assert!(permitted(text(package, "license"), &allowed), "{name}: {}", package["license"]);
@@ -198,7 +202,7 @@ fn permitted(expression: &str, allowed: &BTreeSet<&str>) -> bool {
 #[test]
 fn denied_crates_are_absent_and_every_exception_has_a_reason() {
     let (deny, metadata) = (deny_file(), metadata());
-    let present: BTreeSet<&str> = packages(&metadata).iter().map(|package| text(package, "name")).collect();
+    let present: BTreeSet<&str> = packages(metadata).iter().map(|package| text(package, "name")).collect();
     for entry in deny["bans"]["deny"].as_array().expect("a list") {
         let name = entry["name"].as_str().expect("a name");
         assert!(!present.contains(name), "{name} is denied: {}", entry["reason"]);

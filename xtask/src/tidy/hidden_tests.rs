@@ -39,7 +39,7 @@ fn unmarked_tests(source: &str) -> Vec<&str> {
 
 /// The sources of the integration tests.
 fn test_sources() -> Vec<PathBuf> {
-    let files = source_files().expect("the work tree can be read").into_iter().map(|(path, _)| path);
+    let files = source_files().expect("the work tree can be read").into_iter();
     let is_test = |path: &PathBuf| path.strip_prefix(root()).is_ok_and(|path| path.iter().any(|part| part == "tests"));
     files.filter(is_test).collect()
 }

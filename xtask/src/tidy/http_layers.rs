@@ -17,7 +17,7 @@ fn rank(module: &str) -> Option<usize> {
 fn imports(source: &str) -> BTreeSet<(String, String)> {
     let first_word = |text: &str| text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
     let mut imports = BTreeSet::new();
-    for (path, _) in source_files().expect("readable sources") {
+    for path in source_files().expect("readable sources") {
         let Ok(relative) = path.strip_prefix(root().join(source)) else { continue };
         let own = first_word(&relative.to_string_lossy());
         let text = std::fs::read_to_string(&path).expect("readable");

@@ -76,7 +76,8 @@ class Trial:
         def has_leader() -> bool:
             nonlocal leader
             # The database's stream is the only one, so its group has the longest log.
-            group = max(self.lab_status()["groups"], key=lambda group: group["commit"], default={})
+            groups: list[dict[str, Any]] = self.lab_status()["groups"]
+            group = max(groups, key=lambda group: group["commit"], default={})
             leader = group.get("leader") or 0
             return leader != 0
 

@@ -1,7 +1,7 @@
 //! Runs the code for macOS on Linux, through the feature `portable`.
 
 use crate::dist::compile::target_directory;
-use crate::{tools, workspace};
+use crate::workspace;
 use anyhow::{Result, ensure};
 
 /// The test binaries that reach platform code, each with its arguments.
@@ -12,11 +12,10 @@ const TESTS: [(&str, &[&str]); 3] = [
 ];
 
 pub fn test() -> Result<()> {
-    tools::check(&["build", "tests"])?;
     // Its file locks do not exclude those of an ordinary build, so it must not replace that build's executable.
     let directory = format!("--target-dir={}", target_directory().join("portable").display());
     let packages = ["--package=highwater", "--package=highwater-sqlite", "--package=highwater-disk"];
-    let options = ["--locked", "--lib", "--features=highwater/portable,highwater/system-tools", &directory];
+    let options = ["--locked", "--features=highwater/portable,highwater/system-tools", &directory];
     let messages = workspace::build_selection(&[&packages[..], &options].concat())?;
     let mut failed = Vec::new();
     for (binary, arguments) in TESTS {

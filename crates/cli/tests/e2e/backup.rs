@@ -23,6 +23,7 @@ fn data_file(folder: &Path) -> PathBuf {
 /// After a restore, the stream has the backup's contents and a new incarnation ID. A database that wrote after the
 /// backup learns that the server lost its commits.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restore_from_backup_notifies_clients_that_wrote_later() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());
@@ -59,6 +60,7 @@ fn restore_from_backup_notifies_clients_that_wrote_later() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn offline_backup_includes_wal_only_data() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());
@@ -81,6 +83,7 @@ fn offline_backup_includes_wal_only_data() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn corrupt_backup_is_detected_and_not_restored() {
     let folder = disk_folder();
     let server = Server::start(folder.path());
@@ -106,6 +109,7 @@ fn corrupt_backup_is_detected_and_not_restored() {
 /// Regression: one corrupt Raft group of sixteen prevented a backup of the others. A partial backup is now possible on
 /// request, and every command reports what it lacks.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn partial_backup_is_reported_by_every_command() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());
@@ -146,6 +150,7 @@ fn partial_backup_is_reported_by_every_command() {
 
 /// API keys protect nothing if other local users can read the server's files.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn data_backup_and_restore_are_private_under_any_umask() {
     use std::os::unix::fs::PermissionsExt as _;
     let folder = disk_folder();

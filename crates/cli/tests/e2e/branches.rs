@@ -16,6 +16,7 @@ fn source_of(file: &Path) -> Option<String> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn branch_copies_nothing_and_outlives_its_source() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -82,6 +83,7 @@ fn branch_copies_nothing_and_outlives_its_source() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn branch_starts_at_a_commit_or_a_time() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -131,6 +133,7 @@ fn branch_starts_at_a_commit_or_a_time() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn list_shows_a_window_that_was_set_before_a_large_commit() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -146,6 +149,7 @@ fn list_shows_a_window_that_was_set_before_a_large_commit() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn key_lists_and_branches_only_what_it_may_read() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -184,6 +188,7 @@ fn key_lists_and_branches_only_what_it_may_read() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn server_kills_during_snapshots_and_branches_lose_no_chunk() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -226,6 +231,7 @@ fn server_kills_during_snapshots_and_branches_lose_no_chunk() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn chunks_and_branches_survive_the_loss_of_their_leader() {
     let folder = folder();
     let lab = Lab::start(folder.path());

@@ -63,6 +63,7 @@ fn number(value: &Value) -> u64 {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn only_changed_chunks_are_uploaded_and_replaced_ones_are_freed() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -96,6 +97,7 @@ fn only_changed_chunks_are_uploaded_and_replaced_ones_are_freed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn whole_snapshot_is_converted_with_the_start_of_its_window() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -123,6 +125,7 @@ fn whole_snapshot_is_converted_with_the_start_of_its_window() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn start_of_the_window_is_rebuilt_without_a_copy_on_disk() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -150,6 +153,7 @@ fn start_of_the_window_is_rebuilt_without_a_copy_on_disk() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn snapshot_of_a_file_that_checkpoints_keep_changing_is_restorable() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -203,6 +207,7 @@ fn corrupt(directory: &Path, bytes: &[u8]) -> usize {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn corrupt_chunk_index_or_manifest_is_replaced_on_the_same_stream() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -233,6 +238,7 @@ fn corrupt_chunk_index_or_manifest_is_replaced_on_the_same_stream() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn killed_restore_keeps_the_chunks_that_it_has() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -271,6 +277,7 @@ fn killed_restore_keeps_the_chunks_that_it_has() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn killed_restore_without_a_snapshot_keeps_its_download_unless_that_is_damaged() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -309,6 +316,7 @@ fn killed_restore_without_a_snapshot_keeps_its_download_unless_that_is_damaged()
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn slow_restore_inside_an_application_prints_its_progress() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -327,6 +335,7 @@ fn slow_restore_inside_an_application_prints_its_progress() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restore_finishes_although_every_chunk_is_replaced_while_it_reads() {
     let folder = folder();
     let server = Server::start(folder.path());

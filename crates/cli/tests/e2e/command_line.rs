@@ -14,6 +14,7 @@ fn at(server: &Server, words: &str, input: &str) -> ProcessOutput {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn health_waits_for_a_server_that_is_starting() {
     let folder = folder();
     let mut server = Server::new(folder.path());
@@ -26,6 +27,7 @@ fn health_waits_for_a_server_that_is_starting() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_listed_path_works_in_every_command_and_swapped_arguments_are_named() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -47,6 +49,7 @@ fn a_listed_path_works_in_every_command_and_swapped_arguments_are_named() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn queue_commands_name_a_mistake() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -65,6 +68,7 @@ fn queue_commands_name_a_mistake() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_destructive_command_asks_only_at_a_terminal() {
     const AT_TERMINAL: &str = "
 import os, pty, subprocess, sys
@@ -92,6 +96,7 @@ sys.exit(subprocess.run(sys.argv[2:], stdin=terminal, stderr=terminal, timeout=3
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn tail_starts_at_the_last_messages_or_lines() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -109,6 +114,7 @@ fn tail_starts_at_the_last_messages_or_lines() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_copy_keeps_arrays_and_continues_only_its_own_source() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -129,6 +135,7 @@ fn a_copy_keeps_arrays_and_continues_only_its_own_source() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_copy_follows_its_source_past_retention() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -154,6 +161,7 @@ fn a_copy_follows_its_source_past_retention() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn overlapping_copies_append_nothing_twice() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -171,6 +179,7 @@ fn overlapping_copies_append_nothing_twice() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_forks_that_keep_a_deleted_stream_can_be_found() {
     let folder = folder();
     let server = Server::start(folder.path());

@@ -11,6 +11,7 @@ use std::time::SystemTime;
 /// Regression test: `--json` changed numbers, dropped one of two members with the same name, and panicked on a number
 /// that no float can hold.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn json_stream_is_printed_byte_for_byte() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -26,6 +27,7 @@ fn json_stream_is_printed_byte_for_byte() {
 /// Regression: a read without an offset was rejected if the stream's first bytes were gone, and nothing said where to
 /// start.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn read_starts_at_the_retained_offset_and_earlier_offsets_name_it() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -45,6 +47,7 @@ fn read_starts_at_the_retained_offset_and_earlier_offsets_name_it() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn stream_is_created_written_read_closed_and_deleted() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -78,6 +81,7 @@ fn stream_is_created_written_read_closed_and_deleted() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn input_larger_than_one_request_is_fully_appended() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -92,6 +96,7 @@ fn input_larger_than_one_request_is_fully_appended() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn json_stream_prints_one_message_per_line() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -112,6 +117,7 @@ fn json_stream_prints_one_message_per_line() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn tail_prints_appends_until_the_stream_closes() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -134,6 +140,7 @@ fn tail_prints_appends_until_the_stream_closes() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn unreachable_server_is_a_retryable_error() {
     let folder = folder();
     let url = &format!("http://127.0.0.1:{}/v1/stream/nobody/home", free_port());
@@ -146,6 +153,7 @@ fn unreachable_server_is_a_retryable_error() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_wrong_command_line_ends_with_2_and_shows_the_usage() {
     highwater(["stream", "create"]).fails(2, &["<URL>", "Usage"]);
     highwater(["db", "bind", "a", "b", "--auto-vacuum", "some"]).fails(2, &["none", "incremental"]);
@@ -153,6 +161,7 @@ fn a_wrong_command_line_ends_with_2_and_shows_the_usage() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn unbound_and_missing_files_have_distinct_errors() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -173,6 +182,7 @@ fn unbound_and_missing_files_have_distinct_errors() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_database_is_bound_pushed_restored_and_verified() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -201,6 +211,7 @@ fn a_database_is_bound_pushed_restored_and_verified() {
 
 /// Simulates silent disk corruption: the contents change, but the size and timestamps do not.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn verify_finds_a_silently_changed_page() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -225,6 +236,7 @@ fn verify_finds_a_silently_changed_page() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn binding_a_populated_file_prints_the_next_step() {
     let folder = folder();
     let server = Server::start(folder.path());

@@ -67,6 +67,7 @@ fn assert_stale(session: &mut Session, file: &Path, code: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn only_the_owner_changes_the_stream() {
     let mut site = Site::start();
     let oldest = site.oldest_commit();
@@ -95,6 +96,7 @@ fn only_the_owner_changes_the_stream() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn read_only_copy_follows_until_its_stream_is_deleted_or_recreated() {
     let mut site = Site::start();
     let mut reader = read_only(&site.copy);
@@ -115,6 +117,7 @@ fn read_only_copy_follows_until_its_stream_is_deleted_or_recreated() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn idle_owner_finds_out_that_another_machine_took_over() {
     let mut site = Site::start();
     let mut successor = Session::on(&site.copy);
@@ -124,6 +127,7 @@ fn idle_owner_finds_out_that_another_machine_took_over() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn copy_says_when_the_server_lost_its_commits_and_when_it_was_restored() {
     let mut site = Site::start();
     let backup = site.folder.path().join("backup");
@@ -148,6 +152,7 @@ fn copy_says_when_the_server_lost_its_commits_and_when_it_was_restored() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn history_outlasts_an_outage_that_is_longer_than_its_window() {
     const TWO_DAYS: &str = "172800";
     let mut site = Site::start();
@@ -164,6 +169,7 @@ fn history_outlasts_an_outage_that_is_longer_than_its_window() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn adopting_into_a_deleted_database_is_not_retryable() {
     let site = Site::start();
     // The server keeps the path of a deleted database that has a branch, and responds with 410 instead of 404.
@@ -176,6 +182,7 @@ fn adopting_into_a_deleted_database_is_not_retryable() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn impossible_times_are_usage_errors() {
     let site = Site::start();
     for lifetime in ["0s", "3651d", "soon"] {

@@ -114,16 +114,19 @@ fn killed(name: &str, synchronous: &str, count: u64, kill_server: bool) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn reported_commits_survive_kills_with_synchronous_full() {
     killed("killed/full", "FULL", 7, false);
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn reported_commits_survive_kills_with_synchronous_normal() {
     killed("killed/normal", "NORMAL", 7, false);
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn writer_and_server_kills_lose_and_duplicate_nothing() {
     killed("killed/both", "NORMAL", 8, true);
 }
@@ -131,6 +134,7 @@ fn writer_and_server_kills_lose_and_duplicate_nothing() {
 /// Guards against a failure reported in LiteFS: after a writer was terminated, the database could not be written for a
 /// while.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn database_opens_immediately_after_sigint() {
     let folder = disk_folder();
     let server = Server::start(folder.path());
@@ -150,6 +154,7 @@ fn database_opens_immediately_after_sigint() {
 
 /// A commit that spans many requests is interrupted by both kills, and its parts are sent again from the start.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn multi_request_commit_is_atomic_across_crashes() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());
@@ -188,6 +193,7 @@ fn multi_request_commit_is_atomic_across_crashes() {
 /// The next `push` claims the stream (starts a new writer epoch), which resolves the batch that the killed one was
 /// sending.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_push_that_is_killed_is_finished_by_the_next_one() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());

@@ -13,6 +13,7 @@ fn restored(folder: &Path, url: &str) -> std::path::PathBuf {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn commits_during_an_outage_are_sent_once_afterwards() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -53,6 +54,7 @@ fn commits_during_an_outage_are_sent_once_afterwards() {
 
 /// A frozen server keeps its connections, and responds to the request in flight when it resumes.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn frozen_server_does_not_block_commits() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -76,6 +78,7 @@ fn frozen_server_does_not_block_commits() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn next_process_takes_over_from_a_killed_owner() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -93,6 +96,7 @@ fn next_process_takes_over_from_a_killed_owner() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn stock_write_to_a_closed_file_is_reported_and_kept() {
     let folder = folder();
     let server = Server::start(folder.path());

@@ -33,6 +33,7 @@ fn flip(path: &Path, at: u64) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn detached_restores_are_plain_files_and_recover_a_stream_with_a_bad_record() {
     let folder = disk_folder();
     let (_server, url, file, session) = replicated(folder.path());
@@ -73,6 +74,7 @@ fn detached_restores_are_plain_files_and_recover_a_stream_with_a_bad_record() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_log_record_corrupted_before_it_is_sent_stays_out_of_the_stream() {
     let folder = disk_folder();
     let server = Server::start(folder.path());
@@ -91,6 +93,7 @@ fn a_log_record_corrupted_before_it_is_sent_stays_out_of_the_stream() {
 
 /// The owner is the process that writes the stream. Another process that took the stream over would fence it.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn synced_on_a_read_only_or_unopened_copy_does_not_fence_the_owner() {
     let folder = disk_folder();
     let (server, url, file, mut owner) = replicated(folder.path());
@@ -112,6 +115,7 @@ fn synced_on_a_read_only_or_unopened_copy_does_not_fence_the_owner() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn bind_and_restore_reject_leftovers_and_follow_dangling_links() {
     let folder = disk_folder();
     let (server, url, _, _owner) = replicated(folder.path());
@@ -142,6 +146,7 @@ fn bind_and_restore_reject_leftovers_and_follow_dangling_links() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_folder_has_the_owner_and_mode_of_the_database() {
     let folder = disk_folder();
     let (server, url, _, _owner) = replicated(folder.path());

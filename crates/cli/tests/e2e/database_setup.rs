@@ -29,6 +29,7 @@ fn create_key(server: &Server, scopes: &str) -> String {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn bind_and_branch_name_the_wrong_setting() {
     let folder = folder();
     let [certificate, key, config, absent, file] =
@@ -66,6 +67,7 @@ fn bind_and_branch_name_the_wrong_setting() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn bound_database_opens_with_a_rejected_key_or_no_server() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -98,6 +100,7 @@ fn bound_database_opens_with_a_rejected_key_or_no_server() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn bound_database_commits_before_its_token_file_is_mounted() {
     let folder = folder();
     let server = Server::start(folder.path());

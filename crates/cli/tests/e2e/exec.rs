@@ -55,6 +55,7 @@ impl Site {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn writes_without_the_extension_are_reported_while_the_command_runs() {
     for mode in ["WAL", "DELETE"] {
         let site = Site::start();
@@ -68,6 +69,7 @@ fn writes_without_the_extension_are_reported_while_the_command_runs() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn killed_writer_and_stock_reader_cause_no_warning() {
     let site = Site::start();
     let writer = site.writer("db.execute('PRAGMA wal_checkpoint')\nos._exit(0)");
@@ -78,6 +80,7 @@ fn killed_writer_and_stock_reader_cause_no_warning() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn connection_that_loads_the_extension_too_late_gets_a_warning() {
     let site = Site::start();
     let file = text(&site.file);
@@ -102,6 +105,7 @@ fn connection_that_loads_the_extension_too_late_gets_a_warning() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn sigterm_stops_the_program_behind_a_shell_and_leaves_a_complete_file() {
     let site = Site::start();
     // The entry script's own background job is not one of the command's children.
@@ -119,6 +123,7 @@ fn sigterm_stops_the_program_behind_a_shell_and_leaves_a_complete_file() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn command_that_ends_by_itself_may_leave_a_daemon() {
     let site = Site::start();
     let mut exec = site.spawn(&mut site.exec(&["--", "sh", "-c", "exec 3<&0; (read line <&3; echo survived) &"]));
@@ -129,6 +134,7 @@ fn command_that_ends_by_itself_may_leave_a_daemon() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn command_reads_from_the_terminal_and_survives_ctrl_c() {
     let site = Site::start();
     let on_terminal = "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))";
@@ -146,6 +152,7 @@ fn command_reads_from_the_terminal_and_survives_ctrl_c() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn push_of_a_directory_completes_the_file_of_a_killed_process() {
     let site = Site::start();
     let mut session = Session::on(&site.file);

@@ -34,6 +34,7 @@ fn populate(file: &Path, page_size: u32, auto_vacuum: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_page_size_and_vacuum_mode_round_trips() {
     let folder = disk_folder();
     let server = Server::start(folder.path());
@@ -68,6 +69,7 @@ fn every_page_size_and_vacuum_mode_round_trips() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn new_file_has_the_requested_page_size_and_vacuum_mode() {
     let folder = disk_folder();
     let server = Server::start(folder.path());
@@ -85,6 +87,7 @@ fn new_file_has_the_requested_page_size_and_vacuum_mode() {
 
 /// A killed stock SQLite leaves a hot journal. Binding the file before its recovery would corrupt the database.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn file_with_a_hot_journal_is_not_bound() {
     let folder = disk_folder();
     let server = Server::start(folder.path());

@@ -18,6 +18,7 @@ fn move_to(server: &mut Server, port: u16) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn commands_fail_over_and_tail_continues() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -41,6 +42,7 @@ fn commands_fail_over_and_tail_continues() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_database_remembers_its_nodes_and_skips_another_cluster() {
     let (folder, elsewhere) = (folder(), folder());
     let (mut server, foreign) = (Server::start(folder.path()), Server::start(elsewhere.path()));

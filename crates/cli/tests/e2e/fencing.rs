@@ -41,6 +41,7 @@ fn log(file: &Path) -> Vec<u8> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn reading_a_copy_does_not_fence_the_writer() {
     let mut pair = pair("apps/reader");
     let mut reader = Session::on(&pair.copy);
@@ -52,6 +53,7 @@ fn reading_a_copy_does_not_fence_the_writer() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn former_owner_is_fenced_and_keeps_its_files() {
     let mut pair = pair("apps/fenced");
     let mut second = Session::on(&pair.copy);
@@ -97,6 +99,7 @@ fn former_owner_is_fenced_and_keeps_its_files() {
 
 /// The second owner dies and the server restarts. The fence survives, because the stream stores it.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn fence_survives_owner_and_server_crashes() {
     let mut pair = pair("apps/fence-holds");
     let mut second = Session::on(&pair.copy);
@@ -117,6 +120,7 @@ fn fence_survives_owner_and_server_crashes() {
 
 /// Restored files have an old position. Their commits must not be appended after newer ones.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restored_files_do_not_overwrite_later_commits() {
     let pair = pair("apps/backup");
     let beside = PathBuf::from(format!("{}-highwater", pair.file.display()));

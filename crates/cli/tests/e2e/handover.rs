@@ -82,6 +82,7 @@ pub fn application(file: &Path, body: &str) -> String {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn standby_follows_without_claiming_and_its_first_write_takes_over() {
     let (site, mut old) = Site::start();
     let mut new = site.deploy(&site.new);
@@ -114,6 +115,7 @@ fn standby_follows_without_claiming_and_its_first_write_takes_over() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn transaction_that_missed_a_commit_is_rolled_back_and_can_be_repeated() {
     let (site, mut old) = Site::start();
     let mut new = site.deploy(&site.new);
@@ -125,6 +127,7 @@ fn transaction_that_missed_a_commit_is_rolled_back_and_can_be_repeated() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn killed_standby_continues() {
     let (site, mut old) = Site::start();
     let mut new = site.deploy(&site.new);
@@ -137,6 +140,7 @@ fn killed_standby_continues() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn standby_commits_locally_during_an_outage() {
     let (mut site, old) = Site::start();
     old.finish();
@@ -152,6 +156,7 @@ fn standby_commits_locally_during_an_outage() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn standby_of_an_active_owner_does_not_commit_during_an_outage() {
     let (mut site, mut old) = Site::start();
     let mut new = site.deploy(&site.new);
@@ -170,6 +175,7 @@ fn standby_of_an_active_owner_does_not_commit_during_an_outage() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn old_volume_that_starts_during_an_outage_catches_up_after_it() {
     let (mut site, old) = Site::start();
     old.finish();
@@ -183,6 +189,7 @@ fn old_volume_that_starts_during_an_outage_catches_up_after_it() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn old_volume_catches_up_by_replay_and_after_retention_by_restore() {
     let (site, old) = Site::start();
     old.finish();
@@ -204,6 +211,7 @@ fn old_volume_catches_up_by_replay_and_after_retention_by_restore() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn fenced_file_keeps_unsent_commits_and_continues() {
     let (site, mut old) = Site::start();
     let mut new = site.deploy(&site.new);
@@ -228,6 +236,7 @@ fn fenced_file_keeps_unsent_commits_and_continues() {
 
 /// A copy of the project's directory, such as for a test run, has the same lineage (commit log ID) as the owner.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn synced_on_a_copy_of_the_owners_files_fences_nothing() {
     let (site, mut old) = Site::start();
     old.all(&["PRAGMA wal_checkpoint(TRUNCATE)"]);
@@ -237,6 +246,7 @@ fn synced_on_a_copy_of_the_owners_files_fences_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn copy_whose_pending_commit_the_owner_has_sent_fences_nothing() {
     let (site, mut old) = Site::start();
     old.all(&["PRAGMA wal_checkpoint(TRUNCATE)"]);
@@ -251,6 +261,7 @@ fn copy_whose_pending_commit_the_owner_has_sent_fences_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn machines_that_start_together_on_an_empty_stream_are_all_standbys() {
     let (mut site, _old) = Site::start();
     site.url = site.server.url("apps/empty");
@@ -269,6 +280,7 @@ fn machines_that_start_together_on_an_empty_stream_are_all_standbys() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn exec_warns_if_the_stream_is_gone() {
     let (site, old) = Site::start();
     old.finish();
@@ -278,6 +290,7 @@ fn exec_warns_if_the_stream_is_gone() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn exec_forwards_a_signal_and_sends_what_the_command_left() {
     let (mut site, old) = Site::start();
     old.finish();
@@ -306,6 +319,7 @@ fn exec_forwards_a_signal_and_sends_what_the_command_left() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn exec_adopts_the_changes_of_stock_sqlite() {
     let (site, mut old) = Site::start();
     site.exec(&site.new, &["--adopt"], &[SHELL, text(&site.new), "SELECT * FROM t"]).ok();
@@ -337,6 +351,7 @@ fn exec_adopts_the_changes_of_stock_sqlite() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn fork_is_a_database_of_its_own() {
     let (site, mut old) = Site::start();
     let fork = site.server.url("apps/fork");
@@ -361,6 +376,7 @@ fn fork_is_a_database_of_its_own() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn failed_bind_leaves_no_stream_and_no_directory() {
     let folder = disk_folder();
     let server = Server::start(folder.path());

@@ -57,6 +57,7 @@ impl Drop for Background {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn snapshots_are_default_and_history_follows_the_window() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -96,6 +97,7 @@ fn snapshots_are_default_and_history_follows_the_window() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_window_moves_and_every_commit_in_it_stays_restorable() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -151,11 +153,13 @@ fn proxy(port: u16, left: Arc<AtomicI64>, takes_chunks: bool) -> String {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn whole_snapshot_that_reads_back_corrupt_or_is_killed_after_any_request_loses_nothing() {
     corrupt_then_kill_snapshots(false);
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn chunked_snapshot_that_reads_back_corrupt_or_is_killed_after_any_request_loses_nothing() {
     corrupt_then_kill_snapshots(true);
 }
@@ -195,6 +199,7 @@ fn corrupt_then_kill_snapshots(takes_chunks: bool) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replica_shows_complete_commits_through_kills_outages_and_retention() {
     let folder = folder();
     let mut server = Server::start(folder.path());

@@ -76,16 +76,19 @@ fn live(python: &Path, module: &str, vfs: Vfs) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn debians_python_through_the_named_vfs() {
     live(Path::new(PYTHON), "sqlite3", Vfs::Named);
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn debians_python_through_the_default_vfs() {
     live(Path::new(PYTHON), "sqlite3", Vfs::Default);
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn apsw_through_the_named_and_the_default_vfs() {
     let python = apsw();
     live(&python, "apsw", Vfs::Named);
@@ -114,6 +117,7 @@ fn shell(lines: &str) -> String {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn debians_shell_by_name_and_by_default() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -140,6 +144,7 @@ fn debians_shell_by_name_and_by_default() {
 
 /// The shell's own tools work on a bound database: import, dump, backup, VACUUM INTO.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_shells_import_dump_and_backup_work_on_a_bound_database() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -166,6 +171,7 @@ fn the_shells_import_dump_and_backup_work_on_a_bound_database() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_database_is_bound_from_sql_and_an_unbound_one_is_refused_by_name() {
     let folder = folder();
     let server = Server::start(folder.path());

@@ -18,6 +18,7 @@ fn condition(session: &mut Session, file: &Path) -> String {
 
 /// An application's key expires while in use and is replaced later. Replication resumes automatically, without loss.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replication_resumes_after_key_and_account_errors() {
     let folder = folder();
     let mut server = Server::new(folder.path());

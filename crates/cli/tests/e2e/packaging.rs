@@ -23,6 +23,7 @@ fn values<'a>(unit: &'a str, key: &str) -> Vec<&'a str> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn packaged_settings_are_valid() {
     let folder = folder();
     let check = |file: &Path| {
@@ -41,6 +42,7 @@ fn packaged_settings_are_valid() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn systemd_unit_is_valid_and_allows_a_clean_shutdown() {
     let unit = read("highwater.service");
     for (key, value) in [
@@ -106,6 +108,7 @@ fn verified(unit: &str, drop_in: &str) -> ProcessOutput {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_container_file_builds_in_stages_and_runs_nothing_as_root() {
     let file = read("Containerfile");
     let of = |word: &str| -> Vec<String> {
@@ -139,6 +142,7 @@ fn the_container_file_builds_in_stages_and_runs_nothing_as_root() {
 
 /// A socket plays the service manager. It must receive readiness, watchdog pings and, at SIGTERM, the stop notice.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn service_manager_gets_ready_watchdog_and_stop_notices() {
     let folder = folder();
     let path = folder.path().join("notify");
@@ -169,6 +173,7 @@ fn notifies(variable: &str, address: &SocketAddr) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn version_names_the_commit() {
     let version = crate::fixture::highwater(["--version"]).ok();
     assert_eq!(version, format!("highwater {} ({})\n", env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT")));

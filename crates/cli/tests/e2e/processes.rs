@@ -20,6 +20,7 @@ fn assert_replicated(file: &Path, url: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn workers_killed_at_random_lose_no_synced_row_and_the_restore_equals_the_file() {
     let folder = disk_folder();
     let server = Server::start(folder.path());
@@ -34,6 +35,7 @@ fn workers_killed_at_random_lose_no_synced_row_and_the_restore_equals_the_file()
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_connection_per_request_keeps_one_epoch_and_its_commits_survive_exit_outage_and_crash() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());
@@ -54,6 +56,7 @@ fn a_connection_per_request_keeps_one_epoch_and_its_commits_survive_exit_outage_
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn processes_share_locks_status_the_backlog_limit_and_a_new_address() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());
@@ -92,6 +95,7 @@ fn processes_share_locks_status_the_backlog_limit_and_a_new_address() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_stock_write_is_reported_and_adopted_on_the_same_stream() {
     let folder = disk_folder();
     let server = Server::start(folder.path());
@@ -133,6 +137,7 @@ fn a_stock_write_is_reported_and_adopted_on_the_same_stream() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_reset_stops_every_process_and_the_discarded_commits_can_be_exported() {
     let folder = disk_folder();
     let server = Server::start(folder.path());

@@ -77,6 +77,7 @@ pub fn slow_restore(port: u16, stream: &str, copy: &Path, mut meanwhile: impl Fn
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restore_finishes_although_every_whole_snapshot_is_replaced_while_it_reads() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -117,6 +118,7 @@ fn wait_until(reader: &mut Session, query: &str, expected: impl Into<Value>) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn follower_resumes_and_lets_new_readers_pass_a_long_one() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -147,6 +149,7 @@ fn follower_resumes_and_lets_new_readers_pass_a_long_one() {
 
 /// After the restore, the same commit number and schema cookie stand for other tables.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn open_reader_gets_right_results_after_a_server_restore() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -177,6 +180,7 @@ fn open_reader_gets_right_results_after_a_server_restore() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn window_belongs_to_the_stream() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -201,6 +205,7 @@ fn window_belongs_to_the_stream() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn small_idle_database_loses_history_outside_its_window() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -229,6 +234,7 @@ pub fn clock_shim(folder: &Path) -> PathBuf {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn wrong_application_clock_deletes_no_history() {
     let folder = folder();
     let server = Server::start(folder.path());

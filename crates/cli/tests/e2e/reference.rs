@@ -45,6 +45,7 @@ fn index(command: &[&str], out: &mut String) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn cli_reference_lists_every_command_and_flag() {
     let written = fs::read_to_string(page()).expect("the page is there");
     let (by_hand, _) = written.split_once(GENERATED).expect("the page has a generated section");
@@ -150,6 +151,7 @@ impl Check {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn json_output_matches_the_reference_page() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -264,6 +266,7 @@ fn statuses(check: &mut Check, copy: &Path, old: &Path, server: &mut Server) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn printed_settings_round_trip() {
     let folder = folder();
     let data = folder.path().join("data");

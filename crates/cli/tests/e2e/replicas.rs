@@ -73,6 +73,7 @@ impl Machine {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn no_process_can_write_a_replica() {
     let (site, mut writer) = Site::start();
     let mut replica = site.open("replica.db", "replica");
@@ -99,6 +100,7 @@ fn no_process_can_write_a_replica() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn another_process_follows_when_the_first_is_suspended_or_killed() {
     let (site, mut writer) = Site::start();
     let first = site.open("replica.db", "replica");
@@ -117,6 +119,7 @@ fn another_process_follows_when_the_first_is_suspended_or_killed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_token_gives_a_current_read_or_an_error() {
     let (mut site, mut writer) = Site::start();
     // It polls only twice a second, so the waits do the work.
@@ -141,6 +144,7 @@ fn every_token_gives_a_current_read_or_an_error() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replica_says_why_it_cannot_continue() {
     let (site, mut writer) = Site::start();
     let mut behind = site.open("behind.db", "replica");
@@ -164,6 +168,7 @@ fn replica_says_why_it_cannot_continue() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn copies_follow_a_restored_stream_once_it_has_a_writer() {
     let (mut site, mut writer) = Site::start();
     let backup = site.folder.path().join("backup");
@@ -197,6 +202,7 @@ fn copies_follow_a_restored_stream_once_it_has_a_writer() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn machines_that_take_turns_need_no_restart_and_are_reported() {
     let (mut site, mut first) = Site::start();
     let mut second = site.open("second.db", "failover");
@@ -223,6 +229,7 @@ fn machines_that_take_turns_need_no_restart_and_are_reported() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn transaction_that_is_open_during_a_takeover_is_rolled_back() {
     let (site, mut first) = Site::start();
     first.session.all(&["BEGIN IMMEDIATE", "UPDATE t SET n = n + 100"]);
@@ -250,6 +257,7 @@ if n == 2:
 "#;
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn exec_restarts_a_replaced_writer_and_keeps_its_unsent_commit() {
     let (site, mut writer) = Site::start();
     writer.set(2);
@@ -269,6 +277,7 @@ fn exec_restarts_a_replaced_writer_and_keeps_its_unsent_commit() {
 
 /// A cluster counted claims on the node that received them, and took each skipped epoch for another machine.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn any_node_lists_the_writer_and_none_calls_it_contested() {
     let folder = folder();
     let lab = crate::lab::Lab::start(folder.path());

@@ -52,6 +52,7 @@ fn insert_until_stopped(owner: &mut Session, file: &Path, n: u32) -> Value {
 /// get acknowledgements. With it, the owner stops with `history` before writing to the older stream, and keeps its
 /// files.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn owner_stops_after_a_marked_restore() {
     let folder = disk_folder();
     let (mut server, file, mut owner, copy) = server_with_copy(folder.path());
@@ -91,6 +92,7 @@ fn owner_stops_after_a_marked_restore() {
 
 /// An owner cannot know that the restored stream has all its commits. It also stops, and keeps its files.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn owner_stops_after_a_lossless_restore_and_keeps_its_files() {
     let folder = disk_folder();
     let (mut server, file, mut owner, copy) = server_with_copy(folder.path());
@@ -105,6 +107,7 @@ fn owner_stops_after_a_lossless_restore_and_keeps_its_files() {
 
 /// A copied directory only causes a warning, because it may be the latest state.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn suspected_restore_warns_until_the_operator_resolves_it() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());
@@ -140,6 +143,7 @@ fn suspected_restore_warns_until_the_operator_resolves_it() {
 /// A plain writer is notified too. Its bytes after the copy's end are lost, and its next append fails if it sends the
 /// incarnation ID that it knows.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn reader_at_a_lost_offset_is_notified_of_the_new_history() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());

@@ -24,6 +24,7 @@ fn keys(server: &Server) -> impl Fn(&[&str]) -> String + use<> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rollback_is_a_commit_that_standbys_follow_and_that_can_be_undone() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -68,6 +69,7 @@ fn rollback_is_a_commit_that_standbys_follow_and_that_can_be_undone() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rollback_fences_a_busy_owner_and_keeps_its_synced_commits_in_the_history() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -99,6 +101,7 @@ fn start_rollback(url: &str, scratch: &Path) -> Child {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn interrupted_rollback_leaves_one_state_and_can_be_repeated() {
     let (scratch, folder) = (folder(), folder());
     let mut server = Server::start(folder.path());
@@ -137,6 +140,7 @@ fn interrupted_rollback_leaves_one_state_and_can_be_repeated() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn delete_asks_and_names_only_readable_branches() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -172,6 +176,7 @@ fn delete_asks_and_names_only_readable_branches() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replace_deletes_only_a_branch_of_the_same_source_and_expiry_frees_the_path() {
     let folder = folder();
     let server = Server::start(folder.path());

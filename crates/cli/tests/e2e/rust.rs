@@ -14,6 +14,7 @@ fn connect(port: u16) -> Server {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn follower_continues_after_an_outage_and_stops_at_another_history() {
     let folder = folder();
     let mut running = fixture::Server::start(folder.path());
@@ -48,6 +49,7 @@ fn follower_continues_after_an_outage_and_stops_at_another_history() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn keyed_append_is_stored_once_after_an_unknown_outcome() {
     static LOSES_RESPONSE: AtomicBool = AtomicBool::new(false);
     let folder = folder();
@@ -63,6 +65,7 @@ fn keyed_append_is_stored_once_after_an_unknown_outcome() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn database_sends_committed_jobs_and_is_restored_and_followed() {
     let folder = folder();
     let file = |name: &str| folder.path().join(name);
@@ -106,6 +109,7 @@ fn database_sends_committed_jobs_and_is_restored_and_followed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn concurrent_sends_and_acks_each_get_their_own_result() {
     let folder = folder();
     let running = fixture::Server::start(folder.path());

@@ -9,6 +9,7 @@ use crate::session::{PYTHON, bound};
 ///
 /// `HIGHWATER_STRESS_SECONDS` sets the duration of this test.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn concurrent_writers_and_checkpoints_lose_no_page() {
     let seconds = std::env::var("HIGHWATER_STRESS_SECONDS").unwrap_or_else(|_| "12".to_owned());
     let folder = disk_folder();

@@ -17,6 +17,7 @@ fn wait_for_problem(session: &mut Session, file: &Path) -> String {
 
 /// Guards against a failure reported in libsql: a local database that alternated between two servers lost commits.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replaced_server_is_reported_and_switching_back_loses_nothing() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());
@@ -48,6 +49,7 @@ fn replaced_server_is_reported_and_switching_back_loses_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn recreated_stream_stops_the_database_and_keeps_its_commits() {
     let folder = disk_folder();
     let server = Server::start(folder.path());
@@ -69,6 +71,7 @@ fn recreated_stream_stops_the_database_and_keeps_its_commits() {
 
 /// Restores the server's directory from an older copy, so that it holds less than it acknowledged.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rolled_back_server_is_rejected_and_local_files_are_kept() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());
@@ -110,6 +113,7 @@ fn rolled_back_server_is_rejected_and_local_files_are_kept() {
 
 /// Nothing is pending, but a push must still verify that the stream holds every commit.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn empty_push_detects_a_rolled_back_stream() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());

@@ -5,6 +5,7 @@ use crate::lab::Lab;
 use serde_json::{Value, json};
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn limits_and_credentials_hold_through_every_node() {
     let folder = folder();
     let mut lab = Lab::start(folder.path());
@@ -39,6 +40,7 @@ fn limits_and_credentials_hold_through_every_node() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_stopped_subscription_is_reported_and_its_text_is_escaped() {
     let folder = folder();
     let server = Server::start(folder.path());

@@ -34,6 +34,7 @@ fn pending(session: &mut Session, file: &Path) -> (u64, String) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn opening_reading_and_committing_need_no_server() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -57,6 +58,7 @@ fn opening_reading_and_committing_need_no_server() {
 
 /// The backlog limit is the only way in which the stream can block a commit, and it blocks only the next one.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn full_backlog_rejects_writes_until_it_drains() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -91,6 +93,7 @@ fn full_backlog_rejects_writes_until_it_drains() {
 
 /// Guards against a hang reported in libsql: a server that accepts connections and never responds must time out.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn silent_server_times_out_while_commits_continue() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -165,6 +168,7 @@ impl Drop for SilentServer {
 
 /// The timeout applies only to stalls: a transfer that makes progress must not time out, however long it takes.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn slow_link_does_not_time_out() {
     let folder = folder();
     let server = Server::start(folder.path());

@@ -121,6 +121,7 @@ impl Fixture {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn released_server_and_database_open_after_a_kill() {
     for release in releases() {
         open_after_a_kill(&release);
@@ -170,6 +171,7 @@ fn open_after_a_kill(release: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn released_backups_verify_and_restore() {
     for release in releases() {
         restore_backups(&release);

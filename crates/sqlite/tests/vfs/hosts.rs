@@ -70,6 +70,7 @@ fn python(script: &str, path: &Path, environment: &[(&str, &str)]) -> String {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn debians_shell_writes_a_bound_database_and_a_stock_one_is_locked_out() {
     require_shell();
     let (_folder, path) = bound();
@@ -87,6 +88,7 @@ fn debians_shell_writes_a_bound_database_and_a_stock_one_is_locked_out() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn as_the_default_vfs_it_passes_other_databases_through() {
     require_shell();
     let (folder, path) = bound();
@@ -116,6 +118,7 @@ fn as_the_default_vfs_it_passes_other_databases_through() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn python_error_explains_the_rejection() {
     let (_folder, path) = bound();
     let shown = python("refusals.py", &path, &[]);
@@ -124,6 +127,7 @@ fn python_error_explains_the_rejection() {
 
 /// Python's `multiprocessing` and pre-forking servers: the child inherits an open database.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_forked_child_leaves_its_parents_database_alone() {
     let (_folder, path) = bound();
     let shown = python("fork.py", &path, &[]);
@@ -132,6 +136,7 @@ fn a_forked_child_leaves_its_parents_database_alone() {
 
 /// A forked worker outlives its killed parent. The restarted parent must be able to open the database.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn orphaned_child_does_not_keep_the_database_locked() {
     let (_folder, path) = bound();
     let shown = python("fork_lives.py", &path, &[]);
@@ -139,6 +144,7 @@ fn orphaned_child_does_not_keep_the_database_locked() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn killed_python_keeps_every_acknowledged_commit() {
     let (_folder, path) = bound();
     let shown = python("killed.py", &path, &[]);
@@ -147,6 +153,7 @@ fn killed_python_keeps_every_acknowledged_commit() {
 
 /// Debian 12's SQLite 3.40.1 has the WAL-reset bug. The status must report that, and no page may be lost.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn checkpoints_and_restarts_of_the_wal_on_an_affected_sqlite_lose_no_page() {
     let (_folder, path) = bound();
     let shown = python("wal_reset.py", &path, &[]);

@@ -6,8 +6,6 @@ mod corruption;
 mod counting;
 mod crashes;
 mod fixture;
-#[cfg(feature = "system-tools")]
-mod hosts;
 mod mirror;
 mod model;
 mod processes;
@@ -17,3 +15,6 @@ mod reports;
 mod script;
 mod snapshots;
 mod versions;
+
+// These need Python and the system's SQLite shell.
+mod hosts;

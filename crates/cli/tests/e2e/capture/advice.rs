@@ -27,6 +27,7 @@ fn assert_rows(site: &Site, rows: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn file_that_was_never_captured() {
     let site = site();
     let forget = || fs::remove_dir_all(site.private("")).unwrap();
@@ -43,6 +44,7 @@ fn file_that_was_never_captured() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn file_that_was_set_aside_or_logged() {
     let site = site();
     let old = fs::read(&site.file).unwrap();
@@ -66,6 +68,7 @@ fn file_that_was_set_aside_or_logged() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn file_that_is_open_or_undecided() {
     let site = site();
     site.sql(&site.path("other.db"), &[], &insert(2)).ok();
@@ -87,6 +90,7 @@ fn file_that_is_open_or_undecided() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn new_or_moved_server() {
     let mut site = site();
     site.server.kill();
@@ -112,6 +116,7 @@ fn new_or_moved_server() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restored_server() {
     let mut site = site();
     site.back_server_up();
@@ -137,6 +142,7 @@ fn restored_server() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn switch_to_wal_mode_is_announced_and_can_be_undone() {
     let site = Site::empty();
     stock_write(&site.file, CREATE);

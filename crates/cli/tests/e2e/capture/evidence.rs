@@ -27,6 +27,7 @@ fn wait_for_condition(site: &Site, words: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn writer_without_locks_gets_nothing_confirmed_and_keeps_its_commits() {
     let site = Site::start();
     for (n, history) in (2..).zip(["alone", "after a connection", "with a checkpoint"]) {
@@ -53,6 +54,7 @@ fn writer_without_locks_gets_nothing_confirmed_and_keeps_its_commits() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn response_passes_once_a_writer_without_locks_is_gone_and_replicated() {
     let site = Site::start();
     let gated = Gated::start(&site, &[]);
@@ -67,6 +69,7 @@ fn response_passes_once_a_writer_without_locks_is_gone_and_replicated() {
 
 /// Such a commit is valid in the `-wal`, and was never published.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn commit_whose_sync_failed_does_not_hold_the_gate() {
     let site = Site::start();
     let gated = Gated::start(&site, &[]);
@@ -91,6 +94,7 @@ fn commit_whose_sync_failed_does_not_hold_the_gate() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn write_into_the_file_holds_the_gate_and_a_touch_does_not() {
     let site = Site::start();
     let mut gated = Gated::start(&site, &[]);
@@ -111,6 +115,7 @@ fn write_into_the_file_holds_the_gate_and_a_touch_does_not() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn application_that_uses_another_file_is_named_until_it_opens_this_one() {
     let mut site = Site::start();
     let other = site.path("other.db");

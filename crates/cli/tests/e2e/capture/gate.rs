@@ -58,6 +58,7 @@ pub fn line(stream: &TcpStream) -> Result<String, ErrorKind> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn http_responses_wait_for_their_commit() {
     let site = Site::start();
     let gated = Gated::start(&site, &[]);
@@ -90,6 +91,7 @@ fn http_responses_wait_for_their_commit() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn websocket_push_waits_while_client_messages_pass() {
     let site = Site::start();
     let gated = Gated::start(&site, &[]);
@@ -110,6 +112,7 @@ fn websocket_push_waits_while_client_messages_pass() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn half_close_passes_in_both_directions() {
     let site = Site::start();
     let gated = Gated::start(&site, &[]);
@@ -134,6 +137,7 @@ fn half_close_passes_in_both_directions() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn slow_client_slows_only_its_own_connection() {
     let site = Site::start();
     let gated = Gated::start(&site, &[]);
@@ -160,6 +164,7 @@ fn slow_client_slows_only_its_own_connection() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn connection_beyond_the_limit_waits() {
     let site = Site::start();
     let mut gated = Gated::start(&site, &["--gate-connections", "2"]);
@@ -176,6 +181,7 @@ fn connection_beyond_the_limit_waits() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn outage_resets_connections_only_once_a_commit_is_pending() {
     let mut site = Site::start();
     let gated = Gated::start(&site, &["--gate-timeout-s", "1"]);
@@ -194,6 +200,7 @@ fn outage_resets_connections_only_once_a_commit_is_pending() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn slow_upload_outlasts_the_timeout() {
     let mut site = Site::empty();
     let throttle = |(): &mut (), bytes: &mut [u8]| {
@@ -215,6 +222,7 @@ fn slow_upload_outlasts_the_timeout() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn fenced_instance_confirms_nothing() {
     let site = Site::start();
     let gated = Gated::start(&site, &[]);
@@ -228,6 +236,7 @@ fn fenced_instance_confirms_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn response_waits_for_a_second_database_that_is_created_late() {
     let mut site = Site::start();
     let second = site.path("second.db");
@@ -246,6 +255,7 @@ fn response_waits_for_a_second_database_that_is_created_late() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn last_response_is_delivered_after_the_command_exits() {
     let site = Site::start();
     let gated = Gated::start(&site, &["--", "sleep", "600"]);

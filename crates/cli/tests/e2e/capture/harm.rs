@@ -46,6 +46,7 @@ fn start(site: &Site, options: &[&str]) -> ProcessOutput {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn header_under_a_checksum_or_a_cipher_is_never_changed() {
     let mut site = Site::empty();
     for (name, reserved_bytes) in [("checksums", 8), ("cipher", 80)] {
@@ -76,6 +77,7 @@ fn header_under_a_checksum_or_a_cipher_is_never_changed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn first_start_without_space_leaves_nothing_behind() {
     let site = Site::empty();
     stock_write(&site.file, CREATE);
@@ -107,6 +109,7 @@ fn first_start_without_space_leaves_nothing_behind() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restore_after_a_wipe_keeps_the_mode_and_owner() {
     let mut site = Site::empty();
     site.file = site.path("data/app.db");
@@ -133,6 +136,7 @@ fn restore_after_a_wipe_keeps_the_mode_and_owner() {
 /// A container loses the `-wal` and capture's directory of a file that is mounted alone. A directory on another file
 /// system has the same effect on a restore, and needs no privileges.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn file_that_is_mounted_alone_is_restored_in_place() {
     let site = Site::start();
     let capture = site.capture(&[]);

@@ -76,6 +76,7 @@ struct History {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_start_sees_each_confirmed_write_and_keeps_a_healthy_file() {
     let mut site = Site::empty();
     site.file = site.path("app/app.db");

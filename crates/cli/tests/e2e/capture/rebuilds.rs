@@ -22,6 +22,7 @@ fn large_site() -> Site {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn bad_block_in_the_mirror_reaches_neither_the_file_nor_the_stream() {
     let mut site = large_site();
     let (file, mirror) = (text(&site.file).to_owned(), site.private("mirror"));
@@ -46,6 +47,7 @@ fn bad_block_in_the_mirror_reaches_neither_the_file_nor_the_stream() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn later_commits_survive_a_directory_from_another_moment() {
     let site = Site::start();
     replace_folder(&site.private(""), &site.path("old"));
@@ -62,6 +64,7 @@ fn later_commits_survive_a_directory_from_another_moment() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn damaged_mirror_with_the_only_copy_of_a_commit_is_kept() {
     let mut site = large_site();
     site.server.kill();

@@ -16,6 +16,7 @@ fn truncate_wal(connection: &Connection) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn sidecar_joins_a_running_application_and_can_be_killed() {
     let site = Site::empty();
     let application = site.connect();
@@ -39,6 +40,7 @@ fn sidecar_joins_a_running_application_and_can_be_killed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn paused_capture_blocks_no_transaction() {
     let site = Site::start();
     let capture = site.capture(&[]);
@@ -54,6 +56,7 @@ fn paused_capture_blocks_no_transaction() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn overlapping_deploy_stops_the_old_command_and_keeps_its_commit() {
     let site = Site::start();
     let old = site.capture(&["--", "sh", "-c", "sleep 600; true"]);
@@ -67,6 +70,7 @@ fn overlapping_deploy_stops_the_old_command_and_keeps_its_commit() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replaced_file_stops_the_command_and_is_not_damaged() {
     let site = Site::start();
     let other = site.path("other.db");
@@ -91,6 +95,7 @@ fn replaced_file_stops_the_command_and_is_not_damaged() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn exclusive_locking_is_reported_by_name() {
     let site = Site::start();
     let exclusive = "PRAGMA busy_timeout = 0; PRAGMA locking_mode = EXCLUSIVE; INSERT INTO t VALUES (2)";
@@ -102,6 +107,7 @@ fn exclusive_locking_is_reported_by_name() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn checkpoints_finish_during_an_outage_with_a_full_backlog() {
     let mut site = Site::start();
     let mut capture = site.capture(&["--max-pending-bytes", "1"]);
@@ -121,6 +127,7 @@ fn checkpoints_finish_during_an_outage_with_a_full_backlog() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn capture_resumes_after_a_full_disk() {
     let site = Site::start();
     let flag = site.path("full");
@@ -138,6 +145,7 @@ fn capture_resumes_after_a_full_disk() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn large_commits_are_streamed_and_get_a_snapshot() {
     let site = Site::start();
     highwater(["db", "retention", text(&site.file), "0"]).ok();
@@ -155,6 +163,7 @@ fn large_commits_are_streamed_and_get_a_snapshot() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn nothing_is_logged_until_the_wal_is_synced() {
     let site = Site::start();
     let flag = site.path("failing");
@@ -171,6 +180,7 @@ fn nothing_is_logged_until_the_wal_is_synced() {
 
 /// SQLite 3.40 commits this transaction without checksums. A checkpoint that trusted only checksums would drop it.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rollback_to_a_savepoint_after_a_spill_loses_no_commit() {
     let site = Site::start();
     let spilled = |n| {

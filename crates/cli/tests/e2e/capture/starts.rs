@@ -11,6 +11,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn each_commit_is_replicated_and_another_machine_restores_it() {
     let site = Site::start();
     let before = site.status()["commits"]["acknowledged"].as_u64().unwrap();
@@ -24,6 +25,7 @@ fn each_commit_is_replicated_and_another_machine_restores_it() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn new_database_is_left_to_the_application() {
     let site = Site::empty();
     let mut command = site.command(&site.file, &["--", "test", "!", "-e", text(&site.file)]);
@@ -34,6 +36,7 @@ fn new_database_is_left_to_the_application() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn hot_journal_is_rolled_back_before_the_switch_to_wal() {
     let site = Site::empty();
     stock_write(&site.file, CREATE);
@@ -45,6 +48,7 @@ fn hot_journal_is_rolled_back_before_the_switch_to_wal() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn commands_take_the_captured_file() {
     let site = Site::start();
     let file = text(&site.file);
@@ -69,6 +73,7 @@ fn commands_take_the_captured_file() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn empty_stale_or_foreign_file_never_overwrites_the_stream() {
     let site = Site::start();
     let old = fs::read(&site.file).unwrap();
@@ -100,6 +105,7 @@ fn empty_stale_or_foreign_file_never_overwrites_the_stream() {
 
 /// The golden state names another boot and other inodes, as after a power loss or a copy of the volume.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn intact_file_is_kept_after_a_power_loss() {
     let site = Site::start();
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../sqlite/golden/capture-1");
@@ -118,6 +124,7 @@ fn intact_file_is_kept_after_a_power_loss() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn crash_at_any_step_of_a_restore_keeps_both_histories() {
     let site = Site::start();
     let faults = site.faults();
@@ -138,6 +145,7 @@ fn crash_at_any_step_of_a_restore_keeps_both_histories() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn moves_to_and_from_the_extension_keep_unsent_commits() {
     let mut site = Site::start();
     site.server.kill();
@@ -162,6 +170,7 @@ fn moves_to_and_from_the_extension_keep_unsent_commits() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn new_files_have_the_owner_and_mode_of_the_database() {
     let site = Site::start();
     // Only root can. For another user, the test covers the mode.
@@ -178,6 +187,7 @@ fn new_files_have_the_owner_and_mode_of_the_database() {
 
 /// Such a stream can be neither restored nor bound, so every later start failed.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn machine_lost_during_the_first_upload_can_be_replaced() {
     let mut site = Site::empty();
     let stall = |sent: &mut usize, bytes: &mut [u8]| {
@@ -197,6 +207,7 @@ fn machine_lost_during_the_first_upload_can_be_replaced() {
 
 /// The start waited in vain for a claim that the replicator had found needless, and then ran without one.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn start_claims_after_a_lost_acknowledgement() {
     static IS_SILENT: AtomicBool = AtomicBool::new(false);
     let mut site = Site::empty();
@@ -220,6 +231,7 @@ fn start_claims_after_a_lost_acknowledgement() {
 
 /// With `synchronous=OFF`, a power cut can take one page back and leave later ones.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn file_that_lost_a_replicated_write_is_set_aside_although_it_looks_intact() {
     let mut site = Site::start();
     site.sql(&site.file, &[], "CREATE TABLE later (n)").ok();
@@ -252,6 +264,7 @@ fn file_that_lost_a_replicated_write_is_set_aside_although_it_looks_intact() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn damaged_file_is_set_aside_and_never_replicated() {
     let site = Site::start();
     for damage in ["page", "length", "header"] {
@@ -274,6 +287,7 @@ fn damaged_file_is_set_aside_and_never_replicated() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn adopt_makes_an_older_directory_win_but_not_a_missing_file() {
     let mut site = Site::empty();
     site.file = site.path("app/app.db");
@@ -294,6 +308,7 @@ fn adopt_makes_an_older_directory_win_but_not_a_missing_file() {
 
 /// The file equalled its mirror, so it counted as only behind, and was deleted.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn file_is_kept_if_its_server_went_back_and_another_machine_wrote() {
     let mut site = Site::start();
     site.back_server_up();
@@ -307,6 +322,7 @@ fn file_is_kept_if_its_server_went_back_and_another_machine_wrote() {
 
 /// Such a backup has pages that were never replicated, and so looked like a later state.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn backup_from_vacuum_into_is_set_aside() {
     let site = Site::start();
     let backup = site.path("backup.db");
@@ -318,6 +334,7 @@ fn backup_from_vacuum_into_is_set_aside() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn value_that_was_changed_back_is_no_lost_write_without_a_reboot() {
     let site = Site::start();
     let capture = site.capture(&[]);

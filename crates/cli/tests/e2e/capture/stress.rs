@@ -36,6 +36,7 @@ pub fn setting(name: &str, default: u64) -> u64 {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_restore_point_is_a_committed_state() {
     let seed = setting("HIGHWATER_STRESS_SEED", 1);
     let page_bytes = [512, 1_024, 4_096, 65_536][seed as usize % 4];

@@ -311,6 +311,7 @@ pub fn check(history: &[Event]) -> Vec<String> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_checker_rejects_bad_histories() {
     let after_takeover = |last| {
         let commit = |owner, row| Event::Committed { owner, row };

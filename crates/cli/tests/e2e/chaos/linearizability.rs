@@ -170,6 +170,7 @@ fn small_history(content: &str, reads: &[(u64, &str)]) -> StreamHistory {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn stale_read_is_rejected() {
     assert_eq!(small_history("a\n", &[(11, ""), (12, "a\n")]).violation(), None);
     let violation = small_history("a\n", &[(12, "")]).violation().expect("a violation");
@@ -177,6 +178,7 @@ fn stale_read_is_rejected() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn unknown_append_takes_effect_once_at_any_later_time_or_never() {
     use CheckResult::{Illegal, Ok};
     for (content, reads, expected) in [
@@ -195,6 +197,7 @@ fn unknown_append_takes_effect_once_at_any_later_time_or_never() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn timeout_is_a_violation() {
     // The checker tries every subset of the concurrent reads before it rejects the stale one.
     let history = small_history("a\n", &[vec![(12, "a\n"); 60], vec![(50, "")]].concat());
@@ -203,6 +206,7 @@ fn timeout_is_a_violation() {
 
 /// More operations than one stream gets in 20 minutes. They overlap, and one append in ten has an unknown outcome.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn long_history_gets_a_verdict() {
     let mut content = String::new();
     let (mut attempts, mut reads) = (Vec::new(), Vec::new());

@@ -82,6 +82,7 @@ fn check_during(folder: &Path, lab: &Lab, extras: Extras, disturb: impl FnOnce(&
 /// Injects each fault once, and then random ones until `HIGHWATER_CHAOS_MINUTES` have passed. During two faults of
 /// three, one clock is also five days ahead.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn histories_hold_under_faults() {
     let minutes = std::env::var("HIGHWATER_CHAOS_MINUTES").map_or(0, |text| text.parse().expect("whole minutes"));
     if minutes > 0 {
@@ -116,6 +117,7 @@ fn histories_hold_under_faults() {
 /// Clients leave a node before it stops, as a load balancer would. Its leaders and primaries must hand over unnoticed.
 /// With `HIGHWATER_PREVIOUS_RELEASE`, the restarts upgrade a cluster of that executable.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_rolling_restart_fails_no_write() {
     if let Some(previous) = std::env::var_os("HIGHWATER_PREVIOUS_RELEASE") {
         return upgrade::check(Path::new(&previous));

@@ -295,6 +295,7 @@ impl History {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_checker_rejects_bad_histories() {
     let keys = |names: &[&str]| vec![BTreeSet::from_iter(names.iter().map(|name| (*name).to_owned()))];
     let check = |change: &dyn Fn(&mut History)| {

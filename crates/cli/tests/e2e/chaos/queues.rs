@@ -165,6 +165,7 @@ impl History {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_checker_rejects_bad_histories() {
     let delivery = |id: u64, epoch, at, ack: Option<(u64, u16)>| Delivery {
         id: id.into(),

@@ -146,6 +146,7 @@ impl History {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_checker_rejects_bad_histories() {
     let delivery = |id: &str, at, status| Delivery {
         message_id: id.into(),

@@ -183,6 +183,7 @@ impl History {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_checker_rejects_bad_histories() {
     let check = |contents: [&str; 3], status, body| {
         let attempts = [("a\n", 204, ""), ("b\n", 503, "NO_LEADER"), ("c\n", 503, "OUTCOME_UNKNOWN")];

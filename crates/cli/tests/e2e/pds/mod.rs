@@ -12,7 +12,8 @@ mod restored;
 mod running;
 mod settings;
 mod status;
-#[cfg(feature = "system-tools")]
+
+// These need the system's SQLite library.
 mod takeover;
 
 use crate::fixture::{Server, highwater};

@@ -61,6 +61,7 @@ fn install(reference: &Path, signer: u8) -> (PathBuf, String) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn takeover_announces_only_a_commit_that_it_signs_again() {
     for (signer, seq) in [(1, 41), (2, 42)] {
         let (reference, home) = (folder(), folder());
@@ -85,6 +86,7 @@ fn takeover_announces_only_a_commit_that_it_signs_again() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn takeover_names_what_it_cannot_copy() {
     let (reference, home) = (folder(), folder());
     let (store, _) = install(reference.path(), 1);

@@ -5,6 +5,7 @@ use crate::fixture::{Server, folder, highwater, text, wait_for};
 use serde_json::json;
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_message_is_sent_deduplicated_failed_redriven_and_acked() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -63,6 +64,7 @@ fn a_message_is_sent_deduplicated_failed_redriven_and_acked() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn bad_requests_name_their_field_and_store_nothing() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -117,6 +119,7 @@ fn bad_requests_name_their_field_and_store_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn scopes_prefixes_accounts_and_plans_restrict_a_key() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -179,6 +182,7 @@ fn scopes_prefixes_accounts_and_plans_restrict_a_key() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_moved_queue_keeps_its_dedup_keys_through_a_kill_and_both_kinds_of_backup() {
     let folder = folder();
     let mut server = Server::start(folder.path());

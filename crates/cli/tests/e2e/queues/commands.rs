@@ -17,6 +17,7 @@ pub fn queue(server: &Server, words: &str) -> Command {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn commands_send_lines_page_through_them_and_report_errors() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -38,6 +39,7 @@ fn commands_send_lines_page_through_them_and_report_errors() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_worker_extends_acks_nacks_and_stops_cleanly() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -69,6 +71,7 @@ fn a_worker_extends_acks_nacks_and_stops_cleanly() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_tutorial_runs_against_a_lab() {
     let folder = folder();
     let lab = crate::lab::Lab::start(folder.path());

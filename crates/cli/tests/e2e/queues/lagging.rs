@@ -34,6 +34,7 @@ fn is_served(reply: &Reply, status: u16) -> bool {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn lagging_node_creates_no_second_queue_and_reports_nothing_as_missing() {
     let folder = folder();
     let lab = Lab::start(folder.path());
@@ -69,6 +70,7 @@ fn lagging_node_creates_no_second_queue_and_reports_nothing_as_missing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn lagging_node_accepts_no_revoked_key_and_calls_no_new_key_invalid() {
     let folder = folder();
     let mut lab = Lab::start(folder.path());

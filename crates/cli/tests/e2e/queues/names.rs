@@ -208,6 +208,7 @@ impl NarrowKey<'_> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn no_route_reveals_an_outside_name() {
     let folder = folder();
     let tenants = Tenants::start(folder.path());
@@ -230,6 +231,7 @@ fn no_route_reveals_an_outside_name() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn token_of_an_admin_key_reaches_only_its_streams() {
     let folder = folder();
     let tenants = Tenants::start(folder.path());
@@ -252,6 +254,7 @@ fn token_of_an_admin_key_reaches_only_its_streams() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn outside_links_show_as_restricted() {
     let folder = folder();
     let tenants = Tenants::start(folder.path());

@@ -102,6 +102,7 @@ fn parallel<T: Send, R: Send>(items: impl IntoIterator<Item = T>, run: impl Fn(T
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_pair_keeps_its_promises_when_its_primary_or_a_copy_is_killed() {
     let folder = folder();
     let lab = Lab::with(folder.path(), &["--nodes", "5"], &[]);
@@ -163,6 +164,7 @@ fn every_pair_keeps_its_promises_when_its_primary_or_a_copy_is_killed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_write_is_on_enough_disks_at_its_response_and_survives_losing_num_sync_of_them() {
     let folder = folder();
     let lab = Lab::with(folder.path(), &["--nodes", "5"], &[]);
@@ -211,6 +213,7 @@ fn a_write_is_on_enough_disks_at_its_response_and_survives_losing_num_sync_of_th
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn lost_asynchronous_writes_can_be_exported_and_the_client_repeats_only_keyed_sends() {
     let folder = folder();
     let lab = Lab::with(folder.path(), &["--nodes", "2", "--witnesses", "1"], &[]);
@@ -248,11 +251,13 @@ fn lost_asynchronous_writes_can_be_exported_and_the_client_repeats_only_keyed_se
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn lost_writes_before_a_corrupt_wal_record_can_be_exported() {
     assert_eq!(export_after_corrupt_wal(&["lost", "unreadable", "later"]), ["first", "lost"]);
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_copy_is_kept_even_if_its_first_lost_write_is_corrupt() {
     assert_eq!(export_after_corrupt_wal(&["unreadable", "later"]), ["first"]);
 }
@@ -283,6 +288,7 @@ fn export_after_corrupt_wal(lost: &[&str]) -> Vec<Value> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_moved_spool_is_healthy_only_once_its_old_copy_has_left() {
     let folder = folder();
     let lab = Lab::with(folder.path(), &["--nodes", "3"], &["--groups", "1"]);
@@ -300,6 +306,7 @@ fn a_moved_spool_is_healthy_only_once_its_old_copy_has_left() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn corruption_in_an_only_copy_names_the_message_and_ends_with_its_deletion() {
     let folder = folder();
     let lab = Lab::with(folder.path(), &["--nodes", "3"], &["--groups", "1"]);
@@ -327,6 +334,7 @@ fn corruption_in_an_only_copy_names_the_message_and_ends_with_its_deletion() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_last_primary_delivers_without_a_majority_only_where_the_queue_allows_it() {
     let folder = folder();
     // The witness has no vote. It is there to be restarted without current keys.
@@ -384,6 +392,7 @@ fn the_last_primary_delivers_without_a_majority_only_where_the_queue_allows_it()
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn plans_set_the_default_spool_and_a_flipped_bit_in_one_copy_loses_nothing() {
     let folder = folder();
     let lab = Lab::start(folder.path());
@@ -426,6 +435,7 @@ fn plans_set_the_default_spool_and_a_flipped_bit_in_one_copy_loses_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn long_poll_keeps_its_deadline_across_a_failover() {
     let folder = folder();
     let lab = Lab::with(folder.path(), &["--nodes", "3"], &["--groups", "1"]);

@@ -114,6 +114,7 @@ fn exported(api: &Api, backup: &Path, queue: &str) -> Vec<Value> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_restored_queue_equals_its_original() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -173,6 +174,7 @@ fn a_restored_queue_equals_its_original() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn damage_costs_a_queue_only_the_messages_that_it_touches() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -197,6 +199,7 @@ fn damage_costs_a_queue_only_the_messages_that_it_touches() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_key_that_may_only_send_still_restores_every_message() {
     let folder = folder();
     let server = Server::start(folder.path());

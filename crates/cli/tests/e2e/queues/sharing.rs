@@ -10,6 +10,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn commands_set_limits_and_snooze_a_unique_job() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -31,6 +32,7 @@ fn commands_set_limits_and_snooze_a_unique_job() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_node_applies_the_limits_and_drops_a_disconnected_receiver() {
     let folder = folder();
     let lab = Lab::start(folder.path());

@@ -20,6 +20,7 @@ fn checkpoint(api: &Api) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn stored_bytes_are_reported_and_dead_letters_keep_only_their_own() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -57,6 +58,7 @@ fn stored_bytes_are_reported_and_dead_letters_keep_only_their_own() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_limit_gives_a_notice_before_it_rejects_sends() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -79,6 +81,7 @@ fn a_limit_gives_a_notice_before_it_rejects_sends() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_storage_quota_that_rejects_a_send_is_a_problem_although_smaller_ones_fit() {
     let folder = folder();
     let server = Server::start(folder.path());

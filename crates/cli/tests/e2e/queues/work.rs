@@ -24,6 +24,7 @@ fn all_ended(pids: &str) -> bool {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_failure_backs_off_unless_the_queue_sets_a_delay() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -44,6 +45,7 @@ fn a_failure_backs_off_unless_the_queue_sets_a_delay() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_timeout_fails_the_job_even_if_the_command_then_exits_with_zero() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -58,6 +60,7 @@ fn a_timeout_fails_the_job_even_if_the_command_then_exits_with_zero() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_lost_lease_or_a_killed_worker_ends_every_descendant() {
     let folder = folder();
     let server = Server::start(folder.path());

@@ -19,6 +19,7 @@ fn all_commits(api: &Api) -> Vec<Value> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn commits_are_paged_across_snapshots() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -48,6 +49,7 @@ fn send_job(api: &Api, session: &mut Session, file: &Path) -> Value {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn writers_match_the_origins_of_their_jobs() {
     let folder = folder();
     let server = Server::start(folder.path());

@@ -31,6 +31,7 @@ fn warnings(ran: &ProcessOutput) -> &str {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn enabling_sends_a_branchs_own_rows_from_any_machine_and_reports_the_inherited() {
     let (shop, mut session) = Shop::start();
     order(&mut session, "jobs", "live");
@@ -52,6 +53,7 @@ fn enabling_sends_a_branchs_own_rows_from_any_machine_and_reports_the_inherited(
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn copies_of_a_database_with_an_outbox_get_a_warning_whose_advice_works() {
     let (shop, _session) = Shop::start();
     branch(&shop, "shops/one", "previews/one");

@@ -10,6 +10,7 @@ use crate::session::{Session, bound};
 use serde_json::json;
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_relay_is_killed_after_each_step() {
     let (shop, mut session) = Shop::start();
     shop.proxy.set_streams(Link::Cut);
@@ -45,6 +46,7 @@ fn the_relay_is_killed_after_each_step() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn processes_and_a_standby_relay_at_once_while_writers_are_killed() {
     let (shop, mut survivor) = Shop::start();
     let standby_file = shop.restore("standby.db");
@@ -67,6 +69,7 @@ fn processes_and_a_standby_relay_at_once_while_writers_are_killed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_commit_that_is_fenced_sends_nothing() {
     let (shop, mut old) = Shop::start();
     order(&mut old, "jobs", "replicated");
@@ -87,6 +90,7 @@ fn a_commit_that_is_fenced_sends_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restored_copy_sends_unsent_rows_without_fencing() {
     let (shop, mut owner) = Shop::start();
     order(&mut owner, "jobs", "sent");
@@ -113,6 +117,7 @@ fn restored_copy_sends_unsent_rows_without_fencing() {
 /// The queue has no dedup window, so only its watermark (the last outbox row that it accepted from this database) can
 /// identify the retry as a duplicate.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_lost_response_outlasts_a_move_a_restart_and_a_purge() {
     let (mut shop, mut session) = Shop::start();
     shop.api.call("PATCH queues/jobs", json!({"dedupWindowSeconds": 0})).is(200);
@@ -136,6 +141,7 @@ fn a_lost_response_outlasts_a_move_a_restart_and_a_purge() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn going_back_in_time_resends_nothing_and_sends_new_rows() {
     let (shop, mut session) = Shop::start();
     order(&mut session, "jobs", "early");
@@ -162,6 +168,7 @@ fn going_back_in_time_resends_nothing_and_sends_new_rows() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_streams_leader_and_the_spools_primary_fail_during_a_drain() {
     let folder = folder();
     let lab = Lab::start(folder.path());

@@ -64,6 +64,7 @@ fn assert_one_job_each(shop: &Shop, files: &[PathBuf]) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn closed_databases_send_their_work_after_an_outage() {
     let (shop, mut session) = Shop::start();
     let files = create_tenants(&shop, &mut session, TENANTS);
@@ -78,6 +79,7 @@ fn closed_databases_send_their_work_after_an_outage() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn exit_sends_the_work_of_detached_databases() {
     let (shop, mut session) = Shop::start();
     let files = create_tenants(&shop, &mut session, 1);
@@ -91,6 +93,7 @@ fn exit_sends_the_work_of_detached_databases() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn read_only_connection_does_not_end_the_sending_for_a_detached_database() {
     let (shop, mut session) = Shop::start();
     let files = create_tenants(&shop, &mut session, 1);
@@ -102,6 +105,7 @@ fn read_only_connection_does_not_end_the_sending_for_a_detached_database() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn exec_sends_the_job_of_a_command_that_skips_its_exit_handlers() {
     let (shop, session) = Shop::start();
     session.finish();
@@ -136,6 +140,7 @@ os._exit(0)"
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn push_and_status_take_a_directory() {
     let (shop, mut session) = Shop::start();
     let files = create_tenants(&shop, &mut session, 4);
@@ -167,6 +172,7 @@ fn push_and_status_take_a_directory() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn idle_databases_release_descriptors_and_still_notice_work() {
     let (shop, mut session) = Shop::start();
     let files = create_tenants(&shop, &mut session, TENANTS);

@@ -25,6 +25,7 @@ fn rejoin(file: &Path, flags: &[&str]) -> ProcessOutput {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rejoin_sends_the_newer_commits_and_each_job_once() {
     let (mut shop, mut session) = Shop::start();
     order(&mut session, "jobs", "backed up");
@@ -60,6 +61,7 @@ fn rejoin_sends_the_newer_commits_and_each_job_once() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rejoin_overwrites_no_commit_that_the_file_lacks() {
     let (mut shop, mut session) = Shop::start();
     let outdated = shop.restore("outdated.db");
@@ -83,6 +85,7 @@ fn rejoin_overwrites_no_commit_that_the_file_lacks() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rejoin_sends_the_jobs_that_were_sent_while_the_bucket_was_down() {
     let (mut shop, mut session) = Shop::start();
     let bucket = Bucket::new(shop.folder.path());
@@ -108,6 +111,7 @@ fn rejoin_sends_the_jobs_that_were_sent_while_the_bucket_was_down() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_running_application_sends_no_job_to_a_restored_server_before_the_rejoin() {
     let (mut shop, mut session) = Shop::start();
     back_up(&shop);

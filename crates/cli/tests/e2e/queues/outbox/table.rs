@@ -14,6 +14,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_job_follows_its_transaction_and_its_savepoint() {
     let (shop, mut session) = Shop::start();
     for statement in ["BEGIN", "rolled back", "ROLLBACK", "BEGIN", "kept", "SAVEPOINT s", "undone", "ROLLBACK TO s"] {
@@ -35,6 +36,7 @@ fn a_job_follows_its_transaction_and_its_savepoint() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_option_reaches_the_queue() {
     let (shop, mut session) = Shop::start();
     shop.api.call("PUT queues/keyed", json!({"dedupWindowSeconds": 600})).is(201);
@@ -63,6 +65,7 @@ fn every_option_reaches_the_queue() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_bad_message_fails_its_own_statement() {
     let (shop, mut session) = Shop::start();
     session.all(&["BEGIN"]);
@@ -104,6 +107,7 @@ fn a_bad_message_fails_its_own_statement() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn only_a_bound_main_database_takes_rows() {
     let (shop, mut session) = Shop::start();
     let other = shop.folder.path().join("other.db");
@@ -124,6 +128,7 @@ fn only_a_bound_main_database_takes_rows() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_held_queue_holds_only_its_own_rows_and_sent_rows_are_pruned() {
     let (shop, mut session) = Shop::start();
     shop.api.call("PUT queues/small", json!({"maxMessages": 3})).is(201);
@@ -161,6 +166,7 @@ fn a_held_queue_holds_only_its_own_rows_and_sent_rows_are_pruned() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_row_above_max_bytes_is_delivered_in_its_turn() {
     let (shop, mut session) = Shop::start();
     shop.api.call("PUT queues/small", json!({"maxBytes": 1_000})).is(201);
@@ -186,6 +192,7 @@ fn order_until_pruned(shop: &Shop, session: &mut Session, condition: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_backup_under_load_has_a_job_for_each_order() {
     let (shop, mut session) = Shop::start();
     let backup = shop.folder.path().join("backup");
@@ -211,6 +218,7 @@ fn a_backup_under_load_has_a_job_for_each_order() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_key_without_the_send_scope_holds_the_rows_until_it_is_replaced() {
     let folder = folder();
     let mut server = Server::new(folder.path());
@@ -241,6 +249,7 @@ fn a_key_without_the_send_scope_holds_the_rows_until_it_is_replaced() {
 
 /// The next rows reuse the IDs of the deleted ones.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn deleting_rows_cancels_them_and_no_others() {
     let (shop, mut session) = Shop::start();
     order_many(&mut session, "jobs", "first ", 3);
@@ -258,6 +267,7 @@ fn deleting_rows_cancels_them_and_no_others() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_database_that_never_enqueues_has_no_relay_and_no_table() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -294,6 +304,7 @@ fn a_database_that_never_enqueues_has_no_relay_and_no_table() {
 
 /// `HIGHWATER_GOLDEN=write` creates the files of a new version. Existing files are never rewritten.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_released_table_and_state_still_work() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sqlite/golden/outbox-1");
     let (shop, mut session) = Shop::start();

@@ -2,7 +2,6 @@
 
 mod items;
 pub mod recovery;
-#[cfg(all(feature = "s3", feature = "system-tools"))]
 mod s3;
 
 use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, text, wait_for};

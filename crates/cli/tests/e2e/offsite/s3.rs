@@ -63,6 +63,7 @@ fn run(arguments: &[&str], environment: &[(&str, &str)]) -> ProcessOutput {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_strict_provider_is_backed_up_to_and_restored_from() {
     let bucket = StrictBucket::start();
     bucket.control(json!({"read_only": true}));
@@ -110,6 +111,7 @@ fn a_strict_provider_is_backed_up_to_and_restored_from() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_header_that_a_setting_adds_is_signed() {
     let bucket = StrictBucket::start();
     let folder = folder();
@@ -133,6 +135,7 @@ fn every_header_that_a_setting_adds_is_signed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn files_are_offloaded_to_a_strict_provider_and_read_back() {
     let bucket = StrictBucket::start();
     let folder = folder();

@@ -13,10 +13,15 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DatabaseDisk(OsDisk);
 
-/// The database whose folder is, or contains, `path`.
+/// The database whose folder is, or contains, `path`. Capture's private folder stands in for a database that may still
+/// have to be restored, so that a restore by root leaves nothing there that its owner cannot open.
 fn database_of(path: &Path) -> Option<Metadata> {
     path.ancestors().find_map(|folder| {
-        let database = folder.as_os_str().as_bytes().strip_suffix(b"-highwater")?;
+        let name = folder.as_os_str().as_bytes();
+        if name.ends_with(b"-capture") {
+            return fs::metadata(folder).ok().filter(|folder| folder.is_dir() && folder.mode() & 0o077 == 0);
+        }
+        let database = name.strip_suffix(b"-highwater")?;
         fs::metadata(OsStr::from_bytes(database)).ok().filter(Metadata::is_file)
     })
 }

@@ -108,6 +108,8 @@ fn new_or_moved_server() {
     assert_rows(&site, "1,2");
 
     site.lose_server();
+    highwater(["db", "push", text(&site.file)]).fails(3, &["not_found"]);
+    site.sql(&site.path("other.db"), &[], "CREATE TABLE other (n)").ok();
     let pushed = highwater(["db", "push", text(&site.file)]);
     stock_write(&site.file, &insert(3));
     let message = follow(pushed.fails(1, &["recreated"]), "db exec").fails(1, &["recreated"]).to_owned();

@@ -116,6 +116,26 @@ fn write_into_the_file_holds_the_gate_and_a_touch_does_not() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn damage_that_held_the_gate_is_not_replicated_by_the_next_start() {
+    let site = Site::start();
+    site.sql(&site.file, &[], "UPDATE t SET n = 'confirmed'").ok();
+    for stop in [Signal::TERM, Signal::KILL] {
+        let mut gated = Gated::start(&site, &[]);
+        let at = fs::read(&site.file).unwrap().windows(9).position(|bytes| bytes == b"confirmed").unwrap();
+        fs::File::options().write(true).open(&site.file).unwrap().write_all_at(b"scribbled", at as u64).unwrap();
+        let client = respond(&gated);
+        wait_for_condition(&site, "unexplained_change");
+        assert_silent(&client);
+        signal(&gated.capture.process, stop);
+        gated.capture.process.wait().unwrap();
+        assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "confirmed\n", "{stop:?}");
+        assert_eq!(site.restored(ROWS), "confirmed");
+    }
+    assert_eq!(site.lost_rows(), ["scribbled"; 2]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn application_that_uses_another_file_is_named_until_it_opens_this_one() {
     let mut site = Site::start();
     let other = site.path("other.db");

@@ -41,6 +41,13 @@ fn encrypt(path: &Path, key: u8) -> Vec<u8> {
     bytes
 }
 
+fn assert_owner(path: &Path, uid: u32) {
+    assert_eq!(path.metadata().expect("it exists").uid(), uid, "{}", path.display());
+    for entry in fs::read_dir(path).into_iter().flatten() {
+        assert_owner(&entry.expect("an entry").path(), uid);
+    }
+}
+
 fn start(site: &Site, options: &[&str]) -> ProcessOutput {
     ProcessOutput::of(&mut site.command(&site.file, &[options, &["--", "true"]].concat()), b"")
 }
@@ -125,10 +132,15 @@ fn restore_after_a_wipe_keeps_the_mode_and_owner() {
         start(&site, &[]).ok();
         assert_eq!(access(&site.file), expected);
         assert_eq!(access(&site.path("data")).0, expected.0, "the owner must be able to create the -wal");
+        assert_owner(&site.private(""), expected.0);
         fs::remove_file(&site.file).unwrap();
         start(&site, &[]).ok();
         assert_eq!(access(&site.file), expected);
     }
+    // The directory stays, and is the owner's by now.
+    fs::remove_file(&site.file).and_then(|()| fs::remove_dir_all(site.private(""))).unwrap();
+    start(&site, &[]).ok();
+    assert_owner(&site.path("data"), access(&site.file).0);
     highwater(["db", "delete", &site.url, "--yes"]).ok();
     highwater(["stream", "head", &format!("{}/file-access", site.url)]).fails(3, &[]);
 }
@@ -155,4 +167,32 @@ fn file_that_is_mounted_alone_is_restored_in_place() {
 
     fs::write(&site.file, "Highwater is restoring this file, and was killed").unwrap();
     assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,2\n");
+
+    // A checkpoint had copied the header, but not the pages that it counts.
+    fs::File::options().write(true).open(&site.file).unwrap().set_len(PAGE_BYTES as u64).unwrap();
+    fs::remove_dir_all(elsewhere.path()).and_then(|()| fs::create_dir(elsewhere.path())).unwrap();
+    assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,2\n");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn backup_is_not_mixed_with_the_wal_of_the_file_that_it_replaces() {
+    const LARGE: &str = "CREATE TABLE large AS SELECT zeroblob(20000) AS b";
+    for (journal_mode, options) in [("DELETE", &["--adopt"][..]), ("WAL", &["--adopt"]), ("WAL", &[])] {
+        let site = Site::start();
+        site.sql(&site.file, &[], LARGE).ok();
+        let backup = site.path("backup.db");
+        stock_write(&backup, &format!("{LARGE}; {CREATE}; {}; PRAGMA journal_mode = {journal_mode}", insert(7)));
+        let capture = site.capture(&[]);
+        stock_write(&site.file, &format!("{}; CREATE TABLE u (n)", insert(2)));
+        site.wait_for_rows("1,2");
+        drop(capture);
+        fs::rename(&backup, &site.file).unwrap();
+        start(&site, options).fails(0, &["the -wal of the earlier file is kept"]);
+        if options.is_empty() {
+            assert_eq!((site.restored(ROWS), site.lost_rows()), ("1,2".to_owned(), vec!["1,7".to_owned()]));
+        } else {
+            assert_eq!(site.restored(ROWS), "1,7", "{journal_mode}");
+        }
+    }
 }

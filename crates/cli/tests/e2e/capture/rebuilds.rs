@@ -77,3 +77,28 @@ fn damaged_mirror_with_the_only_copy_of_a_commit_is_kept() {
     let kept = fs::read_dir(site.private("mirror-highwater/lost")).unwrap().next().unwrap().unwrap().path();
     assert!(kept.join("mirror").exists() && kept.join("mirror-highwater/meta").exists());
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn unsent_commits_are_kept_if_another_machine_has_only_claimed_the_stream() {
+    let mut site = Site::start();
+    site.server.kill();
+    site.sql(&site.file, &["--timeout-s", "0"], &insert(2)).fails(5, &["has unsent commits"]);
+    site.server.restart();
+    assert_eq!(site.sql(&site.path("other.db"), &[], ROWS).ok(), "1\n");
+    assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,2\n");
+    assert_eq!(site.restored(ROWS), "1,2");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_without_the_server_runs_although_the_history_is_lost() {
+    let mut site = Site::start();
+    drop(site.capture(&[]));
+    stock_write(&site.file, &insert(2));
+    fs::remove_file(site.private("versions")).unwrap();
+    site.reboot();
+    site.server.kill();
+    assert_eq!(site.sql(&site.file, &["--timeout-s", "0"], ROWS).ok(), "1\n");
+    assert_eq!(site.lost_rows(), ["1,2"]);
+}

@@ -74,10 +74,22 @@ impl Access {
         };
         let is_shared = found.mode() & 0o002 != 0;
         if found.uid() == ROOT && !is_shared && fs::read_dir(&directory)?.all(is_ours) {
-            for path in [&directory, &context.folder] {
-                drop(lchown(path, Some(self.uid), Some(self.gid)));
+            self.claim_tree(&context.folder)?;
+            drop(lchown(&directory, Some(self.uid), Some(self.gid)));
+        }
+        Ok(())
+    }
+
+    /// Enters only root's directories, and gives each away last, so that no user can put a link in its way.
+    fn claim_tree(self, path: &Path) -> io::Result<()> {
+        let found = path.symlink_metadata()?;
+        if found.is_dir() && found.uid() == ROOT {
+            for entry in fs::read_dir(path)? {
+                self.claim_tree(&entry?.path())?;
             }
         }
+        // Only root can.
+        drop(lchown(path, Some(self.uid), Some(self.gid)));
         Ok(())
     }
 }

@@ -59,6 +59,13 @@ pub(super) fn after_stop(context: &Context, url: &str, code: StopCode) -> String
         StopCode::Recreated => adopt(context, url),
         _ => return "The next start continues from the stream, and keeps any commits that the stream lacks".to_owned(),
     };
+    if context.is_source_empty() {
+        return format!(
+            "The file is missing. To restore it, run {}. That uses the server's database if it has one, and sets \
+             capture's copy aside. Otherwise it uses that copy",
+            adopt(context, url)
+        );
+    }
     format!(
         "The file may have commits that the server lacks. To continue from the file, run {keep}. To use only what the \
          server has, move the file and {} away and start again",

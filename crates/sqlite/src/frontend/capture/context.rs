@@ -2,8 +2,9 @@
 
 use super::code::Code;
 use crate::formats::layout::{CAPTURE_SUFFIX, MIRROR};
+use crate::local::bind::BindError;
 use crate::local::engine::{Layout, OpenError};
-use crate::remote::replicator::ConnectOptions;
+use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::sys::permissions::DatabaseDisk;
 use highwater_client::Nodes;
 use highwater_disk::{Disk, File, OpenMode};
@@ -94,6 +95,16 @@ impl Context {
     /// `text` continues a sentence that starts with the file's name.
     pub fn error(&self, code: Code, text: impl Display) -> CaptureError {
         CaptureError::Refused(code.as_str(), format!("{} {text}", self.name()))
+    }
+
+    /// Adds the file's name to an error of the operating system, which has none.
+    pub fn naming_file(&self, error: CaptureError) -> CaptureError {
+        match error {
+            CaptureError::Stream(StreamError::Files(BindError::Io(error))) if error.raw_os_error().is_some() => {
+                BindError::io(&self.source)(error).into()
+            }
+            other => other,
+        }
     }
 
     pub fn has_mirror(&self) -> io::Result<bool> {

@@ -64,7 +64,7 @@ impl Capture {
         if let Err(error) = &prepared {
             undo.after_failure(&context, error);
         }
-        let (shared, source, first_lsn) = match prepared? {
+        let (shared, source, first_lsn) = match prepared.map_err(|error| context.naming_file(error))? {
             None => (Arc::new(Shared::new(Machine::unopened())), None, 0),
             Some((mirror, image)) => {
                 let first_lsn = mirror.engine.last_lsn();
@@ -204,7 +204,10 @@ impl Capture {
         drop(mirror.checkpoint());
         let lsn = mirror.engine.last_lsn();
         mirror.engine.close();
-        captured.and(sent).map(|()| Finished { commits: lsn - self.first_lsn, lsn })
+        captured
+            .and(sent)
+            .map_err(|error| self.context.naming_file(error))
+            .map(|()| Finished { commits: lsn - self.first_lsn, lsn })
     }
 
     fn send_pending(&self, mirror: &Mirror) -> Result<()> {

@@ -9,6 +9,7 @@ use crate::formats::layout::captured_by;
 use crate::frontend::vfs::notices::{NoticeTracker, Observation};
 use crate::remote::replicator::report::Report;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How long after its first response an application may take to open an existing database.
@@ -51,6 +52,7 @@ impl Monitor {
         let is_missing = source.is_none() && context.is_source_empty();
         // Capture clears a wal-index that no connection uses, and the first connection builds it again.
         self.is_used |= source.map_or(!is_missing, |source| source.index().is_ok_and(|index| index.is_built));
+        self.is_used |= source.is_some_and(|source| source.had_unlocked_writer.load(Ordering::SeqCst));
         if self.is_used {
             self.warning = None;
             return;

@@ -8,6 +8,7 @@ use super::frames::Span;
 use super::index::Index;
 use super::locks::{Action, Lock};
 use super::os::{Access, Identity, LockFile};
+use super::state::State;
 use super::{advice, processes};
 use crate::formats::record::{header_page_size, is_page_size};
 use crate::formats::reserved::protects_header;
@@ -99,6 +100,11 @@ impl Source {
             // Drivers without POSIX locks create this directory instead. Their journal would look like a crash's.
             if layout.sidecar(".lock").is_dir() || !database_lock.try_lock(Access::Exclusive, EXCLUSIVE)? {
                 return Ok(None);
+            }
+            // A captured file was in WAL mode, so this one has taken its place.
+            let has_other_wal = has_rollback_journal(context) && is_hot(&**disk, &layout.sidecar("-wal"))?;
+            if has_other_wal && State::load(context)?.source.is_some() {
+                set_wal_aside(context)?;
             }
             let has_switched = switch_to_wal(context, &*database)?;
             database_lock.lock(Access::Unlocked, EXCLUSIVE)?;

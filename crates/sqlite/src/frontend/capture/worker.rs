@@ -33,7 +33,8 @@ const UNLOCKED_WRITER: &str = "is written without SQLite's shared wal-index, so 
     unix-dotfile, or a volume that does not share locks. Use a native driver, on a local disk";
 const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's checkpoints, so nothing more is replicated and the gate \
     holds responses. The likely cause is a program that writes into the file, or a disk fault. Stop the application and \
-    start capture again, which checks the file";
+    start capture again. If a gate has held or passed a response, that restores the stream's database and sets the file \
+    aside, unless --adopt is given. Otherwise it replicates the file if its structure is intact";
 
 /// The result of a job that succeeded.
 enum Done {
@@ -57,6 +58,8 @@ pub(super) struct Worker {
     pause: Option<CaptureError>,
     /// What the status shows.
     saved_condition: Option<String>,
+    /// The next start has been told to distrust the source.
+    saved_overwritten: bool,
     /// No connection is left, so the mirror gets the last commit.
     is_excluded: bool,
 }
@@ -75,6 +78,7 @@ impl Worker {
             flush_ticket: None,
             pause: None,
             saved_condition: None,
+            saved_overwritten: false,
             is_excluded: false,
         }
     }
@@ -103,7 +107,7 @@ impl Worker {
         (self.context.options.report)(Event::Stopped);
         drop(State::update(&self.context, |state| {
             state.condition = Some(error.to_string());
-            state.overwritten = self.source.as_ref().is_some_and(|source| source.is_overwritten.load(Ordering::SeqCst));
+            state.overwritten = self.is_overwritten();
         }));
         drop(self.shared.work.wait_while(lock(&self.shared.queue), |queue| !queue.machine.is_finishing()));
         drop(close());
@@ -329,11 +333,28 @@ impl Worker {
 
     fn save_condition(&mut self) {
         let condition = self.pause.as_ref().map(ToString::to_string).or_else(|| self.monitor.warning.clone());
-        // The disk may be full. The next job tries again.
-        if condition != self.saved_condition
-            && State::update(&self.context, |state| state.condition.clone_from(&condition)).is_ok()
-        {
-            self.saved_condition = condition;
+        let overwritten = self.is_overwritten();
+        if condition == self.saved_condition && overwritten == self.saved_overwritten {
+            return;
         }
+        let saved = State::update(&self.context, |state| {
+            state.condition.clone_from(&condition);
+            state.overwritten = overwritten;
+        });
+        // The disk may be full. The next job tries again.
+        if saved.is_ok() {
+            self.saved_condition = condition;
+            self.saved_overwritten = overwritten;
+        }
+    }
+
+    /// Whether the next start must prefer the stream. After an unexplained change, a gate has confirmed only what the
+    /// stream has. Without a gate the application has gone on confirming writes that only the source has.
+    fn is_overwritten(&self) -> bool {
+        let is_unexplained = self.pause.as_ref().is_some_and(|pause| Code::UnexplainedChange.is(pause));
+        let is_gated = || lock(&self.shared.queue).responded_at.is_some();
+        self.source.as_ref().is_some_and(|source| source.is_overwritten.load(Ordering::SeqCst))
+            || (is_unexplained && is_gated())
+            || self.saved_overwritten
     }
 }

@@ -84,6 +84,8 @@ pub(super) struct Facts {
     pub writer: Writer,
     /// A connection has the source open.
     pub is_open: bool,
+    /// Its `-wal` holds commits.
+    pub has_wal: bool,
     /// Since capture last saw it, the power may have failed, or it was copied.
     pub may_be_torn: bool,
     /// It holds nothing but what earlier commits held.
@@ -140,6 +142,8 @@ pub(super) enum Decision {
     Repair,
     /// Move the mirror into `lost/`.
     Retire,
+    /// Move the `-wal` into `lost/`, because it belongs to the file that the source has replaced.
+    SetWalAside,
     CheckStructure,
     ReadHistory,
 }
@@ -148,11 +152,15 @@ pub(super) fn decide(facts: &Facts) -> Decision {
     if facts.mirror != MirrorState::Usable {
         return without_mirror(facts);
     }
+    // Applying another file's `-wal` would corrupt the source, whether that is then kept or set aside.
+    let may_have_other_wal = facts.has_wal && !facts.is_open && (facts.adopt || facts.origin == Origin::Replaced);
     match facts.file {
         File::Missing => Decision::Restore,
         File::Equal => Decision::Keep,
         File::WithoutHeader | File::Truncated => unreadable(facts),
         File::OtherPageSize if facts.adopt => Decision::Refuse(Refusal::PageSize),
+        _ if may_have_other_wal && facts.structure == Structure::Unchecked => Decision::CheckStructure,
+        _ if may_have_other_wal && facts.structure == Structure::Broken => Decision::SetWalAside,
         _ if facts.adopt => Decision::Adopt,
         File::Behind => Decision::Restore,
         File::OtherPageSize | File::OlderHeader | File::Changed => differing(facts),
@@ -178,7 +186,7 @@ fn without_mirror(facts: &Facts) -> Decision {
 fn unreadable(facts: &Facts) -> Decision {
     // Without a cause for the damage, a file without a header may be the newer one, encrypted.
     let is_damaged = facts.file == File::Truncated || (facts.origin == Origin::Followed && facts.may_be_torn);
-    if is_damaged && !facts.adopt && facts.origin != Origin::NeverCaptured {
+    if is_damaged && !facts.adopt {
         Decision::SetAside(Reason::Broken)
     } else {
         Decision::Refuse(Refusal::NotADatabase)
@@ -227,10 +235,13 @@ fn possible_continuation(facts: &Facts) -> Decision {
     } else if facts.pages == Pages::SomeEarlier || facts.structure == Structure::Opaque {
         // An intact structure proves nothing here: a lost write can leave a valid page behind.
         Decision::SetAside(Reason::Unverified)
-    } else if facts.pages == Pages::Unknown || !is_last_writer {
-        Decision::Refuse(Refusal::Undecided)
-    } else {
+    } else if facts.pages != Pages::Unknown && is_last_writer {
         Decision::Keep
+    } else if facts.stream == Stream::Unreadable {
+        // A start without the server must run, and only the mirror is known to have every confirmed write.
+        Decision::SetAside(Reason::Unverified)
+    } else {
+        Decision::Refuse(Refusal::Undecided)
     }
 }
 

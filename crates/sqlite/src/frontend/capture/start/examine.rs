@@ -48,6 +48,7 @@ impl Facts {
             origin: Origin::NeverCaptured,
             writer: Writer::Unknown,
             is_open: false,
+            has_wal: false,
             may_be_torn: true,
             is_earlier: false,
             is_only_in_wal: false,
@@ -75,6 +76,10 @@ impl Examination {
         }
         if !matches!(this.facts.file, File::Missing | File::Equal) {
             this.past = Past::load(context, meta.checkpoint);
+            // The mirror went back to drop unsent commits, and nothing was written in their place.
+            if this.facts.file == File::Behind && this.past.has_last {
+                this.facts.file = File::Changed;
+            }
             this.find_origin(context, meta);
             this.date_pages(meta);
         }
@@ -95,6 +100,7 @@ impl Examination {
                 }
             };
         self.facts.is_open = image.source.has_connections()?;
+        self.facts.has_wal = image.end.is_some();
         if image.source.page_size != meta.binding.page_size {
             self.facts.has_read_history = true;
             return Ok(File::OtherPageSize);

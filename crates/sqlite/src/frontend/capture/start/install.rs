@@ -208,7 +208,8 @@ fn vacate(context: &Context, meta: &Meta, keep: Option<Reason>, old: &Path) -> i
         let record = SetAside { path, reason: code.to_owned(), acknowledged, commit: acknowledged + 1 };
         handover::keep(&**disk, &context.mirror, old, &record)?;
         context.notice(format!(
-            "{code}: {text}, so it is kept in {}. To use it instead, stop capture, copy it back and run {}",
+            "{code}: {text}, so it is kept in {}. To use it instead, stop capture, copy it back, delete any -wal \
+             beside it and run {}",
             record.path.display(),
             advice::adopt(context, &meta.binding.url)
         ));

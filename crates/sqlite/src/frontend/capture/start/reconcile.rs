@@ -14,6 +14,7 @@ use crate::frontend::capture::source::Source;
 use crate::frontend::capture::state::{State, modified_ns};
 use crate::remote::repair::{SCHEMA_COOKIE, raise_schema_cookie};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 pub(in crate::frontend::capture) enum Plan {
     /// Log the difference, if there is one.
@@ -39,6 +40,15 @@ pub(super) fn plan(context: &Context, meta: &Meta, stream: Stream, is_verified: 
         match decide(&found.facts) {
             Decision::CheckStructure => found.check_structure(context, meta)?,
             Decision::ReadHistory => found.read_history(context, meta),
+            Decision::SetWalAside => {
+                let image = found.image.as_ref().expect("a source with a -wal is readable");
+                image.source.is_overwritten.store(true, Ordering::SeqCst);
+                if !image.source.close(context)? {
+                    return Err(install::in_use(context, meta));
+                }
+                drop(found);
+                return plan(context, meta, stream, true);
+            }
             Decision::Adopt => {
                 let has_changed = raise_cookie(context, found.image.as_ref().expect("an adopted file is readable"))?;
                 if !has_changed {
@@ -118,7 +128,7 @@ fn refuse(context: &Context, meta: &Meta, found: Examination, refusal: Refusal) 
             format!("differs from the database at {url}. {choices}. To keep both, choose another URL"),
         ),
         Refusal::Undecided => {
-            let is_unread = found.facts.stream == Stream::Unreadable || found.error.as_ref().is_some_and(is_outage);
+            let is_unread = found.error.as_ref().is_some_and(is_outage);
             let why = found.error.map(|error| format!(" (its history is unreadable: {error})")).unwrap_or_default();
             let retry = if is_unread { " A start that reaches the server may be able to tell." } else { "" };
             let text =

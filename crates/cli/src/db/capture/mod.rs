@@ -1,5 +1,6 @@
 //! `db exec --capture`: replicates the databases of an unchanged program.
 
+mod agreement;
 mod arguments;
 mod gate;
 mod relay;
@@ -9,6 +10,7 @@ pub use arguments::Arguments;
 
 use super::child::{STOP_GRACE, Supervisor};
 use crate::exit::{self, Status};
+use agreement::Agreement;
 use anyhow::Result;
 use gate::Gate;
 use highwater_sqlite::capture::{Capture, CaptureError, Options};
@@ -92,14 +94,22 @@ fn start(databases: &[(String, PathBuf)], options: &Options) -> Result<Arc<[Capt
     let mut started = Vec::new();
     let mut failure = None;
     for group in databases.chunks(STARTS_MAX) {
+        // A start that is refused must not fence the machine that runs the other databases.
+        let agreement = Agreement::among(group.len());
+        let start = |(url, file): &(String, PathBuf)| {
+            let voter = agreement.voter();
+            let started = Capture::start_if(url, file, options.clone(), &|| voter.await_all());
+            voter.vote(started.is_ok());
+            started
+        };
         let results = std::thread::scope(|scope| {
-            let start = |(url, file): &(String, PathBuf)| Capture::start(url, file, options.clone());
             let threads = Vec::from_iter(group.iter().map(|database| scope.spawn(move || start(database))));
             Vec::from_iter(threads.into_iter().map(|thread| thread.join().expect("starting a capture does not panic")))
         });
         for (result, database) in results.into_iter().zip(group) {
             match result {
-                Ok(capture) => {
+                Ok(None) => {}
+                Ok(Some(capture)) => {
                     captures.push(capture);
                     started.push(database.clone());
                 }

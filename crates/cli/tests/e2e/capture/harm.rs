@@ -196,3 +196,17 @@ fn backup_is_not_mixed_with_the_wal_of_the_file_that_it_replaces() {
         }
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_that_is_refused_for_one_database_fences_no_machine_on_another() {
+    let site = Site::start();
+    let also = |name: &str| format!("{}={}", site.server.url("apps/second"), text(&site.path(name)));
+    stock_write(&site.path("second.db"), CREATE);
+    let production = site.capture(&["--also", &also("second.db")]);
+    stock_write(&site.path("conflict.db"), "CREATE TABLE other (n)");
+    site.sql(&site.path("missing.db"), &["--also", &also("conflict.db")], ROWS).fails(1, &["not_empty"]);
+    stock_write(&site.file, &insert(2));
+    production.stop();
+    assert_eq!(site.restored(ROWS), "1,2");
+}

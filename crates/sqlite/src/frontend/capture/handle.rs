@@ -6,6 +6,7 @@ use super::hold::{Decision, Hold, Progress};
 use super::machine::{Input, Machine, Outcome};
 use super::mirror::Mirror;
 use super::queue::{Queue, Shared};
+use super::start::Prepared;
 use super::start::undo::Undo;
 use super::worker::Worker;
 use super::{access, advice, lock_thread, offline, start};
@@ -54,19 +55,30 @@ impl Capture {
     /// # Errors
     /// The file or the stream cannot be used.
     pub fn start(url: &str, file: &Path, options: Options) -> Result<Self> {
+        Ok(Self::start_if(url, file, options, &|| true)?.expect("nothing withholds the claim"))
+    }
+
+    /// Like [`Self::start`], but asks `may_claim` before each attempt to claim an existing database. If that declines,
+    /// the result is `None`, and no other machine is fenced.
+    /// # Errors
+    /// The file or the stream cannot be used.
+    pub fn start_if(url: &str, file: &Path, options: Options, may_claim: &dyn Fn() -> bool) -> Result<Option<Self>> {
         if let Some(parent) = file.parent() {
             access::create_directories(parent).map_err(BindError::io(&crate::local::engine::Layout::of(file)))?;
         }
         let mut context = Context::new(file, options);
         let folder_lock = context.lock()?;
         let undo = Undo::before_start(&context);
-        let prepared = offline::move_from_extension(&context, url).and_then(|()| start::prepare(&mut context, url));
+        let prepared =
+            offline::move_from_extension(&context, url).and_then(|()| start::prepare(&mut context, url, may_claim));
         if let Err(error) = &prepared {
             undo.after_failure(&context, error);
         }
         let (shared, source, first_lsn) = match prepared.map_err(|error| context.naming_file(error))? {
-            None => (Arc::new(Shared::new(Machine::unopened())), None, 0),
-            Some((mirror, image)) => {
+            Prepared::Declined => return Ok(None),
+            Prepared::Absent => (Arc::new(Shared::new(Machine::unopened())), None, 0),
+            Prepared::Ready(ready) => {
+                let (mirror, image) = *ready;
                 let first_lsn = mirror.engine.last_lsn();
                 let shared = Arc::new(Shared::new(Machine::following(first_lsn)));
                 shared.mirror.get_or_init(|| mirror);
@@ -79,7 +91,7 @@ impl Capture {
         worker.publish_access();
         let thread = std::thread::Builder::new().name("highwater-capture".into()).spawn(move || worker.run())?;
         let worker = Mutex::new(Some(thread));
-        Ok(Self {
+        Ok(Some(Self {
             context,
             shared,
             worker,
@@ -87,7 +99,7 @@ impl Capture {
             requested_lsn: AtomicU64::new(0),
             hold_reported_at: Mutex::new(None),
             _lock: folder_lock,
-        })
+        }))
     }
 
     /// A ticket for every commit that the application has published. Their replication starts at once.

@@ -37,8 +37,15 @@ use stream::CatchUp;
 /// The first claim fences a running owner, and the second follows its last commits.
 const CLAIMS_MIN: u32 = 3;
 
-/// `None` if there is no database yet. The application creates it, because some skip their setup if the file exists.
-pub(super) fn prepare(context: &mut Context, url: &str) -> Result<Option<(Mirror, Image)>> {
+pub(super) enum Prepared {
+    /// There is no database yet. The application creates it, because some skip their setup if the file exists.
+    Absent,
+    Ready(Box<(Mirror, Image)>),
+    /// The caller did not allow the claim.
+    Declined,
+}
+
+pub(super) fn prepare(context: &mut Context, url: &str, may_claim: &dyn Fn() -> bool) -> Result<Prepared> {
     let url = StreamUrl::parse(url).map_err(StreamError::from)?;
     replay::clean_up(context);
     if is_on_other_mount(&context.source.database, &context.folder) {
@@ -50,6 +57,7 @@ pub(super) fn prepare(context: &mut Context, url: &str) -> Result<Option<(Mirror
     let mut start = Start {
         context,
         url: url.as_str(),
+        may_claim,
         started: Instant::now(),
         claims: 0,
         damage: None,
@@ -59,8 +67,10 @@ pub(super) fn prepare(context: &mut Context, url: &str) -> Result<Option<(Mirror
     };
     let result = start.run();
     if let Some(retired) = start.retired {
-        let checksum =
-            result.as_ref().ok().and_then(Option::as_ref).map(|(mirror, _)| mirror.engine.last_commit().checksum);
+        let checksum = match &result {
+            Ok(Prepared::Ready(ready)) => Some(ready.0.engine.last_commit().checksum),
+            _ => None,
+        };
         retired.settle(start.context, checksum);
     }
     result
@@ -69,6 +79,7 @@ pub(super) fn prepare(context: &mut Context, url: &str) -> Result<Option<(Mirror
 struct Start<'a> {
     context: &'a mut Context,
     url: &'a str,
+    may_claim: &'a dyn Fn() -> bool,
     started: Instant,
     claims: u32,
     /// What is wrong with the mirror.
@@ -81,8 +92,7 @@ struct Start<'a> {
 
 enum Next {
     Again,
-    /// The application may run.
-    Run(Option<Box<(Mirror, Image)>>),
+    Done(Prepared),
 }
 
 /// The facts about the mirror and the stream, and what they were found in.
@@ -96,11 +106,11 @@ struct Survey {
 }
 
 impl Start<'_> {
-    fn run(&mut self) -> Result<Option<(Mirror, Image)>> {
+    fn run(&mut self) -> Result<Prepared> {
         loop {
             match self.attempt() {
                 Ok(Next::Again) => {}
-                Ok(Next::Run(prepared)) => return Ok(prepared.map(|prepared| *prepared)),
+                Ok(Next::Done(prepared)) => return Ok(prepared),
                 // Damage to a mirror that this start has built means a failing disk, which rebuilding does not cure.
                 Err(error) if is_damage(&error) && self.damage.is_none() && !self.is_mirror_new => {
                     self.damage = Some(error);
@@ -117,10 +127,12 @@ impl Start<'_> {
             return self.take_over(meta, survey.stream);
         }
         match decide(&Facts::basic(context, survey.stream, survey.mirror)) {
-            Decision::Create => return Ok(Next::Run(None)),
+            Decision::Create => return Ok(Next::Done(Prepared::Absent)),
             Decision::Refuse(refusal) => return Err(self.refuse(survey, refusal)),
             Decision::Upload => {
-                let Some(source) = Source::open(context, context.options.timeout)? else { return Ok(Next::Run(None)) };
+                let Some(source) = Source::open(context, context.options.timeout)? else {
+                    return Ok(Next::Done(Prepared::Absent));
+                };
                 rebuild::upload(context, self.url, &Arc::new(source))?;
                 self.is_mirror_new = true;
             }
@@ -215,13 +227,16 @@ impl Start<'_> {
         let context = &*self.context;
         // Before the claim, so that a start that is refused fences no other machine.
         let plan = reconcile::plan(context, meta, stream, self.is_mirror_new)?;
+        if !(self.may_claim)() {
+            return Ok(Next::Done(Prepared::Declined));
+        }
         let mirror = Mirror::open(context)?;
         if stream::claim(context, &mirror, stream != Stream::Unreadable) {
             if may_have_outbox(&*mirror.engine.database(), meta.binding.page_size).unwrap_or(false) {
                 context.notice("outbox: its jobs stay in their table, because only the extension sends them");
             }
             let image = reconcile::apply(context, &mirror, plan)?;
-            return Ok(Next::Run(Some(Box::new((mirror, image)))));
+            return Ok(Next::Done(Prepared::Ready(Box::new((mirror, image)))));
         }
         if !handover::needs_restart(&*context.disk, &context.mirror.database) {
             mirror.require_running()?;

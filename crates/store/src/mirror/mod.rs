@@ -32,7 +32,7 @@ use writer::{DataFiles, end_position};
 const DELTAS_MAX: u64 = 64;
 /// It also gets one when its deltas exceed both its base and this size.
 const DELTA_BYTES_MIN: u64 = 16 << 10;
-/// An index of up to this size is written anew at each change, because a delta is padded to 4 KiB.
+/// An index of up to this size is rewritten at each change, because a delta is padded to 4 KiB.
 const SMALL_INDEX_BYTES: u64 = 5 << 10;
 /// Updates of a small index between two reads of the source's whole index, which merges and compactions need.
 const SMALL_UPDATES_MAX: u32 = 3;

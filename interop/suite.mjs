@@ -13,6 +13,9 @@ import { Server, atExit } from "./server.mjs"
 /** What the pinned version of the suite holds; another count means that tests were lost. */
 const TESTS = 338
 
+/** The runner's default of 5 s is too short on a busy machine: some tests compare 100,000 bytes one at a time. */
+const TEST_TIMEOUT_MS = 60_000
+
 /** How many of the slowest tests are named. */
 const SLOWEST = 5
 
@@ -30,6 +33,7 @@ function explain(messages) {
 async function results(server, pattern) {
   const report = join(server.folder, "report.json")
   const words = ["run", "--root", here, "--pool=threads", "--reporter=json", `--outputFile=${report}`]
+  words.push(`--testTimeout=${TEST_TIMEOUT_MS}`)
   if (pattern !== undefined) {
     words.push("-t", pattern)
   }

@@ -36,13 +36,14 @@ const BUILD_REST: &[&str] = &["build-rest"];
 const STEPS: &[Step] = &[
     Step { name: "build", concurrency: Exclusive, needs: &[], run: workspace::build },
     Step { name: "tests", concurrency: Exclusive, needs: BUILD, run: workspace::test },
+    // Its tests of expiry leave the server only half a second.
+    Step { name: "suite", concurrency: Exclusive, needs: BUILD, run: || interop::suite(&[]) },
     Step { name: "simulator-short", concurrency: Background, needs: BUILD, run: || simulate(Simulations::Short) },
     Step { name: "build-rest", concurrency: Background, needs: BUILD, run: workspace::build_rest },
     Step { name: "packages", concurrency: Shared, needs: BUILD, run: packages::test },
     Step { name: "clients", concurrency: Shared, needs: BUILD, run: || interop::clients(&[]) },
     Step { name: "console", concurrency: Shared, needs: BUILD, run: console::test },
     Step { name: "bench", concurrency: Shared, needs: BUILD_REST, run: bench },
-    Step { name: "suite", concurrency: Shared, needs: BUILD, run: || interop::suite(&[]) },
     Step { name: "demo-full", concurrency: Shared, needs: BUILD, run: || Demo::Quick.test() },
     Step { name: "haproxy", concurrency: Shared, needs: BUILD, run: crate::failover::haproxy },
     Step { name: "sqlite", concurrency: Shared, needs: BUILD, run: sqlite::test },

@@ -3,7 +3,7 @@
 
 use crate::cluster::explore;
 use crate::planted::{assert_detected, assert_detected_only_by};
-use crate::scenarios::{DATABASES, TENANTS};
+use crate::scenarios::{DATABASES, SINGLE_WRITERS, TENANTS};
 use highwater_base::planted::Bug;
 use highwater_sim::Invariant;
 
@@ -32,6 +32,17 @@ fn random_faults_keep_one_history_and_every_job() {
         "the relay found another history",
     ];
     explore(DATABASES, &expected);
+}
+
+#[test]
+fn machines_without_roles_keep_one_history() {
+    let expected = [
+        "a first commit claimed the stream",
+        "a first commit went ahead without the server",
+        "a first commit was refused as stale",
+        "a database was fenced",
+    ];
+    explore(SINGLE_WRITERS, &expected);
 }
 
 #[test]

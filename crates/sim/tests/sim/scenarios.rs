@@ -49,6 +49,7 @@ scenarios! {
     STREAMS: highwater_sim::run, scaled(100);
     PDS: highwater_sim::pds::run, scaled(30);
     DATABASES: cluster::run_databases::<cluster::Databases>, cluster_seeds(8);
+    SINGLE_WRITERS: cluster::run_databases::<cluster::Databases<false>>, cluster_seeds(3);
     TENANTS: cluster::run_databases::<cluster::Tenants>, cluster_seeds(3);
     RETENTION: cluster::run_retention, cluster_seeds(3);
     DOWNTIME: cluster::run_downtime, cluster_seeds(3);

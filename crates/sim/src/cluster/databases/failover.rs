@@ -18,9 +18,9 @@ const JOBS_RESUME_MS: u64 = 15_000;
 /// The time within which everything must arrive once the faults stop.
 const HEAL_MS: u64 = 120_000;
 
-/// The workload.
+/// The workload. Without roles, each machine claims the stream with its first commit, and fences the other.
 #[derive(Default)]
-pub struct Databases {
+pub struct Databases<const HAS_ROLES: bool = true> {
     ledger: Option<Ledger>,
     sites: Vec<Site>,
     /// The machine that gets the writes, if there are any.
@@ -31,7 +31,7 @@ pub struct Databases {
     skipped_ms: u64,
 }
 
-impl Databases {
+impl<const HAS_ROLES: bool> Databases<HAS_ROLES> {
     fn ledger(&mut self) -> &mut Ledger {
         self.ledger.as_mut().expect("it has begun")
     }
@@ -145,7 +145,7 @@ impl Databases {
     }
 }
 
-impl Workload for Databases {
+impl<const HAS_ROLES: bool> Workload for Databases<HAS_ROLES> {
     fn configure(&mut self, cluster: &mut Cluster) {
         cluster.size = 3;
     }
@@ -153,6 +153,7 @@ impl Workload for Databases {
     fn begin(&mut self, cluster: &mut Cluster) -> Checked {
         requests::set_up(cluster)?;
         let ledger = self.ledger.insert(requests::create_database(cluster, "apps/shop".to_owned())?);
+        ledger.has_roles = HAS_ROLES;
         ledger.backup = cluster.chance(40).then(Backup::default);
         let (disk, now_ms) = (bind(cluster, ledger), cluster.now());
         self.sites =
@@ -214,8 +215,10 @@ impl Workload for Databases {
         self.run_until(cluster, (Invariant::JobsArrive, "every job"), HEAL_MS, |this| {
             this.ledger().jobs.missing().is_none()
         })?;
-        self.check_planned_switches(cluster)?;
-        self.check_jobs_resume(cluster)?;
+        if HAS_ROLES {
+            self.check_planned_switches(cluster)?;
+            self.check_jobs_resume(cluster)?;
+        }
         // A machine with nothing but the stream must continue the acknowledged history.
         self.sites = vec![Site::empty()];
         self.check_other_history(cluster)

@@ -54,6 +54,8 @@ pub(super) struct Ledger {
     pub history: Vec<usize>,
     pub jobs: Jobs,
     pub backup: Option<Backup>,
+    /// Its machines have the role `failover`, and not `single`.
+    pub has_roles: bool,
 }
 
 #[derive(Default)]
@@ -75,7 +77,7 @@ pub(super) struct Jobs {
 impl Ledger {
     pub fn new(stream: BoundStream) -> Self {
         let versions = vec![Version { commit: 1, ..Version::default() }];
-        Self { stream, versions, history: Vec::new(), jobs: Jobs::default(), backup: None }
+        Self { stream, versions, history: Vec::new(), jobs: Jobs::default(), backup: None, has_roles: true }
     }
 
     /// A version and those before it, newest first.

@@ -4,6 +4,7 @@
 //! [`Databases`] is one database on several machines, and [`Tenants`] many databases in one process.
 
 mod failover;
+mod first_commit;
 mod ledger;
 mod link;
 mod process;

@@ -1,4 +1,4 @@
-//! One machine of an application with the role `failover`: its transactions, its inbox worker, and its restarts.
+//! One machine of an application: its transactions, its inbox worker, and its restarts.
 
 use super::link::{Link, Reply, Task};
 use super::process::{Context, Observation, Process, SOUND, ack};
@@ -38,7 +38,7 @@ impl Site {
     }
 
     pub fn start(disk: SimDisk, saved_relay: Machine, cx: &mut Context<'_>) -> Checked<Self> {
-        set_role(&disk, Path::new(FILE), Role::Failover).expect(SOUND);
+        set_role(&disk, Path::new(FILE), if cx.ledger.has_roles { Role::Failover } else { Role::Single }).expect(SOUND);
         let process = Process::start(&disk, saved_relay.clone(), cx)?;
         Ok(Self::Running(Box::new(Running {
             disk,
@@ -65,6 +65,9 @@ impl Site {
         match self {
             Self::Running(running) => {
                 running.switch.run(&mut running.process, cx)?;
+                if std::mem::take(&mut running.switch.must_commit) {
+                    running.write(cx)?;
+                }
                 running.process.run(cx)?;
                 if let Some(reason) = running.process.engine.stop_reason() {
                     hold(Invariant::StopHasACause, reason.code == StopCode::Fenced, || reason.to_string())?;

@@ -1,6 +1,7 @@
 //! Watches the leader's view of a database, follows its stream, and starts production's state machines to change its
 //! writer.
 
+use super::first_commit::FirstCommitDriver;
 use super::link::{Reply, Task};
 use super::process::{Context, Process};
 use super::step_down::StepDownDriver;
@@ -13,6 +14,7 @@ use highwater_sqlite::handover::policy::is_asked_to_resign;
 
 enum Handover {
     Takeover(Box<TakeoverDriver>),
+    FirstCommit(Box<FirstCommitDriver>),
     StepDown(StepDownDriver),
 }
 
@@ -22,13 +24,19 @@ pub(super) struct Switch {
     watcher: Option<u64>,
     cursors: Vec<Cursor>,
     pub view: View,
+    /// The transaction that began a claim may commit, and does so before anything else happens.
+    pub must_commit: bool,
 }
 
 impl Switch {
     /// A write transaction wants to begin on a standby.
     pub fn request(&mut self, process: &Process, cx: &Context<'_>) {
         if self.is_steady() && process.engine.is_standby() {
-            self.handover = Some(Handover::Takeover(Box::new(TakeoverDriver::new(process, cx))));
+            self.handover = Some(if cx.ledger.has_roles {
+                Handover::Takeover(Box::new(TakeoverDriver::new(process, cx)))
+            } else {
+                Handover::FirstCommit(Box::new(FirstCommitDriver::new(process, cx)))
+            });
         }
     }
 
@@ -39,6 +47,7 @@ impl Switch {
     fn holds(&self, lock: Lock) -> bool {
         match &self.handover {
             Some(Handover::Takeover(_)) => matches!(lock, Lock::Handover | Lock::Write),
+            Some(Handover::FirstCommit(_)) => matches!(lock, Lock::Write),
             Some(Handover::StepDown(driver)) => driver.holds(lock),
             None => false,
         }
@@ -55,13 +64,21 @@ impl Switch {
 
     pub fn run(&mut self, process: &mut Process, cx: &mut Context<'_>) -> Checked {
         self.watch(process, cx);
-        if self.is_steady() && is_asked_to_resign(&self.view, &standby::id(process), process.engine.progress().epoch) {
+        let may_resign = cx.ledger.has_roles && self.is_steady();
+        if may_resign && is_asked_to_resign(&self.view, &standby::id(process), process.engine.progress().epoch) {
             self.handover = Some(Handover::StepDown(StepDownDriver::new(process, cx.cluster.now())));
         }
         match &mut self.handover {
             Some(Handover::Takeover(driver)) => {
                 driver.run(process, cx)?;
                 if driver.is_done() {
+                    self.handover = None;
+                }
+            }
+            Some(Handover::FirstCommit(driver)) => {
+                driver.run(process, cx)?;
+                if let Some(may_commit) = driver.verdict {
+                    self.must_commit = may_commit;
                     self.handover = None;
                 }
             }

@@ -3,14 +3,11 @@
 use super::link::{Reply, Task};
 use super::process::{Context, Process, SOUND};
 use super::{requests, standby};
-use crate::database::lineage;
 use crate::invariants::Checked;
-use highwater_api::copies::{Exchange, Intent, Report};
 use highwater_base::Offset;
-use highwater_sqlite::batch::{Claim, encode_claim};
 use highwater_sqlite::handover::machine::FileState;
 use highwater_sqlite::handover::machine::claim::ClaimReply;
-use highwater_sqlite::handover::machine::takeover::{Cause, Input, Output, TURN_POLL_MS, Takeover};
+use highwater_sqlite::handover::machine::takeover::{Cause, Input, Output, Takeover};
 
 /// What the machine's next input comes from.
 enum Pending {
@@ -70,13 +67,7 @@ impl TakeoverDriver {
                 Output::CatchUp => self.pending = Pending::CatchUp,
                 Output::RequestTurn => self.pending = Pending::Turn,
                 Output::Claim { epoch, retry_ms } => {
-                    let claim = Claim {
-                        epoch,
-                        nonce: lineage(&mut cx.cluster.random),
-                        lineage: process.engine.binding().lineage,
-                        base_lsn: process.engine.progress().acknowledged_lsn,
-                    };
-                    self.pending = Pending::Claim { epoch, body: encode_claim(&claim) };
+                    self.pending = Pending::Claim { epoch, body: standby::claim(epoch, process, cx) };
                     self.retry_until = now + retry_ms;
                 }
                 Output::ApplyUpTo { end, retry_ms } => {
@@ -112,11 +103,7 @@ impl TakeoverDriver {
             Pending::Start | Pending::Sleep { .. } | Pending::Nothing => return,
             Pending::CatchUp => return standby::read(None, process, cx),
             Pending::ApplyUpTo(end) => return standby::read(Some(*end), process, cx),
-            Pending::Turn => {
-                let report = Report { intent: Intent::Write, switching: true, ..standby::report(process, cx) };
-                let exchange = Exchange { reports: vec![report], wait_ms: TURN_POLL_MS, ..Exchange::default() };
-                requests::copies(&cx.ledger.stream, exchange)
-            }
+            Pending::Turn => requests::copies(&cx.ledger.stream, standby::request_turn(process, cx)),
             Pending::Claim { epoch, body } => requests::append(&cx.ledger.stream, *epoch, 0, body.clone()),
         };
         process.link.send(cx.cluster, Task::Follower, request, 0);

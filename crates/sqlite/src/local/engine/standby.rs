@@ -125,7 +125,8 @@ impl Engine {
         true
     }
 
-    pub(crate) fn leave_standby(&self) {
+    #[doc(hidden)]
+    pub fn leave_standby(&self) {
         self.shared.set(Word::Standby, 0);
     }
 

@@ -13,7 +13,7 @@ use highwater_base::Offset;
 
 /// Why the running transaction must not commit: the stream has, or probably has, commits that it did not see.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Stale(pub &'static str);
+pub struct Stale(pub &'static str);
 
 pub(super) const MISSED_COMMIT: Stale =
     Stale("stale: another machine committed during this transaction, which was rolled back; run it again");
@@ -32,7 +32,8 @@ pub(super) const HELD: Stale =
 
 /// The result of the last output.
 #[derive(Debug, Clone)]
-pub(crate) enum Input {
+#[non_exhaustive]
+pub enum Input {
     Start,
     /// The end of the stream.
     Head(Offset),
@@ -46,7 +47,8 @@ pub(crate) enum Input {
 
 /// What the driver does next. It holds the write lock throughout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Output {
+#[non_exhaustive]
+pub enum Output {
     /// Results in `Head`, `Discontinued` or `Failed`.
     ReadHead {
         retry_ms: u64,
@@ -76,7 +78,7 @@ enum State {
 
 /// The takeover by one commit.
 #[derive(Debug)]
-pub(crate) struct FirstCommit {
+pub struct FirstCommit {
     state: State,
     identity: Report,
     /// The end of all retries.
@@ -86,6 +88,7 @@ pub(crate) struct FirstCommit {
 }
 
 impl FirstCommit {
+    #[must_use]
     pub fn new(identity: Report, now_ms: u64) -> Self {
         let deadline_ms = now_ms + CLAIM_TIMEOUT_MS;
         Self { state: State::New, identity, deadline_ms, turn: Turn::new(now_ms), lsns: Lsns::default() }

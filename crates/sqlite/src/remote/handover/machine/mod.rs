@@ -5,7 +5,7 @@
 //! order. The last one either ends the machine, or has a result that is the next input.
 
 pub mod claim;
-pub(crate) mod first_commit;
+pub mod first_commit;
 pub mod step_down;
 pub mod takeover;
 

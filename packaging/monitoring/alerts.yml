@@ -248,6 +248,21 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "A database has pending work and no writer."}
+      - alert: HighwaterDatabaseUnprotected
+        expr: max by (job, code) (highwater_problems{code="database_unprotected"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "`highwater protect` has stopped without closing a database, whose commits are not replicated."}
+      - alert: HighwaterCaptureVanished
+        expr: max by (job, code) (highwater_problems{code="capture_vanished"}) > 0
+        for: 5m
+        labels: {severity: info}
+        annotations: {summary: "`db exec --capture` has stopped without closing a database, whose commits are not replicated."}
+      - alert: HighwaterCaptureFailing
+        expr: highwater_capture_protected == 0 or highwater_capture_oldest_pending_seconds > 30
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} does not replicate its commits. Its /healthz says why."}
       - alert: HighwaterPdsUnannounced
         expr: max by (job, code) (highwater_problems{code="pds_unannounced"}) > 0
         for: 5m

@@ -8,6 +8,17 @@ pub const REPORTS_MAX: usize = 1_000;
 pub const QUEUES_MAX: usize = 8;
 pub const WAIT_MS_MAX: u64 = 1_000;
 
+/// Ends the ID of a copy that `db exec --capture` writes. The server reports it if it falls silent without closing.
+pub const CAPTURED_SUFFIX: &str = "-capture";
+/// The same for `protect`.
+pub const PROTECTED_SUFFIX: &str = "-protect";
+
+/// Whether the copy with this ID is written by capture.
+#[must_use]
+pub fn is_captured(id: &str) -> bool {
+    id.ends_with(CAPTURED_SUFFIX) || id.ends_with(PROTECTED_SUFFIX)
+}
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Exchange {

@@ -143,6 +143,7 @@ async fn update_service_facts(node: &Handle, services: &Value) -> usize {
     let queues = timeout(STATUS_WAIT, node.add_queue_facts(&mut facts)).await.unwrap_or_default();
     let databases = timeout(STATUS_WAIT, node.database_facts()).await.unwrap_or_default();
     facts.contested_databases = databases.contested;
+    facts.uncaptured_databases = databases.uncaptured;
     facts.databases_without_writer =
         timeout(STATUS_WAIT, super::databases::with_work(node, databases.unattended)).await.unwrap_or_default();
     node.set_service_facts(facts);

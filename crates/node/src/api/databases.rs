@@ -10,6 +10,20 @@ pub struct DatabaseFacts {
     pub contested: Vec<String>,
     /// Those without a live writer.
     pub unattended: Vec<Unattended>,
+    /// Those whose capture has fallen silent without closing.
+    pub uncaptured: Vec<Uncaptured>,
+}
+
+/// A database whose application may go on committing, although nothing replicates that.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Uncaptured {
+    /// Its stream.
+    pub path: String,
+    /// The machine that wrote it.
+    pub host: String,
+    /// It ran under `protect`.
+    pub was_protected: bool,
 }
 
 /// A database that is in use and has no live writer.

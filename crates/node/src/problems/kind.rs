@@ -96,10 +96,12 @@ kinds! {
     SUBSCRIPTION_FAILING = Kind::new("subscription_failing", Warning, "highwater subscription list");
     DATABASE_CONTESTED = Kind::new("database_contested", Warning, "highwater db status FILE").reported();
     DATABASE_WITHOUT_WRITER = Kind::new("database_without_writer", Warning, "highwater db list").reported();
+    DATABASE_UNPROTECTED = Kind::new("database_unprotected", Warning, "highwater db status FILE").reported();
     PDS_UNANNOUNCED = Kind::new("pds_unannounced", Warning, "highwater pds announce").reported();
     PDS_IDENTITY = Kind::new("pds_identity", Warning, PDS_STATUS).reported();
 
     STREAMS_OVERDUE = Kind::new("streams_overdue", Notice, "highwater stream list");
+    CAPTURE_VANISHED = Kind::new("capture_vanished", Notice, "highwater db status FILE").reported();
     REHEARSAL = Kind::new("rehearsal", Notice, "highwater restore --help");
     SEND_LIMIT_NEAR = Kind::new("send_limit_near", Notice, "highwater queue list").reported();
     ZONE_RISK = Kind::new("zone_risk", Notice, "highwater cluster join --zone NEW_ZONE");

@@ -87,6 +87,8 @@ pub struct ServiceFacts {
     pub contested_databases: Vec<String>,
     /// The paths of the databases that have work and no live writer.
     pub databases_without_writer: Vec<String>,
+    /// The databases whose capture has fallen silent without closing.
+    pub uncaptured_databases: Vec<crate::api::databases::Uncaptured>,
     /// The PDS.
     pub pds: PdsFacts,
 }
@@ -313,6 +315,12 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
     for path in &services.databases_without_writer {
         let message = format!("the database {path} has waiting jobs or commits, and no live writer");
         list.add(&kind::DATABASE_WITHOUT_WRITER, format!("database {path}"), message);
+    }
+    for database in &services.uncaptured_databases {
+        let (path, host) = (&database.path, &database.host);
+        let kind = if database.was_protected { &kind::DATABASE_UNPROTECTED } else { &kind::CAPTURE_VANISHED };
+        let message = format!("the database {path} is not protected: its capture on {host} has stopped reporting");
+        list.add(kind, format!("database {path}"), message);
     }
     let pds = &services.pds;
     if let Some(why) = pds.unavailable.as_ref().filter(|_| has_majority) {

@@ -1,6 +1,6 @@
 //! The copies of one database: which one writes, which ones want to, and how far each has read.
 
-use highwater_api::copies::{CopyStatus, Intent, QUEUES_MAX, Report, Role, View};
+use highwater_api::copies::{CopyStatus, Intent, QUEUES_MAX, Report, Role, View, is_captured};
 use highwater_stream::owner::DatabaseHead;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,17 +15,29 @@ const UNKNOWN_OWNER_MS: u64 = 8_000;
 /// How long a dead copy stays in the status. A dead writer stays until another one claims, or for a day.
 const DEAD_MS: u64 = 600_000;
 const DEAD_WRITER_MS: u64 = 86_400_000;
+/// How long a capture that has vanished stays a problem: 30 days.
+const VANISHED_MS: u64 = 30 * 86_400_000;
 const COPIES_MAX: usize = 64;
 
 pub(super) struct Member {
     pub report: Report,
-    host: String,
+    pub host: String,
     pub watcher: Option<u64>,
     pub live_until: u64,
     /// When it first and last requested to write.
     requested: Option<(u64, u64)>,
     /// Whether an operator made that request.
     is_planned: bool,
+}
+
+impl Member {
+    /// Whether it is a capture that has not closed, and that no other writer has followed.
+    fn is_open_capture(&self, head: &DatabaseHead) -> bool {
+        is_captured(&self.report.id)
+            && self.report.intent != Intent::Close
+            && self.report.epoch == head.epoch
+            && head.epoch > 0
+    }
 }
 
 /// Times are monotonic milliseconds.
@@ -161,6 +173,7 @@ impl Database {
     pub fn forget_dead(&mut self, now: u64) {
         self.members.retain(|id, member| {
             let kept_ms = match (self.owner.as_ref() == Some(id), member.report.intent) {
+                _ if member.is_open_capture(&self.head) => VANISHED_MS,
                 (true, Intent::Close) => DEAD_MS,
                 (true, _) if member.report.role == Role::Failover => DEAD_WRITER_MS,
                 (false, Intent::Close) => 0,
@@ -178,6 +191,11 @@ impl Database {
     pub fn misses_writer(&self, now: u64) -> bool {
         let mut open = self.members.values().filter(|member| member.report.intent != Intent::Close);
         self.is_vacant(now) && open.any(|member| matches!(member.report.role, Role::Failover | Role::Replica))
+    }
+
+    /// The capture that should be reporting, and is not.
+    pub fn vanished_capture(&self, now: u64) -> Option<&Member> {
+        self.members.values().find(|member| member.is_open_capture(&self.head) && member.live_until <= now)
     }
 
     pub fn next_writer(&self, now: u64) -> Option<&String> {

@@ -2,8 +2,8 @@
 
 use super::database::{Database, LIVE_MS};
 use super::takeovers::Takeovers;
-use crate::api::databases::{DatabaseFacts, Unattended};
-use highwater_api::copies::{Cursor, Exchange, Intent, Report, Role, Update, View};
+use crate::api::databases::{DatabaseFacts, Unattended, Uncaptured};
+use highwater_api::copies::{Cursor, Exchange, Intent, PROTECTED_SUFFIX, Report, Role, Update, View};
 use highwater_base::Millis;
 use highwater_stream::owner::DatabaseHead;
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,6 +195,11 @@ impl Roster {
     pub fn add_facts(&self, facts: &mut DatabaseFacts) {
         facts.contested.extend(self.takeovers.contested(Millis(self.swept_at)));
         for (path, Entry { database, .. }) in &self.entries {
+            facts.uncaptured.extend(database.vanished_capture(self.swept_at).map(|member| Uncaptured {
+                path: path.clone(),
+                host: member.host.clone(),
+                was_protected: member.report.id.ends_with(PROTECTED_SUFFIX),
+            }));
             if database.misses_writer(self.swept_at) {
                 let has_unsent = database.writer().is_some_and(|writer| writer.report.unsent);
                 facts.unattended.push(Unattended { path: path.clone(), has_unsent, queues: database.queues.clone() });

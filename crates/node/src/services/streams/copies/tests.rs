@@ -104,3 +104,33 @@ fn planned_switches_do_not_make_a_database_contested() {
         assert_eq!(facts.contested.is_empty(), planned);
     }
 }
+
+#[test]
+fn silent_capture_is_reported_until_it_closes_or_another_writer_claims() {
+    const WEEK_MS: u64 = 7 * 86_400_000;
+    let report = |suffix: &str, intent| {
+        let mut exchange = Exchange { watcher: None, ..exchange(1, intent, 1, 100) };
+        exchange.reports[0].id += suffix;
+        exchange
+    };
+    let uncaptured = |roster: &mut Roster, now| {
+        let mut facts = crate::api::databases::DatabaseFacts::default();
+        roster.sweep(now);
+        roster.add_facts(&mut facts);
+        facts.uncaptured.first().map(|database| database.was_protected)
+    };
+    for (suffix, expected) in [("", None), ("-capture", Some(false)), ("-protect", Some(true))] {
+        for is_closed in [false, true] {
+            let mut roster = Roster::new(0, 1, 0);
+            roster.add("db", head(1, 100), 0);
+            roster.record(&report(suffix, Intent::Stay), 0);
+            assert_eq!([2_999, 3_000, WEEK_MS].map(|now| uncaptured(&mut roster, now)), [None, expected, expected]);
+            if is_closed {
+                roster.record(&report(suffix, Intent::Close), WEEK_MS);
+            } else {
+                roster.advance("db", Some(head(2, 180)), Some(2_u128.to_be_bytes()), WEEK_MS);
+            }
+            assert_eq!(uncaptured(&mut roster, WEEK_MS), None);
+        }
+    }
+}

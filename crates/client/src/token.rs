@@ -7,6 +7,9 @@ use std::sync::Mutex;
 use std::time::SystemTime;
 use std::{fmt, fs, io};
 
+/// Starts every API key. An error must not print one that was given in place of a path.
+const KEY_PREFIX: &str = "hw_";
+
 /// A hash that identifies a token without revealing it. 0 means no token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct TokenId(pub u64);
@@ -87,7 +90,11 @@ impl TokenSource {
     pub(crate) fn checked(&self) -> Result<Option<String>, Failure> {
         let token = self.current().map_err(|error| {
             let file = self.file.clone().unwrap_or_default();
-            let said = format!("cannot read the token file {}: {error}; {}", file.display(), Mistake::TokenFile);
+            let said = if file.to_string_lossy().trim().starts_with(KEY_PREFIX) {
+                "the token file's path is an API key. Put the key into a file, or into HIGHWATER_TOKEN".to_owned()
+            } else {
+                format!("cannot read the token file {}: {error}; {}", file.display(), Mistake::TokenFile)
+            };
             Failure { said, ..Mistake::TokenFile.into() }
         })?;
         if token.as_ref().is_some_and(|token| token.contains(char::is_control)) {

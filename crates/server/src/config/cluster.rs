@@ -112,6 +112,11 @@ impl Settings {
         let mut bytes = Vec::new();
         let read =
             std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
+        // The error must not print a key that was given in place of its path.
+        ensure!(
+            read.is_ok() || !path.starts_with("hw_"),
+            "{name} is an API key, but must be the path of a file that holds it"
+        );
         read.with_context(|| format!("{name} = {path} cannot be read"))?;
         ensure!(bytes.len() <= FILE_BYTES_MAX, "{name} = {path} is larger than 1 MiB");
         Ok(Some(bytes))

@@ -64,7 +64,7 @@ pub fn resolve(command: Command, server: &'static str) -> Command {
             "file" if arg.is_positional() && is_stream_group(name) => {
                 arg.value_parser(PathBufValueParser::new().try_map(file))
             }
-            "also" if name == "db exec" => arg.value_parser(move |text: &str| {
+            "also" => arg.value_parser(move |text: &str| {
                 let (url, path) = stream_and_file(text)?;
                 anyhow::Ok((stream(&url, server, true)?, file(path)?))
             }),
@@ -83,7 +83,7 @@ pub fn stream_and_file(text: &str) -> anyhow::Result<(String, PathBuf)> {
 }
 
 fn is_stream_group(command: &str) -> bool {
-    command.split_once(' ').is_some_and(|(group, _)| STREAM_GROUPS.contains(&group))
+    command == "protect" || command.split_once(' ').is_some_and(|(group, _)| STREAM_GROUPS.contains(&group))
 }
 
 fn is_stream(command: &str, arg: &Arg) -> bool {
@@ -113,8 +113,13 @@ fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, Swapped
 
 /// The URL of the stream at a path.
 pub fn stream_url(path: &str, server: &str) -> String {
+    below(&format!("{server}{STREAM_ROOT}"), path)
+}
+
+/// The URL of a path below another URL.
+pub fn below(url: &str, path: &str) -> String {
     let segments = Vec::from_iter(path.trim_matches('/').split('/').map(segment));
-    format!("{server}{STREAM_ROOT}{}", segments.join("/"))
+    format!("{}/{}", url.trim_end_matches('/'), segments.join("/"))
 }
 
 /// Like [`stream`], but a final slash limits the prefix to whole segments.

@@ -22,7 +22,7 @@ pub fn command() -> Command {
         .fold(Arguments::command(), |command, extend| extend(command))
 }
 
-/// Durable streams, queues, replicated SQLite and an AT Protocol PDS
+/// Keeps the SQLite writes of an unchanged application, and runs queues, streams and an AT Protocol PDS
 #[derive(Debug, Parser)]
 #[command(name = "highwater", version = VERSION, propagate_version = true)]
 pub struct Arguments {
@@ -34,6 +34,11 @@ pub struct Arguments {
 /// The tools.
 #[derive(Debug, Subcommand)]
 pub enum Tool {
+    /// Run an unchanged program, and replicate its SQLite databases
+    ///
+    /// It restores what is missing first. With --gate, no response leaves before the commits that precede it are
+    /// replicated. It exits with the program's status, or with 100 after another machine has taken over.
+    Protect(crate::db::protect::Arguments),
     /// Run the server
     Serve {
         /// Mark the data directory, a copy of another, as a rehearsal: from now on its server calls nothing outside

@@ -8,6 +8,8 @@ use highwater_queue::Settings;
 const EXAMPLES: &str = include_str!("examples.txt");
 
 pub fn extend(command: Command) -> Command {
+    let main_job = EXAMPLES.lines().next().unwrap_or_default();
+    let command = command.after_help(format!("To protect an application on port 3000:\n  highwater {main_job}"));
     values::map_commands(command, &|name, command| {
         let command = if name == "queue create" { with_queue_defaults(command) } else { command };
         let Some(example) = example(name, &command) else { return command };

@@ -29,6 +29,7 @@ mod queue;
 mod response;
 mod restore;
 mod scratch;
+mod secrets;
 mod setup;
 mod status;
 mod stream;
@@ -45,6 +46,7 @@ fn main() -> ExitCode {
         return guard::run().map_or_else(|error| exit::report(&error), |()| ExitCode::SUCCESS);
     }
     exit::quiet_on_closed_output();
+    secrets::remember_misplaced();
     highwater_client::observe_failovers(nodes::report_failover);
     let mut matches = arguments::command().get_matches();
     let server = addresses::server(&matches);
@@ -56,6 +58,7 @@ fn main() -> ExitCode {
     }
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match arguments.tool {
+        Tool::Protect(arguments) => db::protect::run(&arguments),
         Tool::Serve { settings, rehearsal } => run_server(&settings, rehearsal),
         Tool::Health { url, wait, json } => health::run(&url, wait, json),
         Tool::Status { server, target } => status::run(server.as_deref(), target),

@@ -15,7 +15,7 @@ macro_rules! println {
 
 macro_rules! eprintln {
     ($($format:tt)+) => {
-        $crate::stderr::write_line(($crate::output::escape_lines(&format!($($format)+)) + "\n").as_bytes())
+        $crate::stderr::write_line(($crate::output::escape_lines(&$crate::secrets::hide(&format!($($format)+))) + "\n").as_bytes())
     };
 }
 

@@ -24,15 +24,25 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Run a command on a database: restore or catch up first, and send pending commits and jobs afterwards
+    /// Run a program that loads the extension: restore or catch up first, and send pending commits and jobs afterwards
+    ///
+    /// For a program that does not load it, use `highwater protect`, or add --capture.
     Exec(super::exec::Arguments),
     /// Show a database's replication status
     Status {
         /// Database file, or a directory for all databases below it
         file: PathBuf,
+        /// Exit with status 5 unless every database is protected
+        #[arg(long)]
+        check: bool,
         /// Print the status as JSON
         #[arg(long)]
         json: bool,
+    },
+    /// Stop reporting a capture that has vanished as a problem; deletes nothing
+    Dismiss {
+        /// Stream URL of the database, or of a protected directory
+        url: String,
     },
     /// Send a database's pending commits and outbox messages
     Push {
@@ -53,11 +63,11 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Rebuild a database from its stream
+    /// Rebuild a database from its stream, or all those of a protected directory
     Restore {
         /// Stream URL
         url: String,
-        /// Path for the restored database; must not exist
+        /// Path for the restored database, which must not exist; for a directory's, end it with /
         file: PathBuf,
         /// Write a plain SQLite file that is not bound to the stream and can never claim it
         #[arg(long)]

@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal, WaitOptions};
 use std::ffi::{OsString, c_int};
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::path::Path;
 use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -142,6 +143,22 @@ impl Supervisor {
             stop(descendants);
         }
         status.code().unwrap_or_else(|| SIGNALLED + status.signal().unwrap_or_default())
+    }
+}
+
+/// Exits as running the command would, if there is no such program.
+pub fn exit_if_missing(words: &[OsString]) {
+    let Some(program) = words.first().map(Path::new) else { return };
+    let is_missing = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
+    let is_missing = if program.as_os_str().as_encoded_bytes().contains(&b'/') {
+        is_missing(program)
+    } else {
+        std::env::var_os("PATH")
+            .is_some_and(|path| std::env::split_paths(&path).all(|it| is_missing(&it.join(program))))
+    };
+    if is_missing {
+        eprintln!("highwater: cannot run {}: {}", program.display(), io::Error::from_raw_os_error(libc::ENOENT));
+        std::process::exit(NOT_FOUND);
     }
 }
 

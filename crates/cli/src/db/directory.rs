@@ -56,14 +56,21 @@ pub fn error_json(file: &Path, error: &anyhow::Error) -> Value {
     json!({ "path": file.display().to_string(), "error": format!("{error:#}") })
 }
 
-/// Prints a line for each database. Fails only if a status cannot be read.
-pub fn status(directory: &Path, json: bool) -> Result<()> {
+/// Prints a line for each database. Without `check`, it fails only if a status cannot be read.
+pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
     let files = find(directory)?;
     let page = |file: &PathBuf| status::read(file).map_or_else(|error| error_json(file, &error), |read| read.page());
     let pages = Vec::from_iter(files.iter().map(page));
+    let unprotected = Vec::from_iter(pages.iter().filter(|page| page["protected"] != true));
+    let verdict = unprotected.first().map(|first| {
+        let reason = first["unprotected_reason"].as_str().or(first["error"].as_str()).unwrap_or_default();
+        let path = first["path"].as_str().unwrap_or_default();
+        format!("{} of {} database(s) are not protected, such as {path}: {reason}", unprotected.len(), pages.len())
+    });
     if json {
         output::json(&json!({ "databases": pages }))?;
     } else {
+        println!("{}", verdict.as_deref().unwrap_or("every database is protected"));
         let problems = Vec::from_iter(pages.iter().map(problems));
         let row = |(page, problems): (&'_ Value, &Vec<String>)| {
             let writer = page["writer"].as_str().map(|host| format!("; the writer is {host}")).unwrap_or_default();
@@ -80,7 +87,7 @@ pub fn status(directory: &Path, json: bool) -> Result<()> {
         println!("{} database(s), {troubled} with unsent work or an error", pages.len());
     }
     match pages.iter().filter(|page| page["error"].is_string()).count() {
-        0 => Ok(()),
+        0 => verdict.filter(|_| check).map_or(Ok(()), |verdict| Err(exit::with(Status::Later, verdict))),
         failed => Err(exit::with(Status::Failed, format!("cannot read the status of {failed} database(s)"))),
     }
 }

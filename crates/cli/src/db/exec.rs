@@ -32,6 +32,7 @@ const STOP_POLL: Duration = Duration::from_millis(100);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
+#[command(mut_args(capture::require_capture))]
 pub struct Arguments {
     /// Stream URL
     url: String,
@@ -49,8 +50,11 @@ pub struct Arguments {
     /// Timeout in seconds for reaching the server before the command, and for sending pending commits and outbox messages after it
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
+    /// Replicate an unchanged program by reading its WAL, as `protect` does; without a command, run until stopped
+    #[arg(long, conflicts_with_all = ["role", "restart"])]
+    capture: bool,
     #[command(flatten)]
-    capture: capture::Arguments,
+    flags: capture::Arguments,
     /// The command and its arguments, after --
     #[arg(last = true, required_unless_present = "capture", value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -62,10 +66,16 @@ fn role(text: &str) -> serde_json::Result<Role> {
 
 /// Exits with the command's status. If that is 0 and commits stay unsent, it fails instead.
 pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
-    if arguments.capture.capture {
+    if arguments.capture {
         let timeout = Duration::from_secs(arguments.timeout_s);
         let options = CaptureOptions { nodes: nodes.cloned(), adopt: arguments.adopt, timeout, ..Default::default() };
-        return capture::run(&arguments.capture, (&arguments.url, &arguments.file), &arguments.command, options);
+        return capture::run(
+            &arguments.flags,
+            capture::Target::Exec,
+            (&arguments.url, &arguments.file),
+            &arguments.command,
+            options,
+        );
     }
     let mut supervisor = Supervisor::start()?;
     let client = || ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };

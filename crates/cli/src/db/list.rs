@@ -5,7 +5,7 @@ use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
 use crate::{nodes, output, response, values};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use highwater_api::databases::{Database, DatabasePage, Point};
 use highwater_client::Nodes;
 use percent_encoding::percent_decode_str;
@@ -19,16 +19,49 @@ fn explain(error: anyhow::Error) -> anyhow::Error {
     error
 }
 
-pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
+/// The server of a URL, and the stream path in it.
+pub fn connect(url: &str, nodes: Option<Nodes>) -> Result<(Server, String)> {
     let url = values::url(url);
-    let (server, prefix) = url.split_once("/v1/stream").unwrap_or((&url, ""));
-    let prefix = percent_decode_str(prefix.trim_start_matches('/')).decode_utf8()?;
-    let server = Server::new(&Target { url: server.to_owned(), key: None, json })?;
-    let server = server.with_nodes(&nodes::or_from_environment(nodes)?);
+    let (server, path) = url.split_once("/v1/stream").unwrap_or((&url, ""));
+    let path = percent_decode_str(path.trim_start_matches('/')).decode_utf8()?;
+    let server = Server::new(&Target { url: server.to_owned(), key: None, json: false })?;
+    Ok((server.with_nodes(&nodes::or_from_environment(nodes)?), path.into_owned()))
+}
+
+/// What a URL holds, as that of a directory.
+pub struct Below {
+    /// The URL itself is a database.
+    pub is_database: bool,
+    /// Each with its path relative to the URL.
+    pub databases: Vec<(String, Database)>,
+}
+
+pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
+    let (server, path) = connect(url, nodes)?;
+    let path = path.trim_end_matches('/');
+    if path.is_empty() {
+        return Err(exit::with(
+            Status::Wrong,
+            format!("{url} names no stream; add a path such as /v1/stream/apps/site"),
+        ));
+    }
+    let mut below = Below { is_database: false, databases: Vec::new() };
+    for database in fetch(&server, path)?.into_iter().filter(|database| !database.deleted) {
+        below.is_database |= database.path == path;
+        let Some(name) = database.path.strip_prefix(path).and_then(|rest| rest.strip_prefix('/')) else { continue };
+        // The name becomes a file's, and must stay inside its directory.
+        ensure!(name.split('/').all(|part| !["", ".", ".."].contains(&part)), "{} is no file name", database.path);
+        below.databases.push((name.to_owned(), database));
+    }
+    Ok(below)
+}
+
+/// The databases whose paths begin with `prefix`, sorted.
+pub fn fetch(server: &Server, prefix: &str) -> Result<Vec<Database>> {
     let mut databases = Vec::new();
     let mut cursor = String::new();
     for pages in 1.. {
-        let path = format!("/v1/databases?prefix={}&cursor={cursor}", segment(&prefix));
+        let path = format!("/v1/databases?prefix={}&cursor={cursor}", segment(prefix));
         let page = server.get(&path).map_err(explain)?;
         let page: DatabasePage = response::parse(&page)?;
         databases.extend(page.databases);
@@ -39,6 +72,12 @@ pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
         }
     }
     databases.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(databases)
+}
+
+pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
+    let (server, prefix) = connect(url, nodes)?;
+    let databases = fetch(&server, &prefix)?;
     if json {
         return output::json(&json!({ "databases": databases }));
     }

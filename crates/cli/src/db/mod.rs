@@ -10,12 +10,14 @@ mod child;
 mod delete;
 mod descendants;
 mod directory;
+mod dismiss;
 mod exec;
 mod follow;
 mod history;
 mod list;
 mod local;
 mod promote;
+pub mod protect;
 mod push;
 mod repair;
 mod restore;
@@ -41,8 +43,9 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             bind::run(&absolute(&file)?, &url, page_size, auto_vacuum.as_deref(), client, json)
         }
         DbCommand::Exec(arguments) => exec::run(&arguments, client.nodes.as_ref()),
-        DbCommand::Status { file, json } if file.is_dir() => directory::status(&file, json),
-        DbCommand::Status { file, json } => status::run(&absolute(&file)?, json),
+        DbCommand::Status { file, check, json } if file.is_dir() => directory::status(&file, check, json),
+        DbCommand::Status { file, check, json } => status::run(&absolute(&file)?, check, json),
+        DbCommand::Dismiss { url } => dismiss::run(&url, client.nodes),
         DbCommand::Push { file, timeout_s, json } if file.is_dir() => {
             directory::push(&file, timeout_s, client.nodes.as_ref(), json)
         }
@@ -50,6 +53,16 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Promote { file, json } if file.is_dir() => promote::run_all(&file, json),
         DbCommand::Promote { file, json } => promote::run(&absolute(&file)?, json),
         DbCommand::Restore { url, file, detached, commit, at, json } => {
+            if protect::is_directory(&file) && commit.is_none() {
+                match list::below(&url, client.nodes.clone()) {
+                    Ok(below) if !below.is_database && !below.databases.is_empty() => {
+                        return restore::directory(&url, below, &file, at, client.nodes.as_ref(), json);
+                    }
+                    Err(error) if file.is_dir() => return Err(error),
+                    // One database may be restored to a name that ends with a slash.
+                    _ => {}
+                }
+            }
             let latest = if detached { RestoreMode::Detached } else { RestoreMode::Bound };
             restore::run(
                 &url,

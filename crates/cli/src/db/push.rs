@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 /// The outbox gets this long even if the commits took all the time.
 const OUTBOX_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 const OUTBOX_PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// What a push sent.
@@ -61,7 +62,14 @@ fn send_commits(
     mut progress: Option<Progress>,
 ) -> Result<Pushed> {
     let mut most = 0;
+    let started = Instant::now();
+    let mut has_explained = false;
     let mut report = |at: &PushProgress| {
+        // Without a timeout, nothing else would say why it waits.
+        if !has_explained && started.elapsed() >= EXPLAIN_AFTER && !at.replication.trouble().is_empty() {
+            has_explained = true;
+            eprintln!("highwater: {} is still waiting: {}", file.display(), at.replication.trouble());
+        }
         most = most.max(at.pending_bytes);
         if let Some(progress) = &mut progress {
             progress.set(most - at.pending_bytes, most);

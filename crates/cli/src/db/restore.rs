@@ -1,9 +1,13 @@
-//! Rebuilding a database from its stream.
+//! Rebuilding a database from its stream, or a directory from the streams below a URL.
 
+use super::list::Below;
 use super::local::disk;
-use crate::exit;
+use crate::exit::{self, Status};
 use crate::output::{self, Progress};
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use highwater_api::databases::Database;
+use highwater_base::Millis;
+use highwater_client::{Nodes, Options};
 use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::replicator::StreamError;
@@ -55,4 +59,58 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
         );
     }
     Ok(())
+}
+
+/// Restores each database as a plain file. One that fails does not stop the others.
+pub fn directory(
+    url: &str,
+    below: Below,
+    root: &Path,
+    at: Option<Millis>,
+    nodes: Option<&Nodes>,
+    json: bool,
+) -> Result<()> {
+    let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
+    let restore_one = |name: &str, file: &Path| -> Result<u64> {
+        let parent = file.parent().unwrap_or(root);
+        std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
+        let client = ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
+        let mut progress = Progress::new("restoring");
+        let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
+        let url = crate::addresses::below(url, name);
+        Ok(restore::restore_as(&disk(), &url, file, mode, client, &mut report)?.lsn)
+    };
+    let mut results = Vec::new();
+    let mut failed = 0;
+    for (name, database) in &below.databases {
+        let file = std::path::absolute(root.join(name))?;
+        if !existed(database, at) {
+            eprintln!("highwater: {name} is left out, because it had no commit yet");
+            continue;
+        }
+        match restore_one(name, &file) {
+            Ok(commit) if json => results.push(json!({ "path": file, "commit": commit })),
+            Ok(commit) => println!("{} holds commit {commit}", file.display()),
+            Err(error) => {
+                eprintln!("highwater: {name}: {error:#}");
+                results.push(super::directory::error_json(&file, &error));
+                failed += 1;
+            }
+        }
+    }
+    if json {
+        output::json(&json!({ "databases": results }))?;
+    }
+    match (failed, below.databases.len()) {
+        (0, _) => Ok(()),
+        (failed, all) if failed == all => Err(exit::with(Status::Failed, "no database was restored")),
+        (failed, all) => Err(exit::with(Status::Partly, format!("{failed} of {all} databases were not restored"))),
+    }
+}
+
+/// `false` only if its first commit is known to be later. History that retention has removed is an error instead.
+fn existed(database: &Database, at: Option<Millis>) -> bool {
+    let Some(contents) = &database.contents else { return true };
+    let first_ms = contents.oldest.as_ref().filter(|oldest| oldest.commit <= 1).and_then(|first| first.time_ms);
+    contents.last.is_some() && first_ms.zip(at).is_none_or(|(first_ms, at)| first_ms <= at.0)
 }

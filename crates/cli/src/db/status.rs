@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::path::Path;
 
 /// Prints the status of `file` without changing anything.
-pub fn run(file: &Path, json: bool) -> Result<()> {
+pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
     let disk = disk();
     if !Engine::is_bound(disk.as_ref(), &captured::bound(file))? {
         let capture = highwater_sqlite::capture::status(file).unwrap_or_default();
@@ -23,12 +23,21 @@ pub fn run(file: &Path, json: bool) -> Result<()> {
             return Err(exit::with(Status::NotFound, format!("{file} is not replicated yet: {condition}")));
         }
         let message = format!(
-            "{file} is not bound to a stream; bind it with `highwater db bind {file} URL`, or run it under capture"
+            "{file} is not bound to a stream; bind it with `highwater db bind {file} URL`, or run it under `highwater protect`"
         );
         return Err(exit::with(Status::NotFound, message));
     }
     let report = read(file)?;
-    if json { output::json(&report.page()) } else { print(&report) }
+    let reason = report.unprotected_reason();
+    if json {
+        output::json(&report.page())?
+    } else {
+        print(&report)?
+    }
+    match reason.filter(|_| check) {
+        Some(reason) => Err(exit::with(Status::Later, format!("{} is not protected: {reason}", file.display()))),
+        None => Ok(()),
+    }
 }
 
 /// A database's status.
@@ -55,10 +64,31 @@ pub fn read(file: &Path) -> Result<Report> {
 }
 
 impl Report {
-    /// The published status page, plus its age and whether its process is still running.
+    /// Why a commit that is made now, or was made earlier, would not reach the stream.
+    fn unprotected_reason(&self) -> Option<String> {
+        let status = &self.read.status;
+        let text = |pointer: &str| status.pointer(pointer)?.as_str().map(str::to_owned);
+        let trouble = || {
+            let condition = text("/replication/condition").filter(|_| self.read.owner_lives)?;
+            Some(text("/replication/last_error").map_or(condition.clone(), |error| format!("{condition}: {error}")))
+        };
+        let unsent = || {
+            let pending =
+                status["commits"]["pending"].as_u64().filter(|pending| *pending > 0 && !self.read.owner_lives)?;
+            Some(format!("{pending} commit(s) are unsent, and no process is sending them"))
+        };
+        let stopped = text("/ownership/reason").map(|reason| format!("stopped: {reason}"));
+        let uncaptured = (status["capture"]["running"] == false).then(|| "capture is not running".to_owned());
+        stopped.or(uncaptured).or(text("/capture/condition")).or(text("/disk_error")).or_else(trouble).or_else(unsent)
+    }
+
+    /// The published status page, plus the verdict, its age and whether its process is still running.
     pub fn page(self) -> Value {
+        let reason = self.unprotected_reason();
         let mut page = self.read.status;
         if let Some(object) = page.as_object_mut() {
+            object.insert("protected".to_owned(), reason.is_none().into());
+            object.insert("unprotected_reason".to_owned(), reason.into());
             object.insert("age_ms".to_owned(), self.read.age_ms.into());
             object.insert("owner_lives".to_owned(), self.read.owner_lives.into());
             object.insert("outbox_unread".to_owned(), self.outbox_unread.into());
@@ -67,7 +97,8 @@ impl Report {
     }
 }
 
-fn print(Report { read, outbox_unread }: &Report) -> Result<()> {
+fn print(report: &Report) -> Result<()> {
+    let Report { read, outbox_unread } = report;
     let at = |pointer: &str| match read.status.pointer(pointer) {
         None | Some(Value::Null) => "-".to_owned(),
         Some(Value::String(text)) => text.clone(),
@@ -78,6 +109,7 @@ fn print(Report { read, outbox_unread }: &Report) -> Result<()> {
     let lost = read.status["lost"].as_array().into_iter().flatten().filter_map(|file| file["path"].as_str());
     let lost = Vec::from_iter(lost).join(", ");
     let mut rows = vec![
+        ("verdict", report.unprotected_reason().map_or("protected".into(), |why| format!("not protected: {why}"))),
         ("path", at("/path")),
         ("stream", at("/url")),
         (

@@ -1,9 +1,13 @@
 //! The calls for Linux.
 
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions};
-use std::ffi::c_int;
-use std::os::fd::AsRawFd as _;
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::{OsStr, c_int};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -85,4 +89,53 @@ fn parent_of(pid: Pid) -> Option<Pid> {
 pub(crate) fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     let directory = fs::File::open(directory)?;
     action(format!("/proc/self/fd/{}", directory.as_raw_fd()).as_ref())
+}
+
+/// Reports changed paths. The kernel queues a change before the call that makes it returns.
+pub(crate) struct Watcher {
+    events: OwnedFd,
+    paths: HashMap<i32, PathBuf>,
+}
+
+impl Watcher {
+    pub(crate) fn new() -> io::Result<Self> {
+        Ok(Self { events: inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?, paths: HashMap::new() })
+    }
+
+    /// Reports each entry that appears, disappears or is closed after writing.
+    pub(crate) fn watch_directory(&mut self, path: &Path) -> io::Result<()> {
+        self.watch(path, WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::CLOSE_WRITE)
+    }
+
+    /// Reports the file's next write.
+    pub(crate) fn watch_next_write(&mut self, path: &Path) -> io::Result<()> {
+        self.watch(path, WatchFlags::MODIFY | WatchFlags::ONESHOT)
+    }
+
+    fn watch(&mut self, path: &Path, flags: WatchFlags) -> io::Result<()> {
+        self.paths.insert(inotify::add_watch(&self.events, path, flags | WatchFlags::DONT_FOLLOW)?, path.to_owned());
+        Ok(())
+    }
+
+    /// The paths that have changed since the last call. `None` if any may have.
+    pub(crate) fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
+        let mut buffer = [MaybeUninit::uninit(); 8 << 10];
+        let mut reader = inotify::Reader::new(&self.events, &mut buffer);
+        let mut changed = BTreeSet::new();
+        let mut has_overflowed = false;
+        loop {
+            let event = match reader.next() {
+                Err(Errno::AGAIN) => return Ok((!has_overflowed).then_some(changed)),
+                Err(Errno::INTR) => continue,
+                event => event?,
+            };
+            has_overflowed |= event.events().contains(ReadFlags::QUEUE_OVERFLOW);
+            if event.events().contains(ReadFlags::IGNORED) {
+                self.paths.remove(&event.wd());
+            } else if let Some(path) = self.paths.get(&event.wd()) {
+                let name = event.file_name().map(|name| OsStr::from_bytes(name.to_bytes()));
+                changed.insert(name.map_or_else(|| path.clone(), |name| path.join(name)));
+            }
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! The calls for macOS. They use only POSIX, so the feature `portable` can run them on Linux.
 
 use rustix::process::{self, Pid, Signal};
+use std::collections::BTreeSet;
 use std::ffi::c_int;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
@@ -62,4 +63,25 @@ pub(crate) fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) ->
     let link = temporary.path().join("link");
     std::os::unix::fs::symlink(directory.canonicalize()?, &link)?;
     action(&link)
+}
+
+/// POSIX reports no changes, so any path may have changed at any time.
+pub(crate) struct Watcher;
+
+impl Watcher {
+    pub(crate) fn new() -> io::Result<Self> {
+        Ok(Self)
+    }
+
+    pub(crate) fn watch_directory(&mut self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    pub(crate) fn watch_next_write(&mut self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    pub(crate) fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
+        Ok(None)
+    }
 }

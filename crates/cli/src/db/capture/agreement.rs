@@ -1,12 +1,21 @@
-//! Lets several starts claim their streams only if none of them is refused.
+//! Lets several starts claim their streams only if none of them is refused, and limits how many work at a time.
 
 use std::cell::Cell;
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+
+/// Each start may restore a database, with its own buffers and connections.
+const WORKING_MAX: usize = 16;
 
 pub(super) struct Agreement {
+    state: Mutex<State>,
+    decided: Condvar,
+    has_room: Condvar,
+}
+
+struct State {
     /// How many starts have yet to vote, or `None` once one has failed.
-    undecided: Mutex<Option<usize>>,
-    changed: Condvar,
+    undecided: Option<usize>,
+    working: usize,
 }
 
 /// One start's part. Dropping it without a vote counts as a failure, so that a panic leaves no other start waiting.
@@ -17,11 +26,33 @@ pub(super) struct Voter<'a> {
 
 impl Agreement {
     pub fn among(starts: usize) -> Self {
-        Self { undecided: Mutex::new(Some(starts)), changed: Condvar::new() }
+        let state = Mutex::new(State { undecided: Some(starts), working: 0 });
+        Self { state, decided: Condvar::new(), has_room: Condvar::new() }
     }
 
-    pub fn voter(&self) -> Voter<'_> {
-        Voter { agreement: self, has_voted: Cell::new(false) }
+    /// Waits until one more start may work. `None` if another has failed.
+    pub fn voter(&self) -> Option<Voter<'_>> {
+        let is_open = self.enter(self.state());
+        Some(Voter { agreement: self, has_voted: Cell::new(false) }).filter(|_| is_open)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether no start has failed.
+    fn enter(&self, state: MutexGuard<'_, State>) -> bool {
+        let state = self.has_room.wait_while(state, |state| state.working >= WORKING_MAX);
+        let mut state = state.unwrap_or_else(PoisonError::into_inner);
+        state.working += 1;
+        state.undecided.is_some()
+    }
+
+    fn leave(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state();
+        state.working -= 1;
+        self.has_room.notify_one();
+        state
     }
 }
 
@@ -31,23 +62,45 @@ impl Voter<'_> {
         if self.has_voted.replace(true) {
             return;
         }
-        let mut undecided = self.agreement.undecided.lock().unwrap_or_else(PoisonError::into_inner);
-        *undecided = undecided.filter(|_| is_ready).map(|count| count - 1);
-        self.agreement.changed.notify_all();
+        let mut state = self.agreement.state();
+        state.undecided = state.undecided.filter(|_| is_ready).map(|count| count - 1);
+        if state.undecided.is_none_or(|count| count == 0) {
+            self.agreement.decided.notify_all();
+        }
     }
 
     /// Votes to go on, and returns whether every other start does.
     pub fn await_all(&self) -> bool {
         self.vote(true);
-        let Agreement { undecided, changed } = self.agreement;
-        let undecided = undecided.lock().unwrap_or_else(PoisonError::into_inner);
-        let decided = changed.wait_while(undecided, |undecided| undecided.is_some_and(|count| count > 0));
-        decided.unwrap_or_else(PoisonError::into_inner).is_some()
+        let agreement = self.agreement;
+        let state =
+            agreement.decided.wait_while(agreement.leave(), |state| state.undecided.is_some_and(|count| count > 0));
+        agreement.enter(state.unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Drop for Voter<'_> {
     fn drop(&mut self) {
         self.vote(false);
+        drop(self.agreement.leave());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_failure_among_many_starts_lets_none_go_on() {
+        const STARTS: usize = 3 * WORKING_MAX;
+        for failing in [None, Some(0), Some(STARTS - 1)] {
+            let agreement = Agreement::among(STARTS);
+            let start = |n| agreement.voter().is_some_and(|voter| Some(n) != failing && voter.await_all());
+            let results = std::thread::scope(|scope| {
+                let threads = Vec::from_iter((0..STARTS).map(|n| scope.spawn(move || start(n))));
+                Vec::from_iter(threads.into_iter().map(|thread| thread.join().unwrap()))
+            });
+            assert_eq!(results, [failing.is_none(); STARTS]);
+        }
     }
 }

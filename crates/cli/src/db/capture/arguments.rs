@@ -1,20 +1,23 @@
-//! The flags of `db exec --capture`.
+//! The flags of `protect` and `db exec --capture`.
 
 use anyhow::{Context as _, bail};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
+/// Makes the flags of [`Arguments`] depend on `--capture`.
+pub fn require_capture(argument: clap::Arg) -> clap::Arg {
+    let is_captures = ["also", "gate", "metrics", "max_pending_bytes"].contains(&argument.get_id().as_str());
+    if is_captures { argument.requires("capture") } else { argument }
+}
+
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub struct Arguments {
-    /// Replicate an unchanged program by reading its WAL, without the extension; without a command, run until stopped
-    #[arg(long, conflicts_with_all = ["role", "restart"])]
-    pub capture: bool,
     /// Capture a further database of the same program to its own stream; can be repeated
-    #[arg(long, value_name = "URL=FILE", requires = "capture", value_parser = crate::addresses::stream_and_file)]
+    #[arg(long, value_name = "URL=FILE", value_parser = crate::addresses::stream_and_file)]
     pub also: Vec<(String, PathBuf)>,
     /// Relay TCP connections to the program, and hold each response until earlier commits are replicated. Each address is HOST:PORT, or a port of 127.0.0.1; can be repeated
-    #[arg(long, value_name = "LISTEN=TARGET", requires = "capture", value_parser = route)]
+    #[arg(long, value_name = "LISTEN=TARGET", value_parser = route)]
     pub gate: Vec<Route>,
     /// Seconds without progress in replication after which the gate resets a connection that it holds
     #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "gate", value_parser = clap::value_parser!(u32).range(1..))]
@@ -22,8 +25,11 @@ pub struct Arguments {
     /// Connections that each gate relays at a time; further ones wait
     #[arg(long, value_name = "N", default_value_t = 1_000, requires = "gate", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub gate_connections: u16,
+    /// Serve /metrics and /healthz at this address, or at a port of 127.0.0.1
+    #[arg(long, value_name = "HOST:PORT", value_parser = listen_address)]
+    pub metrics: Option<SocketAddr>,
     /// Bytes of unsent commits at which capture pauses; what the program commits meanwhile becomes one commit
-    #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, requires = "capture", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = clap::value_parser!(u64).range(1..))]
     pub max_pending_bytes: u64,
 }
 
@@ -37,8 +43,7 @@ pub struct Route {
 fn route(text: &str) -> anyhow::Result<Route> {
     let (listen, target) = text.split_once('=').context("expected LISTEN=TARGET, such as 0.0.0.0:8080=3000")?;
     let target = address(target)?;
-    let resolved = address(listen)?.to_socket_addrs().ok().and_then(|mut found| found.next());
-    let listen = resolved.with_context(|| format!("cannot resolve {listen}"))?;
+    let listen = listen_address(listen)?;
     let is_gate = |to: SocketAddr| {
         let is_local = to.ip().is_loopback() || to.ip().is_unspecified();
         to == listen || (to.port() == listen.port() && listen.ip().is_unspecified() && is_local)
@@ -47,6 +52,11 @@ fn route(text: &str) -> anyhow::Result<Route> {
         bail!("the gate needs another port than the program");
     }
     Ok(Route { listen, target })
+}
+
+fn listen_address(text: &str) -> anyhow::Result<SocketAddr> {
+    let resolved = address(text)?.to_socket_addrs().ok().and_then(|mut found| found.next());
+    resolved.with_context(|| format!("cannot resolve {text}"))
 }
 
 fn address(text: &str) -> anyhow::Result<String> {

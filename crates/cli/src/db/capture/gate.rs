@@ -3,7 +3,6 @@
 use super::arguments::{Arguments, Route};
 use super::relay;
 use anyhow::{Context as _, Result};
-use highwater_sqlite::capture::Capture;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
 use std::net::TcpStream;
@@ -17,6 +16,9 @@ const DATABASE_DESCRIPTORS: u64 = 64;
 const RETRY: Duration = Duration::from_millis(20);
 /// Each kind of warning is printed at most this often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Waits for every commit so far, for this long without progress. Returns whether they are replicated.
+pub type Replication = Arc<dyn Fn(Duration) -> bool + Send + Sync>;
 
 pub struct Gate {
     socket: Socket,
@@ -62,12 +64,12 @@ impl Gate {
         arguments.gate.iter().map(bind).collect()
     }
 
-    pub fn open(self: &Arc<Self>, captures: Arc<[Capture]>) -> Result<()> {
+    pub fn open(self: &Arc<Self>, replication: Replication) -> Result<()> {
         self.socket.listen(BACKLOG).with_context(|| format!("the gate cannot listen on {}", self.route.listen))?;
         let address = self.socket.local_addr()?.as_socket().unwrap_or(self.route.listen);
         eprintln!("highwater: the gate relays {address} to {}", self.route.target);
         let gate = self.clone();
-        std::thread::Builder::new().name("gate".into()).spawn(move || gate.accept(&captures))?;
+        std::thread::Builder::new().name("gate".into()).spawn(move || gate.accept(&replication))?;
         Ok(())
     }
 
@@ -99,7 +101,7 @@ impl Gate {
         }
     }
 
-    fn accept(self: Arc<Self>, captures: &Arc<[Capture]>) {
+    fn accept(self: Arc<Self>, replication: &Replication) {
         let is_full = |state: &mut State| state.connections >= self.connections_max;
         loop {
             if is_full(&mut self.state()) {
@@ -113,9 +115,9 @@ impl Gate {
             };
             self.state().connections += 1;
             let gate = self.clone();
-            let captures = captures.clone();
+            let replication = replication.clone();
             let spawned = std::thread::Builder::new().stack_size(relay::STACK_BYTES).spawn(move || {
-                gate.serve(client.into(), &captures);
+                gate.serve(client.into(), &replication);
                 gate.update(|state| state.connections -= 1);
             });
             if let Err(error) = spawned {
@@ -125,13 +127,10 @@ impl Gate {
         }
     }
 
-    fn serve(&self, client: TcpStream, captures: &[Capture]) {
+    fn serve(&self, client: TcpStream, replication: &Replication) {
         let Some(application) = self.connect() else { return relay::reset(&client) };
         let is_replicated = || {
-            // All tickets first, so that the databases replicate at the same time.
-            let tickets = Vec::from_iter(captures.iter().map(Capture::ticket));
-            let is_replicated =
-                captures.iter().zip(tickets).all(|(capture, ticket)| capture.wait(ticket, self.timeout));
+            let is_replicated = replication(self.timeout);
             if !is_replicated {
                 self.warn(Warning::Reset, "resets connections, because commits are not being replicated");
             }

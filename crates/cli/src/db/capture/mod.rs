@@ -1,33 +1,56 @@
-//! `db exec --capture`: replicates the databases of an unchanged program.
+//! `protect` and `db exec --capture`: replicate the databases of an unchanged program.
 
 mod agreement;
 mod arguments;
+mod captures;
+mod directory;
 mod gate;
+mod metrics;
 mod relay;
 pub mod report;
+mod tree;
 
-pub use arguments::Arguments;
+pub use arguments::{Arguments, require_capture};
 
-use super::child::{STOP_GRACE, Supervisor};
+use super::child::{self, STOP_GRACE, Supervisor};
 use crate::exit::{self, Status};
-use agreement::Agreement;
 use anyhow::Result;
+use captures::Captures;
+use directory::Directory;
 use gate::Gate;
-use highwater_sqlite::capture::{Capture, CaptureError, Options};
-use highwater_sqlite::engine::Layout;
+use highwater_sqlite::capture::{CaptureError, Options, Setup, Usage};
+use highwater_sqlite::engine::{Layout, StopCode};
+use metrics::Waits;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
-/// Each start may restore a database, with its own buffers and connections.
-const STARTS_MAX: usize = 16;
 const STOP_POLL: Duration = Duration::from_millis(20);
+/// The exit status of `protect` after another machine has taken over. Few programs use it for a crash.
+const FENCED: i32 = 100;
 
 /// SQLite leaves no trace of a lock that it failed to take, so capture cannot detect this itself.
 const LOCKED_HINT: &str = "the command failed before its first commit. If it reports \"database is locked\", check that it \
     sets neither PRAGMA locking_mode=EXCLUSIVE nor a journal_mode other than WAL, which capture does not support";
+
+/// What is captured.
+#[derive(Clone, Copy)]
+pub enum Target<'a> {
+    /// The file of `db exec --capture`.
+    Exec,
+    /// A file under `protect`.
+    File,
+    /// A directory under `protect`.
+    Directory { excluded: &'a [String] },
+}
+
+/// A database and its stream.
+struct Named {
+    url: String,
+    file: PathBuf,
+}
 
 /// Why the wait for the command ends.
 enum End {
@@ -36,26 +59,67 @@ enum End {
     Finished,
 }
 
+/// How the captures ended.
+struct Ending {
+    /// Some databases exist, and none had a commit.
+    is_unwritten: bool,
+    is_fenced: bool,
+    failure: Option<anyhow::Error>,
+}
+
 /// Exits with the command's status, unless capture fails or commits stay unsent.
-pub fn run(arguments: &Arguments, first: (&str, &Path), command: &[OsString], options: Options) -> Result<()> {
+pub fn run(
+    arguments: &Arguments,
+    target: Target<'_>,
+    (url, path): (&str, &Path),
+    command: &[OsString],
+    options: Options,
+) -> Result<()> {
     let supervisor = Supervisor::start()?;
-    let databases = databases(arguments, first)?;
-    // Before the claim, so that a port in use fences no other machine.
+    // These checks precede the claim, so that a mistake fences no other machine.
+    child::exit_if_missing(command);
+    let (directory, first) = match target {
+        Target::Directory { excluded } => (Some(Directory::open(url, path, excluded, options.nodes.clone())?), None),
+        Target::Exec | Target::File => (None, Some((url, path))),
+    };
+    let named = named(arguments, first)?;
     let gates = Gate::bind_all(arguments)?;
+    let monitoring = arguments.metrics.map(metrics::bind).transpose()?;
+
+    if let Target::File = target {
+        directory::warn_of_neighbors(&named[0].file, &named);
+    }
+    let mut announced = Vec::from_iter(named.iter().map(|name| format!("{} to {}", name.file.display(), name.url)));
+    announced.extend(directory.iter().map(|it| format!("the databases in {} to {}", it.tree.root.display(), it.url())));
+    let mut setup = Setup::default();
+    setup.has_gate = !gates.is_empty();
+    setup.is_required = !matches!(target, Target::Exec);
+    setup.usage = directory.as_ref().map(|_| Usage::default());
     let (sender, ended) = channel();
     let stopped = sender.clone();
-    let report = report::printer(move || drop(stopped.send(End::CaptureStopped)));
-    let options = Options { report, max_pending_bytes: arguments.max_pending_bytes, ..options };
-    let captures = start(&databases, &options)?;
+    let options = Options { max_pending_bytes: arguments.max_pending_bytes, ..options };
+    let is_required = setup.is_required;
+    let captures = Arc::new(Captures::new(options, setup, directory, move || drop(stopped.send(End::CaptureStopped))));
+    if let Err(error) = captures.start(named) {
+        // The failed start is the error to report.
+        finish(&captures.list());
+        return Err(error);
+    }
+
+    captures.follow()?;
     let finished = move || drop(sender.send(End::Finished));
     if command.is_empty() {
         supervisor.on_stop_signal(Box::new(finished.clone()));
     }
+    let waits = Arc::new(Waits::default());
     for gate in &gates {
-        gate.open(captures.clone())?;
+        gate.open(replication(captures.clone(), waits.clone()))?;
     }
-    for (url, file) in &databases {
-        eprintln!("highwater: capturing {} to {url}", file.display());
+    if let Some(listener) = monitoring {
+        metrics::serve(listener, captures.clone(), waits)?;
+    }
+    for line in announced {
+        eprintln!("highwater: capturing {line}");
     }
     let status = if command.is_empty() {
         drop(ended.recv());
@@ -66,64 +130,58 @@ pub fn run(arguments: &Arguments, first: (&str, &Path), command: &[OsString], op
     for gate in &gates {
         gate.close(!command.is_empty());
     }
-    match finish(&captures, &databases) {
-        result if status == 0 => return result.map(drop),
-        Ok(true) if status < 126 => eprintln!("highwater: {LOCKED_HINT}"),
-        Ok(_) => {}
-        Err(error) => eprintln!("highwater: {error:#}"),
+    let list = captures.close();
+    if list.is_empty() {
+        eprintln!("highwater: {} has no database, so nothing was replicated; check its path", path.display());
+    }
+    let mut ending = finish(&list);
+    if let Some(failure) = captures.failure() {
+        ending.failure.iter().for_each(|error| eprintln!("highwater: {error:#}"));
+        ending.failure = Some(exit::with(Status::Failed, failure));
+    }
+    end(ending, status, is_required)
+}
+
+/// What a gate waits for.
+fn replication(captures: Arc<Captures>, waits: Arc<Waits>) -> gate::Replication {
+    static WARNING: Once = Once::new();
+    Arc::new(move |timeout| {
+        let is_replicated = waits.count(|| captures.await_replication(timeout));
+        if !WARNING.is_completed() && captures.list().is_empty() {
+            let text = "database_missing: the program responds, but the directory has no database yet; check its path";
+            WARNING.call_once(|| eprintln!("highwater: {text}"));
+        }
+        is_replicated
+    })
+}
+
+fn end(ending: Ending, status: i32, is_required: bool) -> Result<()> {
+    let status = if ending.is_fenced && is_required { FENCED } else { status };
+    match ending.failure {
+        failure if status == 0 => return failure.map_or(Ok(()), Err),
+        Some(error) => eprintln!("highwater: {error:#}"),
+        None if ending.is_unwritten && status < 126 => eprintln!("highwater: {LOCKED_HINT}"),
+        None => {}
+    }
+    if ending.is_fenced && is_required {
+        eprintln!(
+            "highwater: another machine has taken over, or ran `db rollback`. A new start here would fence that machine"
+        );
     }
     std::process::exit(status);
 }
 
-fn databases(arguments: &Arguments, first: (&str, &Path)) -> Result<Vec<(String, PathBuf)>> {
-    let mut databases: Vec<(String, PathBuf)> = Vec::new();
-    for (url, file) in [first].into_iter().chain(arguments.also.iter().map(|(url, file)| (&**url, &**file))) {
+fn named(arguments: &Arguments, first: Option<(&str, &Path)>) -> Result<Vec<Named>> {
+    let mut named: Vec<Named> = Vec::new();
+    for (url, file) in first.into_iter().chain(arguments.also.iter().map(|(url, file)| (&**url, &**file))) {
         let file = Layout::of(&std::path::absolute(file)?).database;
-        if databases.iter().any(|earlier| earlier.0 == url || earlier.1 == file) {
+        if named.iter().any(|earlier| earlier.url == url || earlier.file == file) {
             let text = format!("{url} or {} is named twice; each database needs its own stream", file.display());
             return Err(exit::with(Status::Wrong, text));
         }
-        databases.push((url.to_owned(), file));
+        named.push(Named { url: url.to_owned(), file });
     }
-    Ok(databases)
-}
-
-/// Starts several databases at a time, so that they share their waits for the server.
-fn start(databases: &[(String, PathBuf)], options: &Options) -> Result<Arc<[Capture]>> {
-    let mut captures = Vec::new();
-    let mut started = Vec::new();
-    let mut failure = None;
-    for group in databases.chunks(STARTS_MAX) {
-        // A start that is refused must not fence the machine that runs the other databases.
-        let agreement = Agreement::among(group.len());
-        let start = |(url, file): &(String, PathBuf)| {
-            let voter = agreement.voter();
-            let started = Capture::start_if(url, file, options.clone(), &|| voter.await_all());
-            voter.vote(started.is_ok());
-            started
-        };
-        let results = std::thread::scope(|scope| {
-            let threads = Vec::from_iter(group.iter().map(|database| scope.spawn(move || start(database))));
-            Vec::from_iter(threads.into_iter().map(|thread| thread.join().expect("starting a capture does not panic")))
-        });
-        for (result, database) in results.into_iter().zip(group) {
-            match result {
-                Ok(None) => {}
-                Ok(Some(capture)) => {
-                    captures.push(capture);
-                    started.push(database.clone());
-                }
-                Err(error) if failure.is_none() => failure = Some(error),
-                Err(error) => eprintln!("highwater: {error}"),
-            }
-        }
-        if let Some(error) = failure {
-            // The failed start is the error to report.
-            drop(finish(&captures, &started));
-            return Err(exit::of(CaptureError::code)(error));
-        }
-    }
-    Ok(captures.into())
+    Ok(named)
 }
 
 /// Returns the command's status, or 0 if it was stopped because capture had stopped.
@@ -151,23 +209,26 @@ fn run_command(supervisor: &Supervisor, command: &[OsString], ended: Receiver<En
     })
 }
 
-/// Finishes all databases at once, so that they share the timeout. Returns whether some exist, and none had a commit.
-fn finish(captures: &[Capture], databases: &[(String, PathBuf)]) -> Result<bool> {
+/// Finishes all databases at once, so that they share the timeout.
+fn finish(list: &captures::List) -> Ending {
     let results = std::thread::scope(|scope| {
-        let threads = Vec::from_iter(captures.iter().map(|capture| scope.spawn(|| capture.finish())));
+        let threads = Vec::from_iter(list.iter().map(|database| scope.spawn(|| database.capture.finish())));
         Vec::from_iter(threads.into_iter().map(|thread| thread.join().expect("finishing a capture does not panic")))
     });
     let commits = results.iter().flatten().filter(|done| done.lsn > 0).map(|done| done.commits).max();
+    let is_fenced =
+        results.iter().any(|result| result.as_ref().is_err_and(|error| error.code() == StopCode::Fenced.as_str()));
     let mut failure = None;
-    for (result, (_, file)) in results.into_iter().zip(databases) {
+    for (result, database) in results.into_iter().zip(list.iter()) {
+        let file = database.name.file.display();
         match result {
             Ok(done) if done.lsn == 0 => {
-                eprintln!("highwater: {} was not created, so nothing was replicated; check its path", file.display());
+                eprintln!("highwater: {file} was not created, so nothing was replicated; check its path");
             }
-            Ok(done) => eprintln!("highwater: {}: the stream holds commit {}", file.display(), done.lsn),
-            Err(error) if failure.is_none() => failure = Some(error),
+            Ok(done) => eprintln!("highwater: {file}: the stream holds commit {}", done.lsn),
+            Err(error) if failure.is_none() => failure = Some(exit::of(CaptureError::code)(error)),
             Err(error) => eprintln!("highwater: {error}"),
         }
     }
-    failure.map_or(Ok(commits == Some(0)), |error| Err(exit::of(CaptureError::code)(error)))
+    Ending { is_unwritten: commits == Some(0), is_fenced, failure }
 }

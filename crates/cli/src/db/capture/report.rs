@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// For commands that work on a captured file without capturing it.
 pub fn options() -> Options {
-    Options { report: printer(|| ()), ..Options::default() }
+    Options { report: printer(), ..Options::default() }
 }
 
-pub(super) fn printer(on_stop: impl Fn() + Send + Sync + 'static) -> Arc<dyn Fn(Event) + Send + Sync> {
+pub(super) fn printer() -> Arc<dyn Fn(Event) + Send + Sync> {
     let shown = Mutex::new(None::<(&str, Progress)>);
     Arc::new(move |event| match event {
         Event::Notice(file, text) => eprintln!("highwater: {}: {text}", file.display()),
@@ -21,7 +21,6 @@ pub(super) fn printer(on_stop: impl Fn() + Send + Sync + 'static) -> Arc<dyn Fn(
                 shown.get_or_insert_with(|| (step, Progress::new(step))).1.set(done, total);
             }
         }
-        Event::Stopped => on_stop(),
         _ => {}
     })
 }

@@ -1,26 +1,17 @@
 //! Changes that capture cannot see in the wal-index, and databases that the application does not use.
 
-use super::gate::{Gated, assert_silent, line};
+use super::gate::{Gated, assert_silent, line, respond};
 use super::site::{CREATE, ROWS, Site, insert};
 use crate::content::{SHELL, stock_write};
 use crate::fixture::{ProcessOutput, highwater, program, signal, text, wait_for};
 use rusqlite::{Connection, OpenFlags};
 use rustix::process::Signal;
 use std::fs;
-use std::io::Write as _;
-use std::net::TcpStream;
 use std::os::unix::fs::FileExt as _;
 use std::time::SystemTime;
 
 /// With this, the VFS `unix-dotfile` keeps the wal-index in its own memory, as WebAssembly drivers do.
 const PRIVATE_INDEX: &str = "PRAGMA locking_mode = EXCLUSIVE";
-
-/// The client's end of a connection on which the application has responded.
-fn respond(gated: &Gated) -> TcpStream {
-    let (client, mut application) = gated.connection();
-    application.write_all(b"saved\n").expect("a working socket");
-    client
-}
 
 fn wait_for_condition(site: &Site, words: &str) {
     wait_for(words, || site.status()["capture"]["condition"].as_str()?.contains(words).then_some(()));
@@ -123,9 +114,8 @@ fn damage_that_held_the_gate_is_not_replicated_by_the_next_start() {
         let mut gated = Gated::start(&site, &[]);
         let at = fs::read(&site.file).unwrap().windows(9).position(|bytes| bytes == b"confirmed").unwrap();
         fs::File::options().write(true).open(&site.file).unwrap().write_all_at(b"scribbled", at as u64).unwrap();
-        let client = respond(&gated);
+        // No response has reached the gate yet, and that must not matter.
         wait_for_condition(&site, "unexplained_change");
-        assert_silent(&client);
         signal(&gated.capture.process, stop);
         gated.capture.process.wait().unwrap();
         assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "confirmed\n", "{stop:?}");
@@ -161,4 +151,14 @@ fn application_that_uses_another_file_is_named_until_it_opens_this_one() {
     assert!(status().contains(text(&other)));
     signal(&gated.capture.process, Signal::TERM);
     gated.capture.ends(143, "was not created");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn short_command_that_never_opens_the_file_is_noticed() {
+    let site = Site::start();
+    let other = site.path("other.db");
+    let mistyped = ProcessOutput::of(&mut site.command(&site.file, &["--", SHELL, text(&other), CREATE]), b"");
+    assert!(mistyped.status == 0 && mistyped.stderr.contains("no program has opened it"), "{}", mistyped.stderr);
+    assert!(!site.sql(&site.file, &[], ROWS).stderr.contains("no program has opened it"));
 }

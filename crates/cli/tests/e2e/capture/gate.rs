@@ -23,10 +23,15 @@ pub struct Gated {
 
 impl Gated {
     pub fn start(site: &Site, options: &[&str]) -> Self {
+        Self::of(|gate| site.capture(&[gate, options].concat()))
+    }
+
+    /// `start` gets the gate's flag and its value.
+    pub fn of(start: impl FnOnce(&[&str]) -> Running) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a working socket");
         let port = free_port();
         let route = format!("{port}={}", listener.local_addr().expect("a working socket"));
-        Self { capture: site.capture(&[&["--gate", &route], options].concat()), port, listener }
+        Self { capture: start(&["--gate", &route]), port, listener }
     }
 
     fn client(&self) -> TcpStream {
@@ -39,6 +44,13 @@ impl Gated {
     pub fn connection(&self) -> (TcpStream, TcpStream) {
         (self.client(), self.listener.accept().expect("a working socket").0)
     }
+}
+
+/// The client's end of a connection on which the application has responded.
+pub fn respond(gated: &Gated) -> TcpStream {
+    let (client, mut application) = gated.connection();
+    application.write_all(b"saved\n").expect("a working socket");
+    client
 }
 
 fn execute(file: &Path, sql: &str) {

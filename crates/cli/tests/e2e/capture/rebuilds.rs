@@ -102,3 +102,25 @@ fn start_without_the_server_runs_although_the_history_is_lost() {
     assert_eq!(site.sql(&site.file, &["--timeout-s", "0"], ROWS).ok(), "1\n");
     assert_eq!(site.lost_rows(), ["1,2"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn later_commit_in_the_wal_is_kept_without_the_directory() {
+    let site = Site::start();
+    let capture = site.capture(&[]);
+    let application = site.connect();
+    application.execute_batch(&insert(2)).unwrap();
+    site.wait_for_rows("1,2");
+    drop(capture);
+    application.execute_batch(&insert(3)).unwrap();
+    fs::remove_dir_all(site.private("")).unwrap();
+    assert_eq!(site.sql(&site.file, &[], ROWS).ok(), "1,2,3\n");
+    assert_eq!(site.restored(ROWS), "1,2,3");
+
+    // A file that has missed another machine's commit shows no such proof.
+    application.execute_batch(&insert(4)).unwrap();
+    site.sql(&site.path("other.db"), &[], &insert(5)).ok();
+    fs::remove_dir_all(site.private("")).unwrap();
+    site.sql(&site.file, &[], ROWS).fails(1, &["not_empty"]);
+    assert_eq!(site.restored(ROWS), "1,2,3,5");
+}

@@ -45,6 +45,12 @@ impl Site {
         command
     }
 
+    pub fn protect(&self, path: &str, options: &[&str]) -> Command {
+        let mut command = program(env!("CARGO_BIN_EXE_highwater"));
+        command.args(["protect", &self.url, path]).args(options).current_dir(self.folder.path());
+        command
+    }
+
     /// Runs the stock shell under capture.
     pub fn sql(&self, file: &Path, options: &[&str], sql: &str) -> ProcessOutput {
         let shell = ["--", SHELL, "-bail", "-cmd", ".timeout 10000", text(file), sql];

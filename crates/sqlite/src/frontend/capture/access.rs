@@ -95,7 +95,9 @@ impl Access {
 }
 
 /// Creates missing directories with the owner of the nearest one that exists.
-pub(super) fn create_directories(path: &Path) -> io::Result<()> {
+/// # Errors
+/// One cannot be created.
+pub fn create_directories(path: &Path) -> io::Result<()> {
     let missing = Vec::from_iter(path.ancestors().take_while(|path| !path.exists()));
     let existing = path.ancestors().nth(missing.len()).and_then(|path| path.metadata().ok());
     fs::create_dir_all(path)?;

@@ -1,6 +1,7 @@
 //! What every part of capture shares: the options, the paths and the reporting of events.
 
 use super::code::Code;
+use super::setup::Setup;
 use crate::formats::layout::{CAPTURE_SUFFIX, MIRROR};
 use crate::local::bind::BindError;
 use crate::local::engine::{Layout, OpenError};
@@ -64,6 +65,8 @@ pub(super) struct Context {
     pub folder: PathBuf,
     pub mirror: Layout,
     pub options: Options,
+    /// `None` for a command that works on the files without capturing.
+    pub setup: Option<Setup>,
     /// The stream, if it holds only the start of a first commit whose writer is gone.
     pub abandoned: Option<crate::local::bind::BoundStream>,
 }
@@ -73,7 +76,7 @@ impl Context {
         let source = Layout::of(file);
         let folder = source.sidecar(CAPTURE_SUFFIX);
         let mirror = Layout::of(&folder.join(MIRROR));
-        Self { disk: Arc::new(DatabaseDisk::default()), source, folder, mirror, options, abandoned: None }
+        Self { disk: Arc::new(DatabaseDisk::default()), source, folder, mirror, options, setup: None, abandoned: None }
     }
 
     pub fn name(&self) -> impl Display {
@@ -100,6 +103,11 @@ impl Context {
     /// Adds the file's name to an error of the operating system, which has none.
     pub fn naming_file(&self, error: CaptureError) -> CaptureError {
         match error {
+            CaptureError::Stream(StreamError::Files(
+                BindError::Io(error) | BindError::Open(OpenError::Io { error, .. }),
+            )) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                self.error(Code::DiskFull, format!("cannot be captured until its disk has more space: {error}"))
+            }
             CaptureError::Stream(StreamError::Files(BindError::Io(error))) if error.raw_os_error().is_some() => {
                 BindError::io(&self.source)(error).into()
             }

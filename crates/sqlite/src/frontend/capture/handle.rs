@@ -2,10 +2,13 @@
 
 use super::code::Code;
 use super::context::{Context, Options, Result};
+use super::health::Health;
 use super::hold::{Decision, Hold, Progress};
+use super::image::Image;
 use super::machine::{Input, Machine, Outcome};
 use super::mirror::Mirror;
 use super::queue::{Queue, Shared};
+use super::setup::Setup;
 use super::start::Prepared;
 use super::start::undo::Undo;
 use super::worker::Worker;
@@ -55,18 +58,24 @@ impl Capture {
     /// # Errors
     /// The file or the stream cannot be used.
     pub fn start(url: &str, file: &Path, options: Options) -> Result<Self> {
-        Ok(Self::start_if(url, file, options, &|| true)?.expect("nothing withholds the claim"))
+        Ok(Self::start_if(url, file, options, Setup::default(), &|| true)?.expect("nothing withholds the claim"))
     }
 
     /// Like [`Self::start`], but asks `may_claim` before each attempt to claim an existing database. If that declines,
     /// the result is `None`, and no other machine is fenced.
     /// # Errors
     /// The file or the stream cannot be used.
-    pub fn start_if(url: &str, file: &Path, options: Options, may_claim: &dyn Fn() -> bool) -> Result<Option<Self>> {
+    pub fn start_if(
+        url: &str,
+        file: &Path,
+        options: Options,
+        setup: Setup,
+        may_claim: &dyn Fn() -> bool,
+    ) -> Result<Option<Self>> {
         if let Some(parent) = file.parent() {
             access::create_directories(parent).map_err(BindError::io(&crate::local::engine::Layout::of(file)))?;
         }
-        let mut context = Context::new(file, options);
+        let mut context = Context { setup: Some(setup), ..Context::new(file, options) };
         let folder_lock = context.lock()?;
         let undo = Undo::before_start(&context);
         let prepared =
@@ -74,11 +83,33 @@ impl Capture {
         if let Err(error) = &prepared {
             undo.after_failure(&context, error);
         }
-        let (shared, source, first_lsn) = match prepared.map_err(|error| context.naming_file(error))? {
+        let ready = match prepared.map_err(|error| context.naming_file(error))? {
             Prepared::Declined => return Ok(None),
-            Prepared::Absent => (Arc::new(Shared::new(Machine::unopened())), None, 0),
-            Prepared::Ready(ready) => {
-                let (mirror, image) = *ready;
+            Prepared::Absent => None,
+            Prepared::Ready(ready) => Some(*ready),
+        };
+        Self::run(context, url, folder_lock, ready).map(Some)
+    }
+
+    /// Captures a database that a running application has just created. It waits for neither the server nor a lock.
+    /// If the stream holds a database, capture stops, and nothing is confirmed.
+    /// # Errors
+    /// The file was replicated before, so only a start can tell whether it continues its stream.
+    pub fn start_new(url: &str, file: &Path, options: Options, setup: Setup) -> Result<Self> {
+        let context = Context { setup: Some(setup), ..Context::new(file, options) };
+        if context.has_mirror()? || context.source.meta.exists() {
+            let text =
+                "has appeared beside the files of a replicated database. The next start compares it with its stream";
+            return Err(context.error(Code::FileReplaced, text));
+        }
+        let folder_lock = context.lock().map_err(|error| context.naming_file(error))?;
+        Self::run(context, url, folder_lock, None)
+    }
+
+    fn run(context: Context, url: &str, folder_lock: Arc<dyn File>, ready: Option<(Mirror, Image)>) -> Result<Self> {
+        let (shared, source, first_lsn) = match ready {
+            None => (Arc::new(Shared::new(Machine::unopened())), None, 0),
+            Some((mirror, image)) => {
                 let first_lsn = mirror.engine.last_lsn();
                 let shared = Arc::new(Shared::new(Machine::following(first_lsn)));
                 shared.mirror.get_or_init(|| mirror);
@@ -91,7 +122,7 @@ impl Capture {
         worker.publish_access();
         let thread = std::thread::Builder::new().name("highwater-capture".into()).spawn(move || worker.run())?;
         let worker = Mutex::new(Some(thread));
-        Ok(Some(Self {
+        Ok(Self {
             context,
             shared,
             worker,
@@ -99,7 +130,49 @@ impl Capture {
             requested_lsn: AtomicU64::new(0),
             hold_reported_at: Mutex::new(None),
             _lock: folder_lock,
-        }))
+        })
+    }
+
+    /// What monitoring needs. It makes no request.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        let condition = lock(&self.shared.queue).condition.clone();
+        let Some(mirror) = self.shared.mirror.get() else { return Health { condition, ..Health::default() } };
+        let progress = mirror.engine.progress();
+        Health {
+            condition: condition.or(Some(mirror.replication.trouble()).filter(|trouble| !trouble.is_empty())),
+            pending_commits: progress.last_lsn - progress.acknowledged_lsn,
+            oldest_pending: mirror.oldest_pending(),
+        }
+    }
+
+    /// Asks the server whether another machine has claimed the stream. `false` also if it does not respond in time.
+    #[must_use]
+    pub fn confirm_ownership(&self, timeout: Duration) -> bool {
+        let Some(Mirror { replication, .. }) = self.shared.mirror.get() else { return true };
+        replication.sync_point().and_then(|point| replication.wait(point, Some(timeout))).is_ok()
+    }
+
+    /// Whether the file is gone, and no connection is left that could still commit to it.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        let is_closed = self.shared.source.get().is_none_or(|source| source.has_connections().is_ok_and(|has| !has));
+        is_closed && self.context.source.database.try_exists().is_ok_and(|exists| !exists)
+    }
+
+    /// Ends the capture of a file that [was deleted](Self::is_deleted). The stream stays. Capture's directory is removed,
+    /// unless it holds something that the stream lacks.
+    pub fn finish_deleted(&self) {
+        // It reports that the file is gone.
+        drop(self.finish());
+        let mirror = self.shared.mirror.get();
+        if let Some(mirror) = mirror {
+            mirror.owner.close();
+        }
+        if mirror.is_none_or(|mirror| mirror.engine.pending_bytes() == 0) && !self.context.mirror.lost().exists() {
+            // The application may have removed it already.
+            drop(std::fs::remove_dir_all(&self.context.folder));
+        }
     }
 
     /// A ticket for every commit that the application has published. Their replication starts at once.
@@ -211,6 +284,10 @@ impl Capture {
         let sent = self.send_pending(mirror);
         if sent.is_ok() && mirror.replication.has_sent() {
             mirror.snapshots.finish(SNAPSHOT_TIMEOUT);
+        }
+        // After a failure the application may go on without protection, which the server must report.
+        if captured.is_ok() && sent.is_ok() {
+            mirror.owner.close();
         }
         // After a failure, the next start replays the log.
         drop(mirror.checkpoint());

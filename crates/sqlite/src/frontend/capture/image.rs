@@ -1,6 +1,7 @@
 //! The source as of one commit, and its comparison with the mirror.
 
 use super::context::Context;
+use super::frames::Span;
 use super::source::{ReadLocks, Source, Stamp};
 use crate::formats::btree::{self, CheckError, ReadPage, Uses};
 use crate::formats::meta::Checkpoint;
@@ -76,6 +77,34 @@ impl Image {
             }
         }
         Ok(hashes)
+    }
+
+    /// Whether the `-wal` leads through a state with the checksum `wanted`. `own` is the image's checksum.
+    pub fn has_passed(&self, wanted: u64, own: u64) -> io::Result<bool> {
+        let Some(end) = self.end else { return Ok(false) };
+        let wal = &*self.source.wal;
+        let mut page = vec![0; self.source.page_size as usize];
+        let mut checksum = own;
+        let mut hashes = BTreeMap::new();
+        // Back to the database file alone.
+        for (&number, &frame) in self.frames.range(..=self.pages) {
+            read_page(wal, frame, &mut page)?;
+            checksum ^= page_hash(number, &page);
+            let is_in_file = self.source.database.read_at(&mut page, self.offset(number))? == page.len();
+            let hash = if is_in_file { page_hash(number, &page) } else { 0 };
+            checksum ^= hash;
+            hashes.insert(number, hash);
+        }
+        let mut span = Span::after(None, end, wal)?;
+        while checksum != wanted {
+            let Some(transaction) = span.next_transaction(wal)? else { return Ok(false) };
+            for (&number, &frame) in transaction.frames.range(..=self.pages) {
+                read_page(wal, frame, &mut page)?;
+                let hash = page_hash(number, &page);
+                checksum ^= hash ^ hashes.insert(number, hash).unwrap_or(0);
+            }
+        }
+        Ok(true)
     }
 
     /// The database checksum.

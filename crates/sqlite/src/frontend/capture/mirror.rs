@@ -4,8 +4,10 @@ use super::advice;
 use super::code::Code;
 use super::context::{CaptureError, Context, Result};
 use super::frames::Span;
+use super::health::Ages;
 use super::history::{Entry, History, Past};
 use super::image::{Difference, Image};
+use super::setup::Setup;
 use super::state::State;
 use crate::formats::meta::Meta;
 use crate::formats::record::{Event, page_hash};
@@ -22,6 +24,7 @@ use highwater_client::Options as ClientOptions;
 use highwater_disk::{File, OpenMode};
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 /// Recently logged pages that stay in memory. A page that is neither there nor in the mirror's file is logged whole.
 const RECENT_BYTES: u64 = 8 << 20;
@@ -34,7 +37,9 @@ pub(super) struct Mirror {
     pub engine: Arc<Engine>,
     pub replication: Arc<Replication>,
     pub snapshots: Arc<Scheduler>,
+    pub owner: Arc<OwnerWatch<fn() -> ClientOptions>>,
     context: Context,
+    ages: Mutex<Ages>,
     history: Mutex<History>,
 }
 
@@ -129,18 +134,33 @@ impl Mirror {
             Err(OpenError::Reset { reason, url }) => return Err(stopped(context, &url, reason)),
             attached => attached?,
         };
+        engine.copy_id_suffix.get_or_init(|| context.setup.as_ref().map_or("", Setup::id_suffix));
         engine.keep_recent_pages(RECENT_BYTES);
         let replication = Replication::start_with(engine.clone(), context.client())?;
-        let owner = OwnerWatch::new(engine.clone(), ClientOptions::from_environment);
+        let owner = Arc::new(OwnerWatch::new(engine.clone(), ClientOptions::from_environment as fn() -> ClientOptions));
+        let watch = owner.clone();
         let snapshots = Scheduler::new(engine.clone(), Box::new(ClientOptions::from_environment));
         let scheduler = snapshots.clone();
         replication.on_poll(Box::new(move |may_write| {
-            owner.poll();
+            watch.poll();
             if may_write {
                 scheduler.poll();
             }
         }));
-        Ok(Self { engine, replication, snapshots, context: context.clone(), history })
+        let mut ages = Ages::default();
+        ages.logged(engine.last_lsn(), Instant::now());
+        Ok(Self { engine, replication, snapshots, owner, context: context.clone(), ages: Mutex::new(ages), history })
+    }
+
+    /// How long ago the oldest commit that the stream lacks was logged.
+    pub fn oldest_pending(&self) -> Duration {
+        self.forget_sent();
+        lock(&self.ages).oldest(Instant::now())
+    }
+
+    pub fn forget_sent(&self) {
+        let acknowledged_lsn = self.engine.progress().acknowledged_lsn;
+        lock(&self.ages).forget(acknowledged_lsn);
     }
 
     pub fn is_claimed(&self) -> bool {
@@ -209,7 +229,7 @@ impl Mirror {
         assert_eq!(last.checksum, difference.checksum, "the mirror equals the image that it was compared with");
         // A lost checkpoint would uncover these pages, which may never have been logged.
         self.record(image.hidden_hashes()?);
-        self.write_history();
+        self.note_logged();
         Ok(())
     }
 
@@ -228,7 +248,9 @@ impl Mirror {
         lock(&self.history).push(Entry { lsn: last.lsn, checksum: last.checksum, replaced });
     }
 
-    fn write_history(&self) {
+    /// Ends the logging of some commits.
+    fn note_logged(&self) {
+        lock(&self.ages).logged(self.engine.last_lsn(), Instant::now());
         // The next call writes the same entries again.
         drop(lock(&self.history).write());
     }
@@ -244,7 +266,7 @@ impl Mirror {
             };
             self.commit(shape, &mut |at, page| span.read_page(wal, frames[at], page))?;
         }
-        self.write_history();
+        self.note_logged();
         Ok(())
     }
 }

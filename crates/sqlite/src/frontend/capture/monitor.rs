@@ -4,6 +4,7 @@
 use super::context::{Context, Options};
 use super::mirror::Mirror;
 use super::processes;
+use super::setup::Usage;
 use super::source::Source;
 use crate::formats::layout::captured_by;
 use crate::frontend::vfs::notices::{NoticeTracker, Observation};
@@ -25,7 +26,9 @@ const LARGE_WAL_TICK: Duration = Duration::from_millis(900);
 
 pub(super) struct Monitor {
     started: Instant,
-    is_used: bool,
+    usage: Usage,
+    /// It warns for all databases that share the usage.
+    is_reporter: bool,
     use_checked_at: Option<Instant>,
     /// Why the database seems to be the wrong one.
     pub warning: Option<String>,
@@ -35,10 +38,11 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub fn new() -> Self {
+    pub fn new(usage: Usage) -> Self {
         Self {
             started: Instant::now(),
-            is_used: false,
+            is_reporter: usage.become_reporter(),
+            usage,
             use_checked_at: None,
             warning: None,
             wal_checked_at: Instant::now(),
@@ -50,10 +54,10 @@ impl Monitor {
     /// A mistyped path looks like a database that is idle, or that the application has yet to create.
     pub fn check_use(&mut self, context: &Context, source: Option<&Source>, responded_at: Option<Instant>) {
         let is_missing = source.is_none() && context.is_source_empty();
-        // Capture clears a wal-index that no connection uses, and the first connection builds it again.
-        self.is_used |= source.map_or(!is_missing, |source| source.index().is_ok_and(|index| index.is_built));
-        self.is_used |= source.is_some_and(|source| source.had_unlocked_writer.load(Ordering::SeqCst));
-        if self.is_used {
+        if !self.usage.is_used() && source.map_or(!is_missing, was_opened) {
+            self.usage.mark_used();
+        }
+        if self.usage.is_used() || !self.is_reporter {
             self.warning = None;
             return;
         }
@@ -68,7 +72,7 @@ impl Monitor {
         }
         self.use_checked_at = Some(Instant::now());
         if !is_missing && processes::is_open(&context.source.database) {
-            self.is_used = true;
+            self.usage.mark_used();
             return;
         }
         let command = processes::descendants();
@@ -87,6 +91,13 @@ impl Monitor {
         }
         context.notice(&warning);
         self.warning = Some(warning);
+    }
+
+    /// A short command ends before any warning is due.
+    pub fn check_use_at_end(&self, context: &Context, source: &Source) {
+        if self.warning.is_none() && !self.usage.is_used() && !was_opened(source) {
+            context.notice("no program has opened it during this run. If one should have, check the path");
+        }
     }
 
     pub fn check_replication(&mut self, context: &Context, mirror: &Mirror) {
@@ -122,6 +133,11 @@ impl Monitor {
             );
         }
     }
+}
+
+/// Capture clears a wal-index that no connection uses, and the first connection builds it again.
+fn was_opened(source: &Source) -> bool {
+    source.index().is_ok_and(|index| index.is_built) || source.had_unlocked_writer.load(Ordering::SeqCst)
 }
 
 /// The open databases that no capture is running for.

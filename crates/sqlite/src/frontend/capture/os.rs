@@ -8,10 +8,17 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// How often files are checked where the system cannot report writes.
 const UNWATCHED_POLL: Duration = Duration::from_millis(20);
+/// Linux gives a user 128 inotify instances by default, and the application needs some of them.
+const SUBSCRIPTIONS_MAX: usize = 64;
+/// How often the files of further databases are checked while they are idle. A response does not wait for that.
+const SURPLUS_POLL: Duration = Duration::from_millis(500);
+
+static WATCHES: AtomicUsize = AtomicUsize::new(0);
 
 /// Distinguishes a file from one that took its name. Device numbers change at a reboot, and inodes are reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,23 +125,35 @@ pub(super) fn is_on_other_mount(file: &Path, folder: &Path) -> bool {
 /// Waits for files to be written, renamed or deleted.
 pub(super) struct Watch {
     events: Option<File>,
+    /// The longest wait.
+    poll: Duration,
     /// Ends every wait once its writer is closed.
     cancel: PipeReader,
 }
 
 impl Watch {
     pub fn new(paths: &[PathBuf], cancel: PipeReader) -> Self {
-        Self { events: subscribe(paths), cancel }
+        if WATCHES.fetch_add(1, Ordering::Relaxed) >= SUBSCRIPTIONS_MAX {
+            return Self { events: None, poll: SURPLUS_POLL, cancel };
+        }
+        let events = subscribe(paths);
+        Self { poll: if events.is_some() { Duration::MAX } else { UNWATCHED_POLL }, events, cancel }
     }
 
     /// Returns whether a file has changed since the last call.
     pub fn wait(&self, timeout: Duration) -> bool {
-        let timeout = if self.events.is_some() { timeout } else { timeout.min(UNWATCHED_POLL) };
+        let timeout = timeout.min(self.poll);
         let descriptors = [self.cancel.as_raw_fd(), self.events.as_ref().map_or(-1, File::as_raw_fd)];
         let mut polled = descriptors.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
         // SAFETY: the array has two entries and outlives the call.
         unsafe { libc::poll(polled.as_mut_ptr(), 2, timeout.as_millis() as c_int) };
         self.events.as_ref().is_some_and(|mut events| events.read(&mut [0; 16 << 10]).is_ok_and(|read| read > 0))
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        WATCHES.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

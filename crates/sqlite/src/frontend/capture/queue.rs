@@ -20,6 +20,7 @@ pub(super) struct Shared {
     /// Wakes the gate.
     pub logged: Condvar,
     pub mirror: OnceLock<Mirror>,
+    pub source: OnceLock<Arc<Source>>,
 }
 
 pub(super) struct Queue {
@@ -30,6 +31,8 @@ pub(super) struct Queue {
     pub generation: u64,
     /// When the gate first relayed a response.
     pub responded_at: Option<Instant>,
+    /// Why capture has paused or stopped, or a warning.
+    pub condition: Option<String>,
     /// The deadline that the worker sleeps for, or 0 while it is awake.
     pub worker_wakes_at_ms: u64,
     started: Instant,
@@ -48,10 +51,17 @@ impl Shared {
             tail: None,
             generation: 0,
             responded_at: None,
+            condition: None,
             worker_wakes_at_ms: 0,
             started: Instant::now(),
         };
-        Self { queue: Mutex::new(queue), work: Condvar::new(), logged: Condvar::new(), mirror: OnceLock::new() }
+        Self {
+            queue: Mutex::new(queue),
+            work: Condvar::new(),
+            logged: Condvar::new(),
+            mirror: OnceLock::new(),
+            source: OnceLock::new(),
+        }
     }
 
     /// Wakes the worker if steps have moved its deadline forward.

@@ -33,8 +33,8 @@ const UNLOCKED_WRITER: &str = "is written without SQLite's shared wal-index, so 
     unix-dotfile, or a volume that does not share locks. Use a native driver, on a local disk";
 const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's checkpoints, so nothing more is replicated and the gate \
     holds responses. The likely cause is a program that writes into the file, or a disk fault. Stop the application and \
-    start capture again. If a gate has held or passed a response, that restores the stream's database and sets the file \
-    aside, unless --adopt is given. Otherwise it replicates the file if its structure is intact";
+    start capture again. Behind a gate, that restores the stream's database and sets the file aside, unless --adopt is \
+    given. Without one, it replicates the file if its structure is intact";
 
 /// The result of a job that succeeded.
 enum Done {
@@ -66,14 +66,17 @@ pub(super) struct Worker {
 
 impl Worker {
     pub fn new(context: Context, url: &str, shared: Arc<Shared>, source: Option<Arc<Source>>) -> Self {
+        if let Some(source) = &source {
+            shared.source.get_or_init(|| source.clone());
+        }
         Self {
             access: Publisher::new(url),
+            monitor: Monitor::new(context.setup.as_ref().and_then(|setup| setup.usage.clone()).unwrap_or_default()),
             context,
             url: url.to_owned(),
             shared,
             source,
             created_at: None,
-            monitor: Monitor::new(),
             maintained_lsn: 0,
             flush_ticket: None,
             pause: None,
@@ -104,6 +107,7 @@ impl Worker {
         // At once, so that the old `-wal` is not applied to a file that has replaced the database. If this fails, the
         // `-wal` stays for the next connection.
         drop(close());
+        lock(&self.shared.queue).condition = Some(error.to_string());
         (self.context.options.report)(Event::Stopped);
         drop(State::update(&self.context, |state| {
             state.condition = Some(error.to_string());
@@ -136,7 +140,7 @@ impl Worker {
             return Err(error);
         }
         drop(queue);
-        self.report_pause(error);
+        self.report_pause(self.context.naming_file(error));
         Ok(())
     }
 
@@ -184,7 +188,11 @@ impl Worker {
                 self.is_excluded = source.try_exclude()?;
                 Outcome::Succeeded
             }
-            (Job::End, Some((mirror, _))) => {
+            (Job::End, Some((mirror, source))) => {
+                // Of several databases, a short command may well need none.
+                if self.context.setup.as_ref().is_some_and(|setup| setup.usage.is_none()) {
+                    self.monitor.check_use_at_end(&self.context, &source);
+                }
                 mirror.engine.sync_log()?;
                 self.publish_access();
                 Outcome::Succeeded
@@ -216,6 +224,7 @@ impl Worker {
         let responded_at = lock(&self.shared.queue).responded_at;
         self.monitor.check_use(&self.context, None, responded_at);
         let Some(source) = &self.source else { return Ok(Outcome::NoDatabase) };
+        self.shared.source.get_or_init(|| source.clone());
         if !self.context.has_mirror()? {
             upload(&self.context, &self.url, source)?;
         }
@@ -277,6 +286,7 @@ impl Worker {
             self.monitor.check_wal_size(&self.context, &source);
         }
         self.maintained_lsn = progress.last_lsn;
+        mirror.forget_sent();
         self.monitor.check_replication(&self.context, mirror);
         self.publish_access();
         Ok(Outcome::Maintained { epoch: progress.epoch, acknowledged_lsn: progress.acknowledged_lsn })
@@ -334,6 +344,7 @@ impl Worker {
     fn save_condition(&mut self) {
         let condition = self.pause.as_ref().map(ToString::to_string).or_else(|| self.monitor.warning.clone());
         let overwritten = self.is_overwritten();
+        lock(&self.shared.queue).condition.clone_from(&condition);
         if condition == self.saved_condition && overwritten == self.saved_overwritten {
             return;
         }
@@ -352,7 +363,8 @@ impl Worker {
     /// stream has. Without a gate the application has gone on confirming writes that only the source has.
     fn is_overwritten(&self) -> bool {
         let is_unexplained = self.pause.as_ref().is_some_and(|pause| Code::UnexplainedChange.is(pause));
-        let is_gated = || lock(&self.shared.queue).responded_at.is_some();
+        let has_gate = self.context.setup.as_ref().is_some_and(|setup| setup.has_gate);
+        let is_gated = || has_gate || lock(&self.shared.queue).responded_at.is_some();
         self.source.as_ref().is_some_and(|source| source.is_overwritten.load(Ordering::SeqCst))
             || (is_unexplained && is_gated())
             || self.saved_overwritten

@@ -148,6 +148,7 @@ impl Engine {
             drain: Mutex::new(None),
             status: Mutex::default(),
             scheduled: AtomicBool::new(false),
+            copy_id_suffix: Default::default(),
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),
             plain_bytes: AtomicU64::new(plain_bytes),

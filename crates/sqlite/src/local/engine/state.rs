@@ -70,6 +70,8 @@ pub struct Engine {
     pub(super) drain: Mutex<Option<Drain>>,
     pub(super) status: Mutex<PublishSchedule>,
     pub(super) scheduled: AtomicBool,
+    /// Ends the ID under which the server knows this copy, if capture writes it.
+    pub(crate) copy_id_suffix: std::sync::OnceLock<&'static str>,
     /// The time that commits carry if there is no timer.
     pub(super) simulated_time: Mutex<Option<Millis>>,
     /// SQLite synced the last confirmed commit, as under `synchronous=FULL`.

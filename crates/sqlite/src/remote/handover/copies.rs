@@ -30,9 +30,10 @@ pub(crate) fn identify(engine: &Engine) -> Report {
     // Containers that share a file may differ in host name and path, but not in its inode or the kernel's boot ID.
     let file = engine.disk().open(&engine.layout().meta, OpenMode::Read).ok();
     let file = file.and_then(|file| origin(engine.disk(), &*file)).unwrap_or(0);
+    let suffix = engine.copy_id_suffix.get().copied().unwrap_or_default();
     Report {
         path: percent_decode_str(path.strip_prefix("/v1/stream/").unwrap_or(path)).decode_utf8_lossy().into_owned(),
-        id: format!("{}-{:08x}", Stamp::source_of(binding.lineage), file as u32),
+        id: format!("{}-{:08x}{suffix}", Stamp::source_of(binding.lineage), file as u32),
         incarnation: binding.incarnation.get(),
         role: match engine.role() {
             Role::Single => copies::Role::Single,

@@ -8,13 +8,13 @@ use crate::local::engine::{Engine, Role, wall};
 use crate::local::shared::Word;
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
-use highwater_api::copies::Report;
+use highwater_api::copies::{Intent, Report};
 use highwater_base::Offset;
 use highwater_client::Options;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(copies::INTERVAL_MS);
@@ -23,12 +23,16 @@ const INTERVAL_SHARE: Duration = Duration::from_secs(2);
 
 /// A process that ends sooner sends no report.
 const FIRST_REPORT: Duration = Duration::from_secs(2);
+/// A server that hangs must not keep a process from ending.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 static DATABASES: AtomicU32 = AtomicU32::new(0);
 /// This process's ID while it runs a check.
 static RUNNING: AtomicU32 = AtomicU32::new(0);
 
 pub(crate) struct OwnerWatch<C> {
+    /// Held during a report, so that none follows the last.
+    is_closed: Arc<Mutex<bool>>,
     engine: Arc<Engine>,
     client: C,
     /// The stream's end, and when that last changed or was checked.
@@ -40,7 +44,24 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
     pub fn new(engine: Arc<Engine>, client: C) -> Self {
         DATABASES.fetch_add(1, SeqCst);
         let last = Mutex::new((engine.progress().stream_end, Instant::now()));
-        Self { engine, client, last, report_at: Mutex::new(Instant::now() + FIRST_REPORT) }
+        let report_at = Mutex::new(Instant::now() + FIRST_REPORT);
+        Self { is_closed: Arc::default(), engine, client, last, report_at }
+    }
+
+    /// Tells the server that the writer has ended in order.
+    pub fn close(&self) {
+        let identity = Report { intent: Intent::Close, ..copies::identify(&self.engine) };
+        let checker = Standby::new(self.engine.clone(), Box::new(self.client.clone()));
+        let is_closed = self.is_closed.clone();
+        let (done, ended) = mpsc::channel::<()>();
+        let report = move || {
+            *lock(&is_closed) = true;
+            checker.announce(&identity);
+            drop(done);
+        };
+        if spawn("highwater-owner", report).is_ok() {
+            _ = ended.recv_timeout(CLOSE_TIMEOUT);
+        }
     }
 
     /// Starts a check in the background if one is due.
@@ -68,10 +89,14 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         });
         // Its connection is closed afterwards, so that an idle database holds no socket.
         let checker = Standby::new(self.engine.clone(), Box::new(self.client.clone()));
+        let is_closed = self.is_closed.clone();
         let check = move || {
             drop(catch_unwind(AssertUnwindSafe(|| {
                 if let Some(identity) = &identity {
-                    checker.announce(identity);
+                    let is_closed = lock(&is_closed);
+                    if !*is_closed {
+                        checker.announce(identity);
+                    }
                 }
                 checks && checker.check_ownership()
             })));

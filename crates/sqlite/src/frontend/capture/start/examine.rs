@@ -80,6 +80,10 @@ impl Examination {
             if this.facts.file == File::Behind && this.past.has_last {
                 this.facts.file = File::Changed;
             }
+            // Without capture's directory, only the `-wal` can show that the source had the stream's last commit.
+            if let (None, Some(image), Some(difference)) = (this.state.source, &this.image, &this.difference) {
+                this.past.has_last |= image.has_passed(meta.checkpoint.checksum, difference.checksum)?;
+            }
             this.find_origin(context, meta);
             this.date_pages(meta);
         }

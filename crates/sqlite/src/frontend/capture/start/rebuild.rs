@@ -3,6 +3,7 @@
 use crate::formats::layout::MIRROR;
 use crate::formats::meta::Checkpoint;
 use crate::formats::record::COMPRESSION_LEVEL;
+use crate::frontend::capture::advice;
 use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{Context, Result};
 use crate::frontend::capture::image::Image;
@@ -48,6 +49,12 @@ fn bind_copy(context: &Context, url: &str, source: &Arc<Source>) -> Result<()> {
         bind::bind(disk, &layout.database, BindOptions::default(), stream, &mut progress)?;
     }
     match bind_with(disk, &layout.database, url, BindOptions::default(), context.client(), &mut progress) {
+        // In a directory, this is also how a database ends that was deleted and then created again.
+        Err(StreamError::NotEmpty { .. }) if context.setup.as_ref().is_some_and(|setup| setup.usage.is_some()) => {
+            let text =
+                format!("is not replicated, because {url} holds a database. {}", advice::both_choices(context, url));
+            Err(context.error(Code::NotEmpty, text))
+        }
         Err(StreamError::NotEmpty { .. }) => {
             let text = "is not replicated: another machine created the database first";
             Err(context.error(Code::Stopped(StopCode::Fenced), text))

@@ -1,0 +1,135 @@
+//! Maps the files of a protected directory to streams, and finds what a start must restore.
+
+use super::Named;
+use super::tree::{self, Content, Tree};
+use crate::addresses;
+use crate::db::list;
+use crate::exit::{self, Status};
+use anyhow::{Context as _, Result, ensure};
+use highwater_client::Nodes;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// Each database has its own threads and descriptors.
+const DATABASES_MAX: usize = 1_000;
+/// Enough for that many, and for the gate.
+const DESCRIPTORS_WANTED: u64 = 65_536;
+/// Names in one warning.
+const NAMES_MAX: usize = 8;
+/// Entries beside a single database that are examined.
+const NEIGHBORS_MAX: usize = 1_000;
+
+pub(super) struct Directory {
+    pub tree: Tree,
+    url: String,
+    nodes: Option<Nodes>,
+    /// The server has named its databases.
+    is_listed: bool,
+}
+
+impl Directory {
+    pub fn open(url: &str, path: &Path, excluded: &[String], nodes: Option<Nodes>) -> Result<Self> {
+        let cannot_open = || format!("cannot open the directory {}", path.display());
+        highwater_sqlite::capture::create_directories(path).with_context(cannot_open)?;
+        let tree = Tree::new(path.canonicalize().with_context(cannot_open)?, excluded)?;
+        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        let wanted = maximum.map_or(DESCRIPTORS_WANTED, |maximum| maximum.min(DESCRIPTORS_WANTED));
+        if current.is_some_and(|current| current < wanted) {
+            // A database that lacks a descriptor says so.
+            _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
+        }
+        Ok(Self { tree, url: url.trim_end_matches('/').to_owned(), nodes, is_listed: false })
+    }
+
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// The databases that are here, and those that the server has.
+    pub fn at_start(&mut self) -> Result<Vec<Named>> {
+        let found = self.tree.scan()?;
+        let mut replicated = match self.replicated() {
+            Ok(replicated) => replicated,
+            // Without an earlier start here, the program would begin without its databases.
+            Err(error) if exit::is(&error, Status::Later) && !found.captured.is_empty() => {
+                eprintln!("highwater: warning: databases that only the server has are not restored: {error:#}");
+                BTreeSet::new()
+            }
+            Err(error) => return Err(error),
+        };
+        // If the server is new, capture's copy may be the last one.
+        replicated.extend(found.captured);
+        // A damaged database is restored, and so is covered.
+        let is_restored = |name: &&String| replicated.contains(&self.tree.root.join(name));
+        let uncovered = Vec::from_iter(found.uncovered.iter().filter(|name| !is_restored(name)).cloned());
+        if !uncovered.is_empty() {
+            eprintln!(
+                "highwater: warning: only SQLite databases are replicated. Back up the other files yourself: {}",
+                names(&uncovered)
+            );
+        }
+        self.add(found.databases.into_iter().chain(replicated))
+    }
+
+    /// Those that another machine created while this one was starting. It confirms no later one, because it is fenced.
+    pub fn after_claims(&mut self) -> Result<Vec<Named>> {
+        if !self.is_listed {
+            return Ok(Vec::new());
+        }
+        let replicated = self.replicated()?;
+        self.add(replicated)
+    }
+
+    /// Returns the files that were not known, with their streams.
+    pub fn add(&mut self, files: impl IntoIterator<Item = PathBuf>) -> Result<Vec<Named>> {
+        let mut added = Vec::new();
+        for file in files {
+            if !self.tree.known.insert(file.clone()) {
+                continue;
+            }
+            ensure!(
+                self.tree.known.len() <= DATABASES_MAX,
+                "{} has more than {DATABASES_MAX} databases; protect its subdirectories apart, or use --exclude",
+                self.tree.root.display()
+            );
+            let name = self.tree.relative(&file).to_str();
+            let name =
+                name.with_context(|| format!("the name of {} is not UTF-8; rename or exclude it", file.display()))?;
+            added.push(Named { url: addresses::below(&self.url, name), file });
+        }
+        Ok(added)
+    }
+
+    fn replicated(&mut self) -> Result<BTreeSet<PathBuf>> {
+        let below = list::below(&self.url, self.nodes.clone())?;
+        if below.is_database {
+            let text = format!("{} is one database, so PATH must be its file. A directory needs another URL", self.url);
+            return Err(exit::with(Status::Wrong, text));
+        }
+        self.is_listed = true;
+        let files = below.databases.into_iter().map(|(name, _)| self.tree.root.join(name));
+        Ok(files.filter(|file| !self.tree.is_excluded(file)).collect())
+    }
+}
+
+/// Names the databases beside `file` that nothing replicates.
+pub(super) fn warn_of_neighbors(file: &Path, captured: &[Named]) {
+    let entries = file.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
+    let is_unprotected = |path: &PathBuf| {
+        captured.iter().all(|database| database.file != *path)
+            && !highwater_sqlite::engine::Layout::of(&crate::db::captured::bound(path)).meta.exists()
+            && tree::content(path).is_ok_and(|content| content == Content::Database)
+    };
+    let files = entries.take(NEIGHBORS_MAX).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    let others = files.map(|entry| entry.path()).filter(is_unprotected);
+    let others = Vec::from_iter(others.map(|path| path.display().to_string()));
+    if !others.is_empty() {
+        eprintln!("highwater: warning: give a directory as PATH to protect these databases too: {}", names(&others));
+    }
+}
+
+fn names(all: &[String]) -> String {
+    let named = all[..all.len().min(NAMES_MAX)].join(", ");
+    if all.len() > NAMES_MAX { format!("{named} and {} more", all.len() - NAMES_MAX) } else { named }
+}

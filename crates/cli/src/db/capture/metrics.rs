@@ -1,0 +1,124 @@
+//! `--metrics`: serves `/metrics` and `/healthz` for a running capture.
+
+use super::captures::Captures;
+use anyhow::{Context as _, Result};
+use axum::Router;
+use axum::http::{StatusCode, header};
+use axum::routing::get;
+use highwater_sqlite::capture::Health;
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
+
+/// What the gates have held.
+#[derive(Default)]
+pub(super) struct Waits {
+    running: AtomicU64,
+    ended: AtomicU64,
+    failed: AtomicU64,
+    microseconds: AtomicU64,
+}
+
+impl Waits {
+    pub fn count(&self, wait: impl FnOnce() -> bool) -> bool {
+        let started = Instant::now();
+        self.running.fetch_add(1, Relaxed);
+        let is_released = wait();
+        self.running.fetch_sub(1, Relaxed);
+        self.ended.fetch_add(1, Relaxed);
+        self.failed.fetch_add(u64::from(!is_released), Relaxed);
+        self.microseconds.fetch_add(started.elapsed().as_micros() as u64, Relaxed);
+        is_released
+    }
+}
+
+pub(super) fn bind(address: SocketAddr) -> Result<TcpListener> {
+    TcpListener::bind(address).with_context(|| format!("--metrics cannot listen on {address}"))
+}
+
+pub(super) fn serve(listener: TcpListener, captures: Arc<Captures>, waits: Arc<Waits>) -> Result<()> {
+    eprintln!("highwater: metrics at http://{}/metrics", listener.local_addr()?);
+    let checked = captures.clone();
+    let health = async move || match Summary::of(&checked).first_problem {
+        None => (StatusCode::OK, "protected\n".to_owned()),
+        Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("not protected: {problem}\n")),
+    };
+    let metrics =
+        async move || ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], Summary::of(&captures).render(&waits));
+    let router = Router::new().route("/healthz", get(health)).route("/metrics", get(metrics));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    listener.set_nonblocking(true)?;
+    let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
+    let serve = move || drop(runtime.block_on(axum::serve(listener, router).into_future()));
+    std::thread::Builder::new().name("metrics".into()).spawn(serve)?;
+    Ok(())
+}
+
+/// Sums over all databases, so that the number of series does not grow with them.
+#[derive(Default)]
+struct Summary {
+    databases: usize,
+    pending_commits: u64,
+    oldest_pending_s: f64,
+    /// The number of databases with each condition.
+    conditions: BTreeMap<String, u64>,
+    first_problem: Option<String>,
+}
+
+impl Summary {
+    fn of(captures: &Captures) -> Self {
+        let list = captures.list();
+        let mut summary = Self { databases: list.len(), ..Self::default() };
+        if let Some(failure) = captures.failure() {
+            summary.add_condition(&failure, failure.clone());
+        } else if list.is_empty() {
+            let condition = "database_missing: the directory has no database";
+            summary.add_condition(condition, condition.to_owned());
+        }
+        for database in list.iter() {
+            let Health { condition, pending_commits, oldest_pending, .. } = database.capture.health();
+            summary.pending_commits += pending_commits;
+            summary.oldest_pending_s = summary.oldest_pending_s.max(oldest_pending.as_secs_f64());
+            if let Some(condition) = condition {
+                summary.add_condition(&condition, format!("{}: {condition}", database.name.file.display()));
+            }
+        }
+        summary
+    }
+
+    fn add_condition(&mut self, condition: &str, problem: String) {
+        let is_code = |word: &&str| word.bytes().all(|letter| letter.is_ascii_lowercase() || letter == b'_');
+        let code = condition.split(": ").next().filter(is_code).unwrap_or("other");
+        *self.conditions.entry(code.to_owned()).or_default() += 1;
+        self.first_problem.get_or_insert(problem);
+    }
+
+    fn render(&self, waits: &Waits) -> String {
+        let count = |counter: &AtomicU64| counter.load(Relaxed) as f64;
+        let series = [
+            ("protected", "1 while every database is being replicated", f64::from(self.conditions.is_empty())),
+            ("databases", "Databases that are captured", self.databases as f64),
+            ("pending_commits", "Captured commits that the server lacks", self.pending_commits as f64),
+            ("oldest_pending_seconds", "The age of the oldest of them", self.oldest_pending_s),
+            ("gate_held", "Responses that the gate holds now", count(&waits.running)),
+            ("gate_waits_total", "Waits of the gate that have ended", count(&waits.ended)),
+            ("gate_wait_seconds_total", "Their total time", count(&waits.microseconds) / 1e6),
+            ("gate_resets_total", "Those that ended with a reset", count(&waits.failed)),
+        ];
+        let heading = |name: &str, help: &str| {
+            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+            format!("# HELP highwater_capture_{name} {help}.\n# TYPE highwater_capture_{name} {kind}\n")
+        };
+        let mut text = String::new();
+        for (name, help, value) in series {
+            text += &format!("{}highwater_capture_{name} {value}\n", heading(name, help));
+        }
+        text += &heading("conditions", "Databases that are not being replicated, by cause");
+        for (code, databases) in &self.conditions {
+            text += &format!("highwater_capture_conditions{{condition=\"{code}\"}} {databases}\n");
+        }
+        text
+    }
+}

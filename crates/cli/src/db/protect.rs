@@ -1,0 +1,52 @@
+//! `highwater protect`: captures a database, or all the databases in a directory.
+
+use super::capture::{self, Target};
+use crate::exit::{self, Status};
+use anyhow::Result;
+use highwater_client::Nodes;
+use highwater_sqlite::capture::Options;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Stream URL or path. Each database of a directory gets a stream below it
+    url: String,
+    /// Database file, or a directory if it is one or ends with /; restored as needed
+    #[arg(value_name = "PATH")]
+    file: PathBuf,
+    #[command(flatten)]
+    flags: capture::Arguments,
+    /// Leave out what matches in the directory: a name at any depth, or a path if it has a slash; can be repeated
+    #[arg(long, value_name = "GLOB")]
+    exclude: Vec<String>,
+    /// Replicate each file even if it does not continue its stream, as after you restored a backup
+    #[arg(long)]
+    adopt: bool,
+    /// Timeout in seconds for reaching the server before the command, and for sending pending commits after it
+    #[arg(long, default_value_t = 60)]
+    timeout_s: u64,
+    /// Other nodes of the same cluster, for failover [env: HIGHWATER_NODES]
+    #[arg(long, value_name = "URL,URL")]
+    nodes: Option<Nodes>,
+    /// The program and its arguments, after --; without one, run until stopped
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+pub(super) fn is_directory(path: &Path) -> bool {
+    path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/")
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let Arguments { url, file, flags, exclude, command, .. } = arguments;
+    let target = if is_directory(file) { Target::Directory { excluded: exclude } } else { Target::File };
+    if matches!(target, Target::File) && !exclude.is_empty() {
+        let text = format!("--exclude needs a directory; end {} with a slash if it is one", file.display());
+        return Err(exit::with(Status::Wrong, text));
+    }
+    let timeout = Duration::from_secs(arguments.timeout_s);
+    let options = Options { nodes: arguments.nodes.clone(), adopt: arguments.adopt, timeout, ..Options::default() };
+    capture::run(flags, target, (url, file), command, options)
+}

@@ -1,0 +1,225 @@
+//! `protect` on a directory.
+
+use super::gate::{Gated, assert_silent, line, respond};
+use super::site::{CREATE, ROWS, Running, Site, insert};
+use crate::content::{SHELL, stock, stock_write};
+use crate::fixture::{ProcessOutput, highwater, text};
+use rusqlite::Connection;
+use std::fs;
+use std::thread::sleep;
+use std::time::{Duration, SystemTime};
+
+/// Covers the uncertainty of commit times.
+const CLOCK_MARGIN: Duration = Duration::from_millis(1_200);
+
+fn gated(site: &Site, directory: &str) -> Gated {
+    Gated::of(|gate| Running::ready(&mut site.protect(directory, gate)))
+}
+
+fn prepare(site: &Site, directory: &str, options: &[&str]) -> ProcessOutput {
+    ProcessOutput::of(site.protect(directory, options).args(["--", "true"]), b"")
+}
+
+fn create(site: &Site, name: &str) {
+    let file = site.path(name);
+    fs::create_dir_all(file.parent().expect("a parent")).expect("it can be created");
+    stock_write(&file, CREATE);
+}
+
+fn rows(site: &Site, name: &str) -> String {
+    assert!(site.path(name).exists(), "{name} is missing");
+    stock(&site.path(name), ROWS).trim().to_owned()
+}
+
+#[track_caller]
+fn confirm(gated: &Gated) {
+    assert_eq!(line(&respond(gated)).expect("a response"), "saved\n");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn every_database_comes_back_and_other_files_are_named() {
+    let site = Site::empty();
+    let covered = ["main.db", "tenants/é 1%/store", "screen-capture/shots.sqlite"];
+    for name in covered.into_iter().chain(["cache/big.db", "old.bak"]) {
+        create(&site, &format!("data/{name}"));
+    }
+    fs::create_dir(site.path("data/uploads")).unwrap();
+    for name in ["uploads/a.png", "uploads/b.png", "secret.key"] {
+        fs::write(site.path("data").join(name), "content").unwrap();
+    }
+    for _ in 0..2 {
+        let started = prepare(&site, "data", &["--exclude", "cache", "--exclude", "*.bak"]);
+        started.ok();
+        assert!(started.stderr.contains("yourself: secret.key, uploads/\n"), "{}", started.stderr);
+    }
+    fs::remove_dir_all(site.path("data")).unwrap();
+    prepare(&site, "data/", &[]).ok();
+    assert_eq!(covered.map(|name| rows(&site, &format!("data/{name}"))), ["1"; 3]);
+    assert!(!site.path("data/cache").exists() && !site.path("data/old.bak").exists());
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn response_waits_for_a_database_that_its_request_created() {
+    let site = Site::empty();
+    let gated = gated(&site, "data/");
+    create(&site, "template.db");
+    let template = fs::read(site.path("template.db")).unwrap();
+    let names = ["new/deep/a.db", "unjournaled.db", "copied.db", "moved/b.db"];
+    // They are seen before they are databases.
+    let unjournaled = Connection::open(site.path("data/unjournaled.db")).unwrap();
+    fs::write(site.path("data/copied.db"), &template[..4096]).unwrap();
+    confirm(&gated);
+    for name in names {
+        site.server.pause();
+        match name {
+            "unjournaled.db" => unjournaled.execute_batch(&format!("PRAGMA journal_mode = OFF; {CREATE}")).unwrap(),
+            "copied.db" => fs::write(site.path("data/copied.db"), &template).unwrap(),
+            "moved/b.db" => {
+                create(&site, name);
+                fs::rename(site.path("moved"), site.path("data/moved")).unwrap();
+            }
+            _ => create(&site, &format!("data/{name}")),
+        }
+        let client = respond(&gated);
+        assert_silent(&client);
+        site.server.resume();
+        assert_eq!(line(&client).unwrap(), "saved\n", "{name}");
+    }
+    drop(gated);
+    prepare(&site, "elsewhere/", &[]).ok();
+    assert_eq!(names.map(|name| rows(&site, &format!("elsewhere/{name}"))), ["1"; 4]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deleted_or_renamed_database_keeps_its_stream() {
+    let site = Site::empty();
+    for name in ["data/a.db", "data/b.db", "data/c/c.db"] {
+        create(&site, name);
+    }
+    let gated = gated(&site, "data");
+    stock_write(&site.path("data/b.db"), &insert(2));
+    confirm(&gated);
+    fs::remove_file(site.path("data/a.db")).unwrap();
+    fs::rename(site.path("data/b.db"), site.path("data/renamed.db")).unwrap();
+    fs::rename(site.path("data/c"), site.path("removed")).unwrap();
+    confirm(&gated);
+    assert!(!site.path("data/a.db-capture").exists());
+
+    // Its name is free once its stream is deleted.
+    highwater(["db", "delete", &format!("{}/a.db", site.url), "--yes"]).ok();
+    stock_write(&site.path("data/a.db"), "CREATE TABLE t AS SELECT 7 AS n");
+    confirm(&gated);
+    stock_write(&site.path("data/b.db"), "CREATE TABLE t AS SELECT 8 AS n");
+    gated.capture.ends(1, "not_empty");
+    prepare(&site, "elsewhere/", &[]).ok();
+    let restored = ["a.db", "b.db", "renamed.db", "c/c.db"].map(|name| rows(&site, &format!("elsewhere/{name}")));
+    assert_eq!(restored, ["7", "1,2", "1,2", "1"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn nothing_is_confirmed_after_the_loss_of_an_open_database_or_of_the_directory() {
+    let site = Site::empty();
+    create(&site, "data/a.db");
+    for loses_directory in [false, true] {
+        let gated = gated(&site, "data/");
+        let application = Connection::open(site.path("data/a.db")).unwrap();
+        application.execute_batch("UPDATE t SET n = 1").unwrap();
+        confirm(&gated);
+        let (client, mut response) = gated.connection();
+        if loses_directory {
+            fs::rename(site.path("data"), site.path("gone")).unwrap();
+            create(&site, "data/b.db");
+        } else {
+            fs::remove_file(site.path("data/a.db")).unwrap();
+            application.execute_batch(&insert(2)).unwrap();
+        }
+        drop(std::io::Write::write_all(&mut response, b"saved\n"));
+        assert_ne!(line(&client), Ok("saved\n".to_owned()));
+        gated.capture.ends(1, "file_replaced");
+        fs::remove_dir_all(site.path("data")).unwrap();
+    }
+    prepare(&site, "data/", &[]).ok();
+    assert_eq!(rows(&site, "data/a.db"), "1");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn fenced_instance_confirms_no_new_database() {
+    let site = Site::empty();
+    create(&site, "old/a.db");
+    let old = gated(&site, "old");
+    confirm(&old);
+    let (client, mut response) = old.connection();
+    prepare(&site, "new/", &[]).ok();
+    create(&site, "old/b.db");
+    drop(std::io::Write::write_all(&mut response, b"saved\n"));
+    assert_ne!(line(&client), Ok("saved\n".to_owned()));
+    old.capture.ends(100, "fenced");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn one_conflict_among_many_databases_fences_no_machine() {
+    let site = Site::empty();
+    for n in 0..20 {
+        create(&site, &format!("data/{n}.db"));
+    }
+    let production = gated(&site, "data");
+    confirm(&production);
+    fs::create_dir(site.path("second")).unwrap();
+    stock_write(&site.path("second/9.db"), "CREATE TABLE other (n)");
+    prepare(&site, "second", &[]).fails(1, &["not_empty"]);
+    for n in 0..20 {
+        stock_write(&site.path(&format!("data/{n}.db")), &insert(2));
+    }
+    confirm(&production);
+    highwater(["db", "status", text(&site.path("data")), "--check"]).ok();
+    production.capture.stop();
+    highwater(["db", "status", text(&site.path("data")), "--check"]).fails(5, &["20 of 20"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn directory_starts_without_the_server_only_if_it_was_protected_here() {
+    let mut site = Site::empty();
+    ProcessOutput::of(&mut site.protect("data/", &["--", SHELL, "-cmd", ".timeout 10000", "data/a.db", CREATE]), b"")
+        .ok();
+    site.server.kill();
+    let read = ["--timeout-s", "1", "--", SHELL, "data/a.db", ROWS];
+    std::thread::scope(|scope| {
+        let empty = scope.spawn(|| prepare(&site, "empty/", &[]));
+        assert_eq!(ProcessOutput::of(&mut site.protect("data", &read), b"").ok(), "1\n");
+        empty.join().unwrap().fails(5, &["no response"]);
+    });
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn one_command_restores_a_directory_to_a_time() {
+    let site = Site::empty();
+    create(&site, "data/a.db");
+    create(&site, "data/t/b.db");
+    prepare(&site, "data", &[]).ok();
+    sleep(CLOCK_MARGIN);
+    let before = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+    sleep(CLOCK_MARGIN);
+    stock_write(&site.path("data/a.db"), &insert(2));
+    create(&site, "data/later.db");
+    prepare(&site, "data", &[]).ok();
+    let target = format!("{}/", text(&site.path("before")));
+    highwater(["db", "restore", &site.url, &target, "--at", &before]).ok();
+    assert_eq!(["before/a.db", "before/t/b.db"].map(|name| rows(&site, name)), ["1", "1"]);
+    assert!(!site.path("before/later.db").exists());
+    highwater(["db", "restore", &site.url, &target]).fails(6, &["2 of 3"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn url_of_one_database_is_not_taken_for_a_directory() {
+    let site = Site::start();
+    prepare(&site, "data/", &[]).fails(2, &["is one database"]);
+}

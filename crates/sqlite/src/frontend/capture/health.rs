@@ -1,0 +1,59 @@
+//! What a running capture tells monitoring.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// Commits within this time share one entry, so that a long outage needs little memory.
+const AGE_RESOLUTION: Duration = Duration::from_millis(100);
+
+/// The state of a running capture.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Health {
+    /// Why commits are not being replicated. It starts with a code and a colon.
+    pub condition: Option<String>,
+    /// Commits that are captured, and that the stream lacks.
+    pub pending_commits: u64,
+    /// How long ago the oldest of them was captured, or capture started.
+    pub oldest_pending: Duration,
+}
+
+/// When the pending commits were logged. Each entry has the last commit of an interval, and when that began.
+#[derive(Default)]
+pub(super) struct Ages(VecDeque<(u64, Instant)>);
+
+impl Ages {
+    pub fn logged(&mut self, lsn: u64, now: Instant) {
+        match self.0.back_mut() {
+            Some((last, began)) if *last == lsn || now - *began < AGE_RESOLUTION => *last = lsn,
+            _ => self.0.push_back((lsn, now)),
+        }
+    }
+
+    pub fn forget(&mut self, acknowledged_lsn: u64) {
+        while self.0.pop_front_if(|(last, _)| *last <= acknowledged_lsn).is_some() {}
+    }
+
+    pub fn oldest(&self, now: Instant) -> Duration {
+        self.0.front().map_or(Duration::ZERO, |(_, began)| now - *began)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn age_is_that_of_the_oldest_commit_that_the_stream_lacks() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut ages = Ages::default();
+        for (lsn, seconds) in [(1, 0), (2, 0), (3, 4), (3, 6)] {
+            ages.logged(lsn, at(seconds));
+        }
+        for (acknowledged_lsn, seconds) in [(0, 10), (1, 10), (2, 6), (3, 0)] {
+            ages.forget(acknowledged_lsn);
+            assert_eq!(ages.oldest(at(10)).as_secs(), seconds);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! How a capture is used, besides its options.
+
+use highwater_api::copies::{CAPTURED_SUFFIX, PROTECTED_SUFFIX};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// What surrounds a capture.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Setup {
+    /// A gate holds the application's responses, so it confirms only what the stream has.
+    pub has_gate: bool,
+    /// If capture vanishes, the server reports a warning instead of a notice.
+    pub is_required: bool,
+    /// Databases that share it count as used once the application opens one of them. Without it, each must be opened.
+    pub usage: Option<Usage>,
+}
+
+impl Setup {
+    /// Tells the server what kind of writer this is.
+    pub(super) fn id_suffix(&self) -> &'static str {
+        if self.is_required { PROTECTED_SUFFIX } else { CAPTURED_SUFFIX }
+    }
+}
+
+/// Whether the application has opened any of some databases.
+#[derive(Debug, Clone, Default)]
+pub struct Usage {
+    is_used: Arc<AtomicBool>,
+    has_reporter: Arc<AtomicBool>,
+}
+
+impl Usage {
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_used(&self) {
+        self.is_used.store(true, Ordering::Relaxed);
+    }
+
+    /// Only the first caller gets `true`, so that there is one warning for all of them.
+    pub(super) fn become_reporter(&self) -> bool {
+        !self.has_reporter.swap(true, Ordering::Relaxed)
+    }
+}

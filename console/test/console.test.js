@@ -1,6 +1,6 @@
 // Drives the embedded console in headless Chromium, against three real nodes. The tests build on each other.
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { after, before, test } from "node:test";
@@ -127,6 +127,24 @@ test("a database is shown and branched by keyboard, and its restore command work
   await click("Databases", "link");
   await page.getByRole("row", { name: /previews\/pr-12 branch/ }).waitFor();
   await shot("databases");
+});
+
+test("a killed sidecar shows in the list and the banner, until it is dismissed", async () => {
+  execFileSync("sqlite3", ["wiki.db", "CREATE TABLE page (text)"], { cwd: dir });
+  const sidecar = spawn(binary, ["protect", "--url", url, "apps/wiki", "wiki.db"], { cwd: dir, stdio: "ignore" });
+  const slowly = { timeout: 90_000 };
+  try {
+    await click("Databases", "link");
+    await page.getByRole("row", { name: /apps\/wiki protected on / }).waitFor(slowly);
+  } finally {
+    sidecar.kill("SIGKILL");
+  }
+  const banner = page.getByText("the database apps/wiki is not protected");
+  await banner.waitFor(slowly);
+  await page.getByRole("row", { name: /apps\/wiki not protected/ }).waitFor(slowly);
+  highwater("db", "dismiss", "apps/wiki");
+  await banner.waitFor({ state: "hidden", ...slowly });
+  highwater("db", "delete", "apps/wiki", "--yes");
 });
 
 test("a stream is found and followed live, with its forks and failing subscriptions", async () => {

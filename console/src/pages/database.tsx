@@ -51,10 +51,11 @@ function BackupLag(): VNode {
   return <a href="#backup">{error?.message ?? (data && describeLag(data.node.offsite))}</a>;
 }
 
-function describeOwner({ epoch, source }: Database, { writers: [writer] }: Writers): string {
+function describeOwner({ epoch, source, copies }: Database, { writers: [writer] }: Writers): string {
   // A branch has its source's epoch until it is first written.
   if (!writer && (source || !epoch)) return "none in its retained history";
-  return `the file whose status shows epoch ${epoch}${writer?.claimed_ms ? `, since ${time(writer.claimed_ms)}` : ""}`;
+  const host = copies?.find((copy) => copy.writer)?.host;
+  return `${host ? `${host}, with` : "the file whose status shows"} epoch ${epoch}${writer?.claimed_ms ? `, since ${time(writer.claimed_ms)}` : ""}`;
 }
 
 function Delete({ database: { path, stored_bytes, branches } }: { database: Database }): VNode {

@@ -20,7 +20,7 @@ export interface Database {
   snapshot?: Commit | null;
   oldest?: Commit | null;
   retention_ms?: number | null;
-  copies?: { host: string; role: string; writer: boolean; live: boolean; lag_bytes: number; error: string | null }[];
+  copies?: { id: string; host: string; role: string; writer: boolean; live: boolean; lag_bytes: number; error: string | null }[];
   expires_at_ms?: number | null;
   deleted: boolean;
   error?: string | null;
@@ -34,11 +34,21 @@ export interface DatabaseList {
 export const describeCommit = (at?: Commit | null): string => (!at ? "none" : at.time_ms ? `${ago(at.time_ms)} (commit ${count(at.commit)})` : `commit ${count(at.commit)}`);
 export const restorable = ({ oldest }: Database): string => (!oldest ? "–" : oldest.time_ms ? `since ${time(oldest.time_ms)}` : `since commit ${oldest.commit}`);
 
+/** Whether a captured database is being replicated. The end of a copy's ID shows that capture writes it. */
+function Protection({ database }: { database: Database }): VNode | null {
+  const copies = database.copies ?? [];
+  const live = copies.find((copy) => copy.live && copy.role !== "replica");
+  const writer = copies.find((copy) => copy.live && copy.writer) ?? live ?? copies.find((copy) => copy.writer);
+  if (!writer || !/-(capture|protect)$/.test(writer.id)) return null;
+  if (!writer.live) return <Badge tone="bad">not protected: not running on {writer.host}</Badge>;
+  return <Badge tone={writer.error ? "bad" : "good"}>{writer.error ? "not protected" : "protected"} on {writer.host}</Badge>;
+}
+
 function List({ prefix }: { prefix: string }): VNode {
   const [page, pager] = usePages();
   const { data, error } = useApi<DatabaseList>(`/v1/databases?prefix=${encodeURIComponent(prefix)}${page}`, 5000);
   const rows = data?.databases.toSorted((a, b) => a.path.localeCompare(b.path)).map((database) => [
-    <><Link page="databases" to={database.path} /> {database.source && <Badge tone="warn">branch</Badge>}</>,
+    <><Link page="databases" to={database.path} /> {database.source && <Badge tone="warn">branch</Badge>} <Protection database={database} /></>,
     database.owner ?? "–",
     database.error ? <span class="bad">{database.error}</span> : describeCommit(database.last),
     bytes(database.database_bytes),
@@ -46,7 +56,7 @@ function List({ prefix }: { prefix: string }): VNode {
     restorable(database),
     count(database.branches.length),
   ]);
-  const empty = data ? "No databases here. `highwater db bind FILE PATH` creates one." : error ? "" : "Loading…";
+  const empty = data ? "No databases here. `highwater protect apps/NAME FILE -- COMMAND` creates one." : error ? "" : "Loading…";
   return (
     <>
       {error && <p role="alert" class="bad">{error.message}</p>}

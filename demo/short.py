@@ -30,7 +30,7 @@ def demonstrate(trial: Trial) -> None:
     say("starting a cluster of three nodes")
     trial.start_cluster()
 
-    say("starting an unchanged Python and SQLite web server under `highwater db exec --capture --gate`")
+    say("starting an unchanged Python and SQLite web server under `highwater protect --gate`")
     first = Instance(trial, "first-machine")
     say("clients are adding rows through the gate")
     with first.under_load():

@@ -1,4 +1,4 @@
-"""Runs unchanged programs under `highwater db exec --capture --gate`, and destroys their machines under load.
+"""Runs unchanged programs under `highwater protect --gate`, and destroys their machines under load.
 
 After each fault, the program itself must find every write that a client saw confirmed.
 """
@@ -86,12 +86,15 @@ class Trial:
         return leader
 
     def check_restore(self) -> None:
-        copy = self.folder / "restored.db"
+        restored = self.folder / "restored"
+        restored.mkdir()
+        target = self.program.protected(restored / "app.db")
         nodes = ",".join(self.nodes)
-        run(self.highwater, "db", "restore", "--detached", self.nodes[0] + STREAM, copy, f"--nodes={nodes}")
-        with closing(sqlite3.connect(copy)) as db:
-            if (found := db.execute("PRAGMA integrity_check").fetchall()) != [("ok",)]:
-                sys.exit(f"the restored database is corrupt: {found}")
+        run(self.highwater, "db", "restore", "--detached", self.nodes[0] + STREAM, target, f"--nodes={nodes}")
+        for copy in restored.rglob("*.db"):
+            with closing(sqlite3.connect(copy)) as db:
+                if (found := db.execute("PRAGMA integrity_check").fetchall()) != [("ok",)]:
+                    sys.exit(f"the restored database is corrupt: {found}")
 
 
 class Instance(Processes):
@@ -117,7 +120,7 @@ class Instance(Processes):
         if is_first:
             program.before_first_start(file)
         command = program.command(file, own_port)
-        capture = ["db", "exec", "--capture", f"--gate=127.0.0.1:{gate_port}=127.0.0.1:{own_port}", url, file]
+        capture = ["protect", f"--gate=127.0.0.1:{gate_port}=127.0.0.1:{own_port}", url, program.protected(file)]
         self.process = self.spawn(*program.launcher(self.disk), trial.highwater, *capture, "--", *command)
 
         def is_ready() -> bool:
@@ -131,7 +134,7 @@ class Instance(Processes):
     def wait_for(self, what: str, holds: Callable[[], object]) -> None:
         wait_for(what, lambda: self.process.poll() is not None or holds())
         if self.process.poll() is not None:
-            sys.exit(f"db exec ended with {self.process.returncode}:\n{self.log.read_text()[-1500:]}")
+            sys.exit(f"protect ended with {self.process.returncode}:\n{self.log.read_text()[-1500:]}")
 
     @contextmanager
     def under_load(self) -> Iterator[None]:

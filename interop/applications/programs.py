@@ -40,8 +40,11 @@ class Program:
     """By default it speaks the protocol of the services in drivers/."""
 
     def launcher(self, folder: Path) -> list[str]:
-        """The words before `highwater db exec`."""
+        """The words before `highwater protect`."""
         return []
+
+    def protected(self, file: Path) -> Path:
+        return file
 
     def command(self, file: Path, port: int) -> list[str]:
         raise NotImplementedError
@@ -70,6 +73,14 @@ class Driver(Program):
     def command(self, file: Path, port: int) -> list[str]:
         arguments = [word.format(drivers=HERE / "drivers", file=file, port=port) for word in self.arguments]
         return ["env", f"DATABASE={file}", "PHP_CLI_SERVER_WORKERS=2", self.executable, *arguments]
+
+
+class Tenants(Program):
+    def protected(self, file: Path) -> Path:
+        return file.parent
+
+    def command(self, file: Path, port: int) -> list[str]:
+        return [sys.executable, str(HERE / "drivers/tenants.py"), str(file.parent), str(port)]
 
 
 class Datasette(Program):
@@ -198,6 +209,7 @@ PROGRAMS: dict[str, Callable[[], Program]] = {
     "gitea": Gitea,
     "temporal": Temporal,
     "datasette": Datasette,
+    "tenants": Tenants,
     "python": lambda: Driver(sys.executable, "{drivers}/notes.py {file} {port}"),
     "ruby": lambda: Driver("ruby", "{drivers}/notes.rb {file} {port}"),
     "php": lambda: Driver("php", "-d display_errors=0 -S 127.0.0.1:{port} {drivers}/notes.php"),

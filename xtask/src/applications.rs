@@ -1,4 +1,4 @@
-//! Runs unchanged programs under `db exec --capture`, and destroys their files under load.
+//! Runs unchanged programs under `protect`, and destroys their files under load.
 
 use crate::interop::{install_packages, install_python, target, unless_installed};
 use crate::process::{self, command, root, run};

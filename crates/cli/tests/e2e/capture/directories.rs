@@ -3,7 +3,7 @@
 use super::gate::{Gated, assert_silent, line, respond};
 use super::site::{CREATE, ROWS, Running, Site, insert};
 use crate::content::{SHELL, stock, stock_write};
-use crate::fixture::{ProcessOutput, highwater, text};
+use crate::fixture::{ProcessOutput, highwater, text, wait_for};
 use rusqlite::Connection;
 use std::fs;
 use std::thread::sleep;
@@ -177,9 +177,11 @@ fn one_conflict_among_many_databases_fences_no_machine() {
         stock_write(&site.path(&format!("data/{n}.db")), &insert(2));
     }
     confirm(&production);
-    highwater(["db", "status", text(&site.path("data")), "--check"]).ok();
+    let check = || highwater(["db", "status", text(&site.path("data")), "--check"]);
+    // Until these writes, no database had been opened, and that warning ends within a second.
+    wait_for("protection", || (check().status == 0).then_some(()));
     production.capture.stop();
-    highwater(["db", "status", text(&site.path("data")), "--check"]).fails(5, &["20 of 20"]);
+    check().fails(5, &["20 of 20"]);
 }
 
 #[test]

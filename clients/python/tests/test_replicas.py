@@ -35,6 +35,20 @@ class Replicas(Case):
             replica.wait(writer.position(), 0)
             self.assertRaises(highwater_db.WaitTimeout, replica.wait, timeout=0.05)
 
+    def test_a_rejected_key_is_named_by_every_role_and_by_a_write(self):
+        self.writer()
+        reader = highwater("key", "create", "--scopes", "read").strip()
+        key = highwater("key", "create", "--scopes", "create,append,read,snapshot").strip()
+        replica = self.open("replica.db", role="replica", token=key)
+        standby = self.open("standby.db", role="failover", token=key)
+        highwater("key", "revoke", key[3:15], "--yes")
+        for db in (replica, standby):
+            eventually(lambda db=db: db.status()["replication"]["condition"] == "unauthorized")
+        for db, cause in [(standby, "unauthorized"), (self.open(role="failover", token=reader), "forbidden")]:
+            with self.fails("stale") as raised, db:
+                db.execute("INSERT INTO t VALUES (1)")
+            self.assertIn(cause, str(raised.exception))
+
     def test_a_replica_follows_without_polling(self):
         writer = self.writer()
         proxy = Proxy()

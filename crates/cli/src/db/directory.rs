@@ -92,8 +92,10 @@ fn problems(page: &Value) -> Vec<String> {
         problems.push(format!("{commits} commit(s) pending"));
         problems.extend(page["replication"]["condition"].as_str().map(str::to_owned));
     }
-    if page["replication"]["condition"] == "stale" && problems.is_empty() {
-        problems.push("stale: the file no longer follows its stream".to_owned());
+    if let Some(condition @ ("stale" | "wrong_cluster")) = page["replication"]["condition"].as_str()
+        && problems.is_empty()
+    {
+        problems.push(format!("{condition}: the file no longer follows its stream"));
     }
     if page["standby"] == true && page["owner_lives"] == true && problems.is_empty() {
         problems.extend(page["replication"]["last_error"].as_str().map(|error| format!("cannot follow: {error}")));

@@ -169,6 +169,19 @@ fn replica_says_why_it_cannot_continue() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn replica_names_another_cluster_at_its_address() {
+    let (mut site, _writer) = Site::start();
+    let mut replica = site.open("replica.db", "replica");
+    site.server.kill();
+    site.server.data = site.folder.path().join("another");
+    site.server.restart();
+    let is_named = |page: &Value| page["replication"]["condition"] == "wrong_cluster";
+    wait_for("the status", || published(&replica.file).filter(is_named));
+    assert!(replica.read_after("", 30_000).expect_err("it is stale").message.starts_with("not_found"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn copies_follow_a_restored_stream_once_it_has_a_writer() {
     let (mut site, mut writer) = Site::start();
     let backup = site.folder.path().join("backup");

@@ -14,6 +14,12 @@ pub(crate) enum Staleness {
     #[error("recreated: the URL serves another stream now; this file keeps its last state. Restore to a new path")]
     Recreated,
     #[error(
+        "{}: the URL leads to another cluster now; this file keeps its last state. Correct the address, or restore to a \
+         new path",
+        if *.has_stream { "recreated" } else { "not_found" }
+    )]
+    WrongCluster { has_stream: bool },
+    #[error(
         "history: the server was restored from a backup; this file keeps its last state. Run `highwater db rejoin` on the \
          newest copy, or restore to a new path"
     )]

@@ -3,6 +3,7 @@
 //! An idle former owner finds out here that it was replaced. It then becomes a standby or is stale, depending on its role.
 
 use super::fetch::{self, Download, Round};
+use super::machine::first_commit::{NOT_CLAIMED, OWNER_UNKNOWN, Stale};
 use super::partial;
 use super::policy::ROUND_BYTES;
 use super::stale::{self, Staleness};
@@ -10,7 +11,8 @@ use crate::formats::batch::StreamReader;
 use crate::local::bind::BindError;
 use crate::local::engine::{Engine, Role, StopCode, StopReason, wall};
 use crate::local::shared::{Lock, Word};
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::{Remote, StreamInfo};
+use crate::remote::replicator::machine::Condition;
 use crate::remote::replicator::machine::gap::Gap;
 use crate::remote::replicator::report::Report;
 use crate::remote::replicator::{ConnectOptions, StreamError};
@@ -46,6 +48,8 @@ pub(crate) struct Standby {
     unfinished: Mutex<Option<StreamReader>>,
     /// Consecutive failures of the local disk, and when to try again.
     disk_failures: Mutex<(u32, Instant)>,
+    /// The rejection that ended the last takeover. A read that succeeds may have removed it from the status.
+    pub(super) takeover_rejection: Mutex<Option<String>>,
 }
 
 /// Why the stream was not read.
@@ -71,6 +75,7 @@ impl Standby {
             unapplied: Mutex::default(),
             unfinished: Mutex::default(),
             disk_failures: Mutex::new((0, Instant::now())),
+            takeover_rejection: Mutex::default(),
         }
     }
 
@@ -310,12 +315,17 @@ impl Standby {
     fn continued_head(&self, remote: &Remote) -> Result<Head, NotFollowing> {
         // Read first, because another process may apply commits during the request.
         let stream_end = self.engine.progress().stream_end;
-        let found = match remote.find() {
+        let identified = remote.identify();
+        let binding = self.engine.binding();
+        let found = match identified {
             // A deleted stream that has branches.
             Err(StreamError::NotFound { .. }) => None,
-            found => found?,
+            Err(error) => return Err(error.into()),
+            Ok((identity, head)) if identity.cluster_id != binding.cluster_id => {
+                return Err(NotFollowing::Stale(Staleness::WrongCluster { has_stream: head.is_some() }));
+            }
+            Ok((identity, head)) => head.map(|head| StreamInfo { identity, head }),
         };
-        let binding = self.engine.binding();
         if self.engine.role() != Role::Single
             && found.as_ref().is_some_and(|found| stale::is_superseded(found, &binding))
         {
@@ -332,9 +342,18 @@ impl Standby {
     pub fn note_failure(&self, error: &StreamError) {
         if self.engine.is_standby()
             && !self.failing.swap(true, Relaxed)
-            && Report::store_retrying(&self.engine.shared, error)
+            && Report::store_failure(&self.engine.shared, error)
         {
             self.engine.status_changed();
+        }
+    }
+
+    /// The error of a commit that could not take the stream over. It names the cause if that does not end by itself.
+    pub fn explain(&self, stale: Stale) -> String {
+        let rejection = lock(&self.takeover_rejection).take().or_else(|| Report::load(&self.engine.shared).rejection());
+        match rejection.filter(|_| [NOT_CLAIMED, OWNER_UNKNOWN].contains(&stale)) {
+            Some(cause) => format!("stale: the transaction was rolled back, because of {cause}"),
+            None => stale.0.to_owned(),
         }
     }
 
@@ -362,8 +381,11 @@ impl Standby {
         let shared = &self.engine.shared;
         let is_news = match &result {
             Ok(_) => was_failing && Report::clear_following(shared),
-            Err(NotFollowing::Failed(error)) => self.engine.is_standby() && Report::store_retrying(shared, error),
-            Err(NotFollowing::Stale(why)) => Report::store_stale(shared, why),
+            Err(NotFollowing::Failed(error)) => self.engine.is_standby() && Report::store_failure(shared, error),
+            Err(NotFollowing::Stale(why)) => {
+                let condition = matches!(why, Staleness::WrongCluster { .. }).then_some(Condition::WrongCluster);
+                Report::store_stale(shared, condition, why)
+            }
         };
         if is_news {
             self.engine.status_changed();

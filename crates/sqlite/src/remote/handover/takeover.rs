@@ -14,6 +14,7 @@ use crate::local::shared::{Lock, Word};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::errors::ErrorKind;
 use crate::remote::replicator::report::Report as Trouble;
+use crate::sys::guard::lock;
 use highwater_api::copies::{Intent, Report, View};
 use highwater_base::Offset;
 use highwater_client::{Append, Key};
@@ -27,6 +28,7 @@ impl Standby {
     /// Catches up and becomes the owner, before a transaction has read anything. The caller holds the write lock.
     pub fn acquire(&self, identity: &Report) -> Result<(), NotAcquired> {
         let _writers_wait = self.engine.shared.try_lock(Lock::Handover);
+        *lock(&self.takeover_rejection) = None;
         let started = Instant::now();
         let mut machine = Takeover::new(identity.clone(), 0);
         let mut step = |input| machine.step(started.elapsed().as_millis() as u64, input, &FileState::of(&self.engine));
@@ -152,6 +154,9 @@ impl Standby {
             },
             NotFollowing::Stale(_) => Cause::Other,
         };
+        if let NotFollowing::Failed(error) = &error {
+            *lock(&self.takeover_rejection) = error.condition().map(|_| error.to_string());
+        }
         self.record::<()>(Err(error));
         // Rounded up, so that the pause is over afterwards.
         let pause_ms = self.pause().as_nanos().div_ceil(1_000_000) as u64;

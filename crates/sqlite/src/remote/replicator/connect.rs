@@ -103,6 +103,12 @@ impl Remote {
 
     /// Fetches the stream's metadata. Returns `None` only if the 404 comes from a Highwater server.
     pub(crate) fn find(&self) -> Result<Option<StreamInfo>, StreamError> {
+        let (identity, head) = self.identify()?;
+        Ok(head.map(|head| StreamInfo { identity, head }))
+    }
+
+    /// As [`Self::find`], with the server's identity even if it has no such stream.
+    pub(crate) fn identify(&self) -> Result<(Identity, Option<Head>), StreamError> {
         let mut identity = None;
         let answer = self.with_retries(|| {
             let (_, answer) = self.stream.head();
@@ -121,7 +127,7 @@ impl Remote {
             let found = identity.protocol;
             return Err(StreamError::ProtocolMismatch { url: self.url(), found, expected: PROTOCOL });
         }
-        Ok(answer.done().map(|head| StreamInfo { identity, head }))
+        Ok((identity, answer.done()))
     }
 
     /// The stream's metadata. Creates the stream if it is missing.

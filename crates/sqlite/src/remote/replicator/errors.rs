@@ -1,5 +1,6 @@
 //! The replicator's errors.
 
+use super::machine::Condition;
 use super::setup::{key_advice, path_advice};
 use crate::local::bind::BindError;
 use crate::local::engine::{OpenError, StopCode, StopReason};
@@ -210,6 +211,20 @@ fn describe_refusal(code: &str, url: &str, found: &str) -> String {
 impl StreamError {
     pub(crate) fn unavailable(url: String, found: &str) -> Self {
         Self::Refused { code: code::UNAVAILABLE, url, found: found.to_owned() }
+    }
+
+    /// The condition that the status shows for it, unless that is `retrying`.
+    pub(crate) fn condition(&self) -> Option<Condition> {
+        let conditions = [
+            Condition::Unauthorized,
+            Condition::Forbidden,
+            Condition::PaymentRequired,
+            Condition::Redirected,
+            Condition::NoServerIdentity,
+            Condition::ProtocolMismatch,
+            Condition::Rejected,
+        ];
+        conditions.into_iter().find(|condition| condition.as_str() == self.code())
     }
 
     pub(crate) fn kind(&self) -> ErrorKind {

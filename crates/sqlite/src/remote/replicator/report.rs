@@ -24,6 +24,9 @@ pub(crate) struct Report {
     retry_at: Option<u64>,
     last_error: Option<String>,
     batch_bytes: Option<u64>,
+    /// Whether the file is stale although its condition has another name.
+    #[serde(default)]
+    is_stale: bool,
 }
 
 impl Report {
@@ -48,6 +51,7 @@ impl Report {
             last_error: (!snapshot.last_error.is_empty())
                 .then(|| snapshot.last_error.chars().take(ERROR_CHARACTERS_MAX).collect()),
             batch_bytes: Some(snapshot.batch_bytes),
+            is_stale: false,
         };
         shared.set_text(Text::Replication, &serde_json::to_vec(&report).unwrap_or_default());
         report != Self { batch_bytes: report.batch_bytes, ..before }
@@ -60,18 +64,19 @@ impl Report {
     }
 
     /// Stores that a standby's attempt to follow the stream failed. Returns whether the report changed.
-    pub fn store_retrying(shared: &Shared, error: &StreamError) -> bool {
-        let condition =
-            if error.code() == Condition::Rejected.as_str() { Condition::Rejected } else { Condition::Retrying };
+    pub fn store_failure(shared: &Shared, error: &StreamError) -> bool {
+        let condition = error.condition().unwrap_or(Condition::Retrying);
         Self::update(shared, |before| {
             let attempts = before.attempts.saturating_add(1);
             Self { attempts, ..before.with_condition(condition.as_str(), error) }
         })
     }
 
-    /// Stores why the file no longer shows its stream. Returns whether the report changed.
-    pub fn store_stale(shared: &Shared, why: &dyn Display) -> bool {
-        Self::update(shared, |before| before.with_condition(STALE, why))
+    /// Stores why the file no longer shows its stream, as `stale` unless a more exact condition is given. Returns
+    /// whether the report changed.
+    pub fn store_stale(shared: &Shared, condition: Option<Condition>, why: &dyn Display) -> bool {
+        let name = condition.map_or(STALE, Condition::as_str);
+        Self::update(shared, |before| Self { is_stale: condition.is_some(), ..before.with_condition(name, why) })
     }
 
     /// Removes what the two functions above stored. Returns whether the report changed.
@@ -105,7 +110,13 @@ impl Report {
 
     /// Why the file no longer shows its stream, if that is known. It begins with an error code.
     pub fn staleness(self) -> Option<String> {
-        self.last_error.filter(|_| self.condition.as_deref() == Some(STALE))
+        self.last_error.filter(|_| self.is_stale || self.condition.as_deref() == Some(STALE))
+    }
+
+    /// The condition and the last error, if the condition needs an operator.
+    pub fn rejection(self) -> Option<String> {
+        let needs_operator = self.condition.as_deref()? != Condition::Retrying.as_str();
+        needs_operator.then(|| self.trouble())
     }
 
     /// How long the condition has lasted; 0 if there is none.
@@ -119,7 +130,9 @@ impl Report {
 
     /// The condition and the last error; empty while replication is healthy.
     pub fn trouble(self) -> String {
-        self.condition.into_iter().chain(self.last_error).collect::<Vec<_>>().join(": ")
+        let error_code = self.last_error.as_deref().and_then(|error| Some(error.split_once(':')?.0));
+        let condition = self.condition.filter(|condition| error_code != Some(condition));
+        condition.into_iter().chain(self.last_error).collect::<Vec<_>>().join(": ")
     }
 
     pub fn parts(&self, stopped: bool, waiting: usize) -> StatusParts {

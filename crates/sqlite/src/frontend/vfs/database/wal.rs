@@ -9,7 +9,6 @@ use crate::frontend::vfs::frames::Frames;
 use crate::frontend::vfs::locks::{ConnectionId, SLOT_WRITE};
 use crate::local::engine::{AppendFailed, CommitShape, PageNumber};
 use crate::local::shared::{Table, Word};
-use crate::remote::handover::machine::first_commit::Stale;
 use crate::sys::ffi::api::version_text;
 use crate::sys::ffi::code;
 use crate::sys::guard::lock;
@@ -163,7 +162,7 @@ impl Database {
         frames.write_through(wal).map_err(write_failure)?;
         // Not at the first write to the -wal, because a large transaction may still be rolled back.
         if let Some(standby) = self.standby.as_ref().filter(|_| self.engine.is_standby()) {
-            standby.take_over().map_err(|Stale(why)| Failure::new(code::BUSY_SNAPSHOT, why))?;
+            standby.take_over().map_err(|stale| Failure::new(code::BUSY_SNAPSHOT, standby.explain(stale)))?;
         }
         let images = capture.images(commit);
         let pages: Vec<PageNumber> = images.iter().map(|(page, _)| *page).collect();

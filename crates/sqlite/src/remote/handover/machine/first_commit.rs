@@ -18,11 +18,11 @@ pub(crate) struct Stale(pub &'static str);
 pub(super) const MISSED_COMMIT: Stale =
     Stale("stale: another machine committed during this transaction, which was rolled back; run it again");
 
-pub(super) const OWNER_UNKNOWN: Stale = Stale(
+pub(in crate::remote::handover) const OWNER_UNKNOWN: Stale = Stale(
     "stale: the server does not respond, and another machine was writing just before; the transaction was rolled back",
 );
 
-pub(super) const NOT_CLAIMED: Stale = Stale(
+pub(in crate::remote::handover) const NOT_CLAIMED: Stale = Stale(
     "stale: this machine is not the writer, so the transaction was rolled back. The server is down, or another \
      writer or a rollback is still sending; see its status",
 );

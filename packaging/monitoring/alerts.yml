@@ -230,6 +230,14 @@ groups:
         expr: max by (job, code) (highwater_problems{code="messages_overdue"}) > 0
         labels: {severity: warning}
         annotations: {summary: "Messages passed their retention during an outage, and expire soon."}
+      - alert: HighwaterMessagesExpired
+        expr: max by (job, code) (highwater_problems{code="messages_expired"}) > 0
+        labels: {severity: warning}
+        annotations: {summary: "Messages expired without a delivery."}
+      - alert: HighwaterQueueStalled
+        expr: max by (job, code) (highwater_problems{code="queue_stalled"}) > 0
+        labels: {severity: warning}
+        annotations: {summary: "Ready messages wait behind leases that no worker extends."}
       - alert: HighwaterStreamsOverdue
         expr: max by (job, code) (highwater_problems{code="streams_overdue"}) > 0
         labels: {severity: warning}

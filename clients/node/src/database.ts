@@ -75,7 +75,7 @@ export interface Replicated {
    * Inserts a message into the outbox. It is sent exactly once, when its commit is on the server.
    * A bad message throws, and the transaction stays open.
    */
-  enqueue(queue: string, body: string | Uint8Array, options?: SendOptions): void;
+  enqueue(queue: string, body: string | Uint8Array, options?: Omit<SendOptions, "followUp">): void;
   /** Lets a branch send its messages, including those that wait in it. */
   enableOutbox(): void;
   /** The replication status, without a request to the server. */

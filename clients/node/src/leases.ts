@@ -14,11 +14,17 @@ export interface ReceiveOptions {
   groups?: string[];
 }
 
-export async function receive(transport: Transport, options: ReceiveOptions, retries?: Retries): Promise<LeasedMessage[]> {
+interface Received<T> {
+  messages: T[];
+  /** Whether there are none because a delivery limit withholds the ready ones. */
+  withheld: boolean;
+}
+
+export async function receive(transport: Transport, options: ReceiveOptions, retries?: Retries): Promise<Received<LeasedMessage>> {
   // The ID lets a retry recover the leases of a lost response.
   const body = { ...options, receiveId: randomUUID() };
-  const { messages } = await transport.request<{ messages: Encoded<LeasedMessage>[] }>("POST", "/receive", body, retries);
-  return messages.map((message) => decodeMessage<LeasedMessage>(message));
+  const { messages, withheld = false } = await transport.request<Received<Encoded<LeasedMessage>>>("POST", "/receive", body, retries);
+  return { messages: messages.map((message) => decodeMessage<LeasedMessage>(message)), withheld };
 }
 
 export async function settle(transport: Transport, settlements: Settlement[], retries?: Retries): Promise<boolean[]> {

@@ -9,6 +9,8 @@ export interface SendOptions {
   key?: string;
   /** While a message with this key is ready, delayed or leased, no other with it is stored. */
   uniqueKey?: string;
+  /** With `uniqueKey`: if a handler may have started that message, this one is kept and waits for it. */
+  followUp?: boolean;
   group?: string;
   priority?: number;
   delaySeconds?: number;

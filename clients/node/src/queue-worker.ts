@@ -40,7 +40,7 @@ export interface WorkOptions {
   leaseSeconds?: number;
   /** Only messages of these groups. */
   groups?: string[];
-  /** Return when no message is ready. */
+  /** Return when no message is ready. It waits for those that a delivery limit withholds. */
   untilEmpty?: boolean;
   /** Whether SIGTERM stops the worker like `signal`. Defaults to true. */
   handleSigterm?: boolean;
@@ -247,14 +247,14 @@ export class QueueWorker {
         continue;
       }
       try {
-        const received = await this.receive(Math.min(this.#concurrency - used, BATCH_MAX));
+        const { received, withheld } = await this.receive(Math.min(this.#concurrency - used, BATCH_MAX));
         if (received > 0 || !this.options.untilEmpty) {
           receivedAt = performance.now();
           outboxWasEmpty = false;
         } else if (used > 0) {
           // Settling a job can make another message ready.
           if (this.#slotsUsed === used) await Promise.race([this.slotFreed(), pause(TICK_MS)]);
-        } else if (await this.isRateLimited()) {
+        } else if (withheld || (await this.isRateLimited())) {
           await pause(TICK_MS, signal);
         } else if (!this.#inbox || outboxWasEmpty) {
           return;
@@ -274,7 +274,7 @@ export class QueueWorker {
     }
   }
 
-  /** Whether ready messages wait only for the delivery rate. The statistics do not say so for single groups. */
+  /** Whether ready messages wait only for the delivery rate, for a server that does not say what it withholds. */
   private async isRateLimited(): Promise<boolean> {
     if (this.options.groups?.length || !this.#settings?.maxDeliveriesPerSecond) return false;
     const retries = { signal: this.#stop.signal, cancel: this.#ended.signal };
@@ -282,7 +282,7 @@ export class QueueWorker {
     return !paused && stats.ready > stats.blocked;
   }
 
-  private async receive(max: number): Promise<number> {
+  private async receive(max: number): Promise<{ received: number; withheld: boolean }> {
     const { signal } = this.#stop;
     const retries = { signal, cancel: this.#ended.signal };
     if (!this.#settings || performance.now() - this.#settingsReadAt > SETTINGS_AGE_MS_MAX) {
@@ -292,7 +292,7 @@ export class QueueWorker {
     const { groups, untilEmpty, timeoutSeconds } = this.options;
     const leaseSeconds = this.options.leaseSeconds ?? this.#settings.leaseSeconds;
     const waitSeconds = untilEmpty ? 0 : POLL_SECONDS;
-    const messages = await receive(this.transport, { max, waitSeconds, leaseSeconds, groups }, retries);
+    const { messages, withheld } = await receive(this.transport, { max, waitSeconds, leaseSeconds, groups }, retries);
     const now = performance.now();
     for (const message of messages) {
       const job: Running = {
@@ -308,7 +308,7 @@ export class QueueWorker {
       if (signal.aborted) this.finish(job, { message, op: "release" });
       else void this.handle(job);
     }
-    return messages.length;
+    return { received: messages.length, withheld };
   }
 
   private tick(): void {

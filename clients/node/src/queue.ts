@@ -71,7 +71,7 @@ export interface Task {
   reason: string | null;
 }
 
-export interface NewSchedule extends Omit<NewMessage, "key" | "delaySeconds"> {
+export interface NewSchedule extends Omit<NewMessage, "key" | "followUp" | "delaySeconds"> {
   cron: string;
   /** An IANA time zone. Defaults to UTC. */
   timeZone?: string;
@@ -165,7 +165,7 @@ export class Queue {
     for (;;) {
       signal?.throwIfAborted();
       const waitSeconds = Math.ceil(Math.min(left, WAIT_SECONDS));
-      const messages = await receive(this.#transport, { ...options, waitSeconds }, { signal, cancel: signal });
+      const { messages } = await receive(this.#transport, { ...options, waitSeconds }, { signal, cancel: signal });
       left -= waitSeconds;
       if (messages.length > 0 || !(left > 0)) return messages;
     }

@@ -22,6 +22,25 @@ test("a unique key holds for sends and the outbox", async (t) => {
   assert.equal(await jobs.send("third", { uniqueKey: "a" }), messages[0].id);
 });
 
+test("a send can follow a running job", async (t) => {
+  const { jobs } = await start(t);
+  const options = { uniqueKey: "a", followUp: true };
+  await jobs.send("first", options);
+  const [running] = await jobs.receive();
+  assert.equal(await jobs.send("second", options), await jobs.send("third", options));
+  assert.deepEqual(await jobs.receive(), []);
+  await jobs.ack(running);
+  assert.deepEqual((await jobs.receive()).map(({ body }) => body), ["second"]);
+});
+
+test("untilEmpty waits for jobs behind the slot of a dead worker", async (t) => {
+  const { jobs } = await start(t, { maxInFlight: 1 });
+  await jobs.sendBatch(["abandoned", "hidden"]);
+  await jobs.receive({ leaseSeconds: 2 });
+  await jobs.work(() => {}, { untilEmpty: true });
+  assert.equal((await jobs.stats()).acked, 2);
+});
+
 test("a worker snoozes every job of a rate-limited queue without using an attempt", async (t) => {
   const { jobs } = await start(t, { maxAttempts: 1, maxDeliveriesPerSecond: 4 });
   await jobs.sendBatch([..."abcdef"]);

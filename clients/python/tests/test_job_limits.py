@@ -26,6 +26,40 @@ class JobLimits(Case):
         self.jobs.ack(first)
         self.assertNotEqual(self.jobs.send("third", unique_key="a"), first.id)
 
+    def test_a_send_can_follow_a_running_job(self):
+        self.jobs.create()
+        first = self.jobs.send("first", unique_key="a", follow_up=True)
+        (running,) = self.jobs.receive()
+        follow_up = self.jobs.send("second", unique_key="a", follow_up=True)
+        self.assertNotEqual(follow_up, first)
+        self.assertEqual(self.jobs.send("third", unique_key="a", follow_up=True), follow_up)
+        self.assertEqual(self.jobs.receive(), [])
+        self.jobs.ack(running)
+        self.assertEqual([message.body for message in self.jobs.receive()], ["second"])
+
+    def test_a_handler_enqueues_its_next_step_under_its_own_key(self):
+        steps = []
+
+        def step(message, db):
+            steps.append(int(message.body))
+            if steps[-1] < 20:
+                db.enqueue(self.name, str(steps[-1] + 1), unique_key="import")
+
+        self.jobs.create()
+        db = self.open()
+        with db:
+            db.enqueue(self.name, "1", unique_key="import")
+        self.jobs.work(step, inbox=db, until_empty=True)
+        self.assertEqual(steps, list(range(1, 21)))
+
+    def test_until_empty_waits_for_jobs_behind_the_slot_of_a_dead_worker(self):
+        self.jobs.create(max_in_flight_per_group=1)
+        for body in ("abandoned", "hidden"):
+            self.jobs.send(body, group="a")
+        self.jobs.receive(lease_seconds=2)
+        self.jobs.work(lambda _: None, groups=["a"], until_empty=True)
+        self.assertEqual(self.jobs.stats()["acked"], 2)
+
     def test_snooze_uses_no_attempt(self):
         def handle(message):
             raise Snooze(600)

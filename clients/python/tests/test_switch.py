@@ -166,6 +166,30 @@ class Rollbacks(Machines):
         queue.work(lambda message, db: handled.append(message.body), inbox=db, until_empty=True)
         self.assertEqual(handled, ["kept", "later"])
 
+    def test_an_undone_job_suppresses_no_later_one(self):
+        queue, db = self.queue(), self.writer()
+        queue.update(dedup_window_seconds=600)
+
+        def enqueue(body, **options):
+            db.execute("BEGIN IMMEDIATE")
+            with gate(db):
+                db.enqueue(self.name, body, **options)
+
+        enqueue("kept", key="kept")
+        good = db.status()["commits"]["acknowledged"]
+        enqueue("unique", unique_key="page")
+        enqueue("keyed", key="order")
+        eventually(lambda: queue.stats()["ready"] == 3)
+        self.roll_back(good)
+        write(db, "later")
+        enqueue("kept", key="kept")
+        enqueue("unique", unique_key="page")
+        enqueue("keyed", key="order")
+        eventually(lambda: queue.stats()["ready"] == 5)
+        handled = []
+        queue.work(lambda message, db: handled.append(message.body), inbox=db, until_empty=True)
+        self.assertCountEqual(handled, ["kept", "unique", "keyed"])
+
     def test_writes_wait_for_a_rollback(self):
         db = self.writer()
         good = db.status()["commits"]["acknowledged"]

@@ -7,6 +7,14 @@ use std::collections::BTreeMap;
 /// The attribute that stands for `uniqueKey` in a row of an outbox, whose columns are fixed.
 pub const UNIQUE_KEY_ATTRIBUTE: &str = "highwater.unique_key";
 
+/// Stands for `followUp` among the attributes of the Rust client's messages. It is never sent as an attribute.
+pub const FOLLOW_UP_ATTRIBUTE: &str = "highwater.follow_up";
+
+/// The header in which an outbox names the commits that rollbacks have undone: `SOURCE:FIRST-LAST`, separated by commas.
+pub const UNDONE_HEADER: &str = "highwater-undone";
+/// The most ranges in that header.
+pub const UNDONE_RANGES_MAX: usize = 64;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]

@@ -242,7 +242,7 @@ pub enum Response {
     /// Each message's ID, and whether it is a duplicate. IDs rise within a queue, and survive a move. A message at
     /// or below its source's watermark has the ID 0.
     Sent(Vec<(u64, bool)>),
-    /// Messages, and where a browse continues.
+    /// Messages, and where a browse continues. After a receive, the number only says that ready ones are withheld.
     Messages(Vec<Delivery>, Option<u64>),
     /// For each lease, `false` if it had ended.
     Settled(Vec<bool>),
@@ -335,7 +335,7 @@ pub struct Description {
     pub acked: u64,
     /// Writes of the whole spool that wait for a sync or for confirmations.
     pub waiting_writes: u64,
-    /// Ready messages that wait for an earlier one of their group.
+    /// Ready messages that wait for an earlier one of their group, or with their unique key.
     #[serde(with = "since_2")]
     pub blocked: u64,
     /// Messages whose retention or time to live ever ended.
@@ -495,6 +495,13 @@ impl Request {
             Self::Import(import) => import.stored_bytes(),
             _ => None,
         }
+    }
+
+    /// Whether only format version 6 can express it. An outbox cannot wait for an upgrade, so its sends never need one.
+    #[must_use]
+    pub fn needs_version_6(&self) -> bool {
+        let Self::Send(batch) = self else { return false };
+        batch.items.iter().any(|item| item.merging.is_some() && item.origin.is_none())
     }
 
     /// Whether only format version 5 can express it.

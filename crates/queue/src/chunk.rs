@@ -4,9 +4,10 @@
 //! has one of three forms (`Slot`): *plain* (one bit), *delayed* (a due time), or a full `Detail`.
 
 use crate::details::{Detail, Details};
-use crate::format::{Version, since_2, since_5};
+use crate::format::{Version, since_2, since_5, since_6};
 use crate::group_names::Interner;
-use crate::message::Hash;
+use crate::hashing::Hash;
+use crate::merging::CommitTag;
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,9 @@ pub(crate) struct Chunk {
     /// holding the same bytes.
     #[serde(with = "since_5")]
     base: u64,
+    /// The commits of the messages that came from an outbox with a unique key, in the order of their indexes.
+    #[serde(with = "since_6")]
+    pub commits: Vec<(u16, CommitTag)>,
 }
 
 impl Chunk {
@@ -57,10 +61,17 @@ impl Chunk {
         Self { queue, ..Self::default() }
     }
 
-    /// Its state in a checkpoint. The fields of version 5 are left out unless one is set, so its upgrade rewrites no chunk.
+    /// Its state in a checkpoint. The fields of versions 5 and 6 are left out unless one is set, so an upgrade rewrites
+    /// no chunk.
     pub fn encode(&self, version: Version) -> Vec<u8> {
-        let version = if self.unique_keys.is_empty() && self.base == 0 { version.min(Version::Four) } else { version };
-        version.encode(&[], self)
+        let needed = if !self.commits.is_empty() {
+            Version::Six
+        } else if !self.unique_keys.is_empty() || self.base != 0 {
+            Version::Five
+        } else {
+            Version::Four
+        };
+        version.min(needed).encode(&[], self)
     }
 
     pub fn decode(version: Version, bytes: &[u8]) -> Result<Self, DecodeError> {
@@ -69,9 +80,12 @@ impl Chunk {
         }
         let (mut chunk, rest): (Self, _) = Version::Four.scope(|| wire::decode_prefix(bytes))?;
         if !rest.is_empty() {
-            let (unique_keys, base) = wire::decode(rest)?;
+            let ((unique_keys, base), rest) = wire::decode_prefix(rest)?;
             chunk.unique_keys = unique_keys;
             chunk.base = base;
+            if !rest.is_empty() {
+                chunk.commits = wire::decode(rest)?;
+            }
         }
         Ok(chunk)
     }
@@ -79,7 +93,14 @@ impl Chunk {
     /// Frees the memory that was kept for further messages.
     pub fn shrink(&mut self, interner: &mut Interner) {
         self.starts.shrink_to_fit();
+        self.commits.shrink_to_fit();
         self.details.shrink(interner);
+    }
+
+    /// The commit of a message that has a unique key.
+    pub fn commit(&self, index: usize) -> CommitTag {
+        let found = self.commits.binary_search_by_key(&index, |(index, _)| usize::from(*index));
+        found.map_or(CommitTag::DIRECT, |at| self.commits[at].1)
     }
 
     fn is_live(&self, index: usize) -> bool {
@@ -162,11 +183,12 @@ impl Chunk {
         index
     }
 
-    /// Adopts the offsets and send times of a later copy of this chunk. The added messages have no state.
+    /// Adopts the offsets, send times and commits of a later copy of this chunk. The added messages have no state.
     pub fn grow_to(&mut self, later: &Self) {
         assert!(later.starts.starts_with(&self.starts), "a chunk only grows at its end");
         self.starts.clone_from(&later.starts);
         self.times.clone_from(&later.times);
+        self.commits.clone_from(&later.commits);
         self.bytes = later.bytes;
         self.plain.resize(later.plain.len(), 0);
     }

@@ -1,7 +1,12 @@
 //! The deduplication keys and retired outbox sources of one queue, in pages that are stored and dropped as a whole.
 
+use crate::format::{Version, since_6};
 use crate::garbage::Garbage;
-use crate::message::{Hash, Sequence};
+use crate::hashing::Hash;
+use crate::merging::CommitTag;
+use crate::message::Sequence;
+use highwater_base::codec::DecodeError;
+use highwater_base::wire;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -15,6 +20,35 @@ pub struct DedupKey {
     pub(crate) id: u64,
     /// Log time of the send; in a move of version 1, its age.
     pub(crate) at: u64,
+    #[serde(with = "since_6")]
+    pub(crate) commit: CommitTag,
+}
+
+/// A page of a queue's keys in a checkpoint. Their commits come last, and only if one is set, so that an upgrade
+/// rewrites no page.
+pub(crate) fn encode_key_page(version: Version, queue: u64, keys: &[DedupKey]) -> Vec<u8> {
+    let mut bytes = version.min(Version::Five).encode(&[], &(queue, keys));
+    if keys.iter().any(|key| key.commit != CommitTag::DIRECT) {
+        wire::encode_into(&mut bytes, &Vec::from_iter(keys.iter().map(|key| key.commit)));
+    }
+    bytes
+}
+
+pub(crate) fn decode_key_page(version: Version, bytes: &[u8]) -> Result<(u64, Vec<DedupKey>), DecodeError> {
+    if version < Version::Six {
+        return version.decode(bytes);
+    }
+    let ((queue, mut keys), rest): ((u64, Vec<DedupKey>), _) = Version::Five.scope(|| wire::decode_prefix(bytes))?;
+    if !rest.is_empty() {
+        let commits: Vec<CommitTag> = wire::decode(rest)?;
+        if commits.len() != keys.len() {
+            return Err(DecodeError::Invalid("dedup keys"));
+        }
+        for (key, commit) in keys.iter_mut().zip(commits) {
+            key.commit = commit;
+        }
+    }
+    Ok((queue, keys))
 }
 
 /// The watermark of an outbox source that has been idle.
@@ -44,12 +78,21 @@ impl Entry for RetiredSource {
 /// A page's store object, and an index into the page.
 pub(crate) type KeyPosition = (u64, usize);
 
+/// A [`KeyPosition`] in nine bytes.
+type PackedPosition = ([u8; 8], u8);
+
+const _: () = assert!(KEYS_PER_PAGE <= 1 << u8::BITS);
+
+fn pack((object, index): KeyPosition) -> PackedPosition {
+    (object.to_le_bytes(), index as u8)
+}
+
 #[derive(Debug, Serialize)]
 pub(crate) struct Pages<T> {
     /// Entries in the order in which they were added, by store object.
     pub pages: BTreeMap<u64, Vec<T>>,
     /// The latest entry of each key.
-    latest: BTreeMap<Hash, KeyPosition>,
+    latest: BTreeMap<Hash, PackedPosition>,
 }
 
 impl<T> Default for Pages<T> {
@@ -65,7 +108,7 @@ impl<T: Entry> Pages<T> {
 
     pub fn get(&self, key: &Hash) -> Option<&T> {
         let (object, index) = self.latest.get(key)?;
-        Some(&self.pages[object][*index])
+        Some(&self.pages[&u64::from_le_bytes(*object)][usize::from(*index)])
     }
 
     /// The newest page, if it has space for another key.
@@ -76,7 +119,7 @@ impl<T: Entry> Pages<T> {
 
     pub fn push(&mut self, object: u64, key: T) {
         let page = self.pages.entry(object).or_default();
-        self.latest.insert(key.key(), (object, page.len()));
+        self.latest.insert(key.key(), pack((object, page.len())));
         page.push(key);
     }
 
@@ -84,7 +127,7 @@ impl<T: Entry> Pages<T> {
     pub fn remove_page(&mut self, object: u64) -> Vec<T> {
         let mut removed = Vec::new();
         for (index, entry) in self.pages.remove(&object).unwrap_or_default().into_iter().enumerate() {
-            if self.latest.get(&entry.key()) == Some(&(object, index)) {
+            if self.latest.get(&entry.key()) == Some(&pack((object, index))) {
                 self.latest.remove(&entry.key());
                 removed.push(entry);
             }

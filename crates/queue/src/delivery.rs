@@ -6,9 +6,11 @@
 use crate::details::Detail;
 use crate::garbage::Garbage;
 use crate::packed_set::PackedSet;
-use crate::ready::{Ready, Tenant};
+use crate::ready::Ready;
+use crate::tenant::Tenant;
 use crate::timers::Timers;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 /// Whether a message is withheld from receivers, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +43,9 @@ pub(crate) struct Lease {
     pub attempts: u64,
     pub hold: Hold,
     /// Log time of the message's first delivery.
-    pub first_received_at: Option<u64>,
+    pub first_received_at: Option<NonZeroU64>,
+    /// Monotonic time of this delivery.
+    pub delivered_at: u64,
     /// Like `attempts`, but releases count too.
     pub deliveries: u32,
     /// Whether an ack is rejected once the lease has run out, as in an SQS FIFO queue.
@@ -50,8 +54,15 @@ pub(crate) struct Lease {
 
 impl Lease {
     /// For a message that is held without having been delivered.
-    pub const NONE: Self =
-        Self { delivery: 0, attempts: 0, hold: Hold::Lapsed, first_received_at: None, deliveries: 0, strict: false };
+    pub const NONE: Self = Self {
+        delivery: 0,
+        attempts: 0,
+        hold: Hold::Lapsed,
+        first_received_at: None,
+        delivered_at: 0,
+        deliveries: 0,
+        strict: false,
+    };
 }
 
 /// A time and a message ID.
@@ -68,7 +79,7 @@ pub(crate) struct DeliveryIndex {
     /// Deliverable messages: in the order of delivery, and by the start of their retention.
     pub ready: Ready,
     pub ready_by_age: IdsByTime,
-    /// Due messages that wait for an earlier one of their ordered group, by the time they became due.
+    /// Due messages that wait for an earlier one of their ordered group or unique key, by the time they became due.
     pub blocked: IdsByTime,
     /// Dead messages, by the start of their retention.
     pub dead_by_age: IdsByTime,
@@ -78,6 +89,8 @@ pub(crate) struct DeliveryIndex {
     pub delayed: IdsByTime,
     pub delayed_chunks: DelayedChunks,
     pub leases: BTreeMap<u64, Lease>,
+    /// Monotonic time at which a lease last began or was extended.
+    pub renewed_at: u64,
     /// The number of leases for which `Hold::counts_as_leased` is true.
     pub leased: usize,
     /// The unexpired leases, by their monotonic end. Their messages are *in flight*.

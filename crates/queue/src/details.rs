@@ -25,7 +25,8 @@ pub(crate) struct Detail {
     pub group: Option<Box<str>>,
     pub attempts: u64,
     pub reason: Option<Box<str>>,
-    /// When it became the first of its ordered group, if it had to wait for that.
+    /// When it became the first of its ordered group or of its unique key, if it had to wait for that, or when a job
+    /// was merged into it.
     #[serde(with = "since_2")]
     pub unblocked_at: u64,
     #[serde(with = "since_2")]
@@ -44,6 +45,11 @@ pub struct Failure {
 impl Detail {
     pub fn is_dead(&self) -> bool {
         self.failed_in == Some(self.queue)
+    }
+
+    /// Whether the log shows that a receiver had it in this queue. A snooze counts no attempt.
+    pub fn has_returned(&self) -> bool {
+        self.attempts > 0 || self.not_before > self.since
     }
 
     /// When its retention began: the time that it spent unable to be delivered does not count.

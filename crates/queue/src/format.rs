@@ -1,8 +1,8 @@
 //! The versions of records, checkpoints and forwarded requests (`docs/formats/queue.md`).
 //!
 //! All use the same types. Version 2 adds enum variants at the end, and the fields marked `since_2`. [`Version1`]
-//! leaves those fields out, at any depth. Version 3 changes only how a send is applied. Versions 4 and 5 add more
-//! variants, and the fields marked `since_4` and `since_5`.
+//! leaves those fields out, at any depth. Version 3 changes only how a send is applied. Versions 4 to 6 add more
+//! variants, and the fields marked `since_4`, `since_5` and `since_6`.
 
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
@@ -25,6 +25,8 @@ pub enum Version {
     Four = 4,
     /// Needs peer protocol 8 on every node.
     Five = 5,
+    /// Needs peer protocol 9 on every node.
+    Six = 6,
 }
 
 impl Version {
@@ -35,6 +37,7 @@ impl Version {
             3 => Ok(Self::Three),
             4 => Ok(Self::Four),
             5 => Ok(Self::Five),
+            6 => Ok(Self::Six),
             other => Err(DecodeError::Version(other)),
         }
     }
@@ -106,8 +109,13 @@ encoded_in! {
 }
 
 encoded_in! {
-    /// A value that is encoded with the fields of version 5, for a peer of protocol 8 or later.
+    /// A value that is encoded with the fields of version 5, for a peer of protocol 8.
     Version5, Five
+}
+
+encoded_in! {
+    /// A value that is encoded with the fields of version 6, for a peer of protocol 9 or later.
+    Version6, Six
 }
 
 /// A copy of `value` whose fields of version 2 have their defaults.
@@ -141,3 +149,4 @@ macro_rules! since {
 since!(since_2, Two);
 since!(since_4, Four);
 since!(since_5, Five);
+since!(since_6, Six);

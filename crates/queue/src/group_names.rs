@@ -1,6 +1,6 @@
 //! The group names of one chunk, stored so that neither many distinct groups nor a few long names take much memory.
 
-use crate::message::{Hash, hash};
+use crate::hashing::{Hash, hash};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 

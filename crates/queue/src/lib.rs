@@ -11,6 +11,8 @@
 //! - [`limits`]: sizes, counts and name syntax; [`mod@format`]: format versions
 //! - `record`: log records; `chunk`: messages stored together; `dedup`: deduplication keys
 //! - `queue`: one queue's replicated state; `delivery`: its leases and timers; `ready`: the order of delivery
+//! - `merging`: when a send is merged into an earlier message; `hashing`: hashes of keys and names
+//! - `tenant`: who shares the workers; `shares`: each one's use of them
 //! - `details`, `group_names`, `packed_set`: compact states and indexes; `garbage`: frees them in steps
 //! - `rate`: the delivery rate; `timers`: due times; [`cost`]: counts work
 //! - `machine`: the operations on all of these, and checkpoints
@@ -34,9 +36,11 @@ mod error;
 pub mod format;
 mod garbage;
 mod group_names;
+mod hashing;
 pub mod limits;
 mod machine;
 mod mention;
+mod merging;
 pub mod message;
 mod outages;
 mod packed_set;
@@ -46,14 +50,17 @@ mod ready;
 mod record;
 pub mod schedule;
 pub mod settings;
+mod shares;
 pub mod task;
+mod tenant;
 mod timers;
 pub mod transfer;
 
 pub use api::{Request, Response};
 pub use error::{Error, ItemError, check_name};
-pub use machine::{DeferredState, Effect, Handled, Inspected, Machine};
+pub use machine::{DeferredState, Effect, Handled, Inspected, Machine, Stall, Trouble};
 pub use mention::Mention;
+pub use merging::UndoneCommits;
 pub use message::{Batch, Content, Message};
 pub use rate::Rate;
 pub use record::Record;

@@ -28,10 +28,13 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod trouble;
+mod unique;
 mod upkeep;
 
 pub use checkpoint::DeferredState;
 pub use inspect::Inspected;
+pub use trouble::{Stall, Trouble};
 
 use crate::api::{Manage, Request, Response};
 use crate::chunk::{Chunk, Chunks};
@@ -180,6 +183,7 @@ impl Machine {
             queue.delivery.has_stale_leases = !queue.delivery.leases.is_empty();
             self.visits.touch(*number);
         }
+        self.forget_all_deliveries();
         self.tick();
     }
 
@@ -209,8 +213,8 @@ impl Machine {
         self.check(&request)?;
         let queue = self.available(name);
         let response = match request {
-            Request::Send(batch) => {
-                queue?;
+            Request::Send(mut batch) => {
+                self.note_delivered_holders(queue?, &mut batch.items);
                 let record = self.record(name, Operation::Send(batch.items));
                 return Ok(Handled::Propose(Record { payload: batch.payload, ..record }));
             }
@@ -226,7 +230,11 @@ impl Machine {
             Request::PutSchedule(schedule, definition) => return self.plan_schedule(queue?, schedule, *definition),
             Request::Export(export) => return self.export(export),
             Request::Import(import) => return Ok(self.propose_import(*import)),
-            Request::Receive(receive) => Response::Messages(self.receive(queue?, &receive)?, None),
+            Request::Receive(receive) => {
+                let number = queue?;
+                let messages = self.receive(number, &receive)?;
+                self.receive_response(number, &receive, messages)
+            }
             Request::Describe => {
                 let number = queue?;
                 self.run_timers(number);
@@ -272,6 +280,9 @@ impl Machine {
             return Err(Error::UpgradeNeeded);
         }
         if self.write_version() < Version::Five && request.needs_version_5() {
+            return Err(Error::UpgradeNeeded);
+        }
+        if self.write_version() < Version::Six && request.needs_version_6() {
             return Err(Error::UpgradeNeeded);
         }
         if matches!(request, Request::Manage(Manage::StartMessageMove { .. })) && self.write_version() < Version::Four {

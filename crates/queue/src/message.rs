@@ -1,10 +1,12 @@
 //! Messages as they are sent and stored.
 
 use crate::error::{Error, ItemError, check_count, check_range, check_text, invalid};
-use crate::format::{Version, since_2, since_5, with_version_1};
+use crate::format::{Version, since_2, since_5, since_6, with_version_1};
+use crate::hashing::{Hash, hash};
 use crate::limits::{
     ATTRIBUTES_MAX, BATCH_MAX, LABEL_CHARS_MAX, MESSAGE_BYTES_MAX, PRIORITY_MAX, RETENTION_SECONDS_MAX,
 };
+use crate::merging::{CommitTag, Merging, UndoneCommits};
 use bytes::Bytes;
 use highwater_base::codec::DecodeError;
 use highwater_base::{Millis, wire};
@@ -35,7 +37,7 @@ pub struct Content {
     /// Present if it was sent through the SQS endpoint.
     #[serde(with = "since_2")]
     pub sqs: Option<Box<SqsContent>>,
-    /// While a message with this key is ready, delayed or leased, its queue stores no other with it.
+    /// Its queue merges it into a pending message with the same key, or lets it wait for that message.
     #[serde(with = "since_5")]
     pub unique_key: Option<String>,
 }
@@ -99,19 +101,6 @@ pub struct Message {
     pub ttl_seconds: Option<u64>,
 }
 
-/// The first half of a BLAKE3 hash.
-pub(crate) type Hash = [u8; 16];
-
-pub(crate) fn hash(bytes: &[u8]) -> Hash {
-    blake3::hash(bytes).as_bytes().as_chunks().0[0]
-}
-
-/// A hash as columns of an index.
-pub(crate) fn hash_words(hash: &Hash) -> [u64; 2] {
-    let number = u128::from_le_bytes(*hash);
-    [number as u64, (number >> 64) as u64]
-}
-
 /// The metadata of one message in a send, as the state machine needs it. The content is in the batch's payload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Item {
@@ -128,6 +117,14 @@ pub(crate) struct Item {
     pub sqs: Option<SqsItem>,
     #[serde(with = "since_5")]
     pub unique_key: Option<Hash>,
+    #[serde(with = "since_6")]
+    pub merging: Option<Box<Merging>>,
+}
+
+impl Item {
+    pub fn commit(&self) -> CommitTag {
+        self.origin.as_ref().map_or(CommitTag::DIRECT, |origin| CommitTag::new(&origin.source, origin.sequence.0))
+    }
 }
 
 /// What the SQS settings of a queue are checked against.
@@ -218,7 +215,7 @@ impl Message {
         let unique_key = content.unique_key.as_ref().map(|key| hash(key.as_bytes()));
         let length = (payload.len() - start) as u32;
         let Content { priority, group, origin, .. } = content;
-        Item { length, dedup, delay_ms, ttl_seconds, priority, group, origin, sqs, unique_key }
+        Item { length, dedup, delay_ms, ttl_seconds, priority, group, origin, sqs, unique_key, merging: None }
     }
 }
 
@@ -242,6 +239,23 @@ impl Batch {
             item.sqs = None;
         }
         Ok(batch)
+    }
+
+    /// Keeps the message at this index as a follow-up if the holder of its unique key may have been delivered. A
+    /// message with an origin needs no such request.
+    pub fn request_follow_up(&mut self, index: usize) {
+        if let Some(item) = self.items.get_mut(index).filter(|item| item.unique_key.is_some()) {
+            item.merging.get_or_insert_default();
+        }
+    }
+
+    /// Keeps the messages that have an origin from counting as duplicates of the jobs of these commits.
+    pub fn set_undone(&mut self, undone: &[UndoneCommits]) {
+        for item in &mut self.items {
+            if item.origin.is_some() && (item.unique_key.is_some() || item.dedup.is_some()) {
+                item.merging.get_or_insert_default().undone = undone.to_vec();
+            }
+        }
     }
 
     /// The encoded contents. The batch's record ends with them.

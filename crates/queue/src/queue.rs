@@ -7,16 +7,17 @@ use crate::chunk::{Chunk, Chunks};
 use crate::dedup::{DedupKey, Pages, RetiredSource};
 use crate::delivery::{DeliveryIndex, Hold};
 use crate::details::Detail;
-use crate::format::{since_2, since_4};
+use crate::format::{since_2, since_4, since_6};
 use crate::garbage::Garbage;
-use crate::message::{Hash, Sequence, State, hash, hash_words};
+use crate::hashing::{Hash, hash, hash_words};
+use crate::message::{Sequence, State};
 use crate::outages::Outages;
 use crate::packed_set::PackedSet;
 use crate::rate::RateLimiter;
-use crate::ready::Tenant;
 use crate::schedule::Schedule;
 use crate::settings::Settings;
 use crate::task::Attempt;
+use crate::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -62,6 +63,31 @@ pub(crate) struct Stored {
     pub retire_at: u64,
     #[serde(with = "since_4")]
     pub outages: Outages,
+    /// When a limit last withheld ready messages from a receiver. Their retention counts from here at the earliest.
+    #[serde(with = "since_6")]
+    pub withheld_at: u64,
+    #[serde(with = "since_6")]
+    pub undelivered: Undelivered,
+}
+
+/// The messages that expired without a delivery, since the last day on which none did.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Undelivered {
+    count: u64,
+    /// Log time of the latest expiry.
+    pub last_at: u64,
+}
+
+impl Undelivered {
+    const SHOWN_MS: u64 = 86_400_000;
+
+    pub fn count(self, now: u64) -> u64 {
+        if now < self.last_at + Self::SHOWN_MS { self.count } else { 0 }
+    }
+
+    pub fn add(&mut self, now: u64) {
+        *self = Self { count: self.count(now) + 1, last_at: now };
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,8 +133,14 @@ pub(crate) struct Queue {
     pub dead: u64,
     /// In an ordered queue: the messages of each group that are not dead.
     members: IdsByHash,
-    /// The pending message of each unique key.
+    /// The pending messages of each unique key.
     pub unique: IdsByHash,
+    /// Those among them that wait for an earlier one.
+    pub follow_ups: PackedSet<1>,
+    /// The first ID of which this primary knows every delivery.
+    pub deliveries_known_from: u64,
+    /// As `Stored::withheld_at`, which the primary logs only from time to time.
+    pub unlogged_withheld_at: u64,
     pub keys: Pages<DedupKey>,
     pub retired: Pages<RetiredSource>,
     pub delivery: DeliveryIndex,
@@ -167,6 +199,7 @@ impl Queue {
         self.failed.discard(garbage);
         self.members.0.discard(garbage);
         self.unique.0.discard(garbage);
+        self.follow_ups.discard(garbage);
         self.keys.discard(garbage);
         self.retired.discard(garbage);
         self.delivery.discard(garbage);
@@ -200,6 +233,30 @@ impl Queue {
     /// The messages of an ordered group, from this ID on.
     pub fn members(&self, group: &str, from: u64) -> impl Iterator<Item = u64> + use<'_> {
         self.members.ids_from(&hash(group.as_bytes()), from)
+    }
+
+    /// Returns the message that has become a follow-up. A move may add the messages of a key in any order.
+    pub fn add_unique(&mut self, key: &Hash, id: u64) -> Option<u64> {
+        let holder = self.unique.ids_from(key, 0).next();
+        self.unique.insert(key, id);
+        let follow_up = holder?.max(id);
+        self.follow_ups.insert([follow_up]);
+        Some(follow_up)
+    }
+
+    /// Returns the follow-up that has become the holder.
+    pub fn remove_unique(&mut self, key: &Hash, id: u64) -> Option<u64> {
+        self.unique.remove(key, id);
+        if self.follow_ups.remove([id]) {
+            return None;
+        }
+        let holder = self.unique.ids_from(key, 0).next()?;
+        self.follow_ups.remove([holder]);
+        Some(holder)
+    }
+
+    pub fn last_withheld_at(&self) -> u64 {
+        self.stored.withheld_at.max(self.unlogged_withheld_at)
     }
 
     pub fn index_detail(&mut self, id: u64, detail: &Detail) {
@@ -257,8 +314,11 @@ impl Queue {
         }
     }
 
-    /// Whether a message waits for another of its group.
+    /// Whether a message waits for another of its group, or with its unique key.
     pub fn is_blocked(&self, id: u64, detail: &Detail) -> bool {
+        if self.follow_ups.contains([id]) {
+            return true;
+        }
         let Some(group) = self.ordered_group(detail) else { return false };
         if self.members(group, 0).next() != Some(id) {
             return true;
@@ -332,7 +392,7 @@ impl Queue {
         if self.stored.settings.ordered {
             return self.delivery.leased_by_group.get(group).is_some_and(|leased| *leased as u64 >= limit);
         }
-        self.delivery.ready.in_flight(Tenant::named(group)) >= limit
+        self.delivery.ready.shares.in_flight(Tenant::named(group)) >= limit
     }
 
     /// The monotonic time from which its rate allows the next delivery.
@@ -341,15 +401,28 @@ impl Queue {
     }
 
     /// Chooses the next message of these groups, or of any if there are none. See `Ready::choose`.
-    pub fn choose(&mut self, plain: Option<u64>, groups: &[String]) -> Option<u64> {
+    pub fn choose(&mut self, plain: Option<u64>, groups: &[String], monotonic: u64) -> Option<u64> {
         let group_limit = self.stored.settings.delivery.max_in_flight_per_group.unwrap_or(u64::MAX);
         if groups.is_empty() {
-            self.delivery.ready.choose(plain, group_limit)
+            self.delivery.ready.choose(plain, group_limit, monotonic)
         } else if self.stored.settings.ordered {
             let heads = Vec::from_iter(groups.iter().filter_map(|group| self.members(group, 0).next()));
             self.delivery.ready.choose_among(&heads)
         } else {
-            self.delivery.ready.choose_in(groups, group_limit)
+            self.delivery.ready.choose_in(groups, group_limit, monotonic)
+        }
+    }
+
+    /// Whether one of these groups, or any if there are none, has a message that only a limit could withhold.
+    pub fn has_deliverable(&self, chunks: &Chunks, groups: &[String]) -> bool {
+        let index = &self.delivery;
+        if groups.is_empty() {
+            !index.ready_by_age.is_empty() || self.next_plain(chunks, index.cursor).is_some()
+        } else if self.stored.settings.ordered {
+            let mut heads = groups.iter().filter_map(|group| self.members(group, 0).next());
+            heads.any(|id| index.ready.contains(id, Tenant::UNGROUPED))
+        } else {
+            groups.iter().any(|group| index.ready.first_messages(Tenant::named(group)).next().is_some())
         }
     }
 

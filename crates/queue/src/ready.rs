@@ -3,17 +3,16 @@
 //! Messages wait in *subqueues*: one for each tenant and priority, and another for those that came back from a
 //! receiver. In a standard queue each group is a tenant; an ordered queue has one tenant. Within the highest priority,
 //! the tenant with the fewest messages in flight goes first, and subqueues that tie are served round-robin. So neither
-//! a backlog, nor slow jobs, nor a failing message starves the rest.
+//! a backlog, nor slow jobs, nor a failing message starves the rest. A tenant that is passed over for its messages in
+//! flight still gets extra deliveries (see `shares`).
 
 use crate::garbage::Garbage;
 use crate::limits::PRIORITY_MAX;
-use crate::message::{hash, hash_words};
 use crate::packed_set::PackedSet;
+use crate::shares::Shares;
+use crate::tenant::{SUBQUEUES_PER_TENANT, Tenant};
 use std::collections::BTreeMap;
 use std::ops::Range;
-
-/// A subqueue's number is its tenant's, plus twice its priority, plus 1 for returned messages.
-const SUBQUEUES_PER_TENANT: u64 = 32;
 
 /// The subqueue for new messages without a group or a priority. It also stands for the plain messages, which are in no
 /// index.
@@ -21,23 +20,6 @@ const MAIN: u64 = 0;
 
 /// How often a message can come back before it loses one level of priority each time.
 const RETURNS_AT_FULL_PRIORITY: u64 = 2;
-
-/// The number of a tenant's first subqueue: 59 bits of the hash of its name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Tenant(u64);
-
-impl Tenant {
-    pub const UNGROUPED: Self = Self(0);
-
-    pub fn named(group: &str) -> Self {
-        let [word, _] = hash_words(&hash(group.as_bytes()));
-        Self::of_subqueue(word)
-    }
-
-    fn of_subqueue(number: u64) -> Self {
-        Self(number - number % SUBQUEUES_PER_TENANT)
-    }
-}
 
 #[derive(Debug, Clone, Copy)]
 struct Subqueue {
@@ -85,7 +67,9 @@ pub(crate) struct Ready {
     returned: PackedSet<1>,
     /// For a subqueue of returned messages, the IDs that are left of its current pass. Each is served once in a pass.
     passes: BTreeMap<u64, Range<u64>>,
-    in_flight: BTreeMap<Tenant, u64>,
+    pub shares: Shares,
+    /// For each rank, the last tenant that was examined for an extra delivery.
+    examined: Option<Box<[Tenant; PRIORITY_MAX as usize + 1]>>,
 }
 
 impl Ready {
@@ -119,24 +103,32 @@ impl Ready {
         self.turns.remove(subqueue.turn(self.in_flight(subqueue.tenant())));
     }
 
-    pub fn in_flight(&self, tenant: Tenant) -> u64 {
-        self.in_flight.get(&tenant).copied().unwrap_or(0)
+    fn in_flight(&self, tenant: Tenant) -> u64 {
+        self.shares.in_flight(tenant)
     }
 
-    pub fn add_in_flight(&mut self, tenant: Tenant, change: i64) {
-        let old = self.in_flight(tenant);
-        let new = old.checked_add_signed(change).expect("every running lease is counted");
+    pub fn add_in_flight(&mut self, tenant: Tenant, change: i32) {
+        let (old, new) = self.shares.add_in_flight(tenant, change);
+        if tenant == Tenant::UNGROUPED {
+            return;
+        }
+        let subqueues = Vec::from_iter(self.subqueues(tenant));
+        for subqueue in &subqueues {
+            self.turns.insert(subqueue.turn(new));
+            self.turns.remove(subqueue.turn(old));
+        }
         if new == 0 {
-            self.in_flight.remove(&tenant);
-        } else {
-            self.in_flight.insert(tenant, new);
+            self.shares.forget_if_idle(tenant, !subqueues.is_empty());
         }
-        if tenant != Tenant::UNGROUPED {
-            for subqueue in Vec::from_iter(self.subqueues(tenant)) {
-                self.turns.insert(subqueue.turn(new));
-                self.turns.remove(subqueue.turn(old));
-            }
-        }
+    }
+
+    pub fn contains(&self, id: u64, tenant: Tenant) -> bool {
+        self.subqueue_of(tenant, id).is_some()
+    }
+
+    /// The first message of each of a group's subqueues.
+    pub fn first_messages(&self, tenant: Tenant) -> impl Iterator<Item = u64> {
+        self.subqueues(tenant).filter_map(|subqueue| self.first_from(subqueue.number, 0))
     }
 
     /// Adds a message that has come back from a receiver `returns` times. `ordered` is the queue's setting.
@@ -163,6 +155,8 @@ impl Ready {
         if subqueue.number != MAIN && self.first_from(subqueue.number, 0).is_none() {
             self.unschedule(subqueue);
             self.passes.remove(&subqueue.number);
+            let has_backlog = self.subqueues(tenant).next().is_some();
+            self.shares.forget_if_idle(tenant, has_backlog);
         }
     }
 
@@ -174,7 +168,7 @@ impl Ready {
 
     /// Chooses the next message, and ends its subqueue's turn. `plain` is the first plain message that was not
     /// delivered yet. A group with `group_limit` messages in flight is passed over. The caller removes the message.
-    pub fn choose(&mut self, plain: Option<u64>, group_limit: u64) -> Option<u64> {
+    pub fn choose(&mut self, plain: Option<u64>, group_limit: u64, monotonic: u64) -> Option<u64> {
         let first_of_main = self.first_from(MAIN, 0).into_iter().chain(plain).min();
         self.main_round = first_of_main.map(|_| self.main().round);
         let main = first_of_main.map(|id| (self.main(), id));
@@ -184,17 +178,53 @@ impl Ready {
         let others = self.subqueues(Tenant::UNGROUPED).chain(self.next_grouped(group_limit));
         let candidates = others.map(|subqueue| self.candidate(subqueue)).chain(main);
         let chosen = candidates.min_by_key(|candidate| self.order(*candidate))?;
-        Some(self.serve(chosen))
+        // One tenant is examined for each delivery, so that the work does not grow with their number.
+        let examined = &mut self.examined.get_or_insert_default()[chosen.0.rank() as usize];
+        *examined = self.shares.after(*examined).unwrap_or_default();
+        let tenant = *examined;
+        let extra = self.extra(tenant, chosen.0, main, group_limit, monotonic);
+        Some(self.serve_either(extra, chosen))
     }
 
     /// As [`Self::choose`], among these groups of a standard queue.
-    pub fn choose_in(&mut self, groups: &[String], group_limit: u64) -> Option<u64> {
-        let tenants = groups.iter().map(|group| Tenant::named(group));
-        let subqueues =
-            tenants.filter(|tenant| self.in_flight(*tenant) < group_limit).flat_map(|one| self.subqueues(one));
+    pub fn choose_in(&mut self, groups: &[String], group_limit: u64, monotonic: u64) -> Option<u64> {
+        let tenants = Vec::from_iter(groups.iter().map(|group| Tenant::named(group)));
+        let subqueues = tenants
+            .iter()
+            .copied()
+            .filter(|tenant| self.in_flight(*tenant) < group_limit)
+            .flat_map(|one| self.subqueues(one));
         let chosen =
             subqueues.map(|subqueue| self.candidate(subqueue)).min_by_key(|candidate| self.order(*candidate))?;
-        Some(self.serve(chosen))
+        let extras = tenants.iter().filter_map(|tenant| self.extra(*tenant, chosen.0, None, group_limit, monotonic));
+        let extra = extras.min_by_key(|(subqueue, _)| subqueue.round);
+        Some(self.serve_either(extra, chosen))
+    }
+
+    /// A tenant's message that goes before `chosen`, if the tenant has missed a round and is due for an extra delivery.
+    fn extra(
+        &self,
+        tenant: Tenant,
+        chosen: Subqueue,
+        main: Option<Candidate>,
+        group_limit: u64,
+        monotonic: u64,
+    ) -> Option<Candidate> {
+        let is_ungrouped = tenant == Tenant::UNGROUPED;
+        let limit = if is_ungrouped { u64::MAX } else { group_limit };
+        if tenant == chosen.tenant() || !self.shares.is_extra_due(tenant, limit, monotonic) {
+            return None;
+        }
+        let own = self.subqueues(tenant).map(|subqueue| self.candidate(subqueue)).chain(main.filter(|_| is_ungrouped));
+        own.filter(|(subqueue, _)| subqueue.rank() == chosen.rank() && subqueue.round < self.round)
+            .min_by_key(|(subqueue, id)| (subqueue.round, *id))
+    }
+
+    fn serve_either(&mut self, extra: Option<Candidate>, chosen: Candidate) -> u64 {
+        if let Some((subqueue, id)) = extra {
+            self.shares.note_extra(subqueue.tenant(), id);
+        }
+        self.serve(extra.unwrap_or(chosen))
     }
 
     /// As [`Self::choose`], among these messages of an ordered queue.

@@ -52,6 +52,9 @@ pub(crate) enum Operation {
     Sweep,
     /// Replaces the contents of these chunks.
     Compact(Vec<CompactedChunk>),
+    // Since version 6.
+    /// A limit has just withheld ready messages from a receiver.
+    Withheld,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -183,6 +183,9 @@ pub fn enqueue(connection: &Connection, queue: &str, message: &NewMessage) -> Re
         Body::Text(text) => Value::Text(text.clone()),
         Body::Base64(_) => Value::Blob(body.to_bytes().ok_or_else(|| Error::usage("the body is not valid base64"))?),
     };
+    // An outbox job is always kept as a follow-up.
+    let mut attributes = attributes.clone();
+    attributes.remove(highwater_api::messages::FOLLOW_UP_ATTRIBUTE);
     let attributes = (!attributes.is_empty()).then(|| json!(attributes).to_string());
     // Checked each time, because a rollback can remove the table again.
     if !connection.table_exists(Some("main"), "highwater_outbox")? {

@@ -76,6 +76,7 @@ class Client:
         *,
         key: str | None = None,
         unique_key: str | None = None,
+        follow_up: bool = False,
         group: str | None = None,
         priority: int | None = None,
         delay_seconds: float | None = None,
@@ -85,11 +86,13 @@ class Client:
         """Stores a message and returns its ID. An unconfirmed send is retried only with a dedup `key`.
 
         While a message with the same `unique_key` is ready, delayed or leased, it returns that one's ID instead.
+        With `follow_up`, the message is kept and waits for that one if a handler may have started it.
         """
         message = NewMessage(
             body,
             key=key,
             unique_key=unique_key,
+            follow_up=follow_up,
             group=group,
             priority=priority,
             delay_seconds=delay_seconds,

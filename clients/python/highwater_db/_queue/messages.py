@@ -80,6 +80,7 @@ class NewMessage:
     _: KW_ONLY
     key: str | None = None
     unique_key: str | None = None
+    follow_up: bool = False
     group: str | None = None
     priority: int | None = None
     delay_seconds: float | None = None
@@ -151,6 +152,7 @@ def encode_message(message: NewMessage) -> Json:
         encoding="text" if isinstance(body, str) else "base64",
         key=message.key,
         unique_key=message.unique_key,
+        follow_up=message.follow_up or None,
         group=message.group,
         priority=message.priority,
         delay_seconds=_whole_seconds(message.delay_seconds),

@@ -224,9 +224,9 @@ class Worker:
                 time.sleep(_STANDBY_POLL_SECONDS)
                 continue
             try:
-                received = self._receive(min(self.options.concurrency - used, BATCH_MAX))
-                if not received and self.options.until_empty and self._is_rate_limited():
-                    time.sleep(_TICK_SECONDS)
+                received, is_withheld = self._receive(min(self.options.concurrency - used, BATCH_MAX))
+                if not received and self.options.until_empty and (is_withheld or self._is_rate_limited()):
+                    self._await_slot(used, _TICK_SECONDS)
                     continue
             except QueueError as error:
                 if not error.transient:
@@ -239,9 +239,7 @@ class Worker:
                 outbox_was_empty = False
             elif used > 0:
                 # Settling a job can make another message ready.
-                with self._lock:
-                    if self._slots_used == used:
-                        self._slot_freed.wait(_POLL_SECONDS)
+                self._await_slot(used, _POLL_SECONDS)
             elif self.has_unsent is None or outbox_was_empty:
                 return
             elif not self.has_unsent():
@@ -252,20 +250,27 @@ class Worker:
             else:
                 raise QueueError("unavailable", f"the outbox holds messages for {self.queue}; see its status")
 
+    def _await_slot(self, used: int, seconds: float) -> None:
+        with self._lock:
+            if self._slots_used == used:
+                self._slot_freed.wait(seconds)
+
     def _is_rate_limited(self) -> bool:
-        """Whether ready messages wait only for the delivery rate. The statistics do not say so for single groups."""
+        """Whether ready messages wait only for the delivery rate, for a server that does not say what it withholds."""
         if self.options.groups or self._settings.get("maxDeliveriesPerSecond") is None:
             return False
         queue = complete(self._transport.request("GET", "", give_up=self.stopping))
         return not queue["paused"] and bool(queue["stats"]["ready"] > queue["stats"]["blocked"])
 
-    def _receive(self, count: int) -> int:
+    def _receive(self, count: int) -> tuple[int, bool]:
+        """Returns the number of messages, and whether a limit withholds ready ones."""
         if time.monotonic() - self._settings_read_at > _SETTINGS_AGE_SECONDS_MAX:
             self._settings = complete(self._transport.request("GET", "", give_up=self.stopping))
             self._settings_read_at = time.monotonic()
         lease = self.options.lease_seconds or self._settings["leaseSeconds"]
         body = receive_request(count, 0 if self.options.until_empty else _POLL_SECONDS, lease, self.options.groups)
-        received = complete(self._transport.request("POST", "/receive", body, give_up=self.stopping))["messages"]
+        response = complete(self._transport.request("POST", "/receive", body, give_up=self.stopping))
+        received = response["messages"]
         now = time.monotonic()
         timeout_at = now + (self.options.timeout_seconds or math.inf)
         with self._lock:
@@ -281,7 +286,7 @@ class Worker:
                     self.finish(job, None)
                 else:
                     self._runner.start(job)
-        return len(received)
+        return len(received), bool(response.get("withheld"))
 
     def _settle(self, settlements: list[Settlement], give_up: Callable[[], bool]) -> list[bool]:
         body = {"operations": [encode_settlement(settlement) for settlement in settlements]}

@@ -283,6 +283,9 @@ pub struct Send {
     /// Store nothing while a message with this key is ready, delayed or leased
     #[arg(long, conflicts_with = "lines")]
     pub unique_key: Option<String>,
+    /// If that message may have been delivered, keep this one and let it wait
+    #[arg(long, requires = "unique_key")]
+    pub follow_up: bool,
     /// The message's group
     #[arg(long)]
     pub group: Option<String>,
@@ -316,7 +319,7 @@ pub struct Work {
     /// Commands that run at once
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=256))]
     pub concurrency: u16,
-    /// Exit when no message is ready
+    /// Exit when no message is ready, not even behind a delivery limit
     #[arg(long)]
     pub until_empty: bool,
     /// Stop a command that runs longer, and count a failed attempt

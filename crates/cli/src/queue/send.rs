@@ -22,6 +22,7 @@ pub fn run(send: Send, queues: &Queues, json: bool) -> Result<()> {
         attributes: send.attribute.iter().cloned().collect(),
     };
     let message = |body| match &send.unique_key {
+        Some(key) if send.follow_up => plain(body).with_unique_key(key).with_follow_up(),
         Some(key) => plain(body).with_unique_key(key),
         None => plain(body),
     };

@@ -25,6 +25,9 @@ static KILL: AtomicBool = AtomicBool::new(false);
 /// Bounds how long an idle worker takes to stop.
 const POLL_SECONDS: u64 = 2;
 
+/// Between the receives of `--until-empty` while a limit withholds messages.
+const WITHHELD_PAUSE: Duration = Duration::from_millis(100);
+
 const BACKOFF_SECONDS_MAX: u64 = 600;
 
 /// `EX_TEMPFAIL` of sysexits.h.
@@ -119,11 +122,11 @@ impl Worker<'_> {
         let receive =
             Receive { max: None, wait_seconds, lease_seconds: Some(self.lease_seconds), groups: lease.group.clone() };
         while !STOP.load(Relaxed) {
-            match self.queues.receive(name, &receive).map(|mut messages| messages.pop()) {
-                Ok(Some(message)) => self.handle(&message)?,
-                Ok(None) if *until_empty && self.is_rate_limited() => thread::sleep(Duration::from_millis(100)),
-                Ok(None) if *until_empty => break,
-                Ok(None) => {}
+            match self.queues.poll(name, &receive).map(|mut polled| (polled.messages.pop(), polled.is_withheld)) {
+                Ok((Some(message), _)) => self.handle(&message)?,
+                Ok((None, _)) if !*until_empty => {}
+                Ok((None, is_withheld)) if is_withheld || self.is_rate_limited() => thread::sleep(WITHHELD_PAUSE),
+                Ok((None, _)) => break,
                 Err(error) if error.is_transient() => {
                     eprintln!("highwater: cannot receive: {error}; retrying");
                     thread::sleep(Duration::from_secs(1));
@@ -134,7 +137,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Whether ready messages wait only for the queue's delivery rate. The statistics do not say so for single groups.
+    /// Whether ready messages wait only for the queue's delivery rate, for a server that does not say what it withholds.
     fn is_rate_limited(&self) -> bool {
         let is_limited = |queue: Queue| {
             queue.max_deliveries_per_second.is_some() && !queue.paused && queue.stats.ready > queue.stats.blocked

@@ -6,7 +6,7 @@ use crate::shim::{self, Injected};
 use serde_json::{Value, json};
 use ureq::http::{Request, Response};
 
-fn send(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -> Response<String> {
+pub fn send(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -> Response<String> {
     let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(WAIT_TIMEOUT));
     let mut request = Request::builder().method(method).uri(url).header("content-type", "application/json");
     for (name, value) in headers {
@@ -171,7 +171,7 @@ fn status_shows_a_blocked_drain_and_works_without_a_majority() {
     let authorized = [("authorization", bearer.as_str())];
     lab.key = Some(key);
     let cluster = || lab.run(1, &["cluster", "status", "--json"]).json();
-    wait_for("the protocol version", || (cluster()["protocol"] == 8).then_some(()));
+    wait_for("the protocol version", || (cluster()["protocol"] == 9).then_some(()));
 
     // Node 2 cannot leave while the groups need its vote.
     lab.act("kill", 3);

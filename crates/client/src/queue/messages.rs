@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use highwater_api::messages::UNIQUE_KEY_ATTRIBUTE;
+use highwater_api::messages::{FOLLOW_UP_ATTRIBUTE, UNIQUE_KEY_ATTRIBUTE};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -82,13 +82,26 @@ impl NewMessage {
         self
     }
 
+    /// With a unique key: if the message that holds the key may have been delivered, this one is kept and waits for it.
+    #[must_use]
+    pub fn with_follow_up(mut self) -> Self {
+        self.attributes.insert(FOLLOW_UP_ATTRIBUTE.to_owned(), String::new());
+        self
+    }
+
     pub(super) fn encode(&self) -> String {
-        let Some(key) = self.attributes.get(UNIQUE_KEY_ATTRIBUTE) else {
+        let key = self.attributes.get(UNIQUE_KEY_ATTRIBUTE);
+        let is_follow_up = self.attributes.contains_key(FOLLOW_UP_ATTRIBUTE);
+        if key.is_none() && !is_follow_up {
             return serde_json::to_string(self).expect("its keys are strings");
-        };
+        }
         // An earlier server would ignore the attribute, and rejects the field.
         let mut message = serde_json::json!(self);
-        message["uniqueKey"] = key.as_str().into();
+        message["uniqueKey"] = key.cloned().into();
+        if is_follow_up && let Some(attributes) = message["attributes"].as_object_mut() {
+            attributes.remove(FOLLOW_UP_ATTRIBUTE);
+            message["followUp"] = true.into();
+        }
         message.to_string()
     }
 }
@@ -114,6 +127,16 @@ pub struct Receive {
     pub lease_seconds: Option<u64>,
     /// Only these groups, unless empty.
     pub groups: Vec<String>,
+}
+
+/// The result of a receive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Polled {
+    /// The leased messages.
+    pub messages: Vec<Message>,
+    /// Whether there are none because a delivery limit withholds the ready ones. Servers of 0.3.0 never say so.
+    pub is_withheld: bool,
 }
 
 /// A leased message.

@@ -8,7 +8,7 @@ mod error;
 mod messages;
 
 pub use error::{Problem, QueueError};
-pub use messages::{Body, Message, NewMessage, Receive, Sent, Settle};
+pub use messages::{Body, Message, NewMessage, Polled, Receive, Sent, Settle};
 
 use crate::exchange::{Client, Request};
 use crate::retry_after::retry_after_ms;
@@ -134,6 +134,13 @@ impl Queues {
     /// # Errors
     /// [`QueueError`].
     pub fn receive(&self, queue: &str, receive: &Receive) -> Result<Vec<Message>, QueueError> {
+        Ok(self.poll(queue, receive)?.messages)
+    }
+
+    /// As [`Self::receive`], and says whether a delivery limit withholds ready messages.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn poll(&self, queue: &str, receive: &Receive) -> Result<Polled, QueueError> {
         let (mut body, mut left) = (json!(receive), receive.wait_seconds);
         body["receiveId"] = RandomState::new().hash_one(std::process::id()).to_string().into();
         loop {
@@ -143,7 +150,8 @@ impl Queues {
             let received = self.retry(&RetryPolicy::Always, post)?;
             let Received { messages } = decode(&received)?;
             if left == 0 || !messages.is_empty() {
-                return messages.into_iter().map(leased).collect();
+                let messages = messages.into_iter().map(leased).collect::<Result<_, _>>()?;
+                return Ok(Polled { messages, is_withheld: received["withheld"] == true });
             }
         }
     }
@@ -199,7 +207,7 @@ impl Queues {
     pub fn request(&self, method: Method, path: &str, body: &Value) -> Result<Value, QueueError> {
         let repeat = if matches!(method, Method::GET | Method::PUT) { RetryPolicy::Always } else { RetryPolicy::Never };
         let encoded = (!body.is_null()).then(|| body.to_string());
-        self.retry(&repeat, || self.attempt(&method, path, encoded.as_deref().map(str::as_bytes)))
+        self.retry(&repeat, || self.attempt(&method, path, encoded.as_deref().map(str::as_bytes), None))
     }
 
     /// How long the server may wait before it responds: half of the connection's timeout, and at least a second.
@@ -241,11 +249,23 @@ impl Queues {
     /// # Errors
     /// [`QueueError`].
     pub fn post_once(&self, path: &str, body: &[u8]) -> Result<Value, QueueError> {
-        self.post(path, body).map_err(|failed| failed.error)
+        self.post_once_with(path, body, None)
+    }
+
+    /// As [`Self::post_once`], with the name and the value of a further header.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn post_once_with(
+        &self,
+        path: &str,
+        body: &[u8],
+        header: Option<(&'static str, String)>,
+    ) -> Result<Value, QueueError> {
+        self.attempt(&Method::POST, path, Some(body), header).map_err(|failed| failed.error)
     }
 
     fn post(&self, path: &str, body: &[u8]) -> Result<Value, Failed> {
-        self.attempt(&Method::POST, path, Some(body))
+        self.attempt(&Method::POST, path, Some(body), None)
     }
 
     fn url_of(&self, target: &str) -> String {
@@ -254,8 +274,14 @@ impl Queues {
         format!("{}{target}{}", self.url, account.unwrap_or_default())
     }
 
-    fn attempt(&self, method: &Method, target: &str, body: Option<&[u8]>) -> Result<Value, Failed> {
-        let request = Request {
+    fn attempt(
+        &self,
+        method: &Method,
+        target: &str,
+        body: Option<&[u8]>,
+        header: Option<(&'static str, String)>,
+    ) -> Result<Value, Failed> {
+        let mut request = Request {
             method: method.clone(),
             url: self.url_of(target),
             headers: vec![
@@ -265,6 +291,7 @@ impl Queues {
             body,
             answer_bytes_max: RESPONSE_BYTES_MAX,
         };
+        request.headers.extend(header);
         let reply = self.client.attempt(&request).1.map_err(|failure| {
             let message = format!("{}: {failure}", self.url);
             if failure.is_sent { QueueError::Unconfirmed(message) } else { QueueError::NotSent(message) }

@@ -81,7 +81,7 @@ endpoints! {
     /// Send a message. A duplicate returns 200.
     POST "/v1/queues/{queue}/messages" [Send] messages::send(messages::NewMessage) -> api::messages::Sent, 201 200;
     /// Lease messages, optionally waiting for the first.
-    POST "/v1/queues/{queue}/receive" [Receive] leases::receive(leases::Receive) -> api::messages::Received, 200;
+    POST "/v1/queues/{queue}/receive" [Receive] leases::receive(leases::Receive) -> leases::Received, 200;
     /// Delete a leased message.
     POST "/v1/queues/{queue}/ack" [Receive] leases::ack(leases::Lease) -> Empty, 204;
     /// Send up to 100 messages atomically.

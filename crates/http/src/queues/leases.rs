@@ -6,7 +6,7 @@ use super::input::Empty;
 use super::messages::render_message;
 use super::problem::{Kind, Problem, Retry};
 use crate::core::date;
-use highwater_api::messages::{Extended, Received, SettleResult, Settled};
+use highwater_api::messages::{Extended, Message, SettleResult, Settled};
 use highwater_base::Millis;
 use highwater_queue::api::{self, Settle};
 use highwater_queue::limits::{BATCH_MAX, LABEL_CHARS_MAX};
@@ -31,6 +31,15 @@ pub(super) struct Receive {
     #[serde(default, deserialize_with = "super::input::batch")]
     #[schema(schema_with = groups)]
     groups: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Received {
+    messages: Vec<Message>,
+    /// Present and true if there are no messages because a delivery limit withholds the ready ones.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    withheld: bool,
 }
 
 fn groups() -> ArrayBuilder {
@@ -118,11 +127,11 @@ pub(super) async fn receive(call: &mut Call<'_>, requested: Receive) -> Reply<Re
     let wait_seconds = wait_seconds.unwrap_or(0);
     let request =
         Request::Receive(api::Receive { max, wait_seconds, lease_seconds, receive_id, groups, ..Default::default() });
-    let Response::Messages(found, _) = call.run(request).await? else { return Err(Problem::unexpected()) };
+    let Response::Messages(found, withheld) = call.run(request).await? else { return Err(Problem::unexpected()) };
     let releases = releases(&found);
     let now = call.node.wall();
     let messages = found.into_iter().map(|one| render_message(one, now)).collect();
-    deliver(call, releases, Received { messages }).await
+    deliver(call, releases, Received { messages, withheld: withheld.is_some() }).await
 }
 
 pub(crate) fn releases(found: &[api::Delivery]) -> Vec<(String, Settle)> {

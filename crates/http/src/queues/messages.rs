@@ -10,19 +10,21 @@ use axum::http::HeaderName;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use highwater_api::messages::{
-    Encoding, Message, MessagePage, MessageState, Origin, Sent, SentBatch, UNIQUE_KEY_ATTRIBUTE,
+    Encoding, Message, MessagePage, MessageState, Origin, Sent, SentBatch, UNDONE_HEADER, UNDONE_RANGES_MAX,
+    UNIQUE_KEY_ATTRIBUTE,
 };
 use highwater_base::Millis;
 use highwater_queue::api::{Delivery, Manage, State};
 use highwater_queue::limits::{BATCH_MAX, LABEL_CHARS_MAX, RETENTION_SECONDS_MAX};
 use highwater_queue::message::TypedValue;
-use highwater_queue::{Batch, Content, Error, Request, Response};
+use highwater_queue::{Batch, Content, Error, Request, Response, UndoneCommits};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+static UNDONE: HeaderName = HeaderName::from_static(UNDONE_HEADER);
 
 /// Decodes a message body into a `Content` whose other fields are defaults.
 pub(super) fn decode_body(body: String, encoding: Option<Encoding>) -> Result<Content, Problem> {
@@ -68,6 +70,9 @@ pub(super) struct NewMessage {
     /// While a message with this key is ready, delayed or leased, another with it is a duplicate.
     #[schema(min_length = 1, max_length = 128)]
     unique_key: Option<String>,
+    /// With `uniqueKey`: if that message may have been delivered, this one is kept and waits for it.
+    #[serde(default)]
+    follow_up: bool,
     #[schema(minimum = 0, maximum = 1209600)]
     delay_seconds: Option<u64>,
     /// In place of `delaySeconds`; at most 14 days ahead.
@@ -131,6 +136,9 @@ impl NewMessage {
                 _ => return Err(Problem::invalid("notBefore", "cannot be combined with delaySeconds")),
             };
         let from_attribute = self.attributes.remove(UNIQUE_KEY_ATTRIBUTE).map(as_valid_key);
+        if self.follow_up && self.unique_key.is_none() && from_attribute.is_none() {
+            return Err(Problem::invalid("followUp", "needs a uniqueKey"));
+        }
         let content = Content {
             sent_at: now,
             priority: self.priority.unwrap_or(0).try_into().unwrap_or(u8::MAX),
@@ -188,11 +196,42 @@ pub(crate) async fn store(
     call: &mut Call<'_>,
     messages: Vec<highwater_queue::Message>,
 ) -> Result<Vec<(u64, bool)>, Problem> {
+    store_with(call, messages, &[], &[]).await
+}
+
+/// `follow_ups` are the indexes of the messages that ask to be kept as a follow-up.
+async fn store_with(
+    call: &mut Call<'_>,
+    messages: Vec<highwater_queue::Message>,
+    follow_ups: &[usize],
+    undone: &[UndoneCommits],
+) -> Result<Vec<(u64, bool)>, Problem> {
     // A queue without a dedup window stores no keyed message, so repeating one never duplicates it.
     let is_repeatable = |content: &Content| content.key.is_some() || content.origin.is_some();
     let retry =
         if messages.iter().all(|message| is_repeatable(&message.content)) { Retry::SameKey } else { Retry::Never };
-    store_batch(call, Batch::new(messages)?, retry).await
+    let mut batch = Batch::new(messages)?;
+    for index in follow_ups {
+        batch.request_follow_up(*index);
+    }
+    if !undone.is_empty() {
+        batch.set_undone(undone);
+    }
+    store_batch(call, batch, retry).await
+}
+
+/// Reads the ranges of [`UNDONE_HEADER`].
+fn parse_undone(header: &str) -> Result<Vec<UndoneCommits>, Problem> {
+    let parse = |range: &str| {
+        let (source, commits) = range.trim().rsplit_once(':')?;
+        let (first, last) = commits.split_once('-')?;
+        Some(UndoneCommits::new(source, first.parse().ok()?..=last.parse().ok()?))
+    };
+    let ranges: Option<Vec<_>> = header.split(',').map(parse).collect();
+    ranges.filter(|ranges| ranges.len() <= UNDONE_RANGES_MAX).ok_or_else(|| {
+        let problem = format!("must be 1 to {UNDONE_RANGES_MAX} ranges SOURCE:FIRST-LAST, separated by commas");
+        Problem::invalid("Highwater-Undone", &problem)
+    })
 }
 
 pub(super) async fn store_batch(call: &mut Call<'_>, batch: Batch, retry: Retry) -> Result<Vec<(u64, bool)>, Problem> {
@@ -214,7 +253,9 @@ pub(super) async fn send(call: &mut Call<'_>, mut message: NewMessage) -> Reply<
         }
     }
     let now = call.node.wall();
-    let sent = store(call, vec![message.decode(now)?]).await.map_err(|problem| problem.of_send(false))?;
+    let follow_ups: &[usize] = if message.follow_up { &[0] } else { &[] };
+    let sent = store_with(call, vec![message.decode(now)?], follow_ups, &[]).await;
+    let sent = sent.map_err(|problem| problem.of_send(false))?;
     let &(id, duplicate) = sent.first().ok_or_else(Problem::unexpected)?;
     let sent_at = (!duplicate).then(|| date::render(now));
     reply(if duplicate { 200 } else { 201 }, Sent { id: id.to_string(), sequence: id, sent_at, duplicate })
@@ -228,10 +269,14 @@ pub(super) async fn send_batch(call: &mut Call<'_>, batch: NewBatch) -> Reply<Se
     let is_from_outbox = batch.messages.iter().any(|message| message.origin.is_some());
     let offsite_lag_ms = if is_from_outbox { call.node.offsite_lag_ms_max() } else { None };
     let mut messages = Vec::with_capacity(batch.messages.len());
+    let undone = headers::single(&call.head.headers, &UNDONE, Code::InvalidHeader)?;
+    let undone = undone.map(parse_undone).transpose()?.unwrap_or_default();
+    let mut follow_ups = Vec::new();
     for (index, message) in batch.messages.into_iter().enumerate() {
+        follow_ups.extend(message.follow_up.then_some(index));
         messages.push(message.decode(now).map_err(|problem| problem.item(index).of_send(true))?);
     }
-    let sent = store(call, messages).await.map_err(|problem| problem.of_send(true))?;
+    let sent = store_with(call, messages, &follow_ups, &undone).await.map_err(|problem| problem.of_send(true))?;
     let (ids, duplicates) = sent.into_iter().map(|(id, duplicate)| (id.to_string(), duplicate)).unzip();
     reply(201, SentBatch { ids, duplicates, offsite_lag_ms })
 }

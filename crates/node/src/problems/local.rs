@@ -83,6 +83,8 @@ pub struct ServiceFacts {
     pub send_limits: Vec<SendLimit>,
     /// Those of the queues that this node serves.
     pub overdue_queues: Vec<OverdueQueue>,
+    /// The queues of this node that stall or drop jobs, each after its account.
+    pub troubled_queues: Vec<(String, highwater_queue::Trouble)>,
     /// The paths of the databases whose owner keeps changing.
     pub contested_databases: Vec<String>,
     /// The paths of the databases that have work and no live writer.
@@ -305,6 +307,9 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
         );
         let command = for_account(&format!("highwater queue pause {name}"), account);
         list.add_with_command(&kind::MESSAGES_OVERDUE, queue, message, command);
+    }
+    for (account, trouble) in &services.troubled_queues {
+        super::queues::add_trouble(account, trouble, list);
     }
     for path in &services.contested_databases {
         let message = format!("machines keep taking the database {path} from each other. Send all writes to one");

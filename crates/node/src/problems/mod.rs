@@ -10,6 +10,7 @@ mod list;
 mod local;
 mod loss;
 mod offsite;
+mod queues;
 
 pub use cluster::{logs, members, spool_name};
 pub(crate) use history::{ProblemChange, ProblemHistory};

@@ -13,7 +13,7 @@ use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::{Failure, Request as ServiceRequest};
 use crate::runtime::service::{Applied, Context, Service};
-use highwater_cluster::version::{V4, V6, V7, V8};
+use highwater_cluster::version::{V4, V6, V7, V8, V9};
 use highwater_consensus::Entry;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_queue::api::Receive;
@@ -157,7 +157,8 @@ impl<T> Queues<T> {
             V4..V6 => Version::Two,
             V6..V7 => Version::Three,
             V7..V8 => Version::Four,
-            V8.. => Version::Five,
+            V8..V9 => Version::Five,
+            V9.. => Version::Six,
         };
         self.machine.set_cluster_version(version);
     }
@@ -264,7 +265,11 @@ impl<T: Token> Queues<T> {
         let answer = match received {
             Ok(messages) if messages.is_empty() && cx.now.monotonic < receiver.deadline => return Some(receiver),
             _ if self.holding => FAILURE(self.partition.no_leader()),
-            received => self.answer(received.map(|messages| Response::Messages(messages, None)), None),
+            received => {
+                let response =
+                    received.map(|messages| self.machine.receive_response(queue, &receiver.receive, messages));
+                self.answer(response, None)
+            }
         };
         cx.out.push(Output::Answer(receiver.token, answer));
         None

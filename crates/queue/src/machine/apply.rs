@@ -30,6 +30,7 @@ impl Machine {
             Operation::Expire => self.expire(queue?),
             Operation::ExpireMessages(ids) => self.expire_messages(queue?, ids),
             Operation::Step(task, count) => self.step(task, count),
+            Operation::Withheld => self.edit(queue?).stored.withheld_at = self.meta.time,
             Operation::Sweep => self.sweep(),
             Operation::Compact(chunks) => self.compact(chunks, payload_bytes),
             Operation::Tick(tick) => self.apply_tick(queue?, *tick)?,

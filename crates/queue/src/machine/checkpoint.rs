@@ -3,7 +3,7 @@
 
 use super::{CHUNK, KEY_PAGE, Machine, RETIRED_PAGE};
 use crate::chunk::{Chunk, Slot};
-use crate::dedup::{DedupKey, RetiredSource};
+use crate::dedup::{RetiredSource, decode_key_page, encode_key_page};
 use crate::details::Failure;
 use crate::format::{Version, without_version_2_fields};
 use crate::queue::Queue;
@@ -61,7 +61,7 @@ impl Machine {
                 }
             }
             KEY_PAGE..RETIRED_PAGE => {
-                let (number, keys): (u64, Vec<DedupKey>) = self.version.decode(state)?;
+                let (number, keys) = decode_key_page(self.version, state)?;
                 let queue = self.queues.get_mut(&number).ok_or(NO_SUCH_QUEUE)?;
                 for key in keys {
                     queue.keys.push(object, key);
@@ -85,6 +85,10 @@ impl Machine {
     }
 
     fn index_chunk(&mut self, key: u64, chunk: &Chunk) -> Result<(), DecodeError> {
+        // First, because a follow-up is indexed as blocked.
+        for (index, unique_key) in &chunk.unique_keys {
+            self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.add_unique(unique_key, key + u64::from(*index));
+        }
         if chunk.has_plain() {
             self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.plain_chunks.insert(key);
         }
@@ -98,9 +102,6 @@ impl Machine {
             queue.index_detail(key + index as u64, &detail);
             queue.index(key + index as u64, &detail, self.now);
         }
-        for (index, unique_key) in &chunk.unique_keys {
-            self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.unique.insert(unique_key, key + u64::from(*index));
-        }
         Ok(())
     }
 
@@ -111,7 +112,7 @@ impl Machine {
             CHUNK..KEY_PAGE => self.chunks.by_key.get(&(object - CHUNK))?.encode(self.version),
             RETIRED_PAGE.. => self.version.encode(&[], &(queue, self.queues.get(&queue)?.retired.pages.get(&object)?)),
             KEY_PAGE..RETIRED_PAGE => {
-                self.version.encode(&[], &(queue, self.queues.get(&queue)?.keys.pages.get(&object)?))
+                encode_key_page(self.version, queue, self.queues.get(&queue)?.keys.pages.get(&object)?)
             }
         };
         Some(bytes.into())
@@ -153,6 +154,10 @@ impl Machine {
         let previous = std::mem::replace(&mut self.version, version);
         if previous == Version::One {
             self.upgrade_version_1();
+        }
+        if previous < Version::Six && version >= Version::Six {
+            // The commits of the earlier messages are not stored, so no committed job is merged into them.
+            self.forget_all_deliveries();
         }
         // Versions 2 and 3 share an encoding. Chunks keep theirs from version 2 on, and pages in every version.
         if previous == Version::One || version >= Version::Four {

@@ -1,7 +1,8 @@
 //! Expires old messages and deduplication keys.
 //!
 //! The retention period runs only while a message could be delivered. It does not run while the message is leased,
-//! waits for a retry or for its ordered group, or is in a paused queue, or during an outage of the spool.
+//! waits for a retry or for an earlier message, or is in a paused queue, or during an outage of the spool. When a limit
+//! withholds ready messages from a receiver, their retention begins again, as it does after a pause.
 //!
 //! A *plain* message has no state of its own, and is stored as one bit in its chunk.
 
@@ -26,6 +27,11 @@ fn retention_cutoff(queue: &Queue, now: u64) -> Option<u64> {
     (now >= outages.grace_end(retention_ms(queue)) && queue.stored.resumed_at <= cutoff).then_some(cutoff)
 }
 
+/// As [`retention_cutoff`], for the messages that are not dead.
+fn pending_cutoff(queue: &Queue, now: u64, withheld_at: u64) -> Option<u64> {
+    retention_cutoff(queue, now).filter(|cutoff| withheld_at <= *cutoff)
+}
+
 fn cutoff_without_outages(queue: &Queue, now: u64) -> Option<u64> {
     // Allow one extra second: a plain message's stored send time can be up to a second early.
     let cutoff = now.checked_sub(retention_ms(queue) + 1_000)?;
@@ -42,6 +48,12 @@ impl Machine {
         self.write_version() >= Version::Four
             && queue.stored.messages > 0
             && self.now >= self.meta.time + heartbeat_interval_ms(retention_ms(queue))
+    }
+
+    /// Whether the primary must log that a limit withholds messages. It does so once in each heartbeat interval.
+    pub(super) fn is_withholding_unlogged(&self, queue: &Queue) -> bool {
+        self.write_version() >= Version::Six
+            && queue.unlogged_withheld_at >= queue.stored.withheld_at + heartbeat_interval_ms(retention_ms(queue))
     }
 
     /// Records the gap before a record of this time as an outage of each queue that expected a heartbeat in it.
@@ -66,8 +78,11 @@ impl Machine {
             return 0;
         }
         let index = &queue.delivery;
-        let mut count = 0;
-        for by_age in [&index.ready_by_age, &index.dead_by_age, &index.blocked] {
+        let mut count = index.dead_by_age.count_before([cutoff, u64::MAX]);
+        if queue.last_withheld_at() > cutoff {
+            return count as u64;
+        }
+        for by_age in [&index.ready_by_age, &index.blocked] {
             count += by_age.count_before([cutoff, u64::MAX]);
         }
         // Plain messages below the cursor are leased or in those indexes.
@@ -82,17 +97,18 @@ impl Machine {
         let index = &queue.delivery;
         let mut timers = vec![(&index.by_ttl, self.now)];
         let mut expired = BTreeSet::new();
-        if let Some(cutoff) = retention_cutoff(queue, self.now) {
+        let pending_cutoff = pending_cutoff(queue, self.now, queue.last_withheld_at());
+        if let Some(cutoff) = pending_cutoff {
             timers.push((&index.ready_by_age, cutoff));
-            timers.push((&index.dead_by_age, cutoff));
             let free = self.plain_sent_until(queue, index.cursor, cutoff).filter(|id| index.hold(*id) == Hold::Lapsed);
             expired.extend(free.take(STEP_MAX));
         }
+        timers.extend(retention_cutoff(queue, self.now).map(|cutoff| (&index.dead_by_age, cutoff)));
         for (messages, time) in timers {
             let due = messages.iter_from([0, 0]).take_while(|[at, _]| *at <= time).map(|[_, id]| id);
             expired.extend(due.take(STEP_MAX - expired.len()));
         }
-        if let Some(cutoff) = retention_cutoff(queue, self.now).filter(|_| queue.stored.settings.ordered) {
+        if let Some(cutoff) = pending_cutoff.filter(|_| queue.stored.settings.ordered) {
             for first in expired.clone() {
                 let followers = self.followers_retained_until(queue, first, cutoff);
                 expired.extend(followers.take(STEP_MAX - expired.len()));
@@ -108,7 +124,7 @@ impl Machine {
         let members =
             first.as_ref().and_then(|detail| queue.ordered_group(detail)).map(|group| queue.members(group, id + 1));
         members.into_iter().flatten().take_while(move |id| {
-            let is_free = queue.delivery.hold(*id) == Hold::Lapsed;
+            let is_free = queue.delivery.hold(*id) == Hold::Lapsed && !queue.follow_ups.contains([*id]);
             is_free && self.chunks.detail(*id).is_some_and(|detail| detail.retained_from() <= cutoff)
         })
     }
@@ -125,9 +141,10 @@ impl Machine {
         for id in ids {
             let Some(detail) = self.detail_in(number, id) else { continue };
             let queue = &self.queues[&number];
+            let withheld_at = if detail.is_dead() { 0 } else { queue.stored.withheld_at };
             let reason = if detail.ttl_end().is_some_and(|end| end <= now) {
                 "time to live ended"
-            } else if retention_cutoff(queue, now).is_some_and(|cutoff| detail.retained_from() <= cutoff) {
+            } else if pending_cutoff(queue, now, withheld_at).is_some_and(|cutoff| detail.retained_from() <= cutoff) {
                 "retention ended"
             } else {
                 // An earlier log record changed the message or the queue after the primary selected the message for
@@ -138,8 +155,13 @@ impl Machine {
                 continue;
             };
             let is_kept = queue.stored.settings.dead_letter_expired && !detail.is_dead();
+            let is_undelivered = self.version >= Version::Six && detail.failed_in.is_none() && !detail.has_returned();
             let new = is_kept.then(|| self.dead_letter(Detail { reason: Some(reason.into()), ..detail }));
-            self.edit(number).stored.expired += 1;
+            let stored = &mut self.edit(number).stored;
+            stored.expired += 1;
+            if is_undelivered {
+                stored.undelivered.add(now);
+            }
             self.set_state(id, new);
         }
     }

@@ -292,6 +292,7 @@ impl Machine {
         builder.page.number = number;
         builder.page.needs_version_4 = self.version >= Version::Four;
         builder.page.needs_version_5 = self.version >= Version::Five;
+        builder.page.needs_version_6 = self.version >= Version::Six;
         let mut cursors = session.cursors.clone();
         while !builder.is_full()
             && let Some(key) = session.take_stale()
@@ -406,10 +407,11 @@ impl Machine {
             let shifted_ids = self.shifted_ids(queue, &chunks, translation);
             let resumed_at = translation.time(queue.stored.resumed_at);
             let outages = queue.stored.outages.translated(|time| translation.time(time));
-            (
-                translation.queue(*number),
-                Stored { open: None, moving: None, resumed_at, shifted_ids, outages, ..queue.stored.clone() },
-            )
+            let mut stored =
+                Stored { open: None, moving: None, resumed_at, shifted_ids, outages, ..queue.stored.clone() };
+            stored.withheld_at = translation.time(queue.last_withheld_at());
+            stored.undelivered.last_at = translation.time(stored.undelivered.last_at);
+            (translation.queue(*number), stored)
         };
         numbers.iter().map(translate).collect()
     }

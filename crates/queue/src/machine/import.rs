@@ -29,6 +29,7 @@ impl Machine {
     pub(super) fn propose_import(&self, import: Import) -> Handled {
         // The source's version shows that every node can apply it, even if this node has not heard so yet.
         let needed = match &import.step {
+            ImportStep::Page(page) if page.needs_version_6 => Version::Six,
             ImportStep::Page(page) if page.needs_version_5 => Version::Five,
             ImportStep::Page(page) if page.needs_version_4 => Version::Four,
             _ => Version::One,
@@ -182,7 +183,8 @@ impl Machine {
         let delivery = self.tokens.next_delivery();
         self.tokens.adopt(queue, token, (id, delivery));
         let hold = Hold::Until(self.monotonic + remaining_ms);
-        self.change_lease(queue, id, |_| Lease { delivery, attempts, hold, strict, ..Lease::NONE });
+        let delivered_at = self.monotonic;
+        self.change_lease(queue, id, |_| Lease { delivery, attempts, hold, strict, delivered_at, ..Lease::NONE });
     }
 
     fn activate(&mut self, attempt: Attempt, names: &[String]) -> Result<(), Error> {
@@ -196,6 +198,7 @@ impl Machine {
         }
         for number in numbers {
             self.edit(number).stored.arrival = Some(Arrival { attempt, phase: ArrivalPhase::Active });
+            self.forget_deliveries(number);
         }
         Ok(())
     }

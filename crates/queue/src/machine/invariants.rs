@@ -29,6 +29,12 @@ impl Machine {
             let recorded = Counts::of(queue);
             require!(counted == recorded, "{name} has {counted:?}, and records {recorded:?}");
             check_leases(queue)?;
+            for id in queue.follow_ups.ids_from(0) {
+                require!(
+                    queue.delivery.leases.get(&id).is_none_or(|lease| lease.deliveries == 0),
+                    "follow-up {id} ran"
+                );
+            }
         }
         require!(counts.is_empty(), "deleted queues have {counts:?}");
         Ok(())

@@ -61,7 +61,7 @@ impl Machine {
     }
 
     /// When the oldest ready message, blocked or not, was first due.
-    fn oldest_ready(&self, queue: &Queue) -> Option<u64> {
+    pub(super) fn oldest_ready(&self, queue: &Queue) -> Option<u64> {
         let index = &queue.delivery;
         let oldest = [index.ready_by_age.first(), index.blocked.first()].into_iter().flatten().map(|[_, id]| id);
         let next = index.ready.oldest_retried_or_unblocked().chain(queue.next_plain(&self.chunks, index.cursor));
@@ -86,7 +86,7 @@ impl Machine {
             stored: (CHUNK + key, chunk.range(index)),
             content: Default::default(),
             failure: detail.failure,
-            first_received_at: queue.delivery.leases.get(&id).and_then(|lease| lease.first_received_at),
+            first_received_at: queue.delivery.leases.get(&id).and_then(|lease| Some(lease.first_received_at?.get())),
         })
     }
 

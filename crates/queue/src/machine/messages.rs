@@ -5,7 +5,6 @@ use crate::chunk::{Chunk, Slot};
 use crate::details::{Detail, Failure};
 use crate::error::Error;
 use crate::format::Version;
-use crate::message::Hash;
 
 impl Machine {
     /// The state of a message, if it is in this queue.
@@ -87,9 +86,10 @@ impl Machine {
     pub(super) fn set_state(&mut self, id: u64, new: Option<Detail>) -> Option<Detail> {
         let (key, _, index) = self.chunks.find(id)?;
         let old = self.remove_message(key, index)?;
+        let mut follow_up = None;
         if new.as_ref().is_none_or(|new| new.queue != old.queue || new.is_dead()) {
             self.void_lease(id, &old);
-            self.set_unique_key(key, index, None);
+            follow_up = self.set_unique_key(key, index, None);
         }
         match new {
             Some(new) => self.insert_message(key, index, Slot::Detailed(new)),
@@ -98,6 +98,9 @@ impl Machine {
         let now = self.now;
         let (queue, chunks) = self.volatile(old.queue);
         queue.reindex_member(chunks, &old, 0, now);
+        if let Some(follow_up) = follow_up {
+            self.restart_retention(follow_up);
+        }
         Some(old)
     }
 
@@ -109,11 +112,16 @@ impl Machine {
         }
         let queue = &self.queues[&old.queue];
         let first = queue.ordered_group(&old).and_then(|group| queue.members(group, 0).next());
-        let Some(next) = first.filter(|first| *first > id) else { return };
-        let detail = self.chunks.detail(next).expect("a group's members exist");
+        if let Some(next) = first.filter(|first| *first > id) {
+            self.restart_retention(next);
+        }
+    }
+
+    pub(super) fn restart_retention(&mut self, id: u64) {
+        let detail = self.chunks.detail(id).expect("a pending message exists");
         // Retention is exact to a second, so a shorter wait needs no write.
         if detail.retained_from() + 1_000 < self.meta.time {
-            self.set_state(next, Some(Detail { unblocked_at: self.meta.time, ..detail }));
+            self.set_state(id, Some(Detail { unblocked_at: self.meta.time, ..detail }));
         }
     }
 
@@ -135,21 +143,6 @@ impl Machine {
             dead.attempts = 0;
         }
         dead
-    }
-
-    pub(super) fn set_unique_key(&mut self, key: u64, index: usize, new: Option<Hash>) {
-        let id = key + index as u64;
-        let chunk = &self.chunks.by_key[&key];
-        let number = chunk.queue;
-        let old = chunk.unique_keys.get(&(index as u16)).copied();
-        if let Some(old) = old {
-            self.edit_chunk(key).unique_keys.remove(&(index as u16));
-            self.volatile(number).0.unique.remove(&old, id);
-        }
-        if let Some(new) = new {
-            self.edit_chunk(key).unique_keys.insert(index as u16, new);
-            self.volatile(number).0.unique.insert(&new, id);
-        }
     }
 
     /// Whether a chunk takes its queue's next message.

@@ -3,11 +3,13 @@
 
 use super::tokens::{DeliveryId, EarlierReceive};
 use super::{Machine, STEP_MAX};
-use crate::api::{Delivery, Receive};
+use crate::api::{Delivery, Receive, Response};
 use crate::delivery::{Hold, Lease};
 use crate::details::Detail;
 use crate::error::Error;
 use crate::limits::{LEASES_MAX, RESPONSE_BYTES};
+use crate::queue::Queue;
+use std::num::NonZeroU64;
 
 /// How long an SQS receive can be repeated.
 const SQS_REPEAT_MS: u64 = 300_000;
@@ -47,6 +49,7 @@ impl Machine {
             return Ok(Vec::new());
         }
         if queue.delivery.leased >= LEASES_MAX {
+            self.note_withheld(number, receive);
             return Err(Error::TooManyLeases);
         }
 
@@ -67,6 +70,9 @@ impl Machine {
                 next_in_group = self.next_in_group(id, &detail);
             }
         }
+        if deliveries.len() < receive.max && response_bytes < RESPONSE_BYTES {
+            self.note_withheld(number, receive);
+        }
         if let Some(receive_id) = receive.receive_id.as_ref().filter(|_| !delivered.is_empty()) {
             self.tokens.remember_receive(
                 number,
@@ -75,6 +81,23 @@ impl Machine {
             );
         }
         Ok(deliveries)
+    }
+
+    /// The response to a receive that returns these messages. An empty one says whether ready messages are withheld.
+    #[must_use]
+    pub fn receive_response(&self, number: u64, receive: &Receive, messages: Vec<Delivery>) -> Response {
+        let withholds = |queue: &Queue| !queue.stored.paused && queue.has_deliverable(&self.chunks, &receive.groups);
+        let is_withheld = messages.is_empty() && self.queues.get(&number).is_some_and(withholds);
+        Response::Messages(messages, is_withheld.then_some(0))
+    }
+
+    /// Notes the time if a receiver that would take more messages leaves some behind, which only a limit causes.
+    fn note_withheld(&mut self, number: u64, receive: &Receive) {
+        let now = self.now;
+        let (queue, chunks) = self.volatile(number);
+        if queue.has_deliverable(chunks, &receive.groups) {
+            queue.unlogged_withheld_at = now;
+        }
     }
 
     fn limits_allow_delivery(&mut self, number: u64) -> bool {
@@ -112,11 +135,12 @@ impl Machine {
     /// Finds the next deliverable message, and takes it off the ready list.
     fn take_next(&mut self, number: u64, groups: &[String]) -> Option<(u64, Detail)> {
         let now = self.now;
+        let monotonic = self.monotonic;
         let (queue, chunks) = self.volatile(number);
         // What this passes over is about to expire, which wakes the receivers again.
         for _ in 0..STEP_MAX {
             let plain = queue.next_plain(chunks, queue.delivery.cursor);
-            let id = queue.choose(plain, groups)?;
+            let id = queue.choose(plain, groups, monotonic)?;
             let detail = chunks.detail(id).expect("an indexed message exists");
             if Some(id) == plain {
                 queue.delivery.cursor = id + 1;
@@ -137,7 +161,9 @@ impl Machine {
         let queue = &self.queues[&detail.queue];
         let next = queue.members(queue.ordered_group(detail)?, id + 1).next()?;
         let detail = self.chunks.detail(next)?;
-        let is_free = queue.delivery.blocked.contains([detail.since, next]) && !queue.is_group_saturated(&detail);
+        let is_free = queue.delivery.blocked.contains([detail.since, next])
+            && !queue.follow_ups.contains([next])
+            && !queue.is_group_saturated(&detail);
         (is_free && detail.ttl_end().is_none_or(|end| self.now < end)).then_some((next, detail))
     }
 
@@ -155,12 +181,15 @@ impl Machine {
             delivery,
             attempts,
             hold: Hold::Until(end),
-            first_received_at: previous.first_received_at.or(Some(now)),
+            first_received_at: previous.first_received_at.or(NonZeroU64::new(now.max(1))),
+            delivered_at: monotonic,
             deliveries: previous.deliveries.saturating_add(1).max(attempts as u32),
             strict,
         };
         queue.delivery.remove(id, detail);
         let old = queue.delivery.set_lease(id, detail, Some(lease));
+        queue.delivery.renewed_at = monotonic;
+        queue.delivery.ready.shares.note_delivery(queue.delivery.tenant(detail), monotonic);
         if let Some(old) = old {
             self.tokens.void(old.delivery);
         }
@@ -189,9 +218,22 @@ impl Machine {
         let Some(detail) = self.detail_in(number, id) else { return };
         self.woken.insert(number);
         let now = self.now;
+        let monotonic = self.monotonic;
         let (queue, chunks) = self.volatile(number);
-        let old = queue.delivery.leases.get(&id).copied().unwrap_or(Lease::NONE);
-        queue.delivery.set_lease(id, &detail, Some(change(old)));
+        let index = &mut queue.delivery;
+        let old = index.leases.get(&id).copied().unwrap_or(Lease::NONE);
+        let new = change(old);
+        let age_ms = monotonic.saturating_sub(new.delivered_at);
+        let tenant = index.tenant(&detail);
+        index.set_lease(id, &detail, Some(new));
+        match (old.hold, new.hold) {
+            (_, Hold::Until(_)) => {
+                index.renewed_at = monotonic;
+                index.ready.shares.note_extension(tenant, id, age_ms, monotonic);
+            }
+            (Hold::Until(end), _) => index.ready.shares.note_end(tenant, id, (monotonic < end).then_some(age_ms)),
+            _ => {}
+        }
         queue.reindex(id, &detail, now);
         queue.reindex_member(chunks, &detail, 0, now);
     }

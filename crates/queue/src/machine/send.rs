@@ -1,7 +1,8 @@
 //! Applies sends: checks the queue's limits, drops duplicates, and appends the messages to chunks.
 //!
 //! A duplicate is detected by its dedup key, by the unique key of a pending message, or by its source's *watermark*:
-//! the highest sequence that the queue has stored from that source (a database's outbox).
+//! the highest sequence that the queue has stored from that source (a database's outbox). `merging` says which
+//! messages a committed job may be a duplicate of.
 
 use super::{CHUNK, Effect, KEY_PAGE, Machine};
 use crate::api::Response;
@@ -10,13 +11,15 @@ use crate::dedup::DedupKey;
 use crate::details::Detail;
 use crate::error::{Error, ItemError};
 use crate::format::Version;
+use crate::hashing::{Hash, hash};
 use crate::limits::{DEDUP_KEYS_MAX, SOURCES_MAX};
-use crate::message::{Hash, Item, Sequence, hash};
+use crate::merging::CommitTag;
+use crate::message::{Item, Sequence};
 use crate::queue::Queue;
 use crate::settings::Settings;
 use crate::task::TaskKind;
 use highwater_base::planted::{self, Bug};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The hashes of a message's dedup key and body. A queue may keep the keys of each group apart.
 fn dedup_hashes(settings: &Settings, item: &Item) -> Option<(Hash, Hash)> {
@@ -25,6 +28,12 @@ fn dedup_hashes(settings: &Settings, item: &Item) -> Option<(Hash, Hash)> {
         Some(group) if settings.sqs.dedup_per_group => Some((hash(&[&key, group.as_bytes()].concat()), body)),
         _ => Some((key, body)),
     }
+}
+
+/// The earlier send with this dedup key. That of an undone commit does not count, because an inbox skips its job.
+fn earlier_send<'a>(queue: &'a Queue, key: &Hash, item: &Item, now: u64) -> Option<&'a DedupKey> {
+    let is_undone = |earlier: &DedupKey| item.merging.as_ref().is_some_and(|merging| merging.is_undone(earlier.commit));
+    queue.recent_key(key, now).filter(|earlier| !is_undone(earlier))
 }
 
 fn check_sqs_settings(settings: &Settings, item: &Item) -> Result<(), ItemError> {
@@ -44,7 +53,7 @@ struct Additions<'a> {
     messages: u64,
     bytes: u64,
     keys: BTreeMap<Hash, Hash>,
-    unique_keys: BTreeSet<Hash>,
+    unique_keys: BTreeMap<Hash, Vec<CommitTag>>,
     watermarks: BTreeMap<&'a str, Sequence>,
 }
 
@@ -62,10 +71,19 @@ impl<'a> Additions<'a> {
         Ok(true)
     }
 
-    /// Whether no pending message has the message's unique key.
-    fn is_unique(&mut self, queue: &Queue, item: &Item) -> bool {
+    /// Whether the message is not merged into an earlier one of its batch.
+    fn is_unique(&mut self, item: &Item) -> bool {
         let Some(key) = item.unique_key else { return true };
-        queue.unique.ids_from(&key, 0).next().is_none() && self.unique_keys.insert(key)
+        let own = item.commit();
+        // Those messages get higher IDs than any that was delivered.
+        let is_target =
+            |earlier: &CommitTag| item.merging.as_ref().is_none_or(|merging| merging.allows(own, (u64::MAX, *earlier)));
+        let earlier = self.unique_keys.entry(key).or_default();
+        let is_unique = !earlier.iter().any(is_target);
+        if is_unique {
+            earlier.push(own);
+        }
+        is_unique
     }
 
     /// Whether the message's dedup key is new, or it has none.
@@ -80,7 +98,7 @@ impl<'a> Additions<'a> {
         if settings.dedup_window_seconds == 0 {
             return Err(Error::Item(index, ItemError::NoDedupWindow));
         }
-        let earlier_body = queue.recent_key(&key, now).map(|earlier| &earlier.body).or(self.keys.get(&key));
+        let earlier_body = earlier_send(queue, &key, item, now).map(|earlier| &earlier.body).or(self.keys.get(&key));
         match earlier_body {
             Some(earlier) if *earlier != body && is_from_outbox => Ok(true),
             // SQS compares only the key.
@@ -123,7 +141,8 @@ impl Machine {
             check_sqs_settings(&stored.settings, item).map_err(|error| Error::Item(index, error))?;
             if !added.advances_watermark(queue, item, self.version)?
                 || !added.has_new_key(queue, index, item, self.meta.time)?
-                || !added.is_unique(queue, item)
+                || self.merge_target(queue, item).is_some()
+                || !added.is_unique(item)
             {
                 continue;
             }
@@ -154,9 +173,9 @@ impl Machine {
     }
 
     /// Returns the message's ID, and whether it is a duplicate.
-    fn send_one(&mut self, number: u64, mut item: Item, from_end: u32) -> (u64, bool) {
+    fn send_one(&mut self, number: u64, item: Item, from_end: u32) -> (u64, bool) {
         let is_from_outbox = item.origin.is_some();
-        if let Some(origin) = item.origin.take() {
+        if let Some(origin) = &item.origin {
             let is_repeat = |watermark: Sequence| {
                 origin.sequence < watermark
                     || (origin.sequence == watermark && !planted::active(Bug::WatermarkOffByOne))
@@ -164,14 +183,14 @@ impl Machine {
             if self.queues[&number].watermark(&origin.source).is_some_and(is_repeat) {
                 return (0, true);
             }
-            self.raise_watermark(number, *origin);
+            self.raise_watermark(number, origin);
         }
         let now = self.meta.time;
         let queue = &self.queues[&number];
         let settings = &queue.stored.settings;
         let mut dedup = dedup_hashes(settings, &item).filter(|_| settings.dedup_window_seconds > 0);
         if let Some((key, body)) = dedup
-            && let Some(earlier) = queue.recent_key(&key, now)
+            && let Some(earlier) = earlier_send(queue, &key, &item, now)
         {
             if earlier.body == body || !is_from_outbox {
                 return (earlier.id, true);
@@ -179,19 +198,29 @@ impl Machine {
             // The key stays with the earlier body.
             dedup = None;
         }
-        let pending = item.unique_key.and_then(|key| queue.unique.ids_from(&key, 0).next());
+        let has_key = dedup.is_some() || item.unique_key.is_some();
+        let commit = if has_key && self.version >= Version::Six { item.commit() } else { CommitTag::DIRECT };
+        let due = now + item.delay_ms.unwrap_or(settings.delay_seconds * 1_000);
+        let pending = self.merge_target(queue, &item);
         let id = match pending {
-            Some(id) => queue.public_id(id),
-            None => self.store(number, item, from_end),
+            Some(id) => {
+                if item.merging.is_some() {
+                    self.extend_life(id, item.ttl_seconds.map(|ttl| due + ttl * 1_000));
+                }
+                self.queues[&number].public_id(id)
+            }
+            None => self.store(number, item, due, commit, from_end),
         };
         if let Some((key, body)) = dedup {
-            self.add_key(number, DedupKey { key, body, id, at: now });
+            self.add_key(number, DedupKey { key, body, id, at: now, commit });
         }
         (id, pending.is_some())
     }
 
-    fn store(&mut self, number: u64, item: Item, from_end: u32) -> u64 {
+    fn store(&mut self, number: u64, item: Item, due: u64, commit: CommitTag, from_end: u32) -> u64 {
         let now = self.meta.time;
+        let is_follow_up =
+            item.unique_key.is_some_and(|key| self.queues[&number].unique.ids_from(&key, 0).next().is_some());
         let key = match self.queues[&number].stored.open {
             Some(key) => key,
             None => self.create_chunk(number),
@@ -200,6 +229,9 @@ impl Machine {
         let start = chunk.bytes;
         let index = chunk.push(item.length, now);
         let id = key + index as u64;
+        if item.unique_key.is_some() && commit != CommitTag::DIRECT {
+            chunk.commits.push((index as u16, commit));
+        }
         if chunk.is_full() && self.meta.last_id < key + MESSAGES_MAX as u64 {
             // No other chunk has reserved IDs since, so the next one continues without a gap.
             self.meta.last_id = id;
@@ -209,9 +241,11 @@ impl Machine {
         let stored = &mut self.queues.get_mut(&number).expect("checked by the caller").stored;
         stored.sent += 1;
         stored.open = (!chunk.is_full()).then_some(key);
-        let due = now + item.delay_ms.unwrap_or(stored.settings.delay_seconds * 1_000);
-        let has_options =
-            item.priority > 0 || item.group.is_some() || item.ttl_seconds.is_some() || stored.settings.ordered;
+        let has_options = item.priority > 0
+            || item.group.is_some()
+            || item.ttl_seconds.is_some()
+            || stored.settings.ordered
+            || is_follow_up;
         let slot = if !has_options && due == now {
             Slot::Plain
         } else if !has_options && self.version >= Version::Two && chunk.holds_due_time(due) {

@@ -7,8 +7,9 @@
 use super::{Machine, RETIRED_PAGE};
 use crate::dedup::{KEYS_PER_PAGE, RetiredSource};
 use crate::format::Version;
+use crate::hashing::hash;
 use crate::limits::{RETIRED_SOURCES_MAX, SOURCES_MAX};
-use crate::message::{Origin, hash};
+use crate::message::Origin;
 use crate::queue::{Queue, Watermark};
 
 /// A source retires after this long without a new message.
@@ -19,14 +20,18 @@ const TRIMMED_PAGES_MAX: usize = 128;
 
 impl Machine {
     /// Records a stored message as its source's latest.
-    pub(super) fn raise_watermark(&mut self, number: u64, origin: Origin) {
+    pub(super) fn raise_watermark(&mut self, number: u64, origin: &Origin) {
         let retires = self.version >= Version::Four;
         let used_at = if retires { self.meta.time } else { 0 };
         let stored = &mut self.edit(number).stored;
         if stored.watermarks.is_empty() && retires {
             stored.retire_at = used_at + IDLE_MS;
         }
-        stored.watermarks.insert(origin.source, Watermark { sequence: origin.sequence, used_at });
+        let watermark = Watermark { sequence: origin.sequence, used_at };
+        match stored.watermarks.get_mut(&origin.source) {
+            Some(known) => *known = watermark,
+            None => drop(stored.watermarks.insert(origin.source.clone(), watermark)),
+        }
         if retires && stored.watermarks.len() >= SOURCES_MAX {
             self.retire_sources(number, SOURCES_MAX / 2);
         }

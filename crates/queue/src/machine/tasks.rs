@@ -102,13 +102,12 @@ impl Machine {
         if let Some(to) = &to {
             self.resolve_local_queue("DestinationArn", to)?;
         }
-        let next_in_open_chunk = queue.stored.open.map(|key| key + self.chunks.by_key[&key].len() as u64);
         let total = queue.stored.messages;
         let details = TaskDetails {
             started_at: self.meta.time,
             total,
             caller,
-            sent_before: Some(next_in_open_chunk.unwrap_or(self.meta.last_id + 1)),
+            sent_before: Some(self.next_id(queue)),
             ..TaskDetails::default()
         };
         self.add_task(name, TaskKind::Redrive { to, max: Some(total), rate, ids: Vec::new() }, details, BTreeSet::new())

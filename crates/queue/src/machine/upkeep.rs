@@ -213,6 +213,9 @@ impl Machine {
         if !attempts.is_empty() {
             records.push(self.record(name, Operation::Attempts(attempts)));
         }
+        if self.is_withholding_unlogged(queue) {
+            records.push(self.record(name, Operation::Withheld));
+        }
         // The heartbeat may reveal an outage, so expiry waits for it. Any record serves as one.
         let is_heartbeat_due = self.is_heartbeat_due(queue);
         let expired = if is_heartbeat_due { Vec::new() } else { self.expired_messages(queue) };

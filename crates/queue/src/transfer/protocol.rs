@@ -5,7 +5,7 @@
 
 use crate::chunk::Chunk;
 use crate::dedup::{DedupKey, RetiredSource};
-use crate::format::{since_4, since_5};
+use crate::format::{since_4, since_5, since_6};
 use crate::queue::Stored;
 use crate::task::Attempt;
 use bytes::Bytes;
@@ -131,6 +131,8 @@ pub(crate) struct Page {
     pub retired: Vec<(u64, RetiredSource)>,
     #[serde(with = "since_5")]
     pub needs_version_5: bool,
+    #[serde(with = "since_6")]
+    pub needs_version_6: bool,
 }
 
 /// The current state of a chunk. It replaces any earlier copy.

@@ -20,7 +20,7 @@ use highwater_base::{GroupId, wire};
 use highwater_cluster::version;
 use highwater_peer::generation::Generations;
 use highwater_peer::{Channel, Dismissal, Receiver, Transport, hello};
-use highwater_queue::format::{Version1, Version4, Version5};
+use highwater_queue::format::{Version1, Version4, Version5, Version6};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{TcpListener, TcpStream};
@@ -239,6 +239,11 @@ fn take_call(handle: &Arc<Handle>, network: &Arc<Network>, from: u64, frame: &By
                     |network, call, answer| network.respond(call, &queue_answer(answer).map(Version5));
                 return Some(Input::request(reply(respond), request::Queue { spool, queue, request }));
             }
+            Request::QueueVersion6(spool, queue, Version6(request)) if request.is_write() => {
+                let respond: Respond =
+                    |network, call, answer| network.respond(call, &queue_answer(answer).map(Version6));
+                return Some(Input::request(reply(respond), request::Queue { spool, queue, request }));
+            }
             request => {
                 let mut calls = network.calls();
                 let task = network.runtime.spawn(serve(Arc::clone(handle), Arc::clone(network), call, request));
@@ -285,6 +290,9 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         }
         Request::QueueVersion5(spool, queue, Version5(request)) => {
             network.respond(call, &handle.queue_here(spool, &queue, &request).await.map(Version5))
+        }
+        Request::QueueVersion6(spool, queue, Version6(request)) => {
+            network.respond(call, &handle.queue_here(spool, &queue, &request).await.map(Version6))
         }
         Request::Spent(accounts) => {
             if let Some(limiter) = handle.shared.usage.limiter.get() {

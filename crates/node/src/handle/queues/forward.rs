@@ -4,9 +4,9 @@ use crate::api::Unavailable;
 use crate::api::queue::QueueAnswer;
 use crate::handle::{Handle, forward};
 use crate::network::{CallError, CallId, Network};
-use highwater_cluster::version::{V4, V7, V8};
+use highwater_cluster::version::{V4, V7, V8, V9};
 use highwater_queue::api::Settle;
-use highwater_queue::format::{Version1, Version4, Version5};
+use highwater_queue::format::{Version1, Version4, Version5, Version6};
 use highwater_queue::{Error, Request, Response};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,10 +27,15 @@ pub(super) fn releases(answer: &QueueAnswer) -> Vec<(String, Settle)> {
 async fn send(network: Arc<Network>, call: CallId, spool: u32, queue: String, request: Request) -> Forwarded {
     let (node, _) = call;
     let version = network.transport.version(node).ok_or(CallError::NotSent)?;
-    if version >= V8 {
+    if version >= V9 {
+        let request = forward::Request::QueueVersion6(spool, queue, Version6(request));
+        return Ok(network.call_as(call, &request).await?.map(|Version6(answer)| answer));
+    }
+    if version >= V8 && !request.needs_version_6() {
         let request = forward::Request::QueueVersion5(spool, queue, Version5(request));
         return Ok(network.call_as(call, &request).await?.map(|Version5(answer)| answer));
     }
+    // A request that needs version 6 needs version 5 too.
     if request.needs_version_5() || (version < V4 && !request.is_in_version_1()) {
         return Ok(Ok(QueueAnswer { result: Err(Error::UpgradeNeeded), durability: None, epoch: 0 }));
     }

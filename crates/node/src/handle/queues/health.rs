@@ -22,8 +22,8 @@ impl Handle {
         self.shared.usage.rejected_sends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the queues that have overdue messages, and the limits on sends that are nearly or fully used.
-    /// Returns how many queues it examined.
+    /// Adds the queues that stall or have overdue or expired messages, and the limits on sends that are nearly or
+    /// fully used. Returns how many queues it examined.
     pub async fn add_queue_facts(&self, facts: &mut ServiceFacts) -> usize {
         let spools = self.active_spools().await.unwrap_or_default();
         let is_led = |number: &u32| spools[number].primary == Some(self.identity().node_id);
@@ -41,6 +41,9 @@ impl Handle {
         let described = self.describe_queues(wanted).await;
         for (number, queues) in described.iter().filter(|(number, _)| is_led(number)) {
             let account = &spools[number].spool.account;
+            let spool = *number;
+            let troubles = self.query_core(move |core| core.queue_troubles(spool)).await.unwrap_or_default();
+            facts.troubled_queues.extend(troubles.into_iter().map(|trouble| (account.clone(), trouble)));
             for queue in queues.values() {
                 if queue.overdue > 0 {
                     let name = queue.name.clone();

@@ -116,3 +116,43 @@ fn slow_tenant_does_not_take_the_workers_of_a_fast_one() {
         assert_eq!(work(&mut spool, &Receive::default(), 51, &NACK, |_| false), Vec::from_iter((101..=150).chain([3])));
     }
 }
+
+#[test]
+fn message_in_a_backoff_does_not_starve_its_tenant() {
+    let in_groups = Receive { groups: vec!["a".into(), "b".into()], ..Receive::default() };
+    for (waiting, receive) in
+        [(grouped("a"), Receive::default()), (grouped("a"), in_groups), (Message::default(), Receive::default())]
+    {
+        let mut spool = Spool::new(Settings { lease_seconds: 900, ..Settings::default() });
+        spool.send(&vec![waiting; 100]).expect("sent");
+        spool.receive("q", 3);
+        spool.send(&vec![grouped("b"); 100]).expect("sent");
+        let mut served = 0;
+        for _ in 0..60 {
+            let message = spool.receive_with("q", Receive { max: 1, ..receive.clone() }).remove(0);
+            served += usize::from(message.id <= 100);
+            spool.advance_and_commit(1);
+            assert!(spool.settle(&message, Settle::Ack));
+        }
+        assert!((8..=15).contains(&served), "{served} of 60");
+    }
+}
+
+#[test]
+fn slow_tenant_gets_one_extra_delivery_while_its_workers_extend_their_leases() {
+    let mut spool = never_dead(false);
+    spool.send(&vec![grouped("s"); 100]).expect("sent");
+    let mut slow = spool.receive("q", 1);
+    for second in 1..=300 {
+        spool.send(&[grouped("f")]).expect("sent");
+        let message = spool.receive("q", 1).remove(0);
+        if message.id <= 100 {
+            slow.push(message);
+        } else {
+            assert!(spool.settle(&message, Settle::Ack));
+        }
+        spool.advance_and_commit(1);
+        assert!(second % 10 != 0 || slow.iter().all(|message| spool.settle(message, Settle::Extend(30))));
+    }
+    assert_eq!(slow.len(), 2);
+}

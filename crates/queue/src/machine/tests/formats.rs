@@ -91,6 +91,28 @@ fn version_5_keeps_limits_unique_keys_snoozes_compactions_and_purges() {
 }
 
 #[test]
+fn version_6_keeps_follow_ups_commits_withholding_and_undelivered_expiries() {
+    let mut spool = Spool::in_version(Version::Five, Settings { dedup_window_seconds: 600, ..Settings::default() });
+    spool.set(Setting::MaxInFlight(Some(1)));
+    spool.send(&[committed("shop", 1, unique("a")), keyed("direct", "body")]).expect("sent");
+    spool.version = Version::Six;
+    spool.fail_over();
+    spool.send(&[committed("shop", 3, unique("a")), committed("shop", 4, keyed("k", "body"))]).expect("sent");
+    spool.send_after_rollback(2..=2, committed("shop", 5, unique("a"))).expect("merged");
+    spool.send(&[Message { ttl_seconds: Some(1), ..Message::default() }]).expect("sent");
+    spool.receive("q", 10);
+    spool.advance_and_commit(2);
+
+    let file = include_bytes!("../../../golden/spool-6.bin");
+    assert!(wire::encode(&[], &golden_of(&mut spool)) == file);
+    let mut replayed = replay(file);
+    assert_eq!((replayed.describe("q").blocked, replayed.primary.troubles()[0].expired_undelivered), (1, 1));
+    assert!(replayed.primary.queues.values().any(|queue| queue.stored.withheld_at > 0));
+    assert_eq!(replayed.send_after_rollback(3..=5, committed("shop", 7, keyed("k", "body"))), sent(&[(6, false)]));
+    assert_eq!(replayed.send_after_rollback(3..=5, committed("shop", 8, unique("a"))), sent(&[(7, false)]));
+}
+
+#[test]
 fn request_of_version_1_keeps_its_bytes() {
     let receive = Request::Receive(Receive { max: 3, wait_seconds: 20, ..Receive::default() });
     assert_eq!(wire::encode(&[], &Version1(&receive)), [1, 3, 20, 0, 0, 0]);

@@ -10,10 +10,6 @@ fn spool_with(setting: Setting) -> Spool {
     spool
 }
 
-fn sent(results: &[(u64, bool)]) -> Result<Response, Error> {
-    Ok(Response::Sent(results.to_vec()))
-}
-
 #[test]
 fn max_in_flight_counts_running_leases() {
     let mut spool = spool_with(Setting::MaxInFlight(Some(2)));

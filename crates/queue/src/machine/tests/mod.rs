@@ -5,6 +5,7 @@ mod backlogs;
 mod compaction;
 mod expiry;
 mod fairness;
+mod follow_ups;
 mod formats;
 mod jobs;
 mod leases;
@@ -16,11 +17,12 @@ mod redrives;
 mod schedules;
 mod sources;
 mod sqs;
+mod withholding;
 
 use super::*;
 use crate::api::{Caller, Delivery, Description, Manage, Receive, Settle, State, TaskKind, TaskState};
 use crate::message::Origin;
-use crate::{Batch, Content, ItemError, Message, Setting};
+use crate::{Batch, Content, ItemError, Message, Setting, UndoneCommits};
 
 const HOUR_MS: u64 = 3_600_000;
 /// Overwrites the bytes that the store would free.
@@ -58,6 +60,16 @@ fn grouped(group: &str) -> Message {
 
 fn unique(key: &str) -> Message {
     with(Content { unique_key: Some(key.to_owned()), ..Content::default() })
+}
+
+/// The job of a commit of a database.
+fn committed(source: &str, commit: u64, mut message: Message) -> Message {
+    message.content.origin = Some(Box::new(Origin { source: source.to_owned(), sequence: (commit, commit) }));
+    message
+}
+
+fn sent(results: &[(u64, bool)]) -> Result<Response, Error> {
+    Ok(Response::Sent(results.to_vec()))
 }
 
 fn settle(message: &Delivery, how: Settle) -> Request {
@@ -195,6 +207,17 @@ impl Spool {
 
     fn send(&mut self, messages: &[Message]) -> Result<Response, Error> {
         self.run("q", Request::Send(Batch::new(messages.to_vec())?))
+    }
+
+    /// Sends from the source `shop`, after a rollback of these commits.
+    fn send_after_rollback(
+        &mut self,
+        undone: std::ops::RangeInclusive<u64>,
+        message: Message,
+    ) -> Result<Response, Error> {
+        let mut batch = Batch::new(vec![message])?;
+        batch.set_undone(&[UndoneCommits::new("shop", undone)]);
+        self.run("q", Request::Send(batch))
     }
 
     fn fill(&mut self, count: usize) {

@@ -5,7 +5,7 @@
 
 use super::random::{Workload, check_counts_and_drain, settings};
 use super::*;
-use crate::format::Version5;
+use crate::format::Version6;
 use crate::transfer::{Listing, Mover, Step};
 use highwater_base::{Random as _, wire};
 
@@ -89,7 +89,7 @@ impl World {
                 self.source.commit(handled)
             }
             Step::Target(request) => {
-                let Version5(forwarded) = wire::decode(&wire::encode(&[], &Version5(request))).expect("its own");
+                let Version6(forwarded) = wire::decode(&wire::encode(&[], &Version6(request))).expect("its own");
                 self.target.run("", forwarded)
             }
             Step::Bind(queue) => {

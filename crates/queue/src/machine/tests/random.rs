@@ -62,7 +62,11 @@ impl Workload {
                 message.content.unique_key = Some((number % 5).to_string());
                 // Large enough to close chunks, which can then be compacted.
                 message.content.attributes.insert("padding".into(), "x".repeat(number as usize * 2_000));
-                Request::Send(Batch::new(vec![message]).expect("valid"))
+                let mut batch = Batch::new(vec![message]).expect("valid");
+                if spool.version >= Version::Six {
+                    batch.request_follow_up(0);
+                }
+                Request::Send(batch)
             }
             10 if is_version_5 && !self.leased.is_empty() => {
                 let (from, message) = &self.leased[self.leased.len() - 1];
@@ -161,8 +165,8 @@ fn counts_are_true_and_no_message_is_stuck() {
 
 #[test]
 fn counts_are_true_and_no_message_is_stuck_in_later_versions() {
-    for seed in 0..250 {
-        let version = if seed < 100 { Version::Four } else { Version::Five };
+    for seed in 0..300 {
+        let version = [Version::Four, Version::Five, Version::Six][seed as usize / 100];
         let mut spool = Spool::in_version(version, settings(seed));
         let mut workload = Workload::new(seed);
         for _ in 0..300 {

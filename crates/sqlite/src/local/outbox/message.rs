@@ -2,6 +2,7 @@
 
 use super::schema::{Row, Sequence};
 use crate::sys::ffi::SqlValue;
+use highwater_api::messages::UNIQUE_KEY_ATTRIBUTE;
 use highwater_client::queue::Body;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -133,6 +134,11 @@ impl<'a> Message<'a> {
     pub fn size(&self) -> usize {
         let attributes: usize = self.attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
         self.body.len() + attributes
+    }
+
+    /// Whether it has a dedup key or a unique key.
+    pub(crate) fn has_key(&self) -> bool {
+        self.key.is_some() || self.attributes.contains_key(UNIQUE_KEY_ATTRIBUTE)
     }
 
     /// An element of a batch request. `not_before` is that column in RFC 3339.

@@ -1,10 +1,11 @@
 //! Sends outbox messages to the queues of the server that holds the database's stream.
 
+use super::table::Request;
 use crate::local::engine::Engine;
 use crate::local::outbox::machine::{Cause, Machine, cause};
 use crate::remote::branch::split_url;
 use crate::remote::replicator::ConnectOptions;
-use highwater_api::messages::SentBatch;
+use highwater_api::messages::{SentBatch, UNDONE_HEADER};
 use highwater_api::problem::Kind;
 use highwater_client::queue::{self, QueueError, Queues};
 use highwater_client::{Options, Stream, StreamUrl};
@@ -34,7 +35,7 @@ impl Sender {
         engine: &Engine,
         options: &dyn Fn() -> ConnectOptions,
         queue: &str,
-        request: &[u8],
+        request: &Request,
         count: usize,
         checks_history: bool,
     ) -> Result<Option<u64>, Cause> {
@@ -47,7 +48,8 @@ impl Sender {
             self.connection = Some((url, queues));
             return Err(cause);
         }
-        let response = queues.post_once(&queue::path(queue, "/messages/batch"), request);
+        let undone = request.undone.clone().map(|ranges| (UNDONE_HEADER, ranges));
+        let response = queues.post_once_with(&queue::path(queue, "/messages/batch"), &request.body, undone);
         // A new client reads the token file again.
         if !matches!(&response, Err(QueueError::Rejected(problem)) if problem.status == 401) {
             self.connection = Some((url, queues));

@@ -6,6 +6,7 @@ use crate::local::outbox::message::{MESSAGE_BYTES_MAX, Message};
 use crate::local::outbox::schema::{Row, Stamp};
 use crate::sys::ffi::api::{OwnConnection, SqlError, background_uri};
 use crate::sys::ffi::{Api, code};
+use highwater_api::messages::UNDONE_RANGES_MAX;
 use std::ffi::CStr;
 use std::ops::RangeInclusive;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -22,6 +23,20 @@ const MESSAGES: &CStr = c"SELECT queue, \"key\", \"group\", priority, delay_seco
     ttl_seconds, attributes, body,
     CASE WHEN unixepoch(not_before, 'auto') > 0 THEN strftime('%Y-%m-%dT%H:%M:%fZ', not_before, 'auto') END
     FROM highwater_outbox WHERE id >= ?1 AND queue = ?2 ORDER BY id";
+
+/// The latest commits that rollbacks have undone. Those of the sending source come first, since only its jobs are merged
+/// by their unique keys.
+const UNDONE: &CStr = c"SELECT source || ':' || first_commit || '-' || last_commit FROM main.highwater_undone
+    WHERE length(source) = 32 AND source NOT GLOB '*[^0-9a-f]*' AND typeof(first_commit) = 'integer'
+        AND typeof(last_commit) = 'integer' AND first_commit BETWEEN 0 AND last_commit
+    ORDER BY source = ?2 DESC, last_commit DESC LIMIT ?1";
+
+/// A batch for the queue API.
+pub(super) struct Request {
+    pub body: Vec<u8>,
+    /// The commits whose jobs must not suppress those of the batch, as their header lists them.
+    pub undone: Option<String>,
+}
 
 /// Held while a relay is inside SQLite. A child that was forked then would inherit SQLite's mutexes locked.
 static IN_SQLITE: RwLock<()> = RwLock::new(());
@@ -108,12 +123,13 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Encodes the request for a batch of this snapshot, and shortens the batch to the rows that fit.
-    pub fn request(&self, queue: &str, batch: &mut Batch) -> Result<Vec<u8>, SqlError> {
+    pub fn request(&self, queue: &str, batch: &mut Batch) -> Result<Request, SqlError> {
         let mut query = self.connection.prepare(MESSAGES)?;
         query.start(&[batch.rows.first().map_or(0, |row| row.id)], Some(queue))?;
         let mut request = Vec::from(br#"{"messages":["#);
         let mut count = 0;
         let mut bytes = 0;
+        let mut has_keys = false;
         for row in &batch.rows {
             query.step()?;
             let columns = std::array::from_fn(|at| query.column(at as i32));
@@ -126,11 +142,29 @@ impl<'a> Snapshot<'a> {
                 request.push(b',');
             }
             message.append_json(row, query.column(9).text(), &mut request);
+            has_keys |= message.has_key();
             count += 1;
         }
         request.extend_from_slice(b"]}");
         batch.truncate(count);
-        Ok(request)
+        let undone = match batch.rows.last() {
+            Some(row) if has_keys => self.undone(&row.stamp.source)?,
+            _ => None,
+        };
+        Ok(Request { body: request, undone })
+    }
+
+    fn undone(&self, source: &str) -> Result<Option<String>, SqlError> {
+        if !has_row(self.connection, HAS_TABLE, "highwater_undone")? {
+            return Ok(None);
+        }
+        let mut query = self.connection.prepare(UNDONE)?;
+        query.start(&[UNDONE_RANGES_MAX as i64], Some(source))?;
+        let mut ranges = Vec::new();
+        while query.step()? {
+            ranges.extend(query.column(0).text().map(str::to_owned));
+        }
+        Ok((!ranges.is_empty()).then(|| ranges.join(",")))
     }
 }
 

@@ -151,6 +151,11 @@ pub enum Invariant {
     PrunedIsStored,
     /// Once the faults stop, every outbox row of the stream is in its queue.
     JobsArrive,
+    /// Once the faults stop, each committed job has taken effect, or a later run covers it, or it is visibly dead,
+    /// expired or deleted.
+    JobsAreAccountedFor,
+    /// No group with a deliverable message starves, and slow jobs earn no extra workers.
+    GroupsShareWorkers,
     /// Once the faults stop, a running process sends every commit and job, also of databases that it has detached.
     NothingStaysPending,
     /// A process keeps a limited number of databases attached without a connection.
@@ -193,6 +198,8 @@ impl Invariant {
             Self::JobsOnceInOrder => "a queue stores each outbox row once, and in order",
             Self::PrunedIsStored => "an outbox row is pruned only after its queue has stored it",
             Self::JobsArrive => "every outbox row of the stream reaches its queue",
+            Self::JobsAreAccountedFor => "no committed job disappears silently",
+            Self::GroupsShareWorkers => "every group gets a share of the workers",
             Self::NothingStaysPending => "when the faults stop, nothing stays pending",
             Self::AttachedAreLimited => "a limited number of closed databases are attached",
             Self::SyncedIsSerial => "what synced() confirmed fits one serial history",

@@ -17,6 +17,7 @@
 //! - [`oracle`]: a model of the expected state; [`invariants`]: the properties that are checked
 //! - [`trace`]: what happened, and its hash
 //! - [`cluster`]: a separate simulation of one to nine nodes, which also runs the PDS, and databases with their outboxes
+//! - [`jobs`]: a separate simulation of committed jobs with random queue options
 //! - [`pds`]: the PDS workload, its firehose consumers and its oracles
 //!
 //! # Invariants
@@ -38,6 +39,7 @@ pub mod detection;
 pub mod exchange;
 pub mod faults;
 pub mod invariants;
+pub mod jobs;
 pub mod message;
 pub mod network;
 pub mod objects;

@@ -6,6 +6,7 @@ mod corpus;
 mod crash_points;
 mod databases;
 mod determinism;
+mod jobs;
 mod offsite;
 mod orchestration;
 mod pds;

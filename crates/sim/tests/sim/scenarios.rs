@@ -77,6 +77,8 @@ scenarios! {
     GROWTH: cluster::run_growth, cluster_seeds(8);
     BACKLOG: cluster::run_backlog, cluster_seeds(2);
     JOB_LIMITS: cluster::run_job_limits, cluster_seeds(4);
+    JOBS: highwater_sim::jobs::run, cluster_seeds(40);
+    FAIRNESS: highwater_sim::jobs::run_fairness, cluster_seeds(12);
     ROUTING: cluster::run_routing, cluster_seeds(6);
     FAILOVERS: cluster::run_failovers, cluster_seeds(5);
     ISOLATION: cluster::run_isolation, cluster_seeds(3);

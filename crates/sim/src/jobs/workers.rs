@@ -1,0 +1,78 @@
+//! The inbox workers of a run. They fail, crash and lose their acks until the faults end.
+
+use super::draws::QUEUE;
+use super::ledger::Run;
+use super::world::{Running, Waiter, World};
+use highwater_queue::api::{Delivery, Receive, Settle};
+use highwater_queue::{Request, Response};
+
+impl World {
+    pub(super) fn run_workers(&mut self) {
+        for worker in 0..self.workers.len() {
+            let now = self.now;
+            if let Some(running) = self.workers[worker].take_if(|running| running.ends_at <= now) {
+                self.finish(running);
+            }
+            if self.workers[worker].is_none() && now >= self.workers_return_at {
+                self.workers[worker] = self.receive();
+            }
+        }
+    }
+
+    fn receive(&mut self) -> Option<Running> {
+        let groups = Vec::from_iter(self.draws.sometimes(10, 0..3).map(|group| group.to_string()));
+        let takes_any = groups.is_empty();
+        let request = Request::Receive(Receive { max: 1, groups, ..Receive::default() });
+        let Some(Ok(Response::Messages(mut messages, is_withheld))) = self.request(QUEUE, request, Waiter::Nobody)
+        else {
+            return None;
+        };
+        let Some(message) = messages.pop() else {
+            if takes_any && is_withheld.is_some() && !self.is_moving() {
+                self.trace.count("a limit withheld a job");
+                self.unlogged_withheld_at = Some(self.now);
+            }
+            return None;
+        };
+        self.trace.note(self.now, format_args!("delivered {}", message.id));
+        let slowest_ms = if self.has_faults && self.draws.chance(15) { 12_000 } else { self.job_ms };
+        let ends_at = self.now + self.draws.between(0..if self.has_faults { slowest_ms } else { 1_000 });
+        Some(Running { message, saw_commit: self.database.commit, ends_at })
+    }
+
+    fn finish(&mut self, Running { message, saw_commit, .. }: Running) {
+        let how = match if self.has_faults { self.draws.between(0..100) } else { 99 } {
+            0..4 => return self.trace.count("a worker crashed before its commit"),
+            4..12 => Settle::Nack { delay_seconds: None, reason: None },
+            12..15 => Settle::Snooze(self.draws.between(1..10)),
+            15..18 => Settle::Release,
+            18..20 => Settle::DeadLetter(None),
+            20..32 => {
+                self.handle(&message, saw_commit);
+                return self.trace.count("an ack was lost");
+            }
+            _ => {
+                self.handle(&message, saw_commit);
+                Settle::Ack
+            }
+        };
+        let (token, _) = message.lease.expect("a received message has a lease");
+        self.request(QUEUE, Request::Settle(vec![(token, how)]), Waiter::Nobody);
+    }
+
+    /// Runs the inbox's transaction. A handler may enqueue its own next step.
+    fn handle(&mut self, message: &Delivery, saw_commit: u64) {
+        if !self.database.mark(message.id, message.content.origin.as_deref()) {
+            return self.trace.count("the inbox skipped a job");
+        }
+        self.trace.note(self.now, format_args!("commit {} handles {}", self.database.commit, message.id));
+        let unique_key = message.content.unique_key.clone();
+        if unique_key.is_some() && self.has_faults && self.draws.chance(30) {
+            let mut next = self.draws.message();
+            next.content.unique_key.clone_from(&unique_key);
+            self.trace.count("a handler enqueued its next step");
+            self.enqueue(next);
+        }
+        self.ledger.runs.push(Run { id: message.id, unique_key, saw_commit });
+    }
+}

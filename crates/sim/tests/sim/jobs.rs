@@ -1,0 +1,45 @@
+//! Simulates committed jobs with random options, and tenants that share workers.
+
+use crate::cluster::explore;
+use crate::scenarios::{FAIRNESS, JOBS};
+use highwater_queue::format::Version;
+use highwater_sim::{Invariant, jobs};
+
+#[test]
+fn random_faults_lose_no_committed_job() {
+    explore(
+        JOBS,
+        &[
+            "a primary failed",
+            "an outage",
+            "a rollback",
+            "the application crashed",
+            "an ack was lost",
+            "a queue moved",
+            "a redrive",
+            "a message was deleted",
+            "a job was merged",
+            "a job expired",
+            "a limit withheld a job",
+            "the inbox skipped a job",
+            "a handler enqueued its next step",
+        ],
+    );
+}
+
+/// Queue format 5 merges a job into any pending one, and lets retention run behind a limit.
+#[test]
+fn the_losses_of_format_5_are_found() {
+    for symptom in ["was swallowed", "expired behind a limit"] {
+        let mut failures = (1..200).filter_map(|seed| jobs::run_in_version(seed, false, Version::Five).err());
+        let is_found = failures.any(|failure| {
+            failure.violation.invariant == Invariant::JobsAreAccountedFor && failure.violation.seen.contains(symptom)
+        });
+        assert!(is_found, "no seed found a job that {symptom}");
+    }
+}
+
+#[test]
+fn fairness_starves_no_group_and_favors_no_slow_one() {
+    explore(FAIRNESS, &["a lease held no worker", "a slow tenant's share was checked"]);
+}

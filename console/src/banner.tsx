@@ -2,13 +2,15 @@ import type { VNode } from "preact";
 import { useApi } from "./api";
 
 interface Problem {
+  code?: string;
   severity: string;
   message: string;
   command?: string;
 }
 
 function Notice({ problems }: { problems: Problem[] }): VNode {
-  const [tone, title] = problems.some((problem) => problem.severity === "outage") ? ["bad", "Outage"] : ["warn", "At risk"];
+  const isNotice = problems.every((problem) => problem.severity === "notice");
+  const [tone, title] = problems.some((problem) => problem.severity === "outage") ? ["bad", "Outage"] : ["warn", isNotice ? "Notice" : "At risk"];
   const lines = problems.map(({ message, command }) => <li>{message}{command && <> – <code>{command}</code></>}</li>);
   return <div class={`banner ${tone}`} role="alert"><b>{title}</b><ul>{lines}</ul></div>;
 }
@@ -17,6 +19,7 @@ function Notice({ problems }: { problems: Problem[] }): VNode {
 export function Banner({ admin }: { admin: boolean }): VNode | null {
   const { data, error } = useApi<{ details?: Problem[] }>(admin ? "/v1/admin/problems" : "/readyz", 2000);
   if (error) return <Notice problems={[{ severity: "outage", message: error.status === 0 ? error.message : `This node does not serve requests: ${error.message}` }]} />;
-  const problems = data?.details?.filter((problem) => problem.severity !== "notice") ?? [];
+  // Other notices describe the setup. This one says that jobs were dropped.
+  const problems = data?.details?.filter((problem) => problem.severity !== "notice" || problem.code === "messages_expired") ?? [];
   return problems.length ? <Notice problems={problems} /> : null;
 }

@@ -4,7 +4,7 @@ import { api } from "./api";
 import { count, plural } from "./ui";
 
 export const STATES = ["ready", "leased", "delayed", "dead"] as const;
-export type Stats = Record<(typeof STATES)[number] | "sent" | "acked" | "oldestReadySeconds" | "waitingWrites", number> & {
+export type Stats = Record<(typeof STATES)[number] | "sent" | "acked" | "expired" | "oldestReadySeconds" | "waitingWrites", number> & {
   limits?: { name: string; used: number; limit: number; reached: boolean }[];
 };
 

@@ -61,6 +61,14 @@ before(async () => {
 afterEach(() => assert.deepEqual(errors, []));
 after(() => stop().finally(() => relay.close()));
 
+test("a job that expires without a delivery is a notice", async () => {
+  await put("/v1/queues/late", {});
+  await post("/v1/queues/late/messages", { body: "late", ttlSeconds: 1 });
+  await page.getByRole("alert").filter({ hasText: "Notice" }).getByText("expire without a delivery").waitFor();
+  await fetch(`${url}/v1/queues/late`, { method: "DELETE" });
+  await page.locator(".banner").waitFor({ state: "detached" });
+});
+
 test("dead letters are searched past the first page, and redriven by reason with the keyboard", async () => {
   await put("/v1/queues/failed", {});
   await put("/v1/queues/emails", { deadLetter: "failed" });

@@ -21,6 +21,7 @@ function Activity({ stats }: { stats: Stats }): VNode {
     <>
       <div class="row figures">
         {STATES.map((state) => <div><b>{count(stats[state])}</b> {state}</div>)}
+        {stats.expired > 0 && <div><b>{count(stats.expired)}</b> expired</div>}
         <div><b>{count(stats.waitingWrites)}</b> waiting writes</div>
         {stats.limits?.map(({ name, used, limit, reached }) => (
           <div><b>{count(used)}</b> of {count(limit)} {name} {reached && <Badge tone="warn">sends are rejected</Badge>}</div>

@@ -190,6 +190,25 @@ class Rollbacks(Machines):
         queue.work(lambda message, db: handled.append(message.body), inbox=db, until_empty=True)
         self.assertCountEqual(handled, ["kept", "unique", "keyed"])
 
+    def test_undone_effects_of_kept_jobs_are_counted(self):
+        queue, db = self.queue(), self.writer()
+
+        def enqueue(count):
+            db.execute("BEGIN IMMEDIATE")
+            with gate(db):
+                for _ in range(count):
+                    db.enqueue(self.name, "job")
+
+        enqueue(1)
+        queue.work(lambda message, db: None, inbox=db, until_empty=True)
+        enqueue(2)
+        good = db.status()["commits"]["acknowledged"]
+        enqueue(4)
+        queue.work(lambda message, db: None, inbox=db, until_empty=True)
+        result = run("db", "rollback", self.url, "--commit", str(good), "--yes", "--json")
+        self.assertIn("the effects of 2 jobs of kept commits", result.stderr)
+        self.assertEqual(json.loads(result.stdout)["undone_job_effects"], 2)
+
     def test_writes_wait_for_a_rollback(self):
         db = self.writer()
         good = db.status()["commits"]["acknowledged"]

@@ -54,15 +54,15 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
         Rollback::prepare(disk(), url, mode, scratch.path(), Options::from_environment, nodes, &mut progress())
             .map_err(exit::of(RepairError::code))?;
     let Rollback { target, last, .. } = rollback;
-    let print_json = |commit: u64, previous: u64| {
+    let print_json = |commit: u64, previous: u64, undone_job_effects: Option<u64>| {
         let changed = commit != previous;
         output::json(
-            &json!({ "url": url, "target": target, "commit": commit, "previous": previous, "changed": changed }),
+            &json!({ "url": url, "target": target, "commit": commit, "previous": previous, "changed": changed, "undone_job_effects": undone_job_effects }),
         )
     };
     if rollback.is_current {
         if arguments.json {
-            return print_json(last, last);
+            return print_json(last, last, Some(0));
         }
         println!("{url} already has the contents of commit {target}; nothing was changed");
         return Ok(());
@@ -74,9 +74,12 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
     }
     let done = rollback.apply(&mut progress()).map_err(exit::of(RepairError::code))?;
     if arguments.json {
-        return print_json(done.commit, done.previous);
+        return print_json(done.commit, done.previous, done.undone_job_effects);
     }
     println!("{url} has the contents of commit {target} again, as commit {}", done.commit);
+    if let Some(count @ 1..) = done.undone_job_effects {
+        println!("it undid the effects of {count} jobs of kept commits; enqueue them again if you need them");
+    }
     println!("undo it with `highwater db rollback {url} --commit {}`", done.previous);
     Ok(())
 }
@@ -92,6 +95,9 @@ fn explain(url: &str, rollback: &Rollback) {
     eprintln!("{OWNER}");
     if rollback.has_outbox {
         eprintln!("{JOBS}\n{}", if rollback.cancels_jobs() { JOBS_CANCELLED } else { JOBS_REMAIN });
+    }
+    if let Some(count @ 1..) = rollback.undone_job_effects {
+        eprintln!("warning: this undoes the effects of {count} jobs of kept commits. They do not run again.");
     }
 }
 

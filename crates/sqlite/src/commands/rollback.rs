@@ -48,6 +48,8 @@ pub struct Rollback {
     pub has_outbox: bool,
     /// The point-in-time window, which limits how long the rollback can be undone. `None` keeps all history.
     pub retention_ms: Option<u64>,
+    /// As [`RolledBack::undone_job_effects`], up to the commit `last`.
+    pub undone_job_effects: Option<u64>,
     url: String,
     disk: Arc<dyn Disk>,
     /// A plain file with the target's state.
@@ -66,6 +68,9 @@ pub struct RolledBack {
     pub commit: u64,
     /// The last commit before the rollback. A rollback to it undoes this one.
     pub previous: u64,
+    /// The jobs of kept commits whose inbox handlers ran in undone commits. Those that were acked do not run again.
+    /// `None` if they could not be counted, as without the system's SQLite library.
+    pub undone_job_effects: Option<u64>,
 }
 
 impl Rollback {
@@ -96,12 +101,14 @@ impl Rollback {
         let is_current = have_same_contents(&*disk, &earlier, &current)?;
         let has_outbox = file_may_have_outbox(&*disk, &earlier)? || file_may_have_outbox(&*disk, &current)?;
         let retention_ms = settings::retention_ms(&*disk, &current);
+        let undone_job_effects = count_undone_effects(has_outbox, (&earlier, &current), target);
         Ok(Self {
             target,
             last,
             is_current,
             has_outbox,
             retention_ms,
+            undone_job_effects,
             url: url.to_owned(),
             disk,
             earlier,
@@ -148,6 +155,7 @@ impl Rollback {
         self.with_engine(|_| Ok(()))?;
         let undone = self.current.with_file_name("undone.db");
         self.disk.rename(&self.current, &undone)?;
+        let undone_job_effects = count_undone_effects(self.has_outbox, (&self.earlier, &undone), self.target);
         if let Some(api) = self.has_outbox.then(system_sqlite).flatten() {
             jobs::cancel(api, remote, (&self.earlier, &undone), self.target + 1..=previous)?;
         }
@@ -156,12 +164,12 @@ impl Rollback {
         let mut report = |done: u64, pages: u64| progress("logging", bytes / pages.max(1) * done, bytes);
         let undone = self.disk.open(&undone, OpenMode::Read)?;
         let Some(commit) = repair::adopt_changes(&self.disk, &self.current, Some(&*undone), false, &mut report)? else {
-            return Ok(RolledBack { commit: previous, previous });
+            return Ok(RolledBack { commit: previous, previous, undone_job_effects });
         };
         let engine = Engine::attach_for_command(&self.disk, &self.current)?;
         let sent = self.send(&engine, commit, progress);
         engine.close();
-        sent.map(|()| RolledBack { commit, previous })
+        sent.map(|()| RolledBack { commit, previous, undone_job_effects })
     }
 
     fn with_engine<T>(&self, work: impl FnOnce(&Arc<Engine>) -> Result<T, RepairError>) -> Result<T, RepairError> {
@@ -226,6 +234,10 @@ impl Rollback {
             progress("sending", acknowledged.since(start.acknowledged), start.confirmed_end.since(start.acknowledged));
         }
     }
+}
+
+fn count_undone_effects(has_outbox: bool, states: (&Path, &Path), target: u64) -> Option<u64> {
+    if has_outbox { jobs::count_undone_effects(system_sqlite()?, states, target) } else { Some(0) }
 }
 
 /// Compares two database files, except for the schema cookie, which an earlier rollback has raised.

@@ -7,6 +7,7 @@ use crate::sys::ffi::Api;
 use crate::sys::ffi::api::{OwnConnection, SqlError, background_uri};
 use highwater_client::Verb;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use std::ffi::CString;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -22,6 +23,33 @@ pub(super) fn cancel(
     let connection =
         api.open(&background_uri(earlier, c"highwater_rollback"), c"unix").map_err(|(_, text)| failed(text))?;
     edit(&connection, undone, &writers(remote).unwrap_or_default(), &commits).map_err(|error| failed(error.text))
+}
+
+/// The inbox's markers that only the later state has, for jobs of commits up to `?1`. A marker is SOURCE/COMMIT/ROW.
+const UNDONE_EFFECTS: &str = "SELECT count(*) FROM later.highwater_inbox AS marker
+    WHERE substr(message, 33, 1) = '/' AND CAST(substr(message, 34) AS INTEGER) <= ?1";
+const NOT_IN_EARLIER: &str =
+    " AND NOT EXISTS (SELECT 1 FROM main.highwater_inbox WHERE queue = marker.queue AND message = marker.message)";
+
+/// Counts the jobs of commits up to `target` that inbox handlers ran between the two states. `None` if either state is
+/// unreadable, which may be the reason for the rollback.
+pub(super) fn count_undone_effects(api: Api, (earlier, later): (&Path, &Path), target: u64) -> Option<u64> {
+    let connection = api.open(&background_uri(earlier, c"immutable"), c"unix").ok()?;
+    connection.execute(&format!("ATTACH '{}' AS later", background_uri(later, c"immutable").to_string_lossy())).ok()?;
+    let count = |sql: String, parameters: &[i64]| {
+        let sql = CString::new(sql).ok()?;
+        let mut query = connection.prepare(&sql).ok()?;
+        query.start(parameters, None).ok()?;
+        query.step().ok()?;
+        u64::try_from(query.column(0).integer()?).ok()
+    };
+    let inboxes =
+        |state| count(format!("SELECT count(*) FROM {state}.sqlite_schema WHERE name = 'highwater_inbox'"), &[]);
+    if inboxes("later")? == 0 {
+        return Some(0);
+    }
+    let condition = if inboxes("main")? == 0 { "" } else { NOT_IN_EARLIER };
+    count(format!("{UNDONE_EFFECTS}{condition}"), &[i64::try_from(target).ok()?])
 }
 
 /// The commit logs of the latest writers. The outbox names most of them too, but its sent rows are pruned.

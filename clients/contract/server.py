@@ -55,12 +55,17 @@ class Case:
         for earlier, later in itertools.pairwise(sorted(self.arrivals)):
             if (later - earlier) * 1000 < self.row.get("gap_ms", 0):
                 found.append(f"a retry came after {later - earlier:.3f} s")
+        span_ms = (max(self.arrivals, default=0) - min(self.arrivals, default=0)) * 1000
+        if span_ms > self.row.get("span_ms", span_ms):
+            found.append(f"the last request came {span_ms:.0f} ms after the first")
         if len(self.receive_ids) > 1:
             found.append("a repeated receive changed its ID")
         return found
 
 
 class Node(ThreadingHTTPServer):
+    request_queue_size = 512
+
     def __init__(self, case: Case, script: list[str]) -> None:
         super().__init__(("127.0.0.1", 0), Handler, bind_and_activate=False)
         self.case = case
@@ -85,6 +90,7 @@ class Handler(BaseHTTPRequestHandler):
         if len(case.arrivals) > 1:
             case.second_request.set()
         request = self.read(pause_seconds=0.05 if fault == "slow" else 0)
+        time.sleep(case.row.get("latency_ms", 0) / 1000)
         if fault == "hang":
             closed = threading.Event()
             case.hanging.append(closed)

@@ -8,6 +8,8 @@ const BATCH_BYTES_MAX = 500_000;
 /** Few calls of this size fit into one request, so they do not wait for each other unless their order matters. */
 const LARGE_BYTES_MIN = 32_000;
 const REQUESTS_MAX = 8;
+/** Even a call without retries waits behind this many rejections, which find the bad calls of a batch if those are few. */
+const REJECTIONS_WAITED = 20;
 
 /** An endpoint and its batch form, which must have no effect if it is rejected. */
 interface Endpoint {
@@ -36,6 +38,9 @@ export const ACK: Endpoint = {
 interface Call {
   body: string;
   bytes: number;
+  /** After this time of `performance.now`, it does not wait long behind rejected requests. */
+  deadline: number;
+  rejectionsWaited: number;
   signal?: AbortSignal;
   /** Its latest request, if every call of that can be cancelled. */
   request?: { batch: Call[]; controller: AbortController };
@@ -54,14 +59,15 @@ export class Batcher {
 
   request<T>(value: object, retries?: Retries): Promise<T> {
     const body = encodeBody(value);
-    return this.transport.retry(() => this.attempt(body, retries?.cancel), retries);
+    const deadline = performance.now() + this.transport.retryForMs;
+    return this.transport.retry(() => this.attempt(body, deadline, retries?.cancel), retries);
   }
 
-  private attempt(body: string, signal?: AbortSignal): Promise<unknown> {
+  private attempt(body: string, deadline: number, signal?: AbortSignal): Promise<unknown> {
     let call: Call;
     const outcome = new Promise((resolve, reject) => {
       signal?.throwIfAborted();
-      call = { body, bytes: Buffer.byteLength(body), signal, resolve, reject };
+      call = { body, bytes: Buffer.byteLength(body), deadline, rejectionsWaited: 0, signal, resolve, reject };
       this.#waiting.push(call);
       this.#draining ??= this.drain();
     });
@@ -155,13 +161,24 @@ export class Batcher {
     if (error instanceof QueueError && batch.length > 1 && oneCallMayCause(error)) {
       this.#callsMax = Math.floor(batch.length / 2);
       this.#waiting.unshift(...batch.filter(({ signal }) => !signal?.aborted));
-      return;
+      return this.failLate(error);
     }
     for (const call of batch) call.reject(error);
     if (error instanceof QueueError && error.transient && !oneCallMayCause(error)) {
       // The others would wait for this server in turn, beyond their deadlines. They were not sent, so each can retry.
       const unsent = new QueueError("unreachable", "not sent, because the request before it failed", 0, false);
       for (const call of this.#waiting.splice(0)) call.reject(error.unconfirmed ? unsent : error);
+    } else if (error instanceof QueueError) this.failLate(error);
+  }
+
+  /** Rejected calls are sent one at a time, which would keep the later ones far beyond their deadlines. */
+  private failLate(error: QueueError): void {
+    const now = performance.now();
+    const late = error.transient ? error : new QueueError("unreachable", "not sent in time, because the requests before it were rejected", 0, false);
+    for (const call of this.#waiting.splice(0)) {
+      call.rejectionsWaited += 1;
+      if (now > call.deadline && call.rejectionsWaited > REJECTIONS_WAITED) call.reject(late);
+      else this.#waiting.push(call);
     }
   }
 }

@@ -91,8 +91,12 @@ export class Transport {
     }
   }
 
+  get retryForMs(): number {
+    return this.#options.retryForMs ?? 30_000;
+  }
+
   async retry<T>(attempt: () => Promise<unknown>, { signal, cancel, mayRepeat }: Retries = {}): Promise<T> {
-    const deadline = performance.now() + (this.#options.retryForMs ?? 30_000);
+    const deadline = performance.now() + this.retryForMs;
     let unconfirmed: QueueError | undefined;
     for (;;) {
       try {

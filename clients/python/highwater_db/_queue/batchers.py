@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -27,9 +28,10 @@ class Batcher(ABC):
     async def request(self, body: Json, may_repeat: Callable[[], Awaitable[bool]] | None = None) -> Json:
         # A value that cannot be encoded fails here, and not in a batch.
         encoded_bytes = len(json.dumps(body))
+        deadline = time.monotonic() + self._transport.retry_for
 
         async def attempt() -> Json:
-            call = Call(body, encoded_bytes)
+            call = Call(body, encoded_bytes, deadline)
             await self._run(call)
             if isinstance(call.outcome, Exception):
                 raise call.outcome

@@ -1,6 +1,7 @@
 """Turns waiting calls into shared requests, and gives each call its own outcome."""
 
 import copy
+import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,6 +15,8 @@ BATCH_MAX = 100
 _BATCH_BYTES_MAX = 500_000
 # Few calls of this size fit into one request, so they do not wait for each other unless their order matters.
 _LARGE_BYTES_MIN = 32_000
+# Even a call without retries waits behind this many rejections, which find the bad calls of a batch if those are few.
+_REJECTIONS_WAITED = 20
 
 Outcome = Json | Exception
 
@@ -55,6 +58,9 @@ class Call:
 
     body: Json
     encoded_bytes: int
+    # After this time of `time.monotonic`, it does not wait long behind rejected requests.
+    deadline: float
+    rejections_waited: int = 0
     outcome: Outcome | None = None
     # Its caller has left, so it must not be sent any more.
     abandoned: bool = False
@@ -105,6 +111,8 @@ class Batches:
         """Returns the waiting calls to their callers, which can safely retry."""
         for _ in range(len(self.waiting)):
             call = self.waiting.popleft()
+            if call.outcome is not None:
+                continue
             detail = "not sent, because the request before it failed"
             call.finish(copy.copy(error) if error and not error.unconfirmed else QueueError("unreachable", detail))
 
@@ -142,6 +150,7 @@ class Batches:
         if isinstance(error, QueueError) and len(batch) > 1 and _one_call_may_cause(error):
             self._calls_max = len(batch) // 2
             self.waiting.extendleft(reversed(batch))
+            self._fail_late(error)
             return
         # Each caller adds its own traceback.
         for call in batch:
@@ -149,6 +158,17 @@ class Batches:
         if isinstance(error, QueueError) and error.transient and not _one_call_may_cause(error):
             # The others would wait for this server in turn, beyond their deadlines.
             self.fail_unsent(error)
+        elif isinstance(error, QueueError):
+            self._fail_late(error)
+
+    def _fail_late(self, error: QueueError) -> None:
+        """Rejected calls are sent one at a time, which would keep the later ones far beyond their deadlines."""
+        now = time.monotonic()
+        detail = "not sent in time, because the requests before it were rejected"
+        for call in self.waiting.copy():
+            call.rejections_waited += 1
+            if call.outcome is None and now > call.deadline and call.rejections_waited > _REJECTIONS_WAITED:
+                call.finish(copy.copy(error) if error.transient else QueueError("unreachable", detail))
 
 
 def _one_call_may_cause(error: QueueError) -> bool:

@@ -61,6 +61,10 @@ class Transport:
         self._has_succeeded = False
         self._wrong_servers: set[SplitResult] = set()
 
+    @property
+    def retry_for(self) -> float:
+        return self._retry_for
+
     async def request(
         self,
         method: str,

@@ -138,12 +138,17 @@ impl<T> Turn<'_, T> {
         for call in others {
             call.resume(if is_shared { Next::Return(Err(failed.clone())) } else { Next::SendAlone });
         }
-        if let QueueError::NotSent(cause) | QueueError::Unconfirmed(cause) = &failed.error {
-            // The waiting calls may have used up their time, so each decides for itself whether to retry.
-            let unsent = QueueError::NotSent(format!("the request ahead failed: {cause}"));
-            while let Some(call) = self.take_if(|_| true) {
-                call.resume(Next::Return(Err(unsent.clone().into())));
+        // The waiting calls may have used up their time, so each decides for itself whether to retry.
+        let unsent = match &failed.error {
+            QueueError::NotSent(cause) | QueueError::Unconfirmed(cause) => {
+                Some(QueueError::NotSent(format!("the request ahead failed: {cause}")).into())
             }
+            rejected => (rejected.is_transient() && !one_call_may_cause(rejected)).then(|| failed.clone()),
+        };
+        while let Some(unsent) = &unsent
+            && let Some(call) = self.take_if(|_| true)
+        {
+            call.resume(Next::Return(Err(unsent.clone())));
         }
         is_shared.then_some(failed)
     }

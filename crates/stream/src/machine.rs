@@ -71,6 +71,8 @@ pub struct Machine {
     hands: eviction::ClockHands,
     /// Fork cleanup that the last expiry sweep found due; not part of the state.
     cleanups: Vec<Cleanup>,
+    /// See [`Self::set_hole_support`].
+    supports_holes: bool,
 }
 
 /// Counts of all streams, in memory or not.

@@ -227,18 +227,15 @@ impl Stream {
     }
 
     /// The ranges between [`Self::stored_from`] and the retained offset that no fork holds.
-    ///
-    /// They are freed only if a fork also holds the stream's chunks (a database branch), or under a retention
-    /// policy, because every node then supports holes in an object.
     pub fn holes(&self) -> Vec<Range<Offset>> {
-        if self.retention().is_none() && self.chunks().is_none_or(|chunks| chunks.holds() == 0) {
+        let mut covered = self.stored_from();
+        if covered >= self.retained {
             return Vec::new();
         }
         let holds = self.lineage().into_iter().flat_map(|lineage| lineage.holds.values());
         let mut needed = Vec::from_iter(holds.map(|held| (held.start, held.end)).chain([(self.retained, self.next)]));
         needed.sort_unstable();
         let mut holes = Vec::new();
-        let mut covered = self.stored_from();
         for (start, end) in needed {
             if covered < start {
                 holes.push(covered..start);
@@ -246,6 +243,11 @@ impl Stream {
             covered = covered.max(end);
         }
         holes
+    }
+
+    /// Whether it has a branch or a retention policy. Either shows that every node supports holes in an object.
+    pub fn implies_hole_support(&self) -> bool {
+        self.retention().is_some() || self.chunks().is_some_and(|chunks| chunks.holds() > 0)
     }
 
     /// Whether `requested` matches the content type, either exactly or by type and subtype.

@@ -13,6 +13,7 @@ use crate::outcome::{ForkError, Outcome, SnapshotHead, SnapshotPart, StreamRejec
 use crate::record::name_key;
 use crate::state::{Extras, Lifetime, Staged, Stream};
 use highwater_base::{Incarnation, Millis, Offset};
+use std::ops::Range;
 
 /// How long a fork may stay pending, and the first delay before a source audits its holds. Several elections fit in it.
 const WAIT_MS: u64 = 20_000;
@@ -28,6 +29,12 @@ impl Machine {
     /// The cleanup steps that the last [`Self::take_due`] found. The leader sends them.
     pub fn take_cleanups(&mut self) -> Vec<Cleanup> {
         std::mem::take(&mut self.cleanups)
+    }
+
+    /// Says whether every node can read a store with holes in its objects. Bytes between those that forks hold are then
+    /// freed at a stream's next change or audit. This changes no replicated state.
+    pub fn set_hole_support(&mut self, supports_holes: bool) {
+        self.supports_holes = supports_holes;
     }
 
     /// The offset at which a fork's own bytes begin, after the inherited ones. `None` unless it is a fork in memory.
@@ -294,11 +301,10 @@ impl Machine {
             };
         }
         let mut effects = Vec::from_iter((offset > before).then_some(Effect::Retained { object, offset }));
-        effects.extend(stream.holes().into_iter().map(|hole| Effect::Unneeded {
-            object,
-            start: hole.start,
-            end: hole.end,
-        }));
+        if self.supports_holes || stream.implies_hole_support() {
+            let unneeded = |hole: Range<Offset>| Effect::Unneeded { object, start: hole.start, end: hole.end };
+            effects.extend(stream.holes().into_iter().map(unneeded));
+        }
         stream.tidy();
         self.count(object, &stream);
         self.put(object, stream);

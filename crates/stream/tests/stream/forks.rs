@@ -100,6 +100,20 @@ fn retention_frees_held_bytes_only_when_the_hold_ends() {
 }
 
 #[test]
+fn bytes_that_no_fork_inherits_are_freed_once_every_node_supports_holes() {
+    for supports_holes in [false, true] {
+        let mut group = Group::with_root();
+        group.machine.set_hole_support(supports_holes);
+        group.fork(0, 1).unwrap();
+        let start = group.machine.head("0", Millis(1)).unwrap().next;
+        group.apply("0", Operation::Append(Append::plain("text/plain", Bytes::from_static(b"not inherited"))));
+        let effects = group.apply("0", Operation::Delete { incarnation: None }).effects;
+        let unneeded = Effect::Unneeded { object: incarnation_id(0).get(), start, end: Offset(start.0 + 13) };
+        assert_eq!(effects.contains(&unneeded), supports_holes);
+    }
+}
+
+#[test]
 fn a_chain_has_a_depth_limit() {
     let (mut group, depth) = (Group::with_root(), u64::from(DEPTH_MAX));
     assert!((0..depth).all(|source| group.fork(source, source + 1).is_ok()));

@@ -158,6 +158,7 @@ impl<T: Token> Service<T> for Streams<T> {
         }
         self.cache.note_applied();
         self.clock = self.clock.max(command.at);
+        self.state.machine.set_hole_support(cx.protocol >= highwater_cluster::version::V5);
         let applied = self.state.machine.apply(&command);
         machine::apply_effects(&command, &applied, location, store);
         self.partition.heartbeats += u64::from(matches!(command.operation, Operation::Heartbeat { .. }));

@@ -9,6 +9,7 @@ use crate::shared::Shared;
 use crate::{directory, legacy};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, OverlayDisk};
+use highwater_node::data_dir::rehearsal;
 use highwater_node::pds::{Link, LinkError, NAME_BESIDE, NAME_INSIDE, Phase, store_directory};
 use highwater_node::shard::Export;
 use highwater_pds::restore::{MARKER_NAME, Marker};
@@ -122,7 +123,15 @@ impl Snapshot {
         self.export = Some(export);
         self.add(&names.layout(), Content::Generated(encode_layout(key).into()));
         self.add(&names.note(), Content::Generated(encode_note(&Note { applied: self.applied, at: now.0 }).into()));
+        self.mark_if_rehearsal();
         Ok(())
+    }
+
+    /// Whichever server gets these files then becomes a rehearsal, so that it backs up none of the test writes.
+    fn mark_if_rehearsal(&mut self) {
+        if rehearsal::is_on() {
+            self.add(Path::new(rehearsal::NAME), Content::Generated(rehearsal::TEXT.into()));
+        }
     }
 
     /// The files of a PDS that nothing writes to, including its log, with a restore marker. `None` if it was never used.
@@ -151,6 +160,7 @@ impl Snapshot {
             false => directory::load(&overlay, &paths, &options).map(|(stopped, _)| stopped),
         };
         let unused = snapshot.files.is_empty() || loaded().is_ok_and(|loaded| !is_used(&loaded.machine.state));
+        snapshot.mark_if_rehearsal();
         (!unused).then(|| snapshot.with_restore_marker()).transpose()
     }
 

@@ -14,6 +14,7 @@ use highwater_host::layout::Paths;
 use highwater_host::{Dependencies, OpenError, Secrets, Verified};
 use highwater_node::backup::pds::PREFIX;
 use highwater_node::backup::{PdsDirectory, Reader as _, restore_files};
+use highwater_node::data_dir::rehearsal;
 use highwater_pds::restore::Marker;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -42,6 +43,15 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
     }
     let directory = data.join("pds");
     restored::refuse_in_use(&directory)?;
+    let is_rehearsal = is_of_rehearsal(backup)?;
+    if is_rehearsal && crate::serve::data::is_member(data) {
+        let message = format!(
+            "nothing was restored: {} was taken from a rehearsal, and a cluster member cannot become one. Use a backup \
+             of production",
+            backup.display()
+        );
+        return Err(exit::with(Status::Wrong, message));
+    }
     // `highwater restore` leaves a marker without an ID until the first start.
     let marker = settings_file::read(Paths::new(&directory).marker());
     let unstarted = marker.is_ok_and(|bytes| Marker::parse(&bytes).is_ok_and(|marker| marker.id.is_none()));
@@ -61,6 +71,17 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
         eprintln!(
             "highwater: moved the previously restored PDS to {}; delete it once this restore works",
             aside.display()
+        );
+    }
+    if is_rehearsal {
+        highwater_disk::create_directory_durably(&disk, &directory)?;
+        rehearsal::mark(&disk, &directory)?;
+        eprintln!(
+            "highwater: {} was taken from a rehearsal, so {} is now a rehearsal: its server calls nothing outside and \
+             uploads no backup. To undo that, move {} away and restore a backup of production",
+            backup.display(),
+            data.display(),
+            directory.display()
         );
     }
     let copied = copy_all(&disk, backup, data);
@@ -103,6 +124,14 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
     ])?;
     eprintln!("highwater: start the server, read the restore report, and run highwater pds announce");
     Ok(())
+}
+
+/// Whether PDS files are a rehearsal's backup, or are inside a rehearsal's data directory.
+fn is_of_rehearsal(backup: &Path) -> Result<bool> {
+    let backup = backup.canonicalize()?;
+    let data = backup.parent().filter(|_| backup.ends_with(PREFIX));
+    let is_marked = |directory| rehearsal::is_marked(&OsDisk::new(), directory);
+    Ok(is_marked(&backup)? || data.map(is_marked).transpose()? == Some(true))
 }
 
 /// Copies all files, the layout file last. Returns the number of files and bytes.

@@ -5,6 +5,7 @@
 
 use super::cluster_file::CLUSTER_ID_BYTES_MAX;
 use super::small_file;
+use crate::api::backup::PREFIX as PDS_FOLDER;
 use highwater_disk::Disk;
 use std::io;
 use std::path::Path;
@@ -12,6 +13,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The file's name. Its contents do not matter.
 pub const NAME: &str = "rehearsal";
+
+/// What the file says to a person who finds it.
+pub const TEXT: &str =
+    "This is a rehearsal. While this file exists, a server on this directory calls nothing outside.\n";
 
 /// Begins the cluster ID in a rehearsal's backups.
 const BACKUP_ID_PREFIX: &str = "rehearsal-";
@@ -22,15 +27,23 @@ static IS_ON: AtomicBool = AtomicBool::new(false);
 /// # Errors
 /// Any I/O error.
 pub fn mark(disk: &dyn Disk, data: &Path) -> io::Result<()> {
-    let text = b"This is a rehearsal. While this file exists, a server on this directory calls nothing outside.\n";
-    small_file::write(disk, data, "rehearsal.tmp", NAME, text)
+    small_file::write(disk, data, "rehearsal.tmp", NAME, TEXT.as_bytes())
+}
+
+/// Whether a directory is marked, or its PDS is. A backup of the PDS has no cluster ID, so it carries the file itself.
+/// # Errors
+/// Any I/O error.
+pub fn is_marked(disk: &dyn Disk, data: &Path) -> io::Result<bool> {
+    // No PDS starts on a directory that cannot be read, and that must not stop the other services.
+    let is_pds_marked = disk.exists(&data.join(PDS_FOLDER).join(NAME)).unwrap_or(false);
+    Ok(is_pds_marked || disk.exists(&data.join(NAME))?)
 }
 
 /// Turns the switch on if the directory is marked, and returns whether it is.
 /// # Errors
 /// Any I/O error.
 pub fn enter(disk: &dyn Disk, data: &Path) -> io::Result<bool> {
-    let is_marked = disk.exists(&data.join(NAME))?;
+    let is_marked = is_marked(disk, data)?;
     IS_ON.fetch_or(is_marked, Ordering::Relaxed);
     Ok(is_marked)
 }

@@ -1,9 +1,9 @@
 //! Rehearsals, damaged backups, single items and sequences of restores.
 
 use super::{Bucket, append, append_and_wait, notes, status};
-use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;
-use crate::pds::{base, create, newest};
+use crate::pds::{base, create, newest, operate};
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -115,6 +115,51 @@ fn no_backup_of_a_rehearsal_becomes_a_point_of_production() {
     fs::remove_file(server.data.join("rehearsal")).unwrap();
     ProcessOutput::of(Server::command(&server.data, 0).args(&server.options), b"").fails(2, &["another cluster"]);
     assert_eq!(files(&bucket.folder), before);
+}
+
+#[test]
+fn a_pds_from_a_rehearsal_makes_any_server_a_rehearsal() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let account = create(&server, &[]);
+    account.write(&server, "note", "real");
+    let [real, of_pds, whole, stopped, production] =
+        ["real", "of-pds", "whole", "stopped", "production"].map(|name| folder.path().join(name));
+    operate(&server, &["backup", text(&real)]);
+    server.terminate();
+    let before = files(&bucket.folder);
+    fs::rename(&server.data, &production).unwrap();
+    bucket.run(&["restore", "--data", text(&server.data)], &["--rehearsal"]).ok();
+    server.restart();
+    account.write(&server, "note", "test");
+    operate(&server, &["backup", text(&of_pds)]);
+    highwater(["backup", &base(&server), text(&whole)]).ok();
+    server.terminate();
+    fs::rename(&server.data, &stopped).unwrap();
+    fs::rename(&production, &server.data).unwrap();
+
+    let pds = server.data.join("pds");
+    for (source, is_by_hand) in
+        [(&of_pds, true), (&of_pds, false), (&whole.join("pds"), false), (&stopped.join("pds"), false)]
+    {
+        fs::remove_dir_all(&pds).unwrap();
+        if is_by_hand {
+            copy_folder(source, &pds);
+        } else {
+            highwater(["pds", "restore", text(source), "--data", text(&server.data)]).fails(0, &["is now a rehearsal"]);
+        }
+        server.restart();
+        assert!(has_problem(&server, "rehearsal"), "{source:?}");
+        assert_eq!(account.note(&server, "note").as_deref(), Some("test"));
+        server.terminate();
+        assert_eq!(files(&bucket.folder), before, "{source:?}");
+    }
+    // The mark leaves with the test writes.
+    fs::remove_dir_all(&pds).unwrap();
+    highwater(["pds", "restore", text(&real), "--data", text(&server.data)]).ok();
+    server.restart();
+    assert!(!has_problem(&server, "rehearsal"));
 }
 
 #[test]
@@ -278,7 +323,7 @@ fn any_sequence_of_restores_raises_the_firehose_and_lets_databases_rejoin() {
     server.terminate();
     let mut original = Server::new(&databases);
     original.data = folder.path().join("original");
-    crate::fixture::copy_folder(&server.data, &original.data);
+    copy_folder(&server.data, &original.data);
     let mut points = Vec::new();
     // The newest twice, the first, a later one again, and the newest. One restore passes without a rejoin.
     for (index, rejoins) in [(None, false), (None, true), (Some(0), true), (Some(2), true), (None, true)] {

@@ -69,17 +69,13 @@ impl Rebuild<'_> {
         };
         let source = Source::open(backup, point, *except_damaged)?;
         let mut rebuilt = self.at_end_of(source)?;
-        if let (Some(error), Some(point)) = (unreached, rebuilt.source.point()) {
-            let text = format!(
-                "{} is restored as of {point}, because the next point does not reach --at: {error:#}",
+        // Only a point of that very time is known to have every commit up to it.
+        let early_point = rebuilt.source.point().filter(|found| Some(found.time) != point.at);
+        if let (Some(error), Some(found)) = (unreached, early_point) {
+            rebuilt.lacking.push(format!(
+                "{} is restored as of {found}, and lacks any later commits, because the next point does not reach --at: {error:#}",
                 self.name
-            );
-            // The database was deleted or replaced before the next point, or its commits have no times.
-            if exit::is(&error, Status::NotFound) || exit::is(&error, Status::Wrong) {
-                eprintln!("highwater: {text}");
-            } else {
-                rebuilt.lacking.push(text);
-            }
+            ));
         }
         Ok(rebuilt)
     }

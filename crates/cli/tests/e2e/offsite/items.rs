@@ -129,10 +129,13 @@ fn a_database_is_restored_to_a_time_between_two_points() {
     for (time, rows) in times.iter().zip([1, 2, 3, 3]) {
         let file = folder.path().join(time);
         let restored = bucket.run(&["restore"], &["--database", "apps/shop", "--at", time, "--to", text(&file)]);
-        restored.ok();
+        if *time == times[3] {
+            // No point has the last row, because the database was deleted first.
+            restored.fails(6, &["lacks any later commits", "does not reach --at"]);
+        } else {
+            restored.ok();
+        }
         assert_eq!(rows_in(&file), rows);
-        // No point has the last row, because the database was deleted first.
-        assert_eq!(restored.stderr.contains("does not reach --at"), *time == times[3], "{}", restored.stderr);
     }
 }
 

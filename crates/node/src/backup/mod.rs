@@ -22,6 +22,7 @@ pub mod restore;
 pub mod session;
 pub mod target;
 mod transfer;
+pub(crate) mod unused_spool;
 pub mod verify;
 
 pub use copy::{Copied, CopyError, Local, Source, copy};

@@ -7,6 +7,7 @@ pub use crate::api::backup::{BackupError, BackupFile, BackupPlan, IDLE_MS_MAX};
 
 use super::CHUNK_BYTES;
 use super::order::{PinOrder, Step};
+use super::unused_spool;
 use crate::api::backup::{AbsentGroup, LISTING, PREFIX, Provider};
 use crate::api::{GroupState, Unavailable};
 use crate::data_dir::cluster_file::{self, ClusterFile};
@@ -123,7 +124,11 @@ impl Handle {
     ) -> Result<(), BackupError> {
         let number = self.number_of(id);
         let group = id.owner();
-        match self.export(number).await {
+        let exported = match self.export(number).await {
+            Err(why) if id.is_spool() => self.stand_in_if_unused(id, into).await.ok_or(why),
+            exported => exported,
+        };
+        match exported {
             Ok(pin) => {
                 into.pins.insert(group.to_string(), pin);
             }
@@ -138,6 +143,17 @@ impl Handle {
             Err(why) => return Err(BackupError::Group { group, why }),
         }
         Ok(())
+    }
+
+    /// An empty store for a spool that is down, if it holds no queue.
+    async fn stand_in_if_unused(&self, id: PartitionId, checkpoints: &mut Checkpoints) -> Option<Box<dyn Export>> {
+        let (name, control) = checkpoints.pins.remove_entry(&PartitionId::Control.owner().to_string())?;
+        let node = self.shared().identity.node_id;
+        let read = tokio::task::spawn_blocking(move || (unused_spool::stand_in(&*control, id, node), control));
+        let (stand_in, control) = read.await.expect("reading an index neither panics nor is cancelled");
+        checkpoints.pins.insert(name, control);
+        // If the control group's checkpoint cannot be read, the spool may hold queues.
+        stand_in.ok().flatten()
     }
 
     /// The reason, from the status, why a group cannot provide a checkpoint.

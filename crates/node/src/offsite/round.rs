@@ -13,6 +13,7 @@ use super::source::Source;
 use crate::api::offsite::{History, Origin, Position};
 use crate::backup::order::{PinOrder, Step, active_spools};
 use crate::backup::reader::store_folder;
+use crate::backup::unused_spool::is_unused_spool;
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::shard::Export;
 use highwater_base::Digest;
@@ -79,11 +80,6 @@ fn usage_of<'a>(ranges: impl Iterator<Item = &'a Range>) -> Usage {
         *usage.entry(range.pack).or_default() += u64::from(range.bytes);
     }
     usage
-}
-
-/// Whether a partition is a spool in which the topology lists no queue.
-fn is_unused_spool(id: PartitionId, topology: &Topology) -> bool {
-    id.as_spool().is_some_and(|spool| topology.spools.queues.values().flatten().all(|(_, own)| *own != spool))
 }
 
 /// Whether a read found an object corrupt or missing. Other errors are passed on.

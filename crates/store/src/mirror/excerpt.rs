@@ -3,8 +3,10 @@
 use super::source::Changes;
 use super::writer::end_position;
 use crate::index::memory::{self, Cursor};
-use crate::{index, names};
+use crate::index::{self, Head, Identity};
+use crate::names;
 use bytes::Bytes;
+use highwater_base::OwnerId;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -31,6 +33,16 @@ pub struct Excerpt {
     pub index: Vec<u8>,
     /// The positions that it needs of each data file, in order. It also needs their headers.
     pub needed: BTreeMap<String, Vec<Range<u64>>>,
+}
+
+/// The name and the bytes of the index of a store without objects, which is all of that store.
+/// # Errors
+/// `meta` is too large for an index.
+pub fn empty_index(owner: OwnerId, meta: Bytes, applied: u64) -> io::Result<(String, Vec<u8>)> {
+    let identity = Identity { owner, generation: 1 };
+    let mut cursor = Cursor { identity, checkpoint: 0, end: 0, base_bytes: 0, deltas: 0 };
+    let index = memory::encode(&mut cursor, &[], &Head { applied, meta, file_next: 1 })?;
+    Ok((index::file_name(identity.generation), index))
 }
 
 impl Changes {

@@ -11,7 +11,7 @@ mod plan;
 mod source;
 mod writer;
 
-pub use excerpt::{Excerpt, Wanted};
+pub use excerpt::{Excerpt, Wanted, empty_index};
 pub use source::{Changes, Source};
 pub use writer::Append;
 

@@ -194,7 +194,7 @@ fn a_cluster_without_a_pds_has_whole_backups_after_a_replacement_and_a_recovery(
 }
 
 #[test]
-fn a_spool_that_is_down_makes_a_point_partial_only_if_it_has_a_queue() {
+fn a_spool_that_is_down_makes_a_backup_incomplete_only_if_it_has_a_queue() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
     let lab = Lab::with(folder.path(), &[], &bucket.flags("200ms"));
@@ -211,15 +211,26 @@ fn a_spool_that_is_down_makes_a_point_partial_only_if_it_has_a_queue() {
     append_and_wait(survivor, "two");
     let mut server = Server::new(folder.path());
     bucket.run(&["restore", "--data", text(&server.data)], &[]).ok();
+    let manual = folder.path().join("manual");
+    highwater(["backup", survivor, text(&manual)]).ok();
 
     lab.act("start", of_unused);
     lab.healthy();
     lab.act("kill", of_used);
     wait_for("a partial point", || bucket.run(&["backup", "list"], &[]).ok().contains("partial").then_some(()));
+    highwater(["backup", survivor, text(&folder.path().join("refused"))]).fails(5, &["no backup was taken"]);
     drop(lab);
-    server.restart();
-    assert_eq!(notes(&server), "one two");
-    highwater(["queue", "create", "first", "--spool", "unused", "--url", &base(&server)]).ok();
+    for is_manual in [false, true] {
+        if is_manual {
+            server.kill();
+            fs::remove_dir_all(&server.data).unwrap();
+            highwater(["restore", text(&manual), "--data", text(&server.data)]).ok();
+        }
+        server.restart();
+        assert_eq!(notes(&server), "one two");
+        highwater(["queue", "create", "first", "--spool", "unused", "--url", &base(&server)]).ok();
+        highwater(["queue", "send", "first", "job", "--url", &base(&server)]).ok();
+    }
 }
 
 #[test]

@@ -1,21 +1,23 @@
-//! A *mirror* is a store with the objects of another, in files of its own that it only appends to.
+//! A *mirror* is a store with the objects of another, in files of its own, of which only the ends change.
 //!
 //! Replicas lay the same objects out differently. A mirror compares object keys and offsets, not files, so it copies
 //! each byte once whichever replica it follows. That is right only while they have the same log, which the caller
 //! checks: within one log, a key and an offset always mean the same byte.
 //!
-//! It never reads its own data files. It holds every object's extents in memory.
+//! It never reads its own data files. It holds every object's extents in memory, and its last small writes.
 
 mod excerpt;
 mod plan;
 mod source;
+mod tail;
 mod writer;
 
 pub use excerpt::{Excerpt, Wanted, empty_index};
 pub use source::{Changes, Source};
-pub use writer::Append;
+pub use tail::TailLimits;
+pub use writer::{Append, WriteAt};
 
-use crate::data::{FILE_BYTES_MAX, PAGE_BYTES};
+use crate::data::{FILE_BYTES_MAX, PAGE_BYTES, encode_file_header};
 use crate::extent::FileExtent;
 use crate::index::memory::{self, Cursor};
 use crate::index::{self, Head, Identity, ObjectEntry, Record};
@@ -26,6 +28,7 @@ use highwater_base::OwnerId;
 use source::{Change, PayloadReader};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use tail::Merge;
 use writer::{DataFiles, end_position};
 
 /// The index gets a new base after this many deltas, each of which may be a request when it is read.
@@ -102,7 +105,7 @@ impl Mirror {
         Self {
             objects: BTreeMap::new(),
             usage: Usage::default(),
-            data: DataFiles { owner, bytes_max, lengths: BTreeMap::new(), next: 1, active: None, holes: None },
+            data: DataFiles::new(owner, bytes_max),
             head: Head::default(),
             generation: 0,
             index: None,
@@ -250,6 +253,21 @@ impl Mirror {
     /// # Panics
     /// If `changes` are deltas that [`Self::read_changes`] returned before an earlier update.
     pub fn update(&mut self, changes: Changes, source: &Source<'_>, append: Append<'_>) -> io::Result<()> {
+        self.update_merging(changes, source, TailLimits::default(), &mut |name, _, bytes| append(name, bytes))
+    }
+
+    /// As [`Self::update`], and from time to time replaces the small writes at the end of a data file with one.
+    /// # Errors
+    /// As [`Self::update`].
+    /// # Panics
+    /// As [`Self::update`].
+    pub fn update_merging(
+        &mut self,
+        changes: Changes,
+        source: &Source<'_>,
+        limits: TailLimits,
+        write: WriteAt<'_>,
+    ) -> io::Result<()> {
         let Changes { cursor, head, is_whole, mut objects } = changes;
         // After an election or a failure, only what is missing is copied, because new writes have waited.
         let followed = self.followed.take();
@@ -271,26 +289,24 @@ impl Mirror {
         if let Some(states) = &mut states {
             states.apply(&objects);
         }
-        let mut pass = Pass { reader: PayloadReader::new(source), append, victims, is_steady, is_whole };
-        let mut records = Vec::new();
+        let mut pass = Pass { reader: PayloadReader::new(source), write, victims, is_steady, is_whole };
+        let mut changed = Changed::new();
+        self.data.tail.begin_update(limits);
         for (key, change) in &objects {
             let old = self.objects.get(key).cloned();
-            let Some(change) = change else {
-                records.extend(old.map(|_| Record::Removed { key: *key }));
-                self.set(*key, None);
-                continue;
-            };
-            self.copy_object(*key, change, &mut pass)?;
-            let new = &self.objects[key];
-            if old.as_ref() != Some(new) {
-                let state = change.has_state.then(|| change.entry.state.clone());
-                match plan::record(*key, state, old.as_ref().map_or(&[], |old| &old.extents), &new.extents) {
-                    Some(record) => records.push(record),
-                    None => index = None,
-                }
+            match change {
+                Some(change) => self.copy_object(*key, change, &mut pass)?,
+                None => self.set(*key, None),
+            }
+            if old.as_ref() != self.objects.get(key) {
+                changed.insert(*key, old);
             }
         }
-        let has_changed = !records.is_empty() || !has_same_head;
+        self.merge_tail(&mut changed, pass.write)?;
+        let delta = self.delta_records(&changed, &objects);
+        index.take_if(|_| delta.is_none());
+        let mut records = delta.unwrap_or_default();
+        let has_changed = !changed.is_empty() || !has_same_head;
         index.take_if(|index| has_changed && states.is_some() && index.end <= SMALL_INDEX_BYTES);
         let mut index = match (index, &states) {
             (Some(index), _) => index,
@@ -301,11 +317,18 @@ impl Mirror {
                 Cursor { identity, checkpoint: 0, end: 0, base_bytes: 0, deltas: 0 }
             }
             // A base needs the state of every object.
-            (None, None) => return self.update(source.read_index(self.data.owner)?, source, pass.append),
+            (None, None) => {
+                return self.update_merging(source.read_index(self.data.owner)?, source, limits, pass.write);
+            }
         };
         if index.end == 0 || has_changed {
             self.head.file_next = self.data.next;
-            (pass.append)(&index::file_name(self.generation), &memory::encode(&mut index, &records, &self.head)?)?;
+            let position = index.end;
+            (pass.write)(
+                &index::file_name(self.generation),
+                position,
+                &memory::encode(&mut index, &records, &self.head)?,
+            )?;
         }
         self.index = Some(index);
         self.followed = Some(cursor);
@@ -325,22 +348,63 @@ impl Mirror {
         let wanted = &change.entry.extents;
         let mut kept = needed.clone();
         if pass.is_steady {
-            plan::drop_for_merge(&mut kept, wanted, pass.is_whole);
+            let in_tail = kept.iter().rev().take_while(|extent| self.data.is_in_tail(extent)).count();
+            plan::drop_for_merge(&mut kept, in_tail, wanted, pass.is_whole);
         }
         kept.retain(|extent| !pass.victims.contains(&extent.file));
         let mut added = Vec::new();
-        let mut result = self.data.copy(key, &plan::missing(&kept, wanted), &mut pass.reader, pass.append, &mut added);
+        let mut result = self.data.copy(key, &plan::missing(&kept, wanted), &mut pass.reader, pass.write, &mut added);
         // Corrupt bytes must not replace intact ones.
         if kept != needed && added.iter().any(|extent| self.data.is_hole(extent)) {
             kept = needed;
             added.clear();
             let parts = plan::missing(&kept, wanted);
-            result = result.and_then(|()| self.data.copy(key, &parts, &mut pass.reader, pass.append, &mut added));
+            result = result.and_then(|()| self.data.copy(key, &parts, &mut pass.reader, pass.write, &mut added));
         }
         kept.extend(added);
         kept.sort_by_key(|extent| extent.start);
         self.set(key, Some(Object { state_digest, extents: kept.into() }));
         result
+    }
+
+    /// Merges the end of the active file, if that is due.
+    fn merge_tail(&mut self, changed: &mut Changed, write: WriteAt<'_>) -> io::Result<()> {
+        let Some((file, position)) = self.data.tail.end_update() else { return Ok(()) };
+        let bytes = if position == 0 { encode_file_header(self.data.owner, file) } else { Vec::new() };
+        let mut merge = Merge { file, position, bytes, blocks: Vec::new() };
+        let old_blocks = Vec::from_iter(self.data.tail.blocks_from(position));
+        let mut merged = Vec::new();
+        for key in BTreeSet::from_iter(old_blocks.iter().map(|block| block.key)) {
+            let Some(old) = self.objects.get(&key) else { continue };
+            merged.push((key, Object { extents: merge.add_object(key, &old.extents, &old_blocks).into(), ..*old }));
+        }
+        // Only a file that is too short shows that a write was lost, so a merge is never empty.
+        if merge.blocks.is_empty() {
+            return Ok(());
+        }
+        // After a failure, the file may end in anything.
+        let active = self.data.active.take();
+        assert_eq!(active, Some(file), "an update that has written blocks leaves their file active");
+        write(&names::file_name(file), position, &merge.bytes)?;
+        self.data.active = active;
+        self.data.lengths.insert(file, position + merge.bytes.len() as u64);
+        self.data.tail.replace(merge);
+        for (key, object) in merged {
+            changed.entry(key).or_insert_with(|| self.objects.get(&key).cloned());
+            self.set(key, Some(object));
+        }
+        Ok(())
+    }
+
+    /// The records of a delta, if one can describe the changes.
+    fn delta_records(&self, changed: &Changed, objects: &BTreeMap<u64, Option<Change>>) -> Option<Vec<Record>> {
+        let record = |(key, old): (&u64, &Option<Object>)| {
+            let Some(new) = self.objects.get(key) else { return Some(Record::Removed { key: *key }) };
+            let change = objects.get(key).and_then(Option::as_ref).filter(|change| change.has_state);
+            let state = change.map(|change| change.entry.state.clone());
+            plan::record(*key, state, old.as_ref().map_or(&[], |old| &old.extents), &new.extents)
+        };
+        changed.iter().map(record).collect()
     }
 
     fn base_records(&self, states: &States) -> Vec<Record> {
@@ -362,10 +426,13 @@ impl Mirror {
     }
 }
 
+/// The objects that an update has changed, as they were before it.
+type Changed = BTreeMap<u64, Option<Object>>;
+
 /// What the objects of one update share.
 struct Pass<'a, 'b> {
     reader: PayloadReader<'a>,
-    append: Append<'b>,
+    write: WriteAt<'b>,
     victims: BTreeSet<u32>,
     is_steady: bool,
     is_whole: bool,

@@ -42,14 +42,19 @@ pub(super) fn still_needed(old: &[FileExtent], change: &Change) -> Vec<FileExten
 }
 
 /// Drops last extents that are to be copied again with the new bytes, which keeps their number low. `is_whole` says
-/// whether `wanted` has all of the source's extents.
-pub(super) fn drop_for_merge(kept: &mut Vec<FileExtent>, wanted: &[FileExtent], is_whole: bool) {
+/// whether `wanted` has all of the source's extents. The last `in_tail` extents will be merged without the source.
+pub(super) fn drop_for_merge(kept: &mut Vec<FileExtent>, in_tail: usize, wanted: &[FileExtent], is_whole: bool) {
     let end = kept.last().map_or(0, FileExtent::end);
     let added_bytes = wanted.last().map_or(0, |last| last.end().saturating_sub(end));
     if added_bytes >= SMALL_APPEND_BYTES {
         drop_merged(kept, wanted);
     } else if added_bytes > 0 && is_whole {
-        drop_full_tiers(kept, added_bytes);
+        let count = kept.len() - in_tail;
+        let tail = kept.split_off(count);
+        drop_full_tiers(kept, added_bytes + tail.iter().map(|extent| u64::from(extent.length)).sum::<u64>());
+        if kept.len() == count {
+            kept.extend(tail);
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
 use highwater_disk::{Disk, OpenMode, create_directory_durably};
-use highwater_store::mirror::{Mirror, Source};
+use highwater_store::mirror::{Mirror, Source, TailLimits};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -16,11 +16,16 @@ const FILE_BYTES: u64 = 300 << 10;
 struct Copy {
     mirror: Mirror,
     files: BTreeMap<String, Vec<u8>>,
+    limits: TailLimits,
 }
 
 impl Copy {
     fn new() -> Self {
-        Self { mirror: Mirror::new(owner(), FILE_BYTES), files: BTreeMap::new() }
+        Self { mirror: Mirror::new(owner(), FILE_BYTES), files: BTreeMap::new(), limits: TailLimits::default() }
+    }
+
+    fn merging(batch_bytes: u64, batches: usize) -> Self {
+        Self { limits: TailLimits { batch_bytes, batches }, ..Self::new() }
     }
 
     /// Fails after `appends_max` appends. Returns the bytes written to data files.
@@ -32,10 +37,14 @@ impl Copy {
         let changes = self.mirror.read_changes(&source)?;
         self.mirror.set_lengths(&|name| self.files.get(name).map_or(0, |bytes| bytes.len() as u64));
         let mut written = 0;
-        self.mirror.update(changes, &source, &mut |name, bytes| {
+        self.mirror.update_merging(changes, &source, self.limits, &mut |name, position, bytes| {
             appends_max = appends_max.checked_sub(1).ok_or(io::ErrorKind::TimedOut)?;
             written += if name.starts_with("data-") { bytes.len() } else { 0 };
-            self.files.entry(name.to_owned()).or_default().extend(bytes);
+            let file = self.files.entry(name.to_owned()).or_default();
+            let is_merge = position < file.len() as u64 && self.limits.batch_bytes > 0;
+            assert!(position == file.len() as u64 || is_merge, "{name} at {position}");
+            file.truncate(position as usize);
+            file.extend(bytes);
             Ok(())
         })?;
         let names = self.mirror.file_names();
@@ -69,11 +78,11 @@ impl Copy {
 
 #[test]
 fn a_mirror_equals_whichever_replica_it_follows() {
-    let seeds = std::env::var("HIGHWATER_SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("HIGHWATER_SEEDS").map_or(4, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         let mut random = SplitMix::new(seed);
         let mut replicas = [1, 2].map(|seed| World::new(&disk(seed), small()));
-        let mut copy = Copy::new();
+        let mut copy = if seed % 4 == 0 { Copy::new() } else { Copy::merging(200_000, 1 + seed as usize % 4) };
         let mut keys = [0, 1, 2];
         for _ in 0..40 {
             for _ in 0..random.below(6) {
@@ -163,6 +172,34 @@ fn small_appends_are_copied_few_times_and_leave_a_short_index() {
     }
     assert!(written < 4 * 200 * APPENDS, "{written}");
     copy.open(&replica);
+}
+
+#[test]
+fn merging_the_tail_leaves_few_blocks_and_no_dead_bytes() {
+    const APPENDS: u64 = 150;
+    // With many objects the index grows by deltas, which must describe the moved extents too.
+    for idle_objects in [0, 200] {
+        let mut replica = World::new(&disk(1), small());
+        let mut copy = Copy::merging(128 << 10, 32);
+        for key in 0..idle_objects {
+            replica.append(10 + key, 1);
+        }
+        for round in 0..APPENDS {
+            replica.append(1, 200);
+            // Merges also move an object that no longer changes.
+            if round < 5 {
+                replica.append(2, 200);
+            }
+            copy.follow(&mut replica, u64::MAX).unwrap();
+            if round % 10 == 0 {
+                copy.open(&replica);
+            }
+        }
+        let (_, data) = copy.files.first_key_value().unwrap();
+        let needed_bytes = 4_096 + (APPENDS + 5) * 200 + idle_objects * 33;
+        assert!(data.len() as u64 <= needed_bytes + 32 * 32, "{}", data.len());
+        copy.open(&replica).check_payload();
+    }
 }
 
 #[test]

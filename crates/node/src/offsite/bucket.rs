@@ -1,6 +1,6 @@
 //! The objects under one prefix: their names, and reading and writing them.
 
-use super::cipher::{Cipher, Key, Salt, draw_salt};
+use super::cipher::{Cipher, Key, Salt, Version, draw_salt};
 use super::error::Error;
 use super::manifest::{Files, Manifest, PackId, Part, Range, are_valid};
 use super::point::{Point, history_name};
@@ -119,7 +119,7 @@ impl Bucket {
     /// As [`Self::check_owner`].
     pub fn claim(&self, cluster_id: &str, draw: &mut dyn FnMut() -> u64) -> Result<(), Error> {
         if !self.check_owner(Some(cluster_id))? {
-            self.put_object(OWNER, &draw_salt(draw), &cluster_id)?;
+            self.put_object(OWNER, Version::One, &draw_salt(draw), &cluster_id)?;
         }
         Ok(())
     }
@@ -175,16 +175,21 @@ impl Bucket {
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(Vec::new()) };
         let name = pack_name(history, first.pack);
         let start = |range: &Range| (range.offset - first.offset) as usize;
-        let end = |range: &Range| start(range) + range.bytes as usize + self.cipher.tag_bytes();
+        let end = |range: &Range| start(range) + range.stored_bytes as usize + self.cipher.tag_bytes();
         let stored = match self.read(&name, first.offset.into(), end(last) as u64) {
             Err(Error::Missing(_)) => return Ok(ranges.iter().map(|_| Err(Error::Missing(name.clone()))).collect()),
             stored => stored?,
         };
         let open = |range: &Range| {
             let mut bytes = stored.get(start(range)..end(range))?.to_vec();
-            let plain = self.cipher.decrypt(&range.pack, "", range.offset, &mut bytes)?;
-            let is_intact = Digest::of(plain) == range.digest || active(Bug::OffsiteTrustsBytes);
-            is_intact.then(|| Bytes::from(bytes).slice(..range.bytes as usize))
+            self.cipher.decrypt(&range.pack, "", range.offset, &mut bytes)?;
+            bytes.truncate(range.stored_bytes as usize);
+            if range.is_compressed() {
+                let plain = zstd::bulk::decompress(&bytes, range.bytes as usize).ok();
+                bytes = plain.filter(|plain| plain.len() == range.bytes as usize)?;
+            }
+            let is_intact = Digest::of(&bytes) == range.digest || active(Bug::OffsiteTrustsBytes);
+            is_intact.then(|| Bytes::from(bytes))
         };
         Ok(ranges.iter().map(|range| open(range).ok_or_else(|| Error::Corrupt(name.clone()))).collect())
     }
@@ -195,8 +200,19 @@ impl Bucket {
     }
 
     /// Returns its size.
-    pub(super) fn put_object(&self, name: &str, salt: &Salt, value: &impl Serialize) -> Result<u64, Error> {
-        let object = self.cipher.frame_object(name, salt, &wire::encode(&[], value));
+    pub(super) fn put_manifest(&self, point: &Point, salt: &Salt, manifest: &Manifest) -> Result<u64, Error> {
+        self.put_object(&point_name(point), manifest.version(), salt, manifest)
+    }
+
+    /// Returns its size.
+    pub(super) fn put_object(
+        &self,
+        name: &str,
+        version: Version,
+        salt: &Salt,
+        value: &impl Serialize,
+    ) -> Result<u64, Error> {
+        let object = self.cipher.frame_object(name, version, salt, &wire::encode(&[], value));
         let bytes = object.len() as u64;
         self.put(name, object.into()).map(|()| bytes)
     }

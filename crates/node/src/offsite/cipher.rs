@@ -6,11 +6,18 @@ use highwater_base::planted::{Bug, active};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 
 const MAGIC: &[u8; 8] = b"HWOFFSIT";
-const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 8 + 2 + 8 + 16;
 const KEY_BYTES_MIN: usize = 32;
 /// The key ID of an object that is not encrypted.
 const NO_KEY: [u8; 8] = [0; 8];
+
+/// A format version of framed objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Version {
+    One = 1,
+    /// Its ranges may be compressed.
+    Two = 2,
+}
 
 /// Random, and never used for two objects.
 pub(super) type Salt = [u8; 16];
@@ -81,8 +88,8 @@ impl Cipher {
     }
 
     /// Frames any object but a pack.
-    pub fn frame_object(&self, name: &str, salt: &Salt, body: &[u8]) -> Vec<u8> {
-        let mut object = [&MAGIC[..], &VERSION.to_le_bytes(), &self.key_id(), salt].concat();
+    pub fn frame_object(&self, name: &str, version: Version, salt: &Salt, body: &[u8]) -> Vec<u8> {
+        let mut object = [&MAGIC[..], &(version as u16).to_le_bytes(), &self.key_id(), salt].concat();
         self.append(salt, name, body, &mut object);
         let digest = blake3::hash(&object);
         object.extend_from_slice(digest.as_bytes());
@@ -97,7 +104,7 @@ impl Cipher {
             return Err(corrupt());
         }
         let version = u16::from_le_bytes([header[8], header[9]]);
-        if version != VERSION {
+        if !(Version::One as u16..=Version::Two as u16).contains(&version) {
             return Err(Error::Version(version));
         }
         match &header[10..18] {

@@ -4,6 +4,7 @@
 //! shortens it. A pass makes few calls per step, so that rounds can run in between.
 
 use super::bucket::{Bucket, pack_name, point_name};
+use super::cipher::Version;
 use super::drafts;
 use super::error::Error;
 use super::manifest::{Files, PackId, Part, Range};
@@ -134,7 +135,7 @@ impl Cleanup {
         self.aged_at = now;
         if !ages.is_empty() {
             let name = format!("{folder}/{:016}-{:016x}", source.wall().0, source.draw());
-            self.bucket.put_object(&name, &salt(source), ages)?;
+            self.bucket.put_object(&name, Version::One, &salt(source), ages)?;
         }
         self.tasks.extend(stored.iter().map(|(name, _)| Task::Delete(format!("{folder}/{name}"))));
         let old = ages.iter().filter(|(_, age_ms)| **age_ms >= DAY_MS || active(Bug::OffsiteDeletesPacksEarly));

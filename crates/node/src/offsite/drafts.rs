@@ -4,7 +4,7 @@
 use super::bucket::Bucket;
 use super::cipher::Salt;
 use super::error::Error;
-use super::manifest::{Files, are_valid};
+use super::manifest::{Files, are_valid, version_of};
 use super::point::history_name;
 use crate::api::offsite::History;
 use highwater_base::Millis;
@@ -25,7 +25,7 @@ pub(super) fn write(
     salt: &Salt,
 ) -> Result<(), Error> {
     let name = format!("{}/{after}-{}-{:016}-{:032x}", folder(history), id.owner(), time.0, u128::from_be_bytes(*salt));
-    bucket.put_object(&name, salt, files).map(drop)
+    bucket.put_object(&name, version_of(files), salt, files).map(drop)
 }
 
 /// Each partition's newest draft since the point with the number `after`, if that is intact.

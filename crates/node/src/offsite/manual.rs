@@ -1,6 +1,6 @@
 //! Uploads a backup directory as a restore point with a history of its own, which no server cleans up.
 
-use super::bucket::{Bucket, point_name};
+use super::bucket::Bucket;
 use super::cipher::draw_salt;
 use super::error::Error;
 use super::manifest::{Files, Manifest, Part};
@@ -64,6 +64,6 @@ pub fn upload_backup(
     let run = Run { history, after: 0, began_ms, id: draw() as u32 };
     let point = Point { run, number: 1, time: Millis(began_ms), kind: Kind::Manual, bytes: 0 };
     let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
-    bucket.put_object(&point_name(&point), &draw_salt(&mut draw), &manifest)?;
+    bucket.put_manifest(&point, &draw_salt(&mut draw), &manifest)?;
     Ok(point.id())
 }

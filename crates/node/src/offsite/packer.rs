@@ -10,12 +10,15 @@ use highwater_base::{Digest, wire};
 use std::collections::BTreeSet;
 use std::io;
 
+/// The only level that the build includes.
+const COMPRESSION_LEVEL: i32 = 1;
+
 /// How the data is divided. Tests use small values.
 #[derive(Debug, Clone, Copy)]
 pub struct Sizes {
     /// A pack is uploaded before it would exceed this. It is also the size of a data file, and sixteen times that of a range.
     pub pack_bytes: usize,
-    /// This many small ranges at the end of a file are uploaded again as one.
+    /// Small ranges at the end of a file are uploaded again as one, at the latest when there are twice this many.
     pub merged_ranges: usize,
     /// A partition with more full files than this lists them in pages, of sixteen times as many on average.
     pub inline_files: usize,
@@ -41,11 +44,22 @@ pub(super) struct Packer {
     pub lost: BTreeSet<PackId>,
     /// Packs that are mostly unused. Their ranges move, so that they can be deleted.
     pub sparse: BTreeSet<PackId>,
+    /// Whether every node that may become the uploader reads compressed ranges.
+    pub may_compress: bool,
 }
 
 impl Packer {
     pub fn new(bucket: Bucket, history: History, sizes: Sizes, seed: Salt) -> Self {
-        Self { bucket, history, sizes, id: seed, buffer: Vec::new(), lost: BTreeSet::new(), sparse: BTreeSet::new() }
+        Self {
+            bucket,
+            history,
+            sizes,
+            id: seed,
+            buffer: Vec::new(),
+            lost: BTreeSet::new(),
+            sparse: BTreeSet::new(),
+            may_compress: false,
+        }
     }
 
     /// Drops what a failed round left. Fresh entropy keeps a resumed snapshot of a machine from repeating pack names.
@@ -66,17 +80,35 @@ impl Packer {
     }
 
     fn add(&mut self, plain: &[u8]) -> Result<Range, Error> {
-        if self.buffer.len() + plain.len() > self.sizes.pack_bytes {
+        self.add_as(plain, plain)
+    }
+
+    /// As [`Self::add`], but compressed if that is allowed and shorter.
+    fn add_compressed(&mut self, plain: &[u8]) -> Result<Range, Error> {
+        match self.may_compress.then(|| zstd::bulk::compress(plain, COMPRESSION_LEVEL)) {
+            Some(Ok(compressed)) if compressed.len() < plain.len() => self.add_as(plain, &compressed),
+            _ => self.add(plain),
+        }
+    }
+
+    fn add_as(&mut self, plain: &[u8], stored: &[u8]) -> Result<Range, Error> {
+        if self.buffer.len() + stored.len() > self.sizes.pack_bytes {
             self.flush()?;
         }
         // Growing a large buffer would hold two copies of it.
-        if self.buffer.len() + plain.len() > self.sizes.pack_bytes / 16 {
+        if self.buffer.len() + stored.len() > self.sizes.pack_bytes / 16 {
             let capacity = self.sizes.pack_bytes + self.bucket.cipher.tag_bytes();
             self.buffer.reserve_exact(capacity.saturating_sub(self.buffer.len()));
         }
         let offset = self.buffer.len() as u32;
-        self.bucket.cipher.append(&self.id, "", plain, &mut self.buffer);
-        Ok(Range { pack: self.id, offset, bytes: plain.len() as u32, digest: Digest::of(plain) })
+        self.bucket.cipher.append(&self.id, "", stored, &mut self.buffer);
+        Ok(Range {
+            pack: self.id,
+            offset,
+            bytes: plain.len() as u32,
+            stored_bytes: stored.len() as u32,
+            digest: Digest::of(plain),
+        })
     }
 
     pub fn flush(&mut self) -> Result<(), Error> {
@@ -111,46 +143,31 @@ impl Packer {
         Ok(())
     }
 
-    /// Appends to a file. `tail` keeps the bytes of its last small ranges, which are uploaded again as one when there
-    /// are many. With two size classes, a byte is uploaded about three times at most.
-    pub fn append(&mut self, ranges: &mut Vec<Range>, tail: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Error> {
-        let Sizes { pack_bytes, merged_ranges, .. } = self.sizes;
-        let classes = [(pack_bytes / 128, 2 * merged_ranges), (pack_bytes / 1_024, merged_ranges)];
-        let mut known = std::mem::take(tail);
-        let mut from = known.len();
-        for (bytes_max, count_max) in classes {
-            let small = small_tail(ranges, bytes_max, known.len());
-            if small.len() >= count_max {
-                from -= length(small) as usize;
-                ranges.truncate(ranges.len() - small.len());
-                break;
-            }
+    /// Appends to a file. Only an index is compressed: it shrinks to a third, and is uploaded far more often than data.
+    pub fn append(&mut self, ranges: &mut Vec<Range>, bytes: &[u8], is_index: bool) -> Result<(), Error> {
+        for chunk in bytes.chunks(self.range_bytes()) {
+            ranges.push(if is_index { self.add_compressed(chunk)? } else { self.add(chunk)? });
         }
-        known.extend_from_slice(bytes);
-        for chunk in known[from..].chunks(self.range_bytes()) {
-            ranges.push(self.add(chunk)?);
-        }
-        let small_bytes = length(small_tail(ranges, classes[0].0, known.len())) as usize;
-        *tail = known.split_off(known.len() - small_bytes);
         Ok(())
     }
 
-    /// Moves a file's ranges out of sparse packs, and cuts it before its first lost range. Returns whether it was cut.
-    pub fn repair(&mut self, ranges: &mut Vec<Range>) -> Result<bool, Error> {
+    /// Moves a file's ranges out of sparse packs, and cuts it before its first lost range.
+    pub fn repair(&mut self, ranges: &mut Vec<Range>) -> Result<(), Error> {
         for index in 0..ranges.len() {
             let range = ranges[index];
             if self.sparse.contains(&range.pack) && !self.lost.contains(&range.pack) {
                 match self.bucket.read_file(self.history, &[range]) {
                     Err(error) if error.is_damage() => drop(self.lost.insert(range.pack)),
+                    plain if range.is_compressed() => ranges[index] = self.add_compressed(&plain?)?,
                     plain => ranges[index] = self.add(&plain?)?,
                 }
             }
             if self.lost.contains(&range.pack) {
                 ranges.truncate(index);
-                return Ok(true);
+                break;
             }
         }
-        Ok(false)
+        Ok(())
     }
 
     /// Lists a partition's files, and reuses those of the `earlier` pages that are unchanged.
@@ -177,18 +194,6 @@ impl Packer {
         }
         Ok(Part { files, pages, ..Part::default() })
     }
-}
-
-/// The last ranges that are each below `range_bytes`, and together within `total_bytes`.
-fn small_tail(ranges: &[Range], range_bytes: usize, mut total_bytes: usize) -> &[Range] {
-    for (index, range) in ranges.iter().enumerate().rev() {
-        let bytes = range.bytes as usize;
-        if bytes >= range_bytes || bytes > total_bytes {
-            return &ranges[index + 1..];
-        }
-        total_bytes -= bytes;
-    }
-    ranges
 }
 
 /// How many of the first ranges a file of `bytes` has too.

@@ -4,7 +4,7 @@
 
 use super::error::Error;
 use super::manifest::{Files, length};
-use super::packer::{Packer, matching};
+use super::packer::{Packer, Sizes, matching};
 use crate::api::backup::PREFIX;
 use crate::api::offsite::{Origin, Position};
 use crate::backup::reader::store_folder;
@@ -13,7 +13,7 @@ use crate::shard::Export;
 use bytes::Bytes;
 use highwater_base::planted::{Bug, active};
 use highwater_cluster::PartitionId;
-use highwater_store::mirror::{Mirror, Source};
+use highwater_store::mirror::{Mirror, Source, TailLimits};
 use std::collections::BTreeSet;
 use std::io;
 
@@ -22,6 +22,14 @@ const FILE_RANGES_MAX: usize = 256;
 /// Smaller files of the PDS are uploaded with each checkpoint, so that no old pack is vital to it.
 const SMALL_FILE_BYTES: u64 = 4 << 10;
 
+/// Consecutive writes to one of the mirror's files, which become one range.
+#[derive(Default)]
+struct Pending {
+    name: String,
+    position: u64,
+    bytes: Vec<u8>,
+}
+
 pub(super) struct PartitionCopy {
     id: PartitionId,
     /// It includes what failed rounds uploaded, so that the next one continues.
@@ -29,8 +37,6 @@ pub(super) struct PartitionCopy {
     mirror: Option<Mirror>,
     /// The replica that the mirror follows.
     origin: Option<Origin>,
-    /// The newest data file, and the bytes of its last ranges. See [`Packer::append`].
-    tail: (String, Vec<u8>),
     /// Whether the last update met corruption.
     pub is_source_corrupt: bool,
 }
@@ -45,7 +51,7 @@ fn continues(id: PartitionId, old: (Bytes, u64), new: (Bytes, u64)) -> bool {
 
 impl PartitionCopy {
     pub fn new(id: PartitionId, files: Files) -> Self {
-        Self { id, files, mirror: None, origin: None, tail: Default::default(), is_source_corrupt: false }
+        Self { id, files, mirror: None, origin: None, is_source_corrupt: false }
     }
 
     /// Uploads what the bucket lacks. Returns the number of bytes that are corrupt in the checkpoint and not in the bucket.
@@ -70,10 +76,8 @@ impl PartitionCopy {
             self.mirror = Some(self.load_mirror(packer)?);
             self.origin = None;
         }
-        for (path, ranges) in &mut self.files {
-            if packer.repair(ranges).map_err(io::Error::other)? && *path == self.tail.0 {
-                self.tail.1.clear();
-            }
+        for ranges in self.files.values_mut() {
+            packer.repair(ranges).map_err(io::Error::other)?;
         }
         let read_store = |name: &str, offset, length| read(&format!("{store}{name}"), offset, length);
         let mut source = Source { files: Default::default(), read: &read_store };
@@ -108,7 +112,6 @@ impl PartitionCopy {
         let store = store_folder(self.id);
         let file_bytes = packer.sizes.pack_bytes as u64;
         let load = |own: &Source<'_>| Mirror::load(self.id.owner(), file_bytes, own);
-        self.tail = Default::default();
         match packer.bucket.with_index(packer.history, &self.files, &store, load) {
             Ok(Ok(mirror)) => Ok(mirror),
             Ok(Err(_)) | Err(Error::Corrupt(_) | Error::Missing(_)) => {
@@ -137,26 +140,34 @@ impl PartitionCopy {
         }
         self.origin = Some(origin);
         mirror.set_lengths(&|name| self.files.get(&format!("{store}{name}")).map_or(0, |ranges| length(ranges)));
-        if self.files.get(&self.tail.0).is_some_and(|ranges| ranges.len() >= FILE_RANGES_MAX) {
+        let newest = self.files.iter().rfind(|(path, _)| path.starts_with(&store) && path.contains("/data-"));
+        if newest.is_some_and(|(_, ranges)| ranges.len() >= FILE_RANGES_MAX) {
             mirror.close_file();
         }
-        let mut file = String::new();
-        let mut pending = Vec::new();
-        let updated = mirror.update(changes, source, &mut |name, bytes| {
-            if name != file || pending.len() + bytes.len() > packer.range_bytes() {
-                self.append(format!("{store}{file}"), &std::mem::take(&mut pending), packer)?;
-                name.clone_into(&mut file);
+        let Sizes { pack_bytes, merged_ranges, .. } = packer.sizes;
+        let limits = TailLimits { batch_bytes: pack_bytes as u64 / 128, batches: 2 * merged_ranges };
+        let mut pending = Pending::default();
+        let updated = mirror.update_merging(changes, source, limits, &mut |name, position, bytes| {
+            let end = pending.position + pending.bytes.len() as u64;
+            let next = || Pending { name: name.to_owned(), position, bytes: Vec::new() };
+            if name == pending.name && position <= pending.position {
+                // A merge replaces these bytes before they were uploaded.
+                pending = next();
+            } else if name != pending.name
+                || position != end
+                || pending.bytes.len() + bytes.len() > packer.range_bytes()
+            {
+                self.write(&std::mem::replace(&mut pending, next()), packer)?;
             }
-            pending.extend_from_slice(bytes);
+            pending.bytes.extend_from_slice(bytes);
             Ok(())
         });
-        updated.and(self.append(format!("{store}{file}"), &pending, packer))
+        updated.and(self.write(&pending, packer))
     }
 
     /// After a rollback, the same offsets may hold other bytes. Only what the source has in the same file stays.
     fn keep_only_equal(&mut self, source: &Source<'_>) -> io::Result<()> {
         let store = store_folder(self.id);
-        self.tail.1.clear();
         for (path, ranges) in &mut self.files {
             if let Some(name) = path.strip_prefix(&store) {
                 let bytes = source.files.get(name).copied().unwrap_or(0);
@@ -166,14 +177,17 @@ impl PartitionCopy {
         Ok(())
     }
 
-    fn append(&mut self, path: String, bytes: &[u8], packer: &mut Packer) -> io::Result<()> {
-        if bytes.is_empty() {
+    fn write(&mut self, pending: &Pending, packer: &mut Packer) -> io::Result<()> {
+        if pending.bytes.is_empty() {
             return Ok(());
         }
-        if path != self.tail.0 && path.contains("/data-") {
-            self.tail = (path.clone(), Vec::new());
+        let ranges = self.files.entry(format!("{}{}", store_folder(self.id), pending.name)).or_default();
+        // Earlier points keep their own lists of ranges, so this changes none of them.
+        while length(ranges) > pending.position {
+            ranges.pop();
         }
-        let tail = if path == self.tail.0 { &mut self.tail.1 } else { &mut Vec::new() };
-        packer.append(self.files.entry(path).or_default(), tail, bytes).map_err(io::Error::other)
+        assert_eq!(length(ranges), pending.position, "a mirror writes at the end of a range");
+        let is_index = pending.name.starts_with("index-");
+        packer.append(ranges, &pending.bytes, is_index).map_err(io::Error::other)
     }
 }

@@ -1,6 +1,6 @@
 //! One run's knowledge of the bucket, and the rounds that bring it up to date.
 
-use super::bucket::{Bucket, point_name};
+use super::bucket::Bucket;
 use super::cipher::{Salt, draw_salt};
 use super::drafts;
 use super::error::Error;
@@ -18,6 +18,7 @@ use crate::data_dir::cluster_file::ClusterFile;
 use crate::shard::Export;
 use highwater_base::Digest;
 use highwater_base::planted::{Bug, active};
+use highwater_cluster::version::V9;
 use highwater_cluster::{PartitionId, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -77,7 +78,7 @@ fn name_of(id: PartitionId) -> String {
 fn usage_of<'a>(ranges: impl Iterator<Item = &'a Range>) -> Usage {
     let mut usage = Usage::new();
     for range in ranges {
-        *usage.entry(range.pack).or_default() += u64::from(range.bytes);
+        *usage.entry(range.pack).or_default() += u64::from(range.stored_bytes);
     }
     usage
 }
@@ -150,7 +151,7 @@ impl Rounds {
             saved.is_some_and(|saved| source.position(id).is_ok_and(|now| now.is_rolled_back_from(&saved.to_actual())))
         });
         if (is_rolled_back || source.looks_restored()) && point.kind != Kind::Kept {
-            self.bucket.put_object(&point_name(&Point { kind: Kind::Kept, ..point }), &salt(source), &manifest)?;
+            self.bucket.put_manifest(&Point { kind: Kind::Kept, ..point }, &salt(source), &manifest)?;
             tracing::warn!(event = "offsite_point_kept", %point, "the bucket may have writes that this server lacks; that restore point will not expire");
         }
         for (name, part) in manifest.parts {
@@ -236,7 +237,7 @@ impl Rounds {
         {
             self.packer.lost.insert(pack);
         }
-        Ok(u64::from(last.offset - first.offset + last.bytes))
+        Ok(u64::from(last.offset - first.offset + last.stored_bytes))
     }
 
     /// Reads back the newest manifest, after an audit. The next round replaces a corrupt one.
@@ -335,6 +336,7 @@ impl Rounds {
     /// Runs one round in `term`. It holds no checkpoint afterwards.
     pub fn run(&mut self, term: u64, source: &mut dyn Source) -> Result<(), Error> {
         self.packer.reset(salt(source));
+        self.packer.may_compress = source.topology().supports(V9);
         let result = self.upload(term, source);
         if matches!(result, Err(Error::Bucket { .. })) {
             // The bucket may come back empty. The audit also fails before any checkpoint while it is down.
@@ -398,7 +400,7 @@ impl Rounds {
         let point = Point { run: self.run, number, time, kind, bytes: 0 };
         assert!(number > self.run.after, "a point's number is above those of the run that it continues");
         assert!(self.packer.is_flushed() || active(Bug::OffsiteManifestFirst), "a manifest is written after its packs");
-        let written = self.bucket.put_object(&point_name(&point), &salt(source), &manifest);
+        let written = self.bucket.put_manifest(&point, &salt(source), &manifest);
         let bytes = if active(Bug::OffsiteSkipsFailedRound) { written.unwrap_or(0) } else { written? };
         if active(Bug::OffsiteManifestFirst) {
             self.packer.flush()?;

@@ -1,7 +1,7 @@
 //! Tests of the stored format, of retention and of the choice of a point. The simulator tests rounds.
 
-use super::cipher::Cipher;
-use super::manifest::{Manifest, Part, Range};
+use super::cipher::{Cipher, Version};
+use super::manifest::{Manifest, Part, Range, version_of};
 use super::packer::Packer;
 use super::point::{Run, is_replaced, ranked};
 use super::retention::{DAY_MS, HOUR_MS, expired};
@@ -21,7 +21,7 @@ fn cipher(key: &str) -> Cipher {
 }
 
 fn manifest(path: &str) -> Manifest {
-    let range = Range { pack: [1; 16], offset: 2, bytes: 300, digest: Digest::of(b"") };
+    let range = Range { pack: [1; 16], offset: 2, bytes: 300, stored_bytes: 300, digest: Digest::of(b"") };
     let origin = Origin { process: 4, replica: 5, opened_at: 6, term: 7 };
     let position = Some(Position {
         origin,
@@ -44,7 +44,7 @@ fn manifest(path: &str) -> Manifest {
 #[test]
 fn draft_1_matches_its_golden_file() {
     let files = manifest("store/g0/data-00000001").parts.remove("g0").unwrap().files;
-    let object = cipher(KEY).frame_object("draft", &[3; 16], &wire::encode(&[], &files));
+    let object = cipher(KEY).frame_object("draft", Version::One, &[3; 16], &wire::encode(&[], &files));
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/offsite-draft-1.bin");
     if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden.exists() {
         std::fs::write(&golden, &object).unwrap();
@@ -56,7 +56,7 @@ fn draft_1_matches_its_golden_file() {
 #[test]
 fn version_1_matches_its_golden_file_and_rejects_changes() {
     let manifest = manifest("store/g0/data-00000001");
-    let object = cipher(KEY).frame_object("name", &[3; 16], &wire::encode(&[], &manifest));
+    let object = cipher(KEY).frame_object("name", manifest.version(), &[3; 16], &wire::encode(&[], &manifest));
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/offsite-manifest-1.bin");
     if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden.exists() {
         std::fs::write(&golden, &object).unwrap();
@@ -83,26 +83,65 @@ fn paths_stay_inside_the_stores() {
     }
 }
 
+/// An index as a mirror writes it, for its padding.
+fn padded_index() -> Vec<u8> {
+    [&b"HWIX a base"[..], &[0; 4_085], b"HWIX a delta"].concat()
+}
+
+fn empty_bucket() -> Bucket {
+    let disk = SimDisk::new(1);
+    disk.create_directory(Path::new("/b")).unwrap();
+    Bucket::new(Arc::new(Folder::new(Arc::new(disk), "/b")), cipher(KEY).0)
+}
+
 #[test]
-fn a_growing_file_has_few_ranges_and_is_uploaded_few_times() {
-    for step_bytes in [64, 1_000, 5_000, 100_000] {
-        let disk = SimDisk::new(1);
-        disk.create_directory(Path::new("/b")).unwrap();
-        let bucket = Bucket::new(Arc::new(Folder::new(Arc::new(disk), "/b")), None);
-        // At a 16th of the real sizes, a full data file has 1 MiB.
-        let sizes = Sizes { pack_bytes: 1 << 20, ..Sizes::default() };
-        let mut packer = Packer::new(bucket.clone(), History::default(), sizes, [0; 16]);
+fn an_index_is_compressed_only_once_every_node_can_read_that() {
+    for (may_compress, version, uploaded_max) in [(false, Version::One, 4_200), (true, Version::Two, 100)] {
+        let bucket = empty_bucket();
+        let mut packer = Packer::new(bucket.clone(), History::default(), Sizes::default(), [0; 16]);
+        packer.may_compress = may_compress;
         let mut ranges = Vec::new();
-        let mut tail = Vec::new();
-        let file = Vec::from_iter((0..1 << 20).map(|at| (at % 251) as u8));
-        for bytes in file.chunks(step_bytes) {
-            packer.append(&mut ranges, &mut tail, bytes).unwrap();
-            assert!(ranges.len() <= 128, "{step_bytes}: {} ranges", ranges.len());
-        }
+        packer.append(&mut ranges, &padded_index(), true).unwrap();
         packer.flush().unwrap();
-        assert!(bucket.read_file(History::default(), &ranges).unwrap() == file);
-        assert!(bucket.counters.uploaded_bytes.load(Ordering::Relaxed) <= 3 << 20, "{step_bytes}");
+        assert!(bucket.counters.uploaded_bytes.load(Ordering::Relaxed) <= uploaded_max);
+        // A range that leaves a sparse pack keeps its form.
+        packer.sparse.insert([0; 16]);
+        packer.repair(&mut ranges).unwrap();
+        packer.flush().unwrap();
+        assert!(ranges[0].pack != [0; 16] && bucket.read_file(History::default(), &ranges).unwrap() == padded_index());
+        for bytes in [ranges[0].bytes - 1, ranges[0].bytes + 1] {
+            let other_length = bucket.read_file(History::default(), &[Range { bytes, ..ranges[0] }]);
+            assert!(matches!(other_length, Err(Error::Corrupt(_))));
+        }
+        assert_eq!(version_of(&[(String::new(), ranges)].into()), version);
     }
+}
+
+#[test]
+fn the_golden_manifest_and_pack_of_version_2_are_read() {
+    const INDEX: &str = "store/g0/index-0000000000000001";
+    let [manifest_file, pack_file] = ["offsite-manifest-2.bin", "offsite-pack-2.bin"]
+        .map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name));
+    let pack_name = bucket::pack_name(History::default(), [1; 16]);
+    if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !manifest_file.exists() {
+        let compressed = zstd::bulk::compress(&padded_index(), 1).unwrap();
+        let mut pack = Vec::new();
+        cipher(KEY).append(&[1; 16], "", &compressed, &mut pack);
+        let (bytes, stored_bytes) = (padded_index().len() as u32, compressed.len() as u32);
+        let range = Range { pack: [1; 16], offset: 0, bytes, stored_bytes, digest: Digest::of(&padded_index()) };
+        let mut manifest = manifest(INDEX);
+        manifest.parts.get_mut("g0").unwrap().files.insert(INDEX.into(), vec![range]);
+        let body = wire::encode(&[], &manifest);
+        std::fs::write(&manifest_file, cipher(KEY).frame_object("name", manifest.version(), &[3; 16], &body)).unwrap();
+        std::fs::write(&pack_file, pack).unwrap();
+    }
+    let stored = std::fs::read(manifest_file).unwrap();
+    let manifest: Manifest = wire::decode(&cipher(KEY).open_object("name", &stored).unwrap()).unwrap();
+    assert!(stored[8] == 2 && manifest.is_valid());
+    assert_eq!(cipher(KEY).frame_object("name", manifest.version(), &[3; 16], &wire::encode(&[], &manifest)), stored);
+    let bucket = empty_bucket();
+    bucket.put(&pack_name, std::fs::read(pack_file).unwrap().into()).unwrap();
+    assert!(bucket.read_file(History::default(), &manifest.parts["g0"].files[INDEX]).unwrap() == padded_index());
 }
 
 fn run(after: u64, began_ms: u64) -> Run {

@@ -14,6 +14,7 @@ usage: cargo xtask bench NAME
   replicas [--from DIRECTORY]: lag, takeover and read rate, beside stock SQLite and Litestream
   offsite [--from DIRECTORY]: the off-site backup beside Litestream, on SeaweedFS
   recovery [--from DIRECTORY] [--megabytes N] [--megabits N]: that backup across elections, and a restore
+  upload [--from DIRECTORY] [--rounds N]: what a restore point uploads after small writes
   takeover [--from DIRECTORY] [ACCOUNTS [RECORDS_EACH]]: a takeover of @atproto/pds, and a restore
   bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()";
 
@@ -28,6 +29,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
         ["offsite", rest @ ..] => script_without_options("interop/s3/offsite_bench.py", rest),
         ["capture", rest @ ..] => script("bench/peers/capture.py", rest.to_vec()),
         ["recovery", rest @ ..] => script("interop/s3/recovery_bench.py", rest.to_vec()),
+        ["upload", rest @ ..] => script("interop/s3/upload_bench.py", rest.to_vec()),
         ["takeover", rest @ ..] => takeover(rest.to_vec()),
         ["report", rest @ ..] => dist::report(rest),
         ["install"] => dist::install_job_benchmarks(),

@@ -57,7 +57,7 @@ pub use outcome::{
     Applied, ClosedEpoch, Created, ForkError, Head, Outcome, ReadFrom, ReadScope, Receipt, SnapshotHead, SnapshotPart,
     SnapshotScope, StagedLimit, StreamRejection,
 };
-pub use record::links;
+pub use record::{is_live_database, links};
 pub use usage::{Usage, bucket_of};
 
 #[doc(hidden)]

@@ -4,6 +4,7 @@
 //! them. Its key is a hash of the path, and it lists the streams with that hash, normally one.
 
 use crate::command::take_postcard;
+use crate::fork::Phase;
 use crate::state::{self, Extras, Stream};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
@@ -56,6 +57,13 @@ pub fn links(key: u64, record: &Bytes) -> Vec<u64> {
         Some(Ok(Record::Name(objects))) => objects,
         _ => Vec::new(),
     }
+}
+
+/// Whether a record is that of a database which clients can read.
+#[must_use]
+pub fn is_live_database(key: u64, record: &Bytes) -> bool {
+    let is_live = |stream: &Stream| stream.is_database() && stream.phase() == Phase::Live;
+    matches!(Record::decode(key, record.clone()), Ok(Record::Stream(stream)) if is_live(&stream))
 }
 
 fn record_writer(kind: u8) -> Writer {

@@ -9,6 +9,7 @@
 mod bucket;
 mod cipher;
 mod cleanup;
+mod databases;
 mod download;
 mod drafts;
 mod error;

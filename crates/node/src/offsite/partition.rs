@@ -2,6 +2,7 @@
 //!
 //! The partition's store is kept as a [`Mirror`]. The PDS's other files are copied as they are.
 
+use super::databases::Databases;
 use super::error::Error;
 use super::manifest::{Files, length};
 use super::packer::{Packer, Sizes, matching};
@@ -37,6 +38,8 @@ pub(super) struct PartitionCopy {
     mirror: Option<Mirror>,
     /// The replica that the mirror follows.
     origin: Option<Origin>,
+    /// Empty unless it is a stream group.
+    pub databases: Databases,
     /// Whether the last update met corruption.
     pub is_source_corrupt: bool,
 }
@@ -51,7 +54,7 @@ fn continues(id: PartitionId, old: (Bytes, u64), new: (Bytes, u64)) -> bool {
 
 impl PartitionCopy {
     pub fn new(id: PartitionId, files: Files) -> Self {
-        Self { id, files, mirror: None, origin: None, is_source_corrupt: false }
+        Self { id, files, mirror: None, origin: None, databases: Databases::default(), is_source_corrupt: false }
     }
 
     /// Uploads what the bucket lacks. Returns the number of bytes that are corrupt in the checkpoint and not in the bucket.
@@ -111,7 +114,12 @@ impl PartitionCopy {
     fn load_mirror(&mut self, packer: &Packer) -> io::Result<Mirror> {
         let store = store_folder(self.id);
         let file_bytes = packer.sizes.pack_bytes as u64;
-        let load = |own: &Source<'_>| Mirror::load(self.id.owner(), file_bytes, own);
+        let load = |own: &Source<'_>| {
+            if matches!(self.id, PartitionId::Streams(_)) {
+                self.databases.apply(&own.read_index(self.id.owner())?);
+            }
+            Mirror::load(self.id.owner(), file_bytes, own)
+        };
         match packer.bucket.with_index(packer.history, &self.files, &store, load) {
             Ok(Ok(mirror)) => Ok(mirror),
             Ok(Err(_)) | Err(Error::Corrupt(_) | Error::Missing(_)) => {
@@ -135,6 +143,9 @@ impl PartitionCopy {
             mirror.change_source();
         }
         let changes = mirror.read_changes(source)?;
+        if matches!(self.id, PartitionId::Streams(_)) {
+            self.databases.apply(&changes);
+        }
         if is_other_replica && !continues(self.id, mirror.meta(), changes.meta()) && !active(Bug::OffsiteTrustsNames) {
             self.keep_only_equal(source)?;
         }

@@ -12,7 +12,7 @@ const SKEW_MS: u64 = 2_000;
 /// No number in a name is larger, except the random ones. As a time, it is in the year 6429.
 const NUMBER_MAX: u64 = 1 << 47;
 
-/// The rounds of one process in one term as the uploader.
+/// The rounds of one process in one term as the uploader, or those of them between two deletions of databases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Run {
     pub history: History,

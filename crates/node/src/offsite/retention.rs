@@ -31,7 +31,7 @@ pub(super) fn expired(all: &[Point], history: History, now: Millis, keep_ms: u64
         age_ms += later.since(next.time).min(gap_ms_max);
         later = next.time;
         let ends_hour = point.time.0 / HOUR_MS != next.time.0 / HOUR_MS;
-        // The last point of a run shows that the run before it was continued.
+        // The last point of a run shows that the run before it was continued. It may also be the last with a database.
         let ends_run = last_of_run[&point.run] == point;
         let precedes_fault = point.kind == Kind::Complete && next.kind == Kind::Partial;
         let life_ms = if ends_hour || ends_run || precedes_fault { keep_ms } else { keep_ms.min(HOUR_MS) };

@@ -16,8 +16,8 @@ use crate::backup::reader::store_folder;
 use crate::backup::unused_spool::is_unused_spool;
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::shard::Export;
-use highwater_base::Digest;
 use highwater_base::planted::{Bug, active};
+use highwater_base::{Digest, Millis};
 use highwater_cluster::version::V9;
 use highwater_cluster::{PartitionId, Topology};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +35,9 @@ const DRAFT_PACKS_MIN: u64 = 2;
 const CONCURRENT_PINS: usize = 16;
 /// How long a partition may be unavailable before rounds go on without it. Longer than an election.
 const FAULT_GRACE_MS: u64 = 10_000;
+
+/// At most one point in this time is kept for a deleted database, so that constant deletions do not keep them all.
+const DELETION_GAP_MS: u64 = 60_000;
 
 /// The bytes that a part uses of each pack.
 type Usage = BTreeMap<PackId, u64>;
@@ -64,6 +67,8 @@ pub(super) struct Rounds {
     audited_at: Option<u64>,
     is_manifest_lost: bool,
     fault_since: Option<u64>,
+    /// When a run last ended because a database was deleted.
+    deletion_at: Option<u64>,
     pub is_shared: bool,
 }
 
@@ -133,6 +138,7 @@ impl Rounds {
             audited_at: None,
             is_manifest_lost: false,
             fault_since: None,
+            deletion_at: None,
             is_shared: false,
         };
         if let Some(point) = point {
@@ -395,6 +401,7 @@ impl Rounds {
         if source.term() != Some(term) {
             return Err(Error::Deposed);
         }
+        self.end_run_before_deletion(time, source);
         let kind = if manifest.defects().is_empty() { Kind::Complete } else { Kind::Partial };
         let number = self.point.map_or(0, |point| point.number) + 1;
         let point = Point { run: self.run, number, time, kind, bytes: 0 };
@@ -412,6 +419,21 @@ impl Rounds {
         self.is_manifest_lost = false;
         self.packer.sparse.clear();
         Ok(())
+    }
+
+    /// Begins a new run if the next point, at `time`, lacks a database that the newest one has. The last point of a run
+    /// is never thinned out.
+    fn end_run_before_deletion(&mut self, time: Millis, source: &mut dyn Source) {
+        let mut has_deletion = false;
+        for copy in self.copies.values_mut() {
+            has_deletion |= copy.databases.take_deletion();
+        }
+        let now = source.monotonic();
+        let is_due = has_deletion && self.deletion_at.is_none_or(|at| now >= at + DELETION_GAP_MS);
+        if let Some(newest) = self.point.filter(|_| is_due && self.has_written()) {
+            self.run = Run { after: newest.number, began_ms: time.0, id: source.draw() as u32, ..self.run };
+            self.deletion_at = Some(now);
+        }
     }
 
     fn earlier_part(&self, name: &str, fault: Option<String>) -> (Part, Usage) {

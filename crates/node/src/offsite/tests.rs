@@ -171,6 +171,16 @@ fn retention_keeps_an_hour_of_points_and_then_one_an_hour() {
 }
 
 #[test]
+fn the_last_point_of_a_run_is_not_thinned_out() {
+    let minutes = |run, range: std::ops::Range<u64>| range.map(move |minute| point(run, minute, minute * 60_000));
+    let points = Vec::from_iter(minutes(run(0, 0), 1..31).chain(minutes(run(30, 31 * 60_000), 31..200)));
+    let expired = expired(&points, History::default(), Millis(200 * 60_000), 7 * DAY_MS);
+    let kept = points.iter().filter(|point| !expired.contains(point)).map(|point| point.number);
+    assert_eq!(Vec::from_iter(kept.take(3)), [30, 59, 119]);
+    assert_eq!(choose(&points, None).unwrap().number, 199);
+}
+
+#[test]
 fn a_late_manifest_of_a_deposed_leader_is_no_second_server() {
     let (old, new) = (run(0, 0), run(1, 30_000));
     let mut points = vec![point(old, 1, 10_000), point(old, 2, 30_500), point(new, 2, 30_100)];

@@ -61,7 +61,13 @@ impl Changes {
         (self.head.meta.clone(), self.head.applied)
     }
 
-    /// The keys and states of the objects.
+    /// Whether an object that existed before them is gone.
+    #[must_use]
+    pub fn removes(&self, key: u64) -> bool {
+        self.objects.get(&key).map_or(self.is_whole, Option::is_none)
+    }
+
+    /// The keys and states of the objects. A state that did not change is empty.
     pub fn states(&self) -> impl Iterator<Item = (u64, Bytes)> {
         self.objects.iter().filter_map(|(key, change)| Some((*key, change.as_ref()?.entry.state.clone())))
     }

@@ -139,6 +139,40 @@ fn a_database_is_restored_to_a_time_between_two_points() {
     }
 }
 
+/// Thinning keeps the last point of each run, and the first part of a point's ID names its run.
+#[test]
+fn the_last_point_with_a_deleted_database_ends_a_run() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "100ms");
+    let url = base(&server);
+    Shop::new(folder.path(), &server).add_row();
+    highwater(["db", "branch", &server.url("apps/shop"), &server.url("apps/branch")]).ok();
+    let runs = || {
+        append_and_wait(&url, "next");
+        let listed = bucket.run(&["backup", "list"], &[]).json();
+        let ids = listed["points"].as_array().unwrap().iter().map(|point| point["id"].as_str().unwrap());
+        let ids = Vec::from_iter(ids);
+        let runs = ids.chunk_by(|one, next| one.split('-').next() == next.split('-').next());
+        Vec::from_iter(runs.map(|run| run[run.len() - 1].to_owned()))
+    };
+    // The first keeps its record for its branch, and the second leaves none.
+    for path in ["apps/shop", "apps/branch"] {
+        let before = runs().len();
+        highwater(["stream", "delete", &server.url("notes/one"), "--yes"]).ok();
+        assert_eq!(runs().len(), before);
+        highwater(["db", "delete", &server.url(path), "--yes"]).ok();
+        let last_points = runs();
+        assert_eq!(last_points.len(), before + 1);
+        let file = folder.path().join(&last_points[before - 1]);
+        bucket.run(&["restore"], &["--database", path, "--point", &last_points[before - 1], "--to", text(&file)]).ok();
+        assert_eq!(rows_in(&file), 1);
+        // The next uploader knows the databases from the bucket alone.
+        server.terminate();
+        server.restart();
+    }
+}
+
 #[test]
 fn a_restored_fork_equals_its_original_and_needs_no_space_for_its_neighbors() {
     let folder = folder();

@@ -4,7 +4,7 @@ mod items;
 pub mod recovery;
 mod s3;
 
-use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;
 use crate::pds::{base, create, newest};
 use serde_json::Value;
@@ -211,4 +211,32 @@ fn an_emptied_bucket_is_filled_again_by_the_next_round() {
     server.kill();
     bucket.replace(&mut server, &[]);
     assert_eq!(notes(&server), "before,after");
+}
+
+/// The fixture has one group, and the key of [`Bucket::new`]. Its server was restarted between the two appends.
+#[test]
+fn a_bucket_of_an_earlier_release_is_restored_whole_and_takes_new_points() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    fs::remove_dir(&bucket.folder).expect("it is empty");
+    copy_folder(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/bucket-052121f"), &bucket.folder);
+    bucket.run(&["backup", "verify"], &[]).ok();
+    let mut server = Server::new(folder.path());
+    bucket.run(&["restore", "--data", text(&server.data)], &[]).ok();
+    server.options = bucket.flags("1h").map(str::to_owned).into();
+    server.restart();
+    assert_eq!(notes(&server), "one two");
+    assert!(highwater(["queue", "browse", "jobs", "--url", &base(&server), "--json"]).ok().contains("\"first\""));
+    let file = folder.path().join("shop.db");
+    highwater(["db", "restore", "--detached", &server.url("apps/shop"), text(&file)]).ok();
+    let database = rusqlite::Connection::open(file).expect("it opens");
+    assert_eq!(database.query_row("SELECT n FROM t", [], |row| row.get(0)), Ok(7));
+    append(&base(&server), " three");
+    server.terminate();
+    let listed = bucket.run(&["backup", "list"], &[]).json();
+    // This machine's clock may be behind the fixture's.
+    let is_new = |point: &&Value| point["history"].as_str().is_some_and(|history| history.starts_with("1-"));
+    let newest = listed["points"].as_array().and_then(|points| points.iter().rfind(is_new)?["id"].as_str());
+    bucket.replace(&mut server, &["--point", newest.expect("a new point")]);
+    assert_eq!(notes(&server), "one two three");
 }

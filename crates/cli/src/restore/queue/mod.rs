@@ -95,7 +95,10 @@ fn copy(
     let mut progress = Progress::new("sending");
     let mut done_bytes = 0;
     for stored in queue.messages() {
-        let Ok(message) = stored.message else { continue };
+        let Ok(message) = stored.message else {
+            sender.skip(stored.position)?;
+            continue;
+        };
         done_bytes += message.stored_bytes();
         progress.set(done_bytes, queue.inspected.description.bytes);
         if message.state == State::Dead {
@@ -125,6 +128,11 @@ fn copy(
         "highwater: the messages have new IDs, and no dedup keys, unique keys or time to live. Dead letters are not \
          sent, and schedules are not started"
     );
+    if duplicates > 0 {
+        eprintln!(
+            "highwater: to send the messages of an earlier run again, as after a purge, restore into a new queue"
+        );
+    }
     if with_failures > 0 {
         eprintln!(
             "highwater: {with_failures} messages had failed before; their attempts, reasons and source queues are reset"

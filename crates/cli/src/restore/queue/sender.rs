@@ -15,6 +15,9 @@ const RESTORE: &str = "/messages/restore";
 
 pub(super) struct Sender<'a> {
     target: &'a TargetQueue<'a>,
+    /// Names the backup and the queue.
+    origin: String,
+    /// The origin, and the position of the last message that was lost.
     source: String,
     /// Whether the server and the key allow the endpoint that keeps every field.
     is_exact: bool,
@@ -40,6 +43,7 @@ impl<'a> Sender<'a> {
         };
         Ok(Self {
             target,
+            origin: source.clone(),
             source,
             is_exact,
             batch: Vec::new(),
@@ -48,6 +52,14 @@ impl<'a> Sender<'a> {
             sent: 0,
             duplicates: 0,
         })
+    }
+
+    /// Leaves out a lost message. The queue remembers only a source's highest position, so later messages get another
+    /// source. Otherwise a restore from an intact copy of this backup would take the lost one for sent.
+    pub fn skip(&mut self, position: u64) -> Result<()> {
+        self.flush()?;
+        self.source = format!("{}-after-{position}", self.origin);
+        Ok(())
     }
 
     pub fn push(&mut self, position: u64, due: Option<Millis>, message: Delivery) -> Result<()> {

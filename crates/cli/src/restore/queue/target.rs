@@ -4,7 +4,7 @@ use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, segment};
 use crate::restore::arguments::RestoreArguments;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use highwater_client::Verb;
 use highwater_http::queue_restore::{SqsQueue, show_queue};
 use highwater_node::backup::RestoredQueue;
@@ -82,7 +82,9 @@ impl<'a> TargetQueue<'a> {
         }
         // Before any message arrives, which a worker could take.
         if original.is_paused {
-            self.post("/pause", &json!({}))?;
+            let advice =
+                || format!("{} was created, but not paused; pause it before you repeat the command", self.name);
+            self.post("/pause", &json!({})).with_context(advice)?;
         }
         if original.sqs != SqsQueue::default()
             && let Err(error) = self.server.change(Verb::Put, &self.path("/sqs"), &json!(original.sqs))

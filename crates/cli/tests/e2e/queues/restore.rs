@@ -188,14 +188,18 @@ fn damage_costs_a_queue_only_the_messages_that_it_touches() {
     }
     let backup = folder.path().join("backup");
     highwater(["backup", &api.url, text(&backup)]).ok();
+    let intact = folder.path().join("intact");
+    crate::fixture::copy_folder(&backup, &intact);
     flip_bit_in_largest(&backup);
     restore(&api, &backup, &["jobs", "--into", "empty"]).ok();
     restore(&api, &backup, &["dead", "--into", "back"]).fails(4, &["1 messages", "--except-damaged"]);
     restore(&api, &backup, &["dead", "--into", "back", "--except-damaged"])
         .fails(6, &["1 messages", "had failed before"]);
     let mut expected = api.bodies("dead");
-    expected.remove(4);
+    let lost = expected.remove(4);
     assert!(api.bodies("back") == expected);
+    restore(&api, &intact, &["dead", "--into", "back"]).ok();
+    assert!(api.bodies("back").contains(&lost));
 }
 
 #[test]

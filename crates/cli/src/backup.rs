@@ -18,9 +18,9 @@ use highwater_client::{BackupClient, BackupRefused, Client, Options, Verb};
 use highwater_disk::{Disk, OsDisk, SystemClock, SystemRandom, system};
 use highwater_host::Secrets;
 use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied, CopyError, Findings, Local};
-use highwater_node::data_dir::cluster_file::ClusterFile;
+use highwater_node::data_dir::cluster_file::{self, ClusterFile};
 use highwater_node::data_dir::rehearsal;
-use highwater_node::offsite::{Bucket, upload_backup};
+use highwater_node::offsite::{Bucket, Error as OffsiteError, choose, upload_backup};
 use highwater_node::{ColdOptions, Config, Node, OpenError};
 use highwater_server::serve::include_pds;
 use serde_json::json;
@@ -60,7 +60,7 @@ fn upload(bucket: &Bucket, folder: &Path, taken: &TakenBackup) -> Result<String>
     let faults = Vec::from_iter(taken.pds_error.clone().map(|why| AbsentGroup { group: "pds".to_owned(), why }));
     let cluster_id = &taken.copied.manifest.cluster_id;
     if rehearsal::is_backup_id(cluster_id)
-        && let Err(highwater_node::offsite::Error::OtherCluster { url, owner }) = bucket.check_owner(Some(cluster_id))
+        && let Err(OffsiteError::OtherCluster { url, owner }) = bucket.check_owner(Some(cluster_id))
     {
         let text = format!(
             "nothing was uploaded: the server is a rehearsal, and {url} holds the backups of cluster {owner}. Back up \
@@ -71,8 +71,17 @@ fn upload(bucket: &Bucket, folder: &Path, taken: &TakenBackup) -> Result<String>
     let total = taken.copied.manifest.bytes();
     let mut progress = Progress::new("uploading");
     let mut report = |bytes| progress.set(bytes, total);
-    upload_backup(bucket, &OsDisk::new(), folder, &faults, taken.may_lack_jobs, &mut SystemRandom, &mut report)
-        .map_err(offsite::failure)
+    let id =
+        upload_backup(bucket, &OsDisk::new(), folder, &faults, taken.may_lack_jobs, &mut SystemRandom, &mut report)
+            .map_err(offsite::failure)?;
+    drop(progress);
+    if bucket.points().is_ok_and(|points| matches!(choose(&points, None), Err(OffsiteError::Ambiguous(_)))) {
+        eprintln!(
+            "highwater: the bucket has writes that this backup lacks. Until a server adds a newer point, a restore asks \
+             which one you mean; this one is --point {id}"
+        );
+    }
+    Ok(id)
 }
 
 fn create(arguments: BackupArguments, server: &str, bucket: Option<&Bucket>) -> Result<()> {
@@ -85,30 +94,37 @@ fn create(arguments: BackupArguments, server: &str, bucket: Option<&Bucket>) -> 
     if data.is_none() && url_and_directory.len() == 1 {
         url_and_directory.insert(0, server.to_owned());
     }
-    let (mut taken, mut to) = match (data, &url_and_directory[..]) {
-        (Some(data), [to]) => {
-            let cold = object_store
-                .as_deref()
-                .map(object_store::open)
-                .transpose()
-                .map_err(exit::usage_error)?
-                .map(ColdOptions::new);
-            (of_directory(&data, cold, Path::new(to), since.as_deref(), except_damaged)?, PathBuf::from(to))
-        }
-        (None, [url, to]) => (of_server(url, Path::new(to), since.as_deref(), except_damaged)?, PathBuf::from(to)),
+    let mut to = match (&data, &url_and_directory[..]) {
+        (Some(_), [to]) | (None, [_, to]) => PathBuf::from(to),
         _ => {
             return Err(usage_error("--data takes exactly one destination: highwater backup --data DIR BACKUP_DIR"));
         }
     };
-    // Verify the copy, since a block that is corrupt on the server is corrupt in the backup too.
-    let (mut verified, mut accounts) = check(&Source::directory(&to)?)?;
-    if let [url, _] = &url_and_directory[..]
-        && replace_corrupt_leaders(url, &verified.faults)
-    {
-        eprintln!("highwater: a node had corrupt data; taking the backup again from other replicas");
+    let take = |since: Option<&Path>| {
+        let taken = match &data {
+            Some(data) => {
+                let store = object_store.as_deref().map(object_store::open).transpose().map_err(exit::usage_error)?;
+                of_directory(data, store.map(ColdOptions::new), &to, since, except_damaged)?
+            }
+            None => of_server(&url_and_directory[0], &to, since, except_damaged)?,
+        };
+        // Verify the copy, since a block that is corrupt on the server is corrupt in the backup too.
+        let (verified, accounts) = check(&Source::directory(&to)?)?;
+        anyhow::Ok((taken, verified, accounts))
+    };
+    let take_again = |why: &str| {
+        eprintln!("highwater: {why}");
         empty(&to).with_context(|| format!("cannot delete the corrupt backup in {}", to.display()))?;
-        taken = of_server(url, &to, since.as_deref(), except_damaged)?;
-        (verified, accounts) = check(&Source::directory(&to)?)?;
+        take(None)
+    };
+    let (mut taken, mut verified, mut accounts) = take(since.as_deref())?;
+    if !verified.faults.is_empty() && taken.copied.shared_bytes > 0 {
+        (taken, verified, accounts) =
+            take_again("the backup in --since may be corrupt; taking this one again without it")?;
+    }
+    if data.is_none() && replace_corrupt_leaders(&url_and_directory[0], &verified.faults) {
+        (taken, verified, accounts) =
+            take_again("a node had corrupt data; taking the backup again from other replicas")?;
     }
     let mut point = None;
     if let Some(bucket) = bucket {
@@ -224,8 +240,11 @@ fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -
         setup::check(client.client(), url)?;
         Err(backup_error(url, &refused))
     })?;
-    let plan: BackupPlan = serde_json::from_slice(&answer).context("the server sent an invalid backup manifest")?;
-    let copied = copy(&plan, &Remote { client: &client, id: &plan.id }, to, since);
+    let mut plan: BackupPlan = serde_json::from_slice(&answer).context("the server sent an invalid backup manifest")?;
+    // A rehearsal of an earlier release gives its backups production's cluster ID.
+    let cluster_file =
+        (!rehearsal::is_backup_id(&plan.cluster_id) && is_rehearsal(url)).then(|| backup::mark_as_rehearsal(&mut plan));
+    let copied = copy(&plan, &Remote { client: &client, id: &plan.id, cluster_file }, to, since);
     if let Err(refused) = client.end(&plan.id) {
         eprintln!(
             "highwater: cannot release the backup on the server, so reclaiming space is delayed by a few minutes: \
@@ -233,6 +252,12 @@ fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -
         );
     }
     copied
+}
+
+fn is_rehearsal(url: &str) -> bool {
+    let status = Server::new(&Target { url: url.to_owned(), key: None, json: false })
+        .and_then(|server| server.get("/v1/admin/status"));
+    status.is_ok_and(|status| status["node"]["rehearsal"] == true)
 }
 
 /// Copies from a stopped server's directory, after the same recovery as at startup.
@@ -298,14 +323,23 @@ fn copy(plan: &BackupPlan, source: &dyn backup::Source, to: &Path, since: Option
 struct Remote<'a> {
     client: &'a BackupClient,
     id: &'a str,
+    /// Replaces the server's.
+    cluster_file: Option<Bytes>,
 }
 
 impl backup::Source for Remote<'_> {
     fn read(&self, path: &str, offset: u64, length: u64) -> Result<Bytes, String> {
+        if let Some(bytes) = self.cluster_file.as_ref().filter(|_| path == cluster_file::NAME) {
+            let rest = bytes.slice(bytes.len().min(offset as usize)..);
+            return Ok(rest.slice(..rest.len().min(length as usize)));
+        }
         self.client.read(self.id, path, offset, length).map_err(|refused| refused.to_string())
     }
 
     fn digest(&self, path: &str) -> Result<Digest, String> {
+        if let Some(bytes) = self.cluster_file.as_ref().filter(|_| path == cluster_file::NAME) {
+            return Ok(Digest::of(bytes));
+        }
         let digest = self.client.digest(self.id, path).map_err(|refused| refused.to_string())?;
         Digest::parse(&digest).ok_or_else(|| format!("the server sent an invalid digest: {digest}"))
     }

@@ -30,13 +30,9 @@ fn is_bucket(backup: &Path) -> bool {
     backup.to_string_lossy().contains("://") || backup.join("points").is_dir()
 }
 
-/// The first restore point after `--at`, if there is one.
-pub fn select_after(backup: &Path, arguments: &PointArguments) -> Result<Option<Selected>> {
-    let Some(at) = arguments.at.filter(|_| is_bucket(backup)) else { return Ok(None) };
-    let bucket = open(&backup.to_string_lossy(), arguments.key.offsite_key_file.as_deref())?;
-    let Some(point) = offsite::first_after(&bucket.points().map_err(failure)?, at) else { return Ok(None) };
-    let backup = Backup::open(&bucket, point).map_err(failure)?;
-    Ok(Some(Selected { bucket, point, backup, last_complete: None }))
+/// `None` if `backup` is a backup directory.
+pub fn open_if_bucket(backup: &Path, key: &KeyArguments) -> Result<Option<Bucket>> {
+    is_bucket(backup).then(|| open(&backup.to_string_lossy(), key.offsite_key_file.as_deref())).transpose()
 }
 
 /// `None` if `backup` is a backup directory.
@@ -68,7 +64,9 @@ pub fn select(backup: &Path, arguments: &PointArguments, except_damaged: bool) -
         Error::NoPoint => exit::with(Status::NotFound, format!("{error}; the oldest is {oldest}")),
         other => failure(other),
     })?;
-    let precedes = |other: &Point| other.history() == point.history() && other.time <= point.time && *other != point;
+    // A manual point has a history of its own.
+    let is_related = |other: &Point| other.history() == point.history() || point.kind == Kind::Manual;
+    let precedes = |other: &Point| is_related(other) && other.time <= point.time && *other != point;
     let last_complete = points.iter().rfind(|other| other.kind == Kind::Complete && precedes(other)).copied();
     let backup = if except_damaged { Backup::salvage(&bucket, point) } else { Backup::open(&bucket, point) };
     Ok(Some(Selected { bucket, point, backup: backup.map_err(failure)?, last_complete }))

@@ -6,7 +6,7 @@ use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
 use highwater_disk::{Disk, OsDisk, SystemRandom};
-use highwater_node::backup::{self, Item, Loss, RestoreOptions};
+use highwater_node::backup::{self, Item, Loss, RestoreError, RestoreOptions};
 use serde_json::{Value, json};
 use std::io::{BufWriter, Write};
 use std::path::Path;
@@ -25,11 +25,22 @@ pub(super) fn stage(source: &Source, item: Item, name: &str, data: &Path) -> Res
     let mut progress = Progress::new("reading");
     let mut report = |bytes, total| progress.set(bytes, total);
     let outcome = backup::restore_from(source.reader(), &disk, data, &options, &mut SystemRandom, &mut report)
-        .map_err(failure)
+        .map_err(|error| match error {
+            RestoreError::Absent { absent } => {
+                index_failure(&format!("it lacks {}, or has only an older copy", absent.join(", ")))
+            }
+            RestoreError::Damaged { path, what } => index_failure(&format!("{} is corrupt: {what}", path.display())),
+            other => failure(other),
+        })
         .with_context(|| format!("{name} was not restored"))?;
     let is_restored = |partition: &str| outcome.contents.absent.iter().all(|absent| absent.group != partition);
     let matters = |loss: &Loss| if is_of_partition(loss) { is_restored(&loss.name) } else { loss.name == name };
     Ok(outcome.findings.losses.into_iter().filter(matters).collect())
+}
+
+/// Without the index that would list an item, `--except-damaged` cannot help.
+fn index_failure(what: &str) -> anyhow::Error {
+    exit::with(Status::Differs, format!("damage hides it in this backup: {what}. Choose another backup or point"))
 }
 
 /// Whether a whole partition is older than the backup, or incomplete.

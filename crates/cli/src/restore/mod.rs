@@ -18,7 +18,7 @@ use highwater_disk::{Disk, OsDisk, SystemRandom};
 use highwater_node::ColdOptions;
 use highwater_node::backup::{self, Findings, Outcome, RestoreError, RestoreOptions};
 use highwater_node::data_dir::rehearsal;
-use highwater_node::offsite::Point;
+use highwater_node::offsite::{Kind, Point};
 use serde_json::json;
 use source::{Source, failure, list_losses};
 use std::path::Path;
@@ -33,7 +33,15 @@ pub fn run(arguments: &RestoreArguments) -> Result<()> {
         error.context(format!("{} was not restored{advice}", data.display()))
     })?;
     print(&outcome, data, source.point(), arguments)?;
-    report_losses(&outcome, source.incompleteness(&arguments.backup))
+    let admitted = source.incompleteness(&arguments.backup);
+    let earlier = source
+        .selected()
+        .filter(|selected| selected.point.kind == Kind::Manual)
+        .and_then(|selected| selected.last_complete);
+    if let Some(point) = earlier.filter(|_| admitted.is_none() && !outcome.findings.losses.is_empty()) {
+        eprintln!("highwater: the server's own last complete point, {point}, may have what this manual one lacks");
+    }
+    report_losses(&outcome, admitted)
 }
 
 fn run_for_item(arguments: &RestoreArguments) -> Result<()> {

@@ -1,13 +1,16 @@
 //! Serves a temporary restore on a loopback port, so that the ordinary clients can read from it.
 
-use crate::manage::random_credential;
+use crate::manage::arguments::Target;
+use crate::manage::{self, random_credential};
 use anyhow::{Context as _, Result};
-use highwater_client::{Options, TokenSource};
+use highwater_client::{Nodes, Options, TokenSource};
 use highwater_control::{CreateKey, Operation, Scopes};
 use highwater_http::{HttpOptions, Listener, ListenerPolicy, Server};
 use highwater_node::backup::Item;
 use highwater_node::{Config, Node};
+use highwater_server::serve::databases::Sqlite;
 use std::path::Path;
+use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
@@ -49,10 +52,17 @@ impl Staged {
         let handle = node.handle();
         runtime.spawn(async move {
             Server::new(handle, HttpOptions::default())
+                .with_databases(Arc::new(Sqlite))
                 .serve_boxed(vec![listener], Box::pin(std::future::pending()))
                 .await
         });
         Ok(Self { url, key: credential.reveal(), _runtime: runtime, _node: node })
+    }
+
+    pub fn admin(&self) -> Result<manage::Server> {
+        let server = manage::Server::new(&Target { url: self.url.clone(), key: Some(self.key.clone()), json: false })?;
+        // The environment's nodes are production's.
+        Ok(server.with_nodes(&Nodes::default()))
     }
 
     pub fn client_options(&self) -> Options {

@@ -4,18 +4,21 @@ use super::arguments::RestoreArguments;
 use super::item::{self, REPEATABLE, SCRATCH_PREFIX};
 use super::source::Source;
 use super::staged::Staged;
+use crate::exit::{self, Status};
 use crate::manage::Server;
 use crate::manage::arguments::Target;
-use crate::output::Progress;
+use crate::output::{self, Progress};
+use crate::stream::copy::Copied;
 use crate::stream::retention::Policy;
 use crate::stream::{fetch_head, into_result};
 use crate::{addresses, response, scratch, stream};
 use anyhow::{Result, ensure};
 use highwater_client::snapshot::{Content, SnapshotHead, Snapshots};
-use highwater_client::{Client, Nodes, Offset, Stream, StreamUrl, Verb};
+use highwater_client::{Client, Expiry, Head, Nodes, Offset, Stream, StreamUrl, Verb};
 use highwater_node::backup::Item;
 use serde_json::json;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 /// The size of the parts in which a snapshot is copied.
 const PART_BYTES: u64 = 4 << 20;
@@ -43,23 +46,79 @@ pub(super) fn run(name: &str, arguments: &RestoreArguments) -> Result<()> {
             eprintln!("highwater: the file does not have the snapshot of {name}; --into copies that too");
         }
     }
+    let mut lacking = Vec::from_iter(lacking);
     if let Some(into) = &arguments.into {
         let target = addresses::stream_url(into, arguments.url.trim_end_matches('/'));
         let copy = stream::open(&target, &Nodes::default())?;
-        stream::copy::run(&restored, &copy, None, end, arguments.json)?;
-        // Before the policy, which drops no bytes that follow a snapshot.
-        if let Err(error) = copy_snapshot(&restored, &copy, end) {
-            eprintln!("highwater: the snapshot is not restored: {error:#}");
+        let head = fetch_head(&restored)?;
+        let mut omitted = Vec::new();
+        if create_without_past_expiry(&head, &copy)? {
+            eprintln!("highwater: the expiry is not restored, because it has passed");
+            omitted.push("expiry");
         }
-        if let Err(error) = copy_policy(&url, &staged.key, &target) {
-            eprintln!("highwater: the retention policy is not restored: {error:#}");
+        let copied = copy_data(&restored, &head, &copy, end)?;
+        // Before the policy, which drops no bytes that follow a snapshot.
+        if let Err(error) = copy_snapshot(&restored, &copy, copied.base) {
+            let text = format!("the snapshot is not restored: {error:#}");
+            omitted.push("snapshot");
+            if head.retained > Offset(0) {
+                lacking.push(format!(
+                    "{text}. It stands for the data before offset {}; repeat the command to add it",
+                    head.retained.0
+                ));
+            } else {
+                eprintln!("highwater: {text}");
+            }
+        }
+        match copy_policy(&url, &staged.key, &target, end.unwrap_or(head.next).since(head.retained)) {
+            Ok(None) => {}
+            Ok(Some(bytes)) => {
+                eprintln!(
+                    "highwater: the retention policy's max_bytes is raised to {bytes}, so that it drops nothing that was restored"
+                );
+                omitted.push("max_bytes");
+            }
+            Err(error) => {
+                eprintln!("highwater: the retention policy is not restored: {error:#}");
+                omitted.push("retention");
+            }
+        }
+        if arguments.json {
+            let mut result = json!(copied);
+            result["not_restored"] = json!(omitted);
+            output::json(&result)?;
+        } else {
+            copied.print(&copy);
         }
     }
     item::report(lacking)
 }
 
-/// A stream that has a policy already keeps it.
-fn copy_policy(from: &str, key: &str, to: &str) -> Result<()> {
+/// Creates a missing copy if the original's expiry would delete it at once. Returns whether it did.
+fn create_without_past_expiry(original: &Head, copy: &Stream) -> Result<bool> {
+    let Some(Expiry::At(time)) = &original.expiry else { return Ok(false) };
+    let has_passed = humantime::parse_rfc3339_weak(time).is_ok_and(|time| time <= SystemTime::now());
+    if !has_passed || !fetch_head(copy).is_err_and(|error| exit::is(&error, Status::NotFound)) {
+        return Ok(false);
+    }
+    stream::copy::create(copy, &Head { expiry: None, ..original.clone() })?;
+    Ok(true)
+}
+
+/// An existing copy has the original's offsets, or is from an earlier run and counts from the first retained byte.
+fn copy_data(original: &Stream, head: &Head, copy: &Stream, end: Option<Offset>) -> Result<Copied> {
+    let announce = |base: Offset| eprintln!("highwater: offset 0 of the copy is offset {} of the original", base.0);
+    match stream::copy::copy(original, copy, None, end, &announce) {
+        Err(error) if exit::is(&error, Status::Differs) && head.retained > Offset(0) => {
+            stream::copy::copy(original, copy, Some(head.retained), end, &announce)
+        }
+        copied => copied,
+    }
+}
+
+/// A stream that has a policy already keeps it. A policy keeps a little more than its size limit, and a new one would
+/// drop that. Returns the limit if it had to be raised to the `restored_bytes`.
+fn copy_policy(from: &str, key: &str, to: &str, restored_bytes: u64) -> Result<Option<u64>> {
     let locate = |url: &str, key| {
         let (server, path) = url.split_at(url.find("/v1/stream/").unwrap_or_default());
         anyhow::Ok((
@@ -71,27 +130,27 @@ fn copy_policy(from: &str, key: &str, to: &str) -> Result<()> {
         let policy: Policy = response::parse(&server.get(path)?)?;
         anyhow::Ok((policy.max_age_s.is_some() || policy.max_bytes.is_some()).then_some(policy))
     };
-    let Some(policy) = limits(&locate(from, Some(key.to_owned()))?)? else { return Ok(()) };
+    let Some(policy) = limits(&locate(from, Some(key.to_owned()))?)? else { return Ok(None) };
     let target = locate(to, None)?;
-    if limits(&target)?.is_none() {
-        let (server, path) = target;
-        server.change(Verb::Put, &path, &json!(policy))?;
+    if limits(&target)?.is_some() {
+        return Ok(None);
     }
-    Ok(())
+    let raised = policy.max_bytes.is_some_and(|bytes| bytes < restored_bytes).then_some(restored_bytes);
+    let (server, path) = target;
+    server.change(Verb::Put, &path, &json!(Policy { max_bytes: raised.or(policy.max_bytes), ..policy }))?;
+    Ok(raised)
 }
 
 fn snapshot_of(stream: &Stream) -> Result<SnapshotHead> {
     into_result(stream, Snapshots::new(stream, fetch_head(stream)?.incarnation).head())
 }
 
-/// `copy` has the bytes of `original` up to `end`. If it has a snapshot already, it keeps that.
-fn copy_snapshot(original: &Stream, copy: &Stream, end: Option<Offset>) -> Result<()> {
+/// `copy` has the bytes of `original` from `base` on. If it has a snapshot already, it keeps that.
+fn copy_snapshot(original: &Stream, copy: &Stream, base: Offset) -> Result<()> {
     let (from, to) = (snapshot_of(original)?, snapshot_of(copy)?);
     let (Some(offset), Some(digest), None) = (from.offset, from.digest, to.offset) else { return Ok(()) };
     ensure!(!from.takes_chunks, "it is a database's; restore that with --database");
-    // A copy begins at offset 0, whatever the original has dropped.
-    let base = end.unwrap_or(from.head.next).since(to.head.next);
-    let copy_offset = Offset(offset.since(Offset(base)));
+    let copy_offset = Offset(offset.since(base));
     let (source, target) = (Snapshots::new(original, from.head.incarnation), Snapshots::new(copy, to.head.incarnation));
     let (content_type, bytes) = into_result(original, source.describe(offset))?;
     let mut progress = Progress::new("copying the snapshot");

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use highwater_api::Code;
 use highwater_base::limits::READ_BYTES_MAX;
 use highwater_client::{Create, From, Head, Offset, Read, ReadResponse, Stream};
-use serde_json::json;
+use serde::Serialize;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -18,9 +18,47 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 const BASE_HINT: &str = " (a copy that began after offset 0 needs --offset)";
 
-/// Copies the source's current data. If the destination already holds a prefix of it, the copy resumes from there.
-/// `base` is the source's offset of the copy's first byte.
-pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, end: Option<Offset>, json: bool) -> Result<()> {
+/// What a copy did.
+#[derive(Serialize)]
+pub struct Copied {
+    copied_bytes: u64,
+    next_offset: u64,
+    closed: bool,
+    /// The source's offset of the copy's first byte.
+    #[serde(skip)]
+    pub base: Offset,
+}
+
+impl Copied {
+    pub fn print(&self, destination: &Stream) {
+        println!("{} bytes copied; {} ends at {}", self.copied_bytes, destination.url(), self.next_offset);
+    }
+}
+
+pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, json: bool) -> Result<()> {
+    let announce = |base: Offset| {
+        eprintln!(
+            "highwater: the copy begins at offset {0}; continue it with --offset {0}. Only a restore copies a snapshot",
+            base.0
+        );
+    };
+    let copied = copy(source, destination, base, None, &announce)?;
+    if json {
+        return output::json(&copied);
+    }
+    copied.print(destination);
+    Ok(())
+}
+
+/// Copies the source's current data, or that before `end`. If the destination already holds a prefix of it, the copy
+/// resumes from there. `base` is the source's offset of the copy's first byte; `announce` gets it if a new copy's is not 0.
+pub fn copy(
+    source: &Stream,
+    destination: &Stream,
+    base: Option<Offset>,
+    end: Option<Offset>,
+    announce: &dyn Fn(Offset),
+) -> Result<Copied> {
     let from = head_until(source, end)?;
     if from.retained > Offset(0) && from.content_type == highwater_sqlite::batch::CONTENT_TYPE {
         let text = "this database cannot be restored without its snapshot; use `highwater db restore` and `db bind`";
@@ -46,10 +84,7 @@ pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, end: Opt
         return Err(differs(&format!("holds other data than the start of the source{hint}")));
     }
     if base > Offset(0) && to.next == Offset(0) {
-        eprintln!(
-            "highwater: the copy begins at offset {0}; continue it with --offset {0}. Only a restore copies a snapshot",
-            base.0
-        );
+        announce(base);
     }
     // Of two runs that append at the same position, the server rejects the second. It also rejects a lower base.
     let stream_seq = |at: Offset| format!("{:020}:{:020}", base.0, at.0);
@@ -66,15 +101,12 @@ pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, end: Opt
     if from.closed && !to.closed {
         appender.append(&[], true, Some(&stream_seq(at)))?;
     }
-    drop(progress);
-    let (copied, next) = (appender.appended_bytes, appender.next.0);
-    if json {
-        return output::json(
-            &json!({ "copied_bytes": copied, "next_offset": next, "closed": from.closed || to.closed }),
-        );
-    }
-    println!("{copied} bytes copied; {} ends at {next}", destination.url());
-    Ok(())
+    Ok(Copied {
+        copied_bytes: appender.appended_bytes,
+        next_offset: appender.next.0,
+        closed: from.closed || to.closed,
+        base,
+    })
 }
 
 /// Writes the source's current data. JSON messages are written as one array per line.
@@ -126,7 +158,7 @@ fn read_request(head: &Head, at: Offset) -> Read {
     Read { from: From::At(at), bytes_max: None, leader: true, incarnation: Some(head.incarnation), wait_ms: None }
 }
 
-fn create(stream: &Stream, like: &Head) -> Result<Head> {
+pub fn create(stream: &Stream, like: &Head) -> Result<Head> {
     let create = Create { content_type: &like.content_type, expiry: like.expiry.clone(), close: false, body: None };
     into_result(stream, stream.create_with(&create).1)?;
     fetch_head(stream)

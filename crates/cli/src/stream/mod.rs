@@ -42,7 +42,7 @@ pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
         StreamCommand::Read { url, offset, leader, json } => read::all(&open(&url)?, offset, leader, json),
         StreamCommand::Forks { url, json } => fork::list(&open(&url)?, nodes, json),
         StreamCommand::Copy { source, destination, offset, json } => {
-            copy::run(&open(&source)?, &open(&destination)?, offset.map(highwater_client::Offset), None, json)
+            copy::run(&open(&source)?, &open(&destination)?, offset.map(highwater_client::Offset), json)
         }
         StreamCommand::Tail { url, offset, last, json } => {
             let stream = open(&url)?;

@@ -2,6 +2,7 @@
 
 mod items;
 pub mod recovery;
+mod round_trips;
 mod s3;
 
 use crate::fixture::{ProcessOutput, Server, copy_folder, folder, highwater, highwater_with, text, wait_for};

@@ -66,6 +66,8 @@ struct Examiner {
     /// The lost offsets of streams, by path. `None` is a part of a snapshot.
     lost_ranges: BTreeMap<String, Vec<Option<Range<u64>>>>,
     topology: Topology,
+    /// The queues with messages, by the numbers of the spools that hold them.
+    queues: Vec<(u32, String)>,
 }
 
 pub(super) fn topology_of(control: &Verified) -> Result<Topology, Box<dyn Error>> {
@@ -148,8 +150,9 @@ impl Examiner {
                     streams.insert(object, holder.path.to_owned());
                 }
             }
-            PartitionId::Spool(_) => {
+            PartitionId::Spool(spool) => {
                 let machine = load_queues(id, &store)?;
+                self.queues.extend(machine.nonempty_queues().map(|queue| (spool, queue.name)));
                 for (queue, first_id) in damaged.filter_map(|(object, _)| machine.holder_of(object)) {
                     self.found.lose("queue", queue, format!("messages that were stored together with ID {first_id}"));
                 }
@@ -187,6 +190,9 @@ impl Examiner {
                 self.found.lose("queue", queue, format!("what {group} lacks"));
             }
         }
+        if lacking.iter().any(|lacking| PartitionId::from_name(&lacking.group) == Some(PartitionId::Control)) {
+            self.check_queues_are_listed();
+        }
         let stored = contents.partitions();
         for id in PartitionId::permanent(contents.groups) {
             let name = id.owner().to_string();
@@ -194,6 +200,22 @@ impl Examiner {
                 let what = format!("the backup must list {name} once, as a store or as omitted");
                 self.found.lose("partition", &name, &what);
                 self.found.faults.push(BackupFault { file: "store".to_owned(), what, stream: None });
+            }
+        }
+    }
+
+    /// An older copy of the control group lacks the queues that were created or moved since.
+    fn check_queues_are_listed(&mut self) {
+        let spools = &self.topology.spools;
+        for (spool, queue) in &self.queues {
+            let listed_in = spools.by_number.get(spool).and_then(|found| spools.of_queue(&found.account, queue));
+            if listed_in != Some(*spool) {
+                let store = PartitionId::Spool(*spool).owner();
+                self.found.lose(
+                    "queue",
+                    queue,
+                    format!("its messages in {store}, where the control group does not list it"),
+                );
             }
         }
     }

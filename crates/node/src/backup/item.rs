@@ -6,6 +6,7 @@ use super::forks::{Groups, forks_in, load_streams};
 use super::reader::{Contents, FileRanges, Observer, Reader, is_payload, partition_of, store_folder};
 use super::transfer::{copy_files, files_of, write_header};
 use super::verify::Tally;
+use crate::api::route::group_of;
 use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode, replace_file};
 use highwater_store::Verified;
@@ -48,6 +49,12 @@ impl Indexes<'_> {
             })?;
         }
         read_index(self.disk, self.data, id).ok_or_else(|| absent(id))
+    }
+
+    /// An older copy of a partition does not show that the item never was in the backup.
+    fn not_found_in(&self, id: PartitionId) -> RestoreError {
+        let is_older = self.contents.incomplete.iter().any(|part| PartitionId::from_name(&part.group) == Some(id));
+        if is_older { absent(id) } else { RestoreError::NoItem }
     }
 
     /// Cuts down an index that was copied.
@@ -93,7 +100,7 @@ impl Indexes<'_> {
             return Err(error);
         }
         if !is_found {
-            return Err(RestoreError::NoItem);
+            return Err(self.not_found_in(PartitionId::Streams(group_of(path, count).0)));
         }
         let mut excerpts = Vec::new();
         for (group, machine) in machines {
@@ -112,9 +119,11 @@ impl Indexes<'_> {
     /// The state of the whole spool, because queues share chunks, and the bytes of this queue's messages.
     fn of_queue(&mut self, account: &str, name: &str) -> Result<Vec<(PartitionId, Excerpt)>, RestoreError> {
         let topology = topology_of(&self.read(PartitionId::Control)?).map_err(|_| absent(PartitionId::Control))?;
-        let id = PartitionId::Spool(topology.spools.of_queue(account, name).ok_or(RestoreError::NoItem)?);
+        let id = PartitionId::Spool(
+            topology.spools.of_queue(account, name).ok_or_else(|| self.not_found_in(PartitionId::Control))?,
+        );
         let machine = load_queues(id, &self.read(id)?).map_err(|_| absent(id))?;
-        let messages = machine.inspect_messages(name).map_err(|_| RestoreError::NoItem)?;
+        let messages = machine.inspect_messages(name).map_err(|_| self.not_found_in(id))?;
         let chunks = BTreeSet::from_iter(messages.map(|message| message.stored.0));
         let of_spool = self.excerpt(id, &|key, _| if chunks.contains(&key) { Wanted::All } else { Wanted::State })?;
         Ok(vec![(PartitionId::Control, self.excerpt(PartitionId::Control, &|_, _| Wanted::All)?), (id, of_spool)])
@@ -123,6 +132,14 @@ impl Indexes<'_> {
 
 fn absent(id: PartitionId) -> RestoreError {
     RestoreError::Absent { absent: vec![id.owner().to_string()] }
+}
+
+/// The object key of a stream in a directory that no server has opened. A stream that replaces it has another.
+#[must_use]
+pub fn stream_object(disk: &Arc<dyn Disk>, data: &Path, groups: u32, path: &str) -> Option<u64> {
+    let index = read_index(disk, data, PartitionId::Streams(group_of(path, groups).0))?;
+    let machine = load_streams(index.meta, index.objects).ok()?;
+    machine.list(0).find_map(|(object, summary)| (summary?.listed.path == path).then_some(object))
 }
 
 impl Item {

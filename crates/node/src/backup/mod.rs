@@ -28,12 +28,12 @@ pub mod verify;
 pub use copy::{Copied, CopyError, Local, Source, copy};
 pub use directory::{Directory, PdsDirectory};
 pub use examine::{Findings, Loss};
-pub use item::Item;
+pub use item::{Item, stream_object};
 pub use manifest::{AbsentGroup, Entry, Manifest, ManifestError};
 pub use queue::{RestoredQueue, StoredMessage};
 pub use reader::{Contents, Event, FileRanges, Observer, Reader};
 pub use restore::{Outcome, RestoreError, RestoreOptions, Restored, restore, restore_files, restore_from};
-pub use session::{BackupError, BackupFile, BackupPlan};
+pub use session::{BackupError, BackupFile, BackupPlan, mark_as_rehearsal};
 pub use verify::{BackupFault, Verified, verify, verify_from};
 
 use highwater_base::{GroupId, OwnerId};

@@ -17,7 +17,7 @@ use crate::shard::Export;
 use crate::threads::Shared;
 use crate::threads::backups::{PdsSnapshot, Session};
 use bytes::Bytes;
-use highwater_base::Digest;
+use highwater_base::{Digest, NodeId};
 use highwater_cluster::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -222,6 +222,17 @@ impl Handle {
             }
         });
     }
+}
+
+/// Gives a plan the cluster ID of a rehearsal's backup. Returns the cluster file that replaces the server's.
+pub fn mark_as_rehearsal(plan: &mut BackupPlan) -> Bytes {
+    plan.cluster_id = rehearsal::marked_id(&plan.cluster_id);
+    let cluster_id = plan.cluster_id.clone();
+    let bytes = ClusterFile { cluster_id, node: NodeId(plan.node), groups: plan.groups, bootstrapped: true }.encode();
+    for file in plan.files.iter_mut().filter(|file| file.path == cluster_file::NAME) {
+        file.bytes = bytes.len() as u64;
+    }
+    bytes.into()
 }
 
 /// The bytes of the backup's cluster file.

@@ -57,9 +57,11 @@ pub fn is_on() -> bool {
 /// The cluster ID that this process gives its backups. A rehearsal's differs from production's, so production's bucket
 /// and object store reject those backups, and every directory that is restored from them.
 pub(crate) fn backup_id(cluster_id: &str) -> String {
-    if !is_on() || is_backup_id(cluster_id) {
-        return cluster_id.to_owned();
-    }
+    if !is_on() || is_backup_id(cluster_id) { cluster_id.to_owned() } else { marked_id(cluster_id) }
+}
+
+/// The cluster ID in the backups of a rehearsal of this cluster.
+pub(crate) fn marked_id(cluster_id: &str) -> String {
     BACKUP_ID_PREFIX.chars().chain(cluster_id.chars()).take(CLUSTER_ID_BYTES_MAX).collect()
 }
 

@@ -7,9 +7,13 @@ use super::manifest::{Files, Manifest, Part};
 use super::packer::{Packer, Sizes};
 use super::point::{Kind, Point, Run};
 use crate::api::offsite::History;
+use crate::backup::reader::store_folder;
 use crate::backup::{self, AbsentGroup, RestoreError};
+use crate::runtime::meta::Meta;
 use highwater_base::{Millis, Random};
+use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode};
+use highwater_store::mirror::Source;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -60,10 +64,59 @@ pub fn upload_backup(
     for AbsentGroup { group, why } in backup.absent.iter().chain(faults) {
         parts.entry(group.clone()).or_default().fault = Some(why.clone());
     }
+    // A run that overlaps a newer point makes a restore ask which one is meant, where it would take the later time.
+    let run_began_ms =
+        point_with_other_writes(bucket, disk, folder, &backup)?.map(|point| point.time.0.saturating_sub(1));
     let backup::Manifest { cluster_id, node, groups, began_ms, .. } = backup;
-    let run = Run { history, after: 0, began_ms, id: draw() as u32 };
+    let run = Run { history, after: 0, began_ms: run_began_ms.unwrap_or(began_ms), id: draw() as u32 };
     let point = Point { run, number: 1, time: Millis(began_ms), kind: Kind::Manual, bytes: 0 };
     let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
     bucket.put_manifest(&point, &draw_salt(&mut draw), &manifest)?;
     Ok(point.id())
+}
+
+/// The server's newest point from before a backup, if it has writes that the backup lacks. The backup is then of an old
+/// copy of the data directory.
+fn point_with_other_writes(
+    bucket: &Bucket,
+    disk: &dyn Disk,
+    folder: &Path,
+    backup: &backup::Manifest,
+) -> Result<Option<Point>, Error> {
+    let is_earlier = |point: &Point| point.kind != Kind::Manual && point.time.0 <= backup.began_ms;
+    let Some(point) = bucket.points()?.into_iter().rfind(is_earlier) else { return Ok(None) };
+    let parts = match bucket.manifest(&point) {
+        Err(error) if error.is_damage() => return Ok(None),
+        manifest => manifest?.parts,
+    };
+    let mut lacks_writes = false;
+    for (name, part) in parts {
+        let Some(id) = PartitionId::from_name(&name).filter(|id| *id != PartitionId::Pds) else { continue };
+        let (Some(saved), Some(meta)) = (part.position, read_meta(disk, folder, backup, id)) else { continue };
+        let saved = saved.to_actual();
+        if matches!(id, PartitionId::Streams(_)) {
+            let streams = highwater_stream::Machine::load(Default::default(), meta.machine.clone(), Vec::new());
+            // A server that was restored since has left that history on purpose.
+            if streams.is_ok_and(|streams| streams.history_events() > saved.history.restores) {
+                return Ok(None);
+            }
+        }
+        // Opening the copy has added entries of its own, in a term that the original reached later or never.
+        let has_other_entry = meta.history().term_at(saved.applied).is_some_and(|term| term > saved.origin.term);
+        lacks_writes |= meta.base.index < saved.applied || has_other_entry;
+    }
+    Ok(lacks_writes.then_some(point))
+}
+
+fn read_meta(disk: &dyn Disk, folder: &Path, backup: &backup::Manifest, id: PartitionId) -> Option<Meta> {
+    let store = store_folder(id);
+    let files =
+        backup.files.iter().filter_map(|entry| Some((entry.path.strip_prefix(&store)?.to_owned(), entry.bytes)));
+    let read = |name: &str, offset, length| {
+        let mut bytes = vec![0; length as usize];
+        disk.open(&folder.join(&store).join(name), OpenMode::Read)?.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes.into())
+    };
+    let (meta, _) = Source { files: files.collect(), read: &read }.read_index(id.owner()).ok()?.meta();
+    Meta::decode(meta).ok()
 }

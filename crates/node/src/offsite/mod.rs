@@ -36,7 +36,7 @@ pub use cipher::Key;
 pub use error::Error;
 pub use manual::upload_backup;
 pub use packer::Sizes;
-pub use point::{Kind, Point, choose, first_after};
+pub use point::{Kind, Point, choose, lines_after};
 pub use restore::Backup;
 pub use service::Service;
 pub use source::Source;

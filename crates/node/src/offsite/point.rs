@@ -165,17 +165,26 @@ pub(super) fn is_replaced(points: &[Point], own: History) -> bool {
     points.iter().any(|point| point.run.history.restores > own.restores && is_later(point))
 }
 
-/// The first restore point after the time `at` of the server that was writing then. A complete one is preferred.
+/// The points after the time `at`, in order: those of the server that wrote the last one up to then, and the manual ones.
+/// Partial points are left out of a line that has others.
 #[must_use]
-pub fn first_after(points: &[Point], at: Millis) -> Option<Point> {
+pub fn lines_after(points: &[Point], at: Millis) -> [Vec<Point>; 2] {
     // Each manual backup has a history of its own, which no point continues.
-    let (manual, continuous): (Vec<Point>, Vec<Point>) = points.iter().partition(|point| point.kind == Kind::Manual);
-    let candidates = match choose(&continuous, Some(at)) {
-        Ok(earlier) => continuous.into_iter().filter(|point| point.follows(&earlier)).collect(),
-        Err(Error::NoPoint) => [continuous, manual].concat(),
-        Err(_) => Vec::new(),
-    };
-    candidates.into_iter().filter(|point| point.time > at).min_by_key(|point| (point.kind == Kind::Partial, point.time))
+    let (manual, mut continuous): (Vec<Point>, Vec<Point>) =
+        points.iter().partition(|point| point.kind == Kind::Manual);
+    match choose(&continuous, Some(at)) {
+        Ok(earlier) => continuous.retain(|point| point.follows(&earlier)),
+        Err(Error::NoPoint) => {}
+        Err(_) => return Default::default(),
+    }
+    [continuous, manual].map(|mut line| {
+        line.retain(|point| point.time > at);
+        if line.iter().any(|point| point.kind != Kind::Partial) {
+            line.retain(|point| point.kind != Kind::Partial);
+        }
+        line.sort_by_key(|point| point.time);
+        line
+    })
 }
 
 /// The newest restore point, or the newest up to the time `at`.
@@ -188,10 +197,11 @@ pub fn choose(points: &[Point], at: Option<Millis>) -> Result<Point, Error> {
     let is_rival = |other: &&Point| {
         let is_further = other.run.history == newest.run.history && other.number > newest.number;
         let is_restored_later = other.run.history.restores > newest.run.history.restores;
-        other.overlaps(&newest.run) || is_further || is_restored_later
+        // A manual point has a history of its own. Its run overlaps only a point whose writes it lacks.
+        other.overlaps(&newest.run) || newest.kind != Kind::Manual && (is_further || is_restored_later)
     };
     let rivals = Vec::from_iter(tips.iter().filter(is_rival));
-    if rivals.is_empty() || newest.kind == Kind::Manual {
+    if rivals.is_empty() {
         return Ok(newest);
     }
     Err(Error::Ambiguous([&newest].into_iter().chain(rivals).map(Point::to_string).collect()))

@@ -10,6 +10,7 @@ use highwater_sqlite::catalog::{Point, Stored};
 use serde_json::{Value, json};
 use std::io;
 
+/// Reads the streams of SQLite databases for `/v1/databases`.
 #[derive(Debug)]
 pub struct Sqlite;
 

@@ -3,7 +3,7 @@
 mod activation;
 mod admin_key;
 pub mod data;
-mod databases;
+pub mod databases;
 mod descriptors;
 mod exposure;
 mod formation;

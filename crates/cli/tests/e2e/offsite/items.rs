@@ -2,7 +2,7 @@
 
 use super::recovery::files;
 use super::{Bucket, append_and_wait};
-use crate::fixture::{Server, WAIT_TIMEOUT, folder, highwater, highwater_with, text};
+use crate::fixture::{ProcessOutput, Server, WAIT_TIMEOUT, folder, highwater, highwater_with, text, wait_for};
 use crate::pds::base;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-fn random_bytes(seed: u64, count: usize) -> Vec<u8> {
+pub(super) fn random_bytes(seed: u64, count: usize) -> Vec<u8> {
     let mut random = SplitMix::new(seed);
     (0..count.div_ceil(8)).flat_map(|_| random.next_u64().to_le_bytes()).take(count).collect()
 }
@@ -34,11 +34,15 @@ impl Shop {
     }
 
     fn add_row(&mut self) {
+        db::synced(&self.add_local_row(), WAIT_TIMEOUT).expect("the server takes it");
+    }
+
+    fn add_local_row(&mut self) -> rusqlite::Connection {
         self.rows += 1;
         let database = db::open(&self.url, &self.file, &db::Options::default()).expect("it opens");
         database.execute_batch("CREATE TABLE IF NOT EXISTS orders (note)").expect("it is writable");
         database.execute("INSERT INTO orders VALUES (?)", [random_bytes(self.rows, 200_000)]).expect("it is writable");
-        db::synced(&database, WAIT_TIMEOUT).expect("the server takes it");
+        database
     }
 }
 
@@ -114,10 +118,7 @@ fn a_database_is_restored_to_a_time_between_two_points() {
     let mut times = Vec::new();
     for row in 1..=4 {
         shop.add_row();
-        // Commits have times in milliseconds.
-        std::thread::sleep(Duration::from_millis(2));
-        times.push(humantime::format_rfc3339_millis(SystemTime::now()).to_string());
-        std::thread::sleep(Duration::from_millis(2));
+        times.push(now());
         // A shutdown writes a point.
         if row == 3 {
             server.terminate();
@@ -131,12 +132,70 @@ fn a_database_is_restored_to_a_time_between_two_points() {
         let restored = bucket.run(&["restore"], &["--database", "apps/shop", "--at", time, "--to", text(&file)]);
         if *time == times[3] {
             // No point has the last row, because the database was deleted first.
-            restored.fails(6, &["lacks any later commits", "does not reach --at"]);
+            restored.fails(6, &["lacks any later commits", "reaches --at"]);
         } else {
             restored.ok();
         }
         assert_eq!(rows_in(&file), rows);
     }
+}
+
+fn now() -> String {
+    // Commits have times in milliseconds.
+    std::thread::sleep(Duration::from_millis(2));
+    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+    std::thread::sleep(Duration::from_millis(2));
+    time
+}
+
+#[test]
+fn a_time_is_reached_through_commits_that_arrived_late_and_through_a_manual_point() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "100ms");
+    let url = base(&server);
+    let mut shop = Shop::new(folder.path(), &server);
+    let rows_at = |time: &str| {
+        let file = folder.path().join(now());
+        bucket.run(&["restore"], &["--database", "apps/shop", "--at", time, "--to", text(&file)]).ok();
+        rows_in(&file)
+    };
+    shop.add_row();
+    server.terminate();
+    drop(shop.add_local_row());
+    let during_outage = now();
+    drop(shop.add_local_row());
+    // The application cannot reach it on another port, so these points lack the commits.
+    let port = std::mem::replace(&mut server.port, crate::fixture::free_port());
+    server.restart();
+    append_and_wait(&base(&server), "before the commits arrive");
+    server.terminate();
+    server.port = port;
+    server.restart();
+    shop.add_row();
+    server.terminate();
+    assert_eq!(rows_at(&during_outage), 2);
+
+    let options = std::mem::take(&mut server.options);
+    server.restart();
+    shop.add_row();
+    let without_uploads = now();
+    shop.add_row();
+    bucket.run(&["backup", &url], &[]).ok();
+    assert_eq!(rows_at(&without_uploads), 5);
+
+    // The newest point has another database at the path, with older commits of its own.
+    server.terminate();
+    server.options = options;
+    server.restart();
+    let mut other = Shop { url: server.url("apps/other"), file: folder.path().join("other.db"), rows: 0 };
+    other.add_row();
+    let before_replacement = now();
+    append_and_wait(&url, "idle");
+    highwater(["db", "delete", &shop.url, "--yes"]).ok();
+    highwater(["db", "branch", &other.url, &shop.url]).ok();
+    server.terminate();
+    assert_eq!(rows_at(&before_replacement), 6);
 }
 
 /// Thinning keeps the last point of each run, and the first part of a point's ID names its run.
@@ -249,10 +308,55 @@ fn a_restored_stream_has_the_snapshot_that_stands_for_its_dropped_bytes() {
     let backup = folder.path().join("backup");
     highwater(["backup", &base(&server), text(&backup)]).ok();
     let restore = ["restore", text(&backup), "--stream", "logs/state", "--into", "logs/back", "--url", &base(&server)];
-    let restored = highwater(restore);
+    let run_as = |key: &str| {
+        let mut command = crate::fixture::program(env!("CARGO_BIN_EXE_highwater"));
+        ProcessOutput::of(command.args(restore).env("HIGHWATER_TOKEN", key), b"")
+    };
+    let new_key = |admin: &str, scopes: &str| {
+        let mut command = crate::fixture::program(env!("CARGO_BIN_EXE_highwater"));
+        command.args(["key", "create", "--scopes", scopes, "--url", &base(&server), "--json"]);
+        let created =
+            ProcessOutput::of(command.envs((!admin.is_empty()).then_some(("HIGHWATER_TOKEN", admin))), b"").json();
+        created["key"].as_str().expect("a key").to_owned()
+    };
+    let admin = new_key("", "admin");
+    run_as(&new_key(&admin, "create,append,read")).fails(6, &["the snapshot is not restored", "repeat the command"]);
+    let restored = run_as(&admin);
     assert!(restored.status == 0 && !restored.stderr.contains("not restored"), "{}", restored.stderr);
-    assert_eq!(highwater(["stream", "read", &server.url("logs/back")]).ok(), "kept, later");
-    let mut snapshot = ureq::get(server.url("logs/back/snapshot/6")).call().unwrap();
+    let get = |path| ureq::get(server.url(path)).header("authorization", format!("Bearer {admin}")).call().unwrap();
+    assert_eq!(get("logs/back").body_mut().read_to_string().unwrap(), "kept, later");
+    let mut snapshot = get("logs/back/snapshot/6");
     assert_eq!(snapshot.headers()["content-type"], "image/png");
     assert!(snapshot.body_mut().read_to_vec().unwrap() == state);
+}
+
+#[test]
+fn neither_its_size_limit_nor_a_past_expiry_drops_what_a_stream_restores() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let url = base(&server);
+    let run = |words: &[&str]| highwater([words, &["--url", &url]].concat());
+    run(&["stream", "create", "logs/limited"]).ok();
+    run(&["stream", "retention", "logs/limited", "--max-bytes", "1000"]).ok();
+    // The policy drops appends whole, so it keeps all of this one.
+    let data = random_bytes(1, 50_000);
+    ureq::post(server.url("logs/limited")).content_type("application/octet-stream").send(&data).unwrap();
+    // A slow machine may need several attempts to take a backup before the expiry.
+    let (backup, expires_at) = (0..)
+        .find_map(|attempt| {
+            let expires_at = SystemTime::now() + Duration::from_secs(2 << attempt);
+            let time = humantime::format_rfc3339_millis(expires_at).to_string();
+            let backup = folder.path().join(format!("backup-{attempt}"));
+            let created = ureq::put(server.url("logs/brief")).header("stream-expires-at", time).send(&data);
+            highwater(["backup", &url, text(&backup)]).ok();
+            (created.is_ok() && SystemTime::now() < expires_at).then_some((backup, expires_at))
+        })
+        .unwrap();
+    wait_for("the expiry", || (SystemTime::now() > expires_at).then_some(()));
+    for (path, omitted) in [("logs/limited", "max_bytes"), ("logs/brief", "expiry")] {
+        let into = format!("{path}-back");
+        let restored = run(&["restore", text(&backup), "--stream", path, "--into", &into, "--json"]).json();
+        assert_eq!(restored["not_restored"], serde_json::json!([omitted]));
+        assert!(run(&["stream", "read", &into]).stdout == data, "{path}");
+    }
 }

@@ -462,3 +462,65 @@ fn a_restore_equals_the_server_after_its_objects_were_replaced() {
     bucket.replace(&mut server, &[]);
     assert!(Some(contents(&server)) == expected);
 }
+
+#[test]
+fn a_backup_of_an_old_directory_does_not_become_the_point_that_a_restore_takes() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let [old, target] = ["old", "target"].map(|name| folder.path().join(name));
+    append(&base(&server), "old;");
+    server.terminate();
+    copy_folder(&server.data, &old);
+    server.restart();
+    append(&base(&server), "new;");
+    server.terminate();
+    bucket.run(&["backup", "--data", text(&old)], &[]).fails(0, &["writes that this backup lacks"]);
+    bucket.run(&["restore", "--data", text(&target)], &[]).fails(2, &["--point"]);
+
+    let current = bucket.run(&["backup", "--data", text(&server.data)], &[]);
+    assert!(current.status == 0 && !current.stderr.contains("lacks"), "{}", current.stderr);
+    bucket.replace(&mut server, &[]);
+    assert_eq!(notes(&server), "old;new;");
+}
+
+#[test]
+fn items_that_an_older_index_hides_are_named_as_damaged() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let url = base(&server);
+    let run = |words: &[&str]| highwater([words, &["--url", &url]].concat());
+    run(&["queue", "create", "first"]).ok();
+    server.terminate();
+    let before = files(&bucket.folder);
+    server.options = bucket.flags("100ms").map(str::to_owned).into();
+    server.restart();
+    run(&["queue", "create", "jobs"]).ok();
+    append_and_wait(&url, "two");
+    // The send below rewrites the spool's index, but not that of the control group, which lists the queue.
+    let lost = Vec::from_iter(files(&bucket.folder).into_iter().filter(|file| !before.contains(file)));
+    run(&["queue", "send", "jobs", "job"]).ok();
+    append_and_wait(&url, "three");
+    server.kill();
+    for (_, path) in lost.iter().filter(|(_, path)| path.parent().unwrap().ends_with("packs")) {
+        fs::remove_file(path).unwrap();
+    }
+    let [data, file] = ["restored", "jobs.json"].map(|name| folder.path().join(name));
+    bucket.run(&["restore", "--except-damaged"], &["--data", text(&data)]).fails(6, &["queue jobs: its messages"]);
+    bucket
+        .run(&["restore", "--except-damaged"], &["--queue", "jobs", "--to", text(&file)])
+        .fails(4, &["damage hides it"]);
+}
+
+#[test]
+fn a_corrupt_earlier_backup_does_not_spoil_the_next() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    write_large(&base(&server), 1 << 20);
+    let [first, second] = ["first", "second"].map(|name| folder.path().join(name));
+    highwater(["backup", &base(&server), text(&first)]).ok();
+    flip_bit_in_largest(&first);
+    highwater(["backup", &base(&server), text(&second), "--since", text(&first)]).fails(0, &["--since may be corrupt"]);
+    highwater(["backup", "verify", text(&second)]).ok();
+}

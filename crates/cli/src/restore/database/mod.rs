@@ -1,14 +1,18 @@
 //! `highwater restore --database`.
 
+mod later;
+
 use super::arguments::RestoreArguments;
 use super::item::{self, REPEATABLE, SCRATCH_PREFIX};
 use super::source::Source;
 use super::staged::Staged;
 use crate::db::arguments::DbCommand;
 use crate::exit::{self, Status};
+use crate::manage::segment;
 use crate::output::{self, Progress};
-use crate::{addresses, db, offsite, scratch};
+use crate::{addresses, db, offsite, response, scratch};
 use anyhow::{Context as _, Result};
+use highwater_api::databases::{Contents, Database};
 use highwater_base::Millis;
 use highwater_client::{Nodes, Options};
 use highwater_disk::{Disk, OsDisk};
@@ -17,6 +21,8 @@ use highwater_sqlite::bind::BindOptions;
 use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::{self, ConnectOptions, StreamError};
 use highwater_sqlite::restore::{RestoreMode, RestoreProgress, restore_as};
+use highwater_sqlite::settings;
+use later::Search;
 use serde_json::json;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -35,6 +41,8 @@ struct Rebuild<'a> {
 struct Rebuilt {
     source: Source,
     commit: u64,
+    /// What the backup's stream says of itself, unless that is damaged.
+    contents: Option<Contents>,
     /// The time of its state, unless that is the backup's.
     as_of: Option<Millis>,
     lacking: Vec<String>,
@@ -47,13 +55,14 @@ pub(super) fn run(name: &str, arguments: &RestoreArguments) -> Result<()> {
         None => scratch.path().join("restored.db"),
     };
     let rebuild = Rebuild { name, file, scratch: scratch.path(), arguments };
-    let Rebuilt { source, commit, as_of, lacking } = rebuild.run()?;
+    let Rebuilt { source, commit, contents, as_of, lacking } = rebuild.run()?;
     if let Some(to) = &arguments.to {
         let as_of = as_of.map(|time| output::time(time.0));
         item::print_file(&source, (name, to), as_of, json!({ "commit": commit }), arguments)?;
     }
     if let Some(into) = &arguments.into {
-        push(&rebuild.file, &addresses::stream_url(into, arguments.url.trim_end_matches('/')), arguments)?;
+        let url = addresses::stream_url(into, arguments.url.trim_end_matches('/'));
+        push(&rebuild.file, &url, contents, arguments)?;
     }
     item::report(lacking)
 }
@@ -71,30 +80,49 @@ impl Rebuild<'_> {
         let mut rebuilt = self.at_end_of(source)?;
         // Only a point of that very time is known to have every commit up to it.
         let early_point = rebuilt.source.point().filter(|found| Some(found.time) != point.at);
-        if let (Some(error), Some(found)) = (unreached, early_point) {
-            rebuilt.lacking.push(format!(
-                "{} is restored as of {found}, and lacks any later commits, because the next point does not reach --at: {error:#}",
+        match (unreached, early_point.filter(|_| point.at.is_some())) {
+            (Some(error), Some(found)) => rebuilt.lacking.push(format!(
+                "{} is restored as of {found}, and lacks any later commits, because no later point reaches --at: {error:#}",
                 self.name
-            ));
+            )),
+            // An idle server writes no points, so this need not be a loss.
+            (None, Some(found)) => eprintln!(
+                "highwater: {} is restored as of {found}. No later point shows whether it had further commits before --at",
+                self.name
+            ),
+            (_, None) => {}
         }
         Ok(rebuilt)
     }
 
-    /// The last point up to `--at` can be an hour early. The next one has the commits in between, with their times.
+    /// The last point up to `--at` can be an hour early. Later ones have the commits in between, with their times.
     fn through_later_point(&self) -> Result<Option<Rebuilt>> {
         let RestoreArguments { backup, point, .. } = self.arguments;
-        let (Some(at), Some(later)) = (point.at, offsite::select_after(backup, point)?) else { return Ok(None) };
-        let source = Source::Bucket(Box::new(later));
-        let folder = tempfile::tempdir_in(self.scratch)?;
-        let (staged, _) = self.stage(&source, &folder.path().join("data"), false)?;
-        let commit = self.replay(&staged, RestoreMode::At(at)).0.map_err(exit::of(StreamError::code))?;
-        Ok(Some(Rebuilt { source, commit, as_of: Some(at), lacking: Vec::new() }))
+        let Some(at) = point.at else { return Ok(None) };
+        let Some(bucket) = offsite::open_if_bucket(backup, &point.key)? else { return Ok(None) };
+        let search = Search { bucket: &bucket, name: self.name, at, scratch: self.scratch };
+        let Some(mut found) = search.run()? else { return Ok(None) };
+        let mut replayed = self.replay(&found.staged, RestoreMode::At(at)).0;
+        if matches!(replayed, Err(StreamError::Damaged { .. }))
+            && let Some(newest) = search.newest_copy(&found)
+        {
+            found = newest;
+            replayed = self.replay(&found.staged, RestoreMode::At(at)).0;
+        }
+        let commit = replayed.map_err(exit::of(StreamError::code))?;
+        let contents = self.describe(&found.staged);
+        Ok(Some(Rebuilt { source: found.source, commit, contents, as_of: Some(at), lacking: Vec::new() }))
+    }
+
+    fn describe(&self, staged: &Staged) -> Option<Contents> {
+        let mut listed = staged.admin().ok()?.get(&format!("/v1/databases?path={}", segment(self.name))).ok()?;
+        response::parse::<Database>(&listed["databases"].get_mut(0)?.take()).ok()?.contents
     }
 
     /// The last commit that `source` has, or with `--except-damaged` the last one that is intact.
     fn at_end_of(&self, source: Source) -> Result<Rebuilt> {
         let (name, except_damaged) = (self.name, self.arguments.except_damaged);
-        let (staged, mut lacking) = self.stage(&source, &self.scratch.join("data"), except_damaged)?;
+        let (staged, mut lacking) = self.stage(&source)?;
         let commit = match self.replay(&staged, RestoreMode::Detached) {
             (Err(StreamError::Damaged { .. }), Some(intact)) => {
                 let text = format!("{name} is damaged in this backup after commit {intact}");
@@ -111,15 +139,16 @@ impl Rebuild<'_> {
             }
             (replayed, _) => replayed.map_err(exit::of(StreamError::code))?,
         };
-        Ok(Rebuilt { source, commit, as_of: None, lacking })
+        Ok(Rebuilt { source, commit, contents: self.describe(&staged), as_of: None, lacking })
     }
 
     /// Also returns what the backup lacks of the database's group. Damage to the stream itself matters only if a
     /// replay meets it, since a snapshot needs nothing older.
-    fn stage(&self, source: &Source, data: &Path, except_damaged: bool) -> Result<(Staged, Vec<String>)> {
+    fn stage(&self, source: &Source) -> Result<(Staged, Vec<String>)> {
+        let data = &self.scratch.join("data");
         let mut losses = item::stage(source, Item::Stream(self.name.to_owned()), self.name, data)?;
         losses.retain(item::is_of_partition);
-        let lacking = item::accept_losses(self.name, &losses, except_damaged)?;
+        let lacking = item::accept_losses(self.name, &losses, self.arguments.except_damaged)?;
         Ok((Staged::serve(data)?, Vec::from_iter(lacking)))
     }
 
@@ -142,7 +171,7 @@ fn disk() -> Arc<dyn Disk> {
     Arc::new(OsDisk::new())
 }
 
-fn push(file: &Path, url: &str, arguments: &RestoreArguments) -> Result<()> {
+fn push(file: &Path, url: &str, original: Option<Contents>, arguments: &RestoreArguments) -> Result<()> {
     if !arguments.send_jobs && file_may_have_outbox(&*disk(), file).unwrap_or(true) {
         let text = "the database has an outbox, whose jobs may have run already; nothing was changed. Pass --send-jobs to \
                     send them again, or restore it with --to FILE";
@@ -152,5 +181,10 @@ fn push(file: &Path, url: &str, arguments: &RestoreArguments) -> Result<()> {
     replicator::bind_with(&disk(), file, url, BindOptions::default(), client, &mut |_, _| {})
         .map_err(exit::of(StreamError::code))
         .with_context(|| format!("nothing was restored ({UNFINISHED})"))?;
+    // The first commit records the window in the new stream.
+    match original {
+        Some(original) => settings::set_retention_ms(&*disk(), file, original.retention_ms)?,
+        None => eprintln!("highwater: the retention window cannot be read, so the new database keeps one day"),
+    }
     db::run(DbCommand::Push { file: file.to_owned(), timeout_s: None, json: arguments.json }, None)
 }

@@ -6,7 +6,7 @@ use crate::shim::{self, Injected};
 use serde_json::{Value, json};
 use ureq::http::{Request, Response};
 
-fn send(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -> Response<String> {
+pub fn send(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -> Response<String> {
     let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(WAIT_TIMEOUT));
     let mut request = Request::builder().method(method).uri(url).header("content-type", "application/json");
     for (name, value) in headers {

@@ -122,7 +122,11 @@ fn a_database_is_restored_to_a_time_between_two_points() {
         // A shutdown writes a point.
         if row == 3 {
             server.terminate();
+            let points = || bucket.run(&["backup", "list"], &[]).json()["points"].as_array().map(Vec::len);
+            let before = points();
             server.restart();
+            // So does a start, and that one must be earlier than the last row.
+            wait_for("a point", || (points() > before).then_some(()));
         }
     }
     highwater(["db", "delete", &server.url("apps/shop"), "--yes"]).ok();

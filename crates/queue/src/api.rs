@@ -501,14 +501,14 @@ impl Request {
     #[must_use]
     pub fn needs_version_6(&self) -> bool {
         let Self::Send(batch) = self else { return false };
-        batch.items.iter().any(|item| item.merging.is_some() && item.origin.is_none())
+        !batch.failures.is_empty() || batch.items.iter().any(|item| item.merging.is_some() && item.origin.is_none())
     }
 
     /// Whether only format version 5 can express it.
     #[must_use]
     pub fn needs_version_5(&self) -> bool {
         match self {
-            Self::Send(batch) => batch.items.iter().any(|item| item.unique_key.is_some()),
+            Self::Send(batch) => !batch.failures.is_empty() || batch.items.iter().any(|item| item.unique_key.is_some()),
             Self::Settle(operations) => operations.iter().any(|(_, how)| matches!(how, Settle::Snooze(_))),
             Self::Manage(Manage::Patch(changes)) => changes.iter().any(Setting::needs_version_5),
             Self::Manage(

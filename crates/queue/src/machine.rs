@@ -20,6 +20,7 @@ mod messages;
 mod ownership;
 mod purge;
 mod receive;
+mod restore;
 mod schedules;
 mod send;
 mod settle;
@@ -215,7 +216,12 @@ impl Machine {
         let response = match request {
             Request::Send(mut batch) => {
                 self.note_delivered_holders(queue?, &mut batch.items);
-                let record = self.record(name, Operation::Send(batch.items));
+                let operation = if batch.failures.is_empty() {
+                    Operation::Send(batch.items)
+                } else {
+                    Operation::Restore(batch.items, batch.failures)
+                };
+                let record = self.record(name, operation);
                 return Ok(Handled::Propose(Record { payload: batch.payload, ..record }));
             }
             Request::Manage(manage) => {

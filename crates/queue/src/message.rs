@@ -7,6 +7,7 @@ use crate::limits::{
     ATTRIBUTES_MAX, BATCH_MAX, LABEL_CHARS_MAX, MESSAGE_BYTES_MAX, PRIORITY_MAX, RETENTION_SECONDS_MAX,
 };
 use crate::merging::{CommitTag, Merging, UndoneCommits};
+use crate::restored::Failures;
 use bytes::Bytes;
 use highwater_base::codec::DecodeError;
 use highwater_base::{Millis, wire};
@@ -141,6 +142,9 @@ pub struct Batch {
     /// The encoded contents, one after another.
     #[serde(with = "wire::bytes")]
     pub(crate) payload: Bytes,
+    /// For messages from a backup: one for each, or none.
+    #[serde(with = "since_6")]
+    pub(crate) failures: Vec<Failures>,
 }
 
 impl Content {
@@ -281,7 +285,7 @@ impl Batch {
             }
             items.push(message.encode(&mut payload));
         }
-        Ok(Self { items, payload: payload.into() })
+        Ok(Self { items, payload: payload.into(), failures: Vec::new() })
     }
 
     /// The bytes that it stores.

@@ -4,6 +4,7 @@ use crate::api::{Manage, Settle};
 use crate::compaction::CompactedChunk;
 use crate::format::Version;
 use crate::message::Item;
+use crate::restored::Failures;
 use crate::schedule::Schedule;
 use crate::task::Attempt;
 use crate::transfer::protocol::ImportStep;
@@ -55,6 +56,8 @@ pub(crate) enum Operation {
     // Since version 6.
     /// A limit has just withheld ready messages from a receiver.
     Withheld,
+    /// A send of messages from a backup, and the failures of each.
+    Restore(Vec<Item>, Vec<Failures>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +86,7 @@ pub(crate) struct Tick {
 impl Operation {
     pub fn payload_bytes(&self) -> u64 {
         match self {
-            Self::Send(items) => items.iter().map(|item| u64::from(item.length)).sum(),
+            Self::Send(items) | Self::Restore(items, _) => items.iter().map(|item| u64::from(item.length)).sum(),
             Self::Tick(tick) => tick.message.as_ref().map_or(0, |item| item.length.into()),
             Self::Import(_, step) => step.payload_bytes(),
             Self::Compact(chunks) => chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum(),

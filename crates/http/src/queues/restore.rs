@@ -12,11 +12,11 @@ use highwater_api::messages::{Encoding, Origin, SentBatch};
 use highwater_api::queues::Queue;
 use highwater_base::Millis;
 use highwater_control::Scope;
-use highwater_queue::api::{Delivery, Description, Manage};
+use highwater_queue::api::{Delivery, Description, Failure, Manage};
 use highwater_queue::limits::RETENTION_SECONDS_MAX;
 use highwater_queue::message::{self, SqsContent, TypedValue};
 use highwater_queue::settings::SqsSettings;
-use highwater_queue::{Batch, Content, Message, Request, Setting};
+use highwater_queue::{Batch, Content, Failures, Message, Request, Setting};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -65,6 +65,17 @@ pub struct RestoredMessage {
     /// Stored for receivers. It detects no duplicates.
     origin: Option<Origin>,
     sqs: Option<SqsFields>,
+    /// Its failed deliveries so far.
+    #[serde(default)]
+    #[schema(maximum = 4294967295u64)]
+    attempts: u64,
+    #[schema(max_length = 256)]
+    reason: Option<String>,
+    /// For a dead letter: the queue in which it failed, which the key must cover.
+    source_queue: Option<String>,
+    /// Its attempts there.
+    #[schema(maximum = 4294967295u64)]
+    source_attempts: Option<u64>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -121,7 +132,8 @@ impl SqsFields {
 impl RestoredMessage {
     /// The message at `position` in its source.
     #[must_use]
-    pub fn new(position: u64, content: Content, due: Option<Millis>) -> Self {
+    pub fn new(position: u64, content: Content, due: Option<Millis>, failures: Failures) -> Self {
+        let Failures { attempts, reason, source } = failures;
         let (body, encoding) = encode_body(&content);
         // Every field is named, so that a new one cannot be forgotten.
         let Content { sent_at, priority, group, attributes, origin, sqs, body: _, binary: _, key: _, unique_key: _ } =
@@ -137,7 +149,22 @@ impl RestoredMessage {
             not_before: due.map(date::render),
             origin: origin.map(|origin| Origin { source: origin.source, sequence: origin.sequence.into() }),
             sqs: sqs.as_deref().map(SqsFields::new),
+            attempts,
+            reason,
+            source_attempts: source.as_ref().and_then(|source| source.attempts),
+            source_queue: source.map(|source| source.queue),
         }
+    }
+
+    fn failures(&self, call: &Call<'_>) -> Result<Failures, Problem> {
+        // A redrive with another key would send the message there.
+        if self.source_queue.as_ref().is_some_and(|queue| !call.covers(queue)) {
+            return Err(Problem::invalid("sourceQueue", "must be a queue that the key covers"));
+        }
+        let source = self.source_queue.clone().map(|queue| Failure { queue, attempts: self.source_attempts });
+        let failures = Failures { attempts: self.attempts, reason: self.reason.clone(), source };
+        failures.check()?;
+        Ok(failures)
     }
 
     fn decode(self, now: Millis) -> Result<(u64, Message), Problem> {
@@ -213,7 +240,9 @@ pub(super) async fn restore_messages(call: &mut Call<'_>, batch: RestoredBatch) 
     call.require(&[Scope::Send])?;
     let now = call.node.wall();
     let mut messages = Vec::with_capacity(batch.messages.len());
+    let mut failures = Vec::with_capacity(batch.messages.len());
     for (index, message) in batch.messages.into_iter().enumerate() {
+        failures.push(message.failures(call).map_err(|problem| problem.item(index).of_send(true))?);
         messages.push(message.decode(now).map_err(|problem| problem.item(index).of_send(true))?);
     }
     // An empty batch tells a client that it may use this endpoint.
@@ -221,7 +250,8 @@ pub(super) async fn restore_messages(call: &mut Call<'_>, batch: RestoredBatch) 
         call.node.find_queue(call.account, call.name).await?;
         Vec::new()
     } else {
-        let batch = Batch::restored(&batch.source, messages).map_err(|error| Problem::from(error).of_send(true))?;
+        let mut batch = Batch::restored(&batch.source, messages).map_err(|error| Problem::from(error).of_send(true))?;
+        batch.set_failures(failures);
         store_batch(call, batch, Retry::SameKey).await.map_err(|problem| problem.of_send(true))?
     };
     let (ids, duplicates) = sent.into_iter().map(|(id, duplicate)| (id.to_string(), duplicate)).unzip();

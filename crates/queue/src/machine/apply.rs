@@ -20,6 +20,7 @@ impl Machine {
         let payload_bytes = record.payload.len() as u32;
         match record.operation {
             Operation::Send(items) => return self.send(queue?, items, payload_bytes),
+            Operation::Restore(items, failures) => return self.restore(queue?, items, failures, payload_bytes),
             Operation::Manage(manage) => return self.manage(record.queue, manage),
             Operation::Settle(settlements) => return Ok(self.apply_settlements(queue?, settlements)),
             Operation::PutSchedule(name, schedule) => return self.put_schedule(queue?, name, *schedule),

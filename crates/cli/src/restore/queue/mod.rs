@@ -15,7 +15,7 @@ use highwater_disk::{Disk, OsDisk, SystemClock};
 use highwater_http::queue_restore::show_message;
 use highwater_node::backup::{Item, Loss, RestoredQueue};
 use highwater_queue::api::{Delivery, State};
-use sender::Sender;
+use sender::{Counts, Sender};
 use serde_json::json;
 use std::io::Write;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ fn copy(
     let target = TargetQueue::new(into, arguments)?;
     let is_new = target.prepare(original)?;
     let mut sender = Sender::new(&target, origin)?;
-    let (mut skipped, mut with_failures) = (0, 0);
+    let mut skipped = 0;
     let mut progress = Progress::new("sending");
     let mut done_bytes = 0;
     for stored in queue.messages() {
@@ -105,10 +105,9 @@ fn copy(
             skipped += 1;
             continue;
         }
-        with_failures += u64::from(message.attempts > 0 || message.reason.is_some() || message.failure.is_some());
         sender.push(stored.position, due_time(queue, &message), message)?;
     }
-    let (sent, duplicates) = sender.finish()?;
+    let Counts { sent, duplicates, attempts_reset } = sender.finish()?;
     drop(progress);
     let differences = target.finish(original, is_new)?;
     let schedules = &queue.inspected.schedules;
@@ -117,7 +116,7 @@ fn copy(
             "sent": sent,
             "duplicates": duplicates,
             "skipped": skipped,
-            "attempts_reset": with_failures,
+            "attempts_reset": attempts_reset,
             "schedules_not_started": schedules,
             "settings_not_restored": differences,
         }))?;
@@ -133,9 +132,9 @@ fn copy(
             "highwater: to send the messages of an earlier run again, as after a purge, restore into a new queue"
         );
     }
-    if with_failures > 0 {
+    if attempts_reset > 0 {
         eprintln!(
-            "highwater: {with_failures} messages had failed before; their attempts, reasons and source queues are reset"
+            "highwater: {attempts_reset} messages had failed before; their attempts, reasons and source queues are reset"
         );
     }
     if !schedules.is_empty() {

@@ -7,11 +7,13 @@ use anyhow::{Result, ensure};
 use highwater_api::messages::SentBatch;
 use highwater_base::Millis;
 use highwater_http::queue_restore::{RestoredMessage, show_message};
+use highwater_queue::Failures;
 use highwater_queue::api::Delivery;
 use highwater_queue::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
 use serde_json::{Value, json};
 
 const RESTORE: &str = "/messages/restore";
+const FAILURE_FIELDS: [&str; 4] = ["attempts", "reason", "sourceQueue", "sourceAttempts"];
 
 pub(super) struct Sender<'a> {
     target: &'a TargetQueue<'a>,
@@ -23,9 +25,19 @@ pub(super) struct Sender<'a> {
     is_exact: bool,
     batch: Vec<Value>,
     batch_bytes: usize,
+    /// The messages of the batch that have failed before.
+    batch_failed: usize,
     last_position: u64,
-    sent: usize,
-    duplicates: usize,
+    counts: Counts,
+}
+
+#[derive(Default)]
+pub(super) struct Counts {
+    pub sent: usize,
+    /// Those that an earlier run had sent.
+    pub duplicates: usize,
+    /// Those whose failures the server did not take.
+    pub attempts_reset: usize,
 }
 
 impl<'a> Sender<'a> {
@@ -49,8 +61,8 @@ impl<'a> Sender<'a> {
             batch: Vec::new(),
             batch_bytes: 0,
             last_position: 0,
-            sent: 0,
-            duplicates: 0,
+            batch_failed: 0,
+            counts: Counts::default(),
         })
     }
 
@@ -65,8 +77,10 @@ impl<'a> Sender<'a> {
     pub fn push(&mut self, position: u64, due: Option<Millis>, message: Delivery) -> Result<()> {
         assert!(position > self.last_position, "the queue would drop a message whose position does not rise");
         self.last_position = position;
+        let failures = Failures::of(&message);
+        let has_failed = failures != Failures::default();
         let encoded = if self.is_exact {
-            json!(RestoredMessage::new(position, message.content, due))
+            json!(RestoredMessage::new(position, message.content, due, failures))
         } else {
             self.as_ordinary_send(position, due, message)
         };
@@ -77,6 +91,7 @@ impl<'a> Sender<'a> {
         }
         self.batch.push(encoded);
         self.batch_bytes += bytes;
+        self.batch_failed += usize::from(has_failed);
         Ok(())
     }
 
@@ -95,14 +110,32 @@ impl<'a> Sender<'a> {
     }
 
     fn flush(&mut self) -> Result<()> {
-        let messages = std::mem::take(&mut self.batch);
+        let mut messages = std::mem::take(&mut self.batch);
+        let failed = std::mem::take(&mut self.batch_failed);
         self.batch_bytes = 0;
         if messages.is_empty() {
             return Ok(());
         }
         let response = if self.is_exact {
-            self.target.post(RESTORE, &json!({ "source": self.source, "messages": messages }))?
+            let post =
+                |messages: &[Value]| self.target.post(RESTORE, &json!({ "source": self.source, "messages": messages }));
+            match post(&messages) {
+                // The cluster's upgrade is not finished, or the key does not cover a source queue.
+                Err(error) if failed > 0 && exit::is(&error, Status::Failed) => {
+                    for message in messages.iter_mut().filter_map(Value::as_object_mut) {
+                        message.retain(|name, _| !FAILURE_FIELDS.contains(&name.as_str()));
+                    }
+                    let response = post(&messages)?;
+                    if self.counts.attempts_reset == 0 {
+                        eprintln!("highwater: the server rejects the attempts of messages that had failed: {error:#}");
+                    }
+                    self.counts.attempts_reset += failed;
+                    response
+                }
+                response => response?,
+            }
         } else {
+            self.counts.attempts_reset += failed;
             self.target.post("/messages/batch", &json!({ "messages": messages }))?
         };
         let SentBatch { duplicates, .. } = response::parse(&response)?;
@@ -113,14 +146,13 @@ impl<'a> Sender<'a> {
             messages.len()
         );
         let known = duplicates.iter().filter(|is_duplicate| **is_duplicate).count();
-        self.duplicates += known;
-        self.sent += messages.len() - known;
+        self.counts.duplicates += known;
+        self.counts.sent += messages.len() - known;
         Ok(())
     }
 
-    /// Returns how many messages were new, and how many an earlier run had sent.
-    pub fn finish(mut self) -> Result<(usize, usize)> {
+    pub fn finish(mut self) -> Result<Counts> {
         self.flush()?;
-        Ok((self.sent, self.duplicates))
+        Ok(self.counts)
     }
 }

@@ -13,8 +13,7 @@ use std::fs;
 use std::path::Path;
 
 /// The fields of a message that `--into` is documented to drop.
-const DROPPED: [&str; 8] =
-    ["id", "sequence", "key", "uniqueKey", "attempts", "reason", "sourceQueue", "sourceAttempts"];
+const DROPPED: [&str; 4] = ["id", "sequence", "key", "uniqueKey"];
 
 fn restore(api: &Api, backup: &Path, flags: &[&str]) -> ProcessOutput {
     highwater([&["restore", text(backup), "--url", &api.url, "--json", "--queue"], flags].concat())
@@ -87,10 +86,15 @@ fn send_untidy(api: &Api, queue: &str, count: u64, random: &mut SplitMix) {
     }
 }
 
-/// Acks most of the ready messages, which leaves sparse chunks, and fails the others.
+/// Acks most of the ready messages, which leaves sparse chunks. The others are retried later, or dead.
 fn work_off(api: &Api, queue: &str, random: &mut SplitMix) {
     let received = api.retried(&format!("POST queues/{queue}/receive"), json!({"max": 30})).is(200);
     for (index, message) in received["messages"].as_array().expect("messages").iter().enumerate() {
+        if index == 1 || random.below(8) == 0 && index > 0 {
+            let retry = json!({"lease": message["lease"], "reason": "späte\n", "delaySeconds": 3_600});
+            api.retried(&format!("POST queues/{queue}/nack"), retry).is(204);
+            continue;
+        }
         let op = if index == 0 || random.below(5) == 0 { "dead-letter" } else { "ack" };
         api.settle(queue, op, message).is(204);
     }
@@ -153,6 +157,7 @@ fn a_restored_queue_equals_its_original() {
         assert_eq!(without(&stored, &["sqs"]), without(&original, &[]));
         assert!(stored.iter().any(|message| message["sqs"]["attributes"]["raw"]["dataType"] == "Binary.png"));
         stored.retain(|message| message["state"] != "dead");
+        assert!(stored.iter().any(|message| message["attempts"] == 1 && message["reason"].is_string()));
         for (sent, duplicates) in [(stored.len(), 0), (0, stored.len())] {
             let done = restore(&api, &backup, &[&jobs, "--into", &back]);
             done.fails(6, &["dead letters were not sent", "new IDs", "time to live", "new-year"]);
@@ -193,13 +198,26 @@ fn damage_costs_a_queue_only_the_messages_that_it_touches() {
     flip_bit_in_largest(&backup);
     restore(&api, &backup, &["jobs", "--into", "empty"]).ok();
     restore(&api, &backup, &["dead", "--into", "back"]).fails(4, &["1 messages", "--except-damaged"]);
-    restore(&api, &backup, &["dead", "--into", "back", "--except-damaged"])
-        .fails(6, &["1 messages", "had failed before"]);
+    restore(&api, &backup, &["dead", "--into", "back", "--except-damaged"]).fails(6, &["1 messages"]);
     let mut expected = api.bodies("dead");
     let lost = expected.remove(4);
     assert!(api.bodies("back") == expected);
     restore(&api, &intact, &["dead", "--into", "back"]).ok();
     assert!(api.bodies("back").contains(&lost));
+
+    restore(&api, &intact, &["dead", "--into", "whole"]).ok();
+    assert!(without(&browse(&api, "whole"), &DROPPED) == without(&browse(&api, "dead"), &DROPPED));
+    finish(&api, "POST queues/whole/redrive", json!({}));
+    assert!(api.bodies("jobs") == api.bodies("dead"));
+
+    // A key that does not cover the source queue still gets every message.
+    let admin = api.with_new_key(json!({"scopes": ["admin"]}));
+    admin.retried("PUT queues/narrow", json!({})).is(201);
+    let key = admin.call("POST keys", json!({"scopes": ["manage", "send"], "prefixes": ["narrow"]})).is(201);
+    let mut command = crate::fixture::program(env!("CARGO_BIN_EXE_highwater"));
+    command.args(["restore", text(&intact), "--url", &api.url, "--queue", "dead", "--into", "narrow"]);
+    ProcessOutput::of(command.env("HIGHWATER_TOKEN", string(&key["key"])), b"").fails(0, &["9 messages had failed"]);
+    assert!(admin.bodies("narrow") == admin.bodies("dead"));
 }
 
 #[test]

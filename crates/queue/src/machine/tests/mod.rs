@@ -14,6 +14,7 @@ mod outages;
 mod ownership;
 mod random;
 mod redrives;
+mod restores;
 mod schedules;
 mod sources;
 mod sqs;

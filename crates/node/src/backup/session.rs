@@ -7,6 +7,7 @@ pub use crate::api::backup::{BackupError, BackupFile, BackupPlan, IDLE_MS_MAX};
 
 use super::CHUNK_BYTES;
 use super::order::{PinOrder, Step};
+use super::unused_spool;
 use crate::api::backup::{AbsentGroup, LISTING, PREFIX, Provider};
 use crate::api::{GroupState, Unavailable};
 use crate::data_dir::cluster_file::{self, ClusterFile};
@@ -16,7 +17,7 @@ use crate::shard::Export;
 use crate::threads::Shared;
 use crate::threads::backups::{PdsSnapshot, Session};
 use bytes::Bytes;
-use highwater_base::Digest;
+use highwater_base::{Digest, NodeId};
 use highwater_cluster::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -123,7 +124,11 @@ impl Handle {
     ) -> Result<(), BackupError> {
         let number = self.number_of(id);
         let group = id.owner();
-        match self.export(number).await {
+        let exported = match self.export(number).await {
+            Err(why) if id.is_spool() => self.stand_in_if_unused(id, into).await.ok_or(why),
+            exported => exported,
+        };
+        match exported {
             Ok(pin) => {
                 into.pins.insert(group.to_string(), pin);
             }
@@ -138,6 +143,17 @@ impl Handle {
             Err(why) => return Err(BackupError::Group { group, why }),
         }
         Ok(())
+    }
+
+    /// An empty store for a spool that is down, if it holds no queue.
+    async fn stand_in_if_unused(&self, id: PartitionId, checkpoints: &mut Checkpoints) -> Option<Box<dyn Export>> {
+        let (name, control) = checkpoints.pins.remove_entry(&PartitionId::Control.owner().to_string())?;
+        let node = self.shared().identity.node_id;
+        let read = tokio::task::spawn_blocking(move || (unused_spool::stand_in(&*control, id, node), control));
+        let (stand_in, control) = read.await.expect("reading an index neither panics nor is cancelled");
+        checkpoints.pins.insert(name, control);
+        // If the control group's checkpoint cannot be read, the spool may hold queues.
+        stand_in.ok().flatten()
     }
 
     /// The reason, from the status, why a group cannot provide a checkpoint.
@@ -206,6 +222,17 @@ impl Handle {
             }
         });
     }
+}
+
+/// Gives a plan the cluster ID of a rehearsal's backup. Returns the cluster file that replaces the server's.
+pub fn mark_as_rehearsal(plan: &mut BackupPlan) -> Bytes {
+    plan.cluster_id = rehearsal::marked_id(&plan.cluster_id);
+    let cluster_id = plan.cluster_id.clone();
+    let bytes = ClusterFile { cluster_id, node: NodeId(plan.node), groups: plan.groups, bootstrapped: true }.encode();
+    for file in plan.files.iter_mut().filter(|file| file.path == cluster_file::NAME) {
+        file.bytes = bytes.len() as u64;
+    }
+    bytes.into()
 }
 
 /// The bytes of the backup's cluster file.

@@ -1,6 +1,6 @@
 //! One run's knowledge of the bucket, and the rounds that bring it up to date.
 
-use super::bucket::{Bucket, point_name};
+use super::bucket::Bucket;
 use super::cipher::{Salt, draw_salt};
 use super::drafts;
 use super::error::Error;
@@ -13,10 +13,12 @@ use super::source::Source;
 use crate::api::offsite::{History, Origin, Position};
 use crate::backup::order::{PinOrder, Step, active_spools};
 use crate::backup::reader::store_folder;
+use crate::backup::unused_spool::is_unused_spool;
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::shard::Export;
-use highwater_base::Digest;
 use highwater_base::planted::{Bug, active};
+use highwater_base::{Digest, Millis};
+use highwater_cluster::version::V9;
 use highwater_cluster::{PartitionId, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -33,6 +35,9 @@ const DRAFT_PACKS_MIN: u64 = 2;
 const CONCURRENT_PINS: usize = 16;
 /// How long a partition may be unavailable before rounds go on without it. Longer than an election.
 const FAULT_GRACE_MS: u64 = 10_000;
+
+/// At most one point in this time is kept for a deleted database, so that constant deletions do not keep them all.
+const DELETION_GAP_MS: u64 = 60_000;
 
 /// The bytes that a part uses of each pack.
 type Usage = BTreeMap<PackId, u64>;
@@ -62,6 +67,8 @@ pub(super) struct Rounds {
     audited_at: Option<u64>,
     is_manifest_lost: bool,
     fault_since: Option<u64>,
+    /// When a run last ended because a database was deleted.
+    deletion_at: Option<u64>,
     pub is_shared: bool,
 }
 
@@ -76,14 +83,9 @@ fn name_of(id: PartitionId) -> String {
 fn usage_of<'a>(ranges: impl Iterator<Item = &'a Range>) -> Usage {
     let mut usage = Usage::new();
     for range in ranges {
-        *usage.entry(range.pack).or_default() += u64::from(range.bytes);
+        *usage.entry(range.pack).or_default() += u64::from(range.stored_bytes);
     }
     usage
-}
-
-/// Whether a partition is a spool in which the topology lists no queue.
-fn is_unused_spool(id: PartitionId, topology: &Topology) -> bool {
-    id.as_spool().is_some_and(|spool| topology.spools.queues.values().flatten().all(|(_, own)| *own != spool))
 }
 
 /// Whether a read found an object corrupt or missing. Other errors are passed on.
@@ -136,6 +138,7 @@ impl Rounds {
             audited_at: None,
             is_manifest_lost: false,
             fault_since: None,
+            deletion_at: None,
             is_shared: false,
         };
         if let Some(point) = point {
@@ -154,7 +157,7 @@ impl Rounds {
             saved.is_some_and(|saved| source.position(id).is_ok_and(|now| now.is_rolled_back_from(&saved.to_actual())))
         });
         if (is_rolled_back || source.looks_restored()) && point.kind != Kind::Kept {
-            self.bucket.put_object(&point_name(&Point { kind: Kind::Kept, ..point }), &salt(source), &manifest)?;
+            self.bucket.put_manifest(&Point { kind: Kind::Kept, ..point }, &salt(source), &manifest)?;
             tracing::warn!(event = "offsite_point_kept", %point, "the bucket may have writes that this server lacks; that restore point will not expire");
         }
         for (name, part) in manifest.parts {
@@ -240,7 +243,7 @@ impl Rounds {
         {
             self.packer.lost.insert(pack);
         }
-        Ok(u64::from(last.offset - first.offset + last.bytes))
+        Ok(u64::from(last.offset - first.offset + last.stored_bytes))
     }
 
     /// Reads back the newest manifest, after an audit. The next round replaces a corrupt one.
@@ -339,6 +342,7 @@ impl Rounds {
     /// Runs one round in `term`. It holds no checkpoint afterwards.
     pub fn run(&mut self, term: u64, source: &mut dyn Source) -> Result<(), Error> {
         self.packer.reset(salt(source));
+        self.packer.may_compress = source.topology().supports(V9);
         let result = self.upload(term, source);
         if matches!(result, Err(Error::Bucket { .. })) {
             // The bucket may come back empty. The audit also fails before any checkpoint while it is down.
@@ -397,12 +401,13 @@ impl Rounds {
         if source.term() != Some(term) {
             return Err(Error::Deposed);
         }
+        self.end_run_before_deletion(time, source);
         let kind = if manifest.defects().is_empty() { Kind::Complete } else { Kind::Partial };
         let number = self.point.map_or(0, |point| point.number) + 1;
         let point = Point { run: self.run, number, time, kind, bytes: 0 };
         assert!(number > self.run.after, "a point's number is above those of the run that it continues");
         assert!(self.packer.is_flushed() || active(Bug::OffsiteManifestFirst), "a manifest is written after its packs");
-        let written = self.bucket.put_object(&point_name(&point), &salt(source), &manifest);
+        let written = self.bucket.put_manifest(&point, &salt(source), &manifest);
         let bytes = if active(Bug::OffsiteSkipsFailedRound) { written.unwrap_or(0) } else { written? };
         if active(Bug::OffsiteManifestFirst) {
             self.packer.flush()?;
@@ -414,6 +419,21 @@ impl Rounds {
         self.is_manifest_lost = false;
         self.packer.sparse.clear();
         Ok(())
+    }
+
+    /// Begins a new run if the next point, at `time`, lacks a database that the newest one has. The last point of a run
+    /// is never thinned out.
+    fn end_run_before_deletion(&mut self, time: Millis, source: &mut dyn Source) {
+        let mut has_deletion = false;
+        for copy in self.copies.values_mut() {
+            has_deletion |= copy.databases.take_deletion();
+        }
+        let now = source.monotonic();
+        let is_due = has_deletion && self.deletion_at.is_none_or(|at| now >= at + DELETION_GAP_MS);
+        if let Some(newest) = self.point.filter(|_| is_due && self.has_written()) {
+            self.run = Run { after: newest.number, began_ms: time.0, id: source.draw() as u32, ..self.run };
+            self.deletion_at = Some(now);
+        }
     }
 
     fn earlier_part(&self, name: &str, fault: Option<String>) -> (Part, Usage) {

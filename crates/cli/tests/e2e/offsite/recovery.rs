@@ -1,9 +1,9 @@
 //! Rehearsals, damaged backups, single items and sequences of restores.
 
 use super::{Bucket, append, append_and_wait, notes, status};
-use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;
-use crate::pds::{base, create, newest};
+use crate::pds::{base, create, newest, operate};
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -118,6 +118,51 @@ fn no_backup_of_a_rehearsal_becomes_a_point_of_production() {
 }
 
 #[test]
+fn a_pds_from_a_rehearsal_makes_any_server_a_rehearsal() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let account = create(&server, &[]);
+    account.write(&server, "note", "real");
+    let [real, of_pds, whole, stopped, production] =
+        ["real", "of-pds", "whole", "stopped", "production"].map(|name| folder.path().join(name));
+    operate(&server, &["backup", text(&real)]);
+    server.terminate();
+    let before = files(&bucket.folder);
+    fs::rename(&server.data, &production).unwrap();
+    bucket.run(&["restore", "--data", text(&server.data)], &["--rehearsal"]).ok();
+    server.restart();
+    account.write(&server, "note", "test");
+    operate(&server, &["backup", text(&of_pds)]);
+    highwater(["backup", &base(&server), text(&whole)]).ok();
+    server.terminate();
+    fs::rename(&server.data, &stopped).unwrap();
+    fs::rename(&production, &server.data).unwrap();
+
+    let pds = server.data.join("pds");
+    for (source, is_by_hand) in
+        [(&of_pds, true), (&of_pds, false), (&whole.join("pds"), false), (&stopped.join("pds"), false)]
+    {
+        fs::remove_dir_all(&pds).unwrap();
+        if is_by_hand {
+            copy_folder(source, &pds);
+        } else {
+            highwater(["pds", "restore", text(source), "--data", text(&server.data)]).fails(0, &["is now a rehearsal"]);
+        }
+        server.restart();
+        assert!(has_problem(&server, "rehearsal"), "{source:?}");
+        assert_eq!(account.note(&server, "note").as_deref(), Some("test"));
+        server.terminate();
+        assert_eq!(files(&bucket.folder), before, "{source:?}");
+    }
+    // The mark leaves with the test writes.
+    fs::remove_dir_all(&pds).unwrap();
+    highwater(["pds", "restore", text(&real), "--data", text(&server.data)]).ok();
+    server.restart();
+    assert!(!has_problem(&server, "rehearsal"));
+}
+
+#[test]
 fn a_cluster_without_a_pds_has_whole_backups_after_a_replacement_and_a_recovery() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
@@ -149,7 +194,7 @@ fn a_cluster_without_a_pds_has_whole_backups_after_a_replacement_and_a_recovery(
 }
 
 #[test]
-fn a_spool_that_is_down_makes_a_point_partial_only_if_it_has_a_queue() {
+fn a_spool_that_is_down_makes_a_backup_incomplete_only_if_it_has_a_queue() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
     let lab = Lab::with(folder.path(), &[], &bucket.flags("200ms"));
@@ -166,15 +211,26 @@ fn a_spool_that_is_down_makes_a_point_partial_only_if_it_has_a_queue() {
     append_and_wait(survivor, "two");
     let mut server = Server::new(folder.path());
     bucket.run(&["restore", "--data", text(&server.data)], &[]).ok();
+    let manual = folder.path().join("manual");
+    highwater(["backup", survivor, text(&manual)]).ok();
 
     lab.act("start", of_unused);
     lab.healthy();
     lab.act("kill", of_used);
     wait_for("a partial point", || bucket.run(&["backup", "list"], &[]).ok().contains("partial").then_some(()));
+    highwater(["backup", survivor, text(&folder.path().join("refused"))]).fails(5, &["no backup was taken"]);
     drop(lab);
-    server.restart();
-    assert_eq!(notes(&server), "one two");
-    highwater(["queue", "create", "first", "--spool", "unused", "--url", &base(&server)]).ok();
+    for is_manual in [false, true] {
+        if is_manual {
+            server.kill();
+            fs::remove_dir_all(&server.data).unwrap();
+            highwater(["restore", text(&manual), "--data", text(&server.data)]).ok();
+        }
+        server.restart();
+        assert_eq!(notes(&server), "one two");
+        highwater(["queue", "create", "first", "--spool", "unused", "--url", &base(&server)]).ok();
+        highwater(["queue", "send", "first", "job", "--url", &base(&server)]).ok();
+    }
 }
 
 #[test]
@@ -278,7 +334,7 @@ fn any_sequence_of_restores_raises_the_firehose_and_lets_databases_rejoin() {
     server.terminate();
     let mut original = Server::new(&databases);
     original.data = folder.path().join("original");
-    crate::fixture::copy_folder(&server.data, &original.data);
+    copy_folder(&server.data, &original.data);
     let mut points = Vec::new();
     // The newest twice, the first, a later one again, and the newest. One restore passes without a rejoin.
     for (index, rejoins) in [(None, false), (None, true), (Some(0), true), (Some(2), true), (None, true)] {
@@ -405,4 +461,66 @@ fn a_restore_equals_the_server_after_its_objects_were_replaced() {
     bucket.run(&["backup", "verify"], &[]).ok();
     bucket.replace(&mut server, &[]);
     assert!(Some(contents(&server)) == expected);
+}
+
+#[test]
+fn a_backup_of_an_old_directory_does_not_become_the_point_that_a_restore_takes() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let [old, target] = ["old", "target"].map(|name| folder.path().join(name));
+    append(&base(&server), "old;");
+    server.terminate();
+    copy_folder(&server.data, &old);
+    server.restart();
+    append(&base(&server), "new;");
+    server.terminate();
+    bucket.run(&["backup", "--data", text(&old)], &[]).fails(0, &["writes that this backup lacks"]);
+    bucket.run(&["restore", "--data", text(&target)], &[]).fails(2, &["--point"]);
+
+    let current = bucket.run(&["backup", "--data", text(&server.data)], &[]);
+    assert!(current.status == 0 && !current.stderr.contains("lacks"), "{}", current.stderr);
+    bucket.replace(&mut server, &[]);
+    assert_eq!(notes(&server), "old;new;");
+}
+
+#[test]
+fn items_that_an_older_index_hides_are_named_as_damaged() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let url = base(&server);
+    let run = |words: &[&str]| highwater([words, &["--url", &url]].concat());
+    run(&["queue", "create", "first"]).ok();
+    server.terminate();
+    let before = files(&bucket.folder);
+    server.options = bucket.flags("100ms").map(str::to_owned).into();
+    server.restart();
+    run(&["queue", "create", "jobs"]).ok();
+    append_and_wait(&url, "two");
+    // The send below rewrites the spool's index, but not that of the control group, which lists the queue.
+    let lost = Vec::from_iter(files(&bucket.folder).into_iter().filter(|file| !before.contains(file)));
+    run(&["queue", "send", "jobs", "job"]).ok();
+    append_and_wait(&url, "three");
+    server.kill();
+    for (_, path) in lost.iter().filter(|(_, path)| path.parent().unwrap().ends_with("packs")) {
+        fs::remove_file(path).unwrap();
+    }
+    let [data, file] = ["restored", "jobs.json"].map(|name| folder.path().join(name));
+    bucket.run(&["restore", "--except-damaged"], &["--data", text(&data)]).fails(6, &["queue jobs: its messages"]);
+    bucket
+        .run(&["restore", "--except-damaged"], &["--queue", "jobs", "--to", text(&file)])
+        .fails(4, &["damage hides it"]);
+}
+
+#[test]
+fn a_corrupt_earlier_backup_does_not_spoil_the_next() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    write_large(&base(&server), 1 << 20);
+    let [first, second] = ["first", "second"].map(|name| folder.path().join(name));
+    highwater(["backup", &base(&server), text(&first)]).ok();
+    flip_bit_in_largest(&first);
+    highwater(["backup", &base(&server), text(&second), "--since", text(&first)]).fails(0, &["--since may be corrupt"]);
+    highwater(["backup", "verify", text(&second)]).ok();
 }

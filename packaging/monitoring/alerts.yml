@@ -36,6 +36,11 @@ groups:
         expr: max by (job, code) (highwater_problems{code="node_dismissed"}) > 0
         labels: {severity: critical}
         annotations: {summary: "The node was replaced or drained, and the cluster no longer accepts it."}
+      - alert: HighwaterNodeNotAccepted
+        expr: max by (job, code) (highwater_problems{code="node_not_accepted"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations: {summary: "The node is not ready, because it and the others disagree about who or where a member is."}
       - alert: HighwaterNoMajority
         expr: max by (job, code) (highwater_problems{code="no_majority"}) > 0
         for: 30s
@@ -167,6 +172,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "A member is down, and holds no replicas or has given them up."}
+      - alert: HighwaterIdentityConflict
+        expr: max by (job, code) (highwater_problems{code="identity_conflict"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "Two machines run as one member, and the newcomer is rejected."}
+      - alert: HighwaterAddressUnknown
+        expr: max by (job, code) (highwater_problems{code="address_unknown"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A member is not at its known address, or connects from one that is not accepted."}
       - alert: HighwaterLinkBroken
         expr: max by (job, code) (highwater_problems{code="link_broken"}) > 0
         for: 5m

@@ -2,20 +2,28 @@
 //! too long, or has returned.
 
 use crate::peers::Peers;
-use crate::topology::{Change, Node, NodeState, Topology, check_node};
+use crate::topology::{Change, NODES_MAX, Node, NodeState, Topology, check_node};
 use std::collections::BTreeMap;
 
 impl Topology {
     /// Records the address of a node that now reports another one.
     #[must_use]
     pub fn address_change(&self, peers: &Peers) -> Option<Change> {
-        self.members().find_map(|(id, known)| {
-            let address = &peers.get(id).filter(|_| peers.is_up(id))?.report.peer_address;
-            if self.members().any(|(_, member)| member.peer_address == *address) {
-                return None;
-            }
-            let node = Node { peer_address: address.clone(), ..known.clone() };
+        let reported = |id: u64| peers.get(id).filter(|_| peers.is_up(id)).map(|peer| &peer.report.peer_address);
+        let holder =
+            |address: &String| self.members().find(|(_, node)| node.peer_address == *address).map(|(id, _)| id);
+        let change = |id: u64, peer_address: String| {
+            let node = Node { peer_address, ..self.nodes[&id].clone() };
             check_node(&node).is_ok().then_some(Change::Replace(id, node))
+        };
+        let to_free = |(id, _)| change(id, reported(id).filter(|address| holder(address).is_none())?.clone());
+        self.members().find_map(to_free).or_else(|| {
+            // No two members may have one address, so one of those that have exchanged theirs steps aside first.
+            let next = |id: &u64| holder(reported(*id)?).filter(|other| other != id);
+            let is_in_cycle =
+                |id: &u64| std::iter::successors(next(id), next).take(NODES_MAX).any(|other| other == *id);
+            let id = self.members().map(|(id, _)| id).find(is_in_cycle)?;
+            change(id, format!("moving-{id}.invalid:1"))
         })
     }
 }
@@ -94,6 +102,20 @@ mod tests {
 
         topology.apply(watch.next_change(&topology, &up(1..=4), 20_000).expect("back")).expect("accepted");
         assert!(topology.groups.iter().any(|group| group.contains(&1)));
+    }
+
+    #[test]
+    fn members_exchange_their_addresses() {
+        let (mut topology, mut peers) = (cluster(3), Peers::default());
+        let address = |id: u64| format!("n{}:4439", id % 3 + 1);
+        for id in 1..=3 {
+            peers.admit(id, 1, Some(NodeReport { peer_address: address(id), ..NodeReport::default() }), 0);
+        }
+        for _ in 0..4 {
+            topology.apply(topology.address_change(&peers).expect("a step")).expect("accepted");
+        }
+        assert!(topology.members().all(|(id, node)| node.peer_address == address(id)));
+        assert_eq!(topology.address_change(&peers), None);
     }
 
     #[test]

@@ -24,5 +24,8 @@ pub const V7: u16 = 7;
 /// Adds fragments, compressed frames and staged payloads.
 pub const V8: u16 = 8;
 
+/// Adds claims to the handshake, and corrections of a spool's elections.
+pub const V9: u16 = 9;
+
 /// The newest version that this release supports.
-pub const NEWEST: u16 = V8;
+pub const NEWEST: u16 = V9;

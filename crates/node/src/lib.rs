@@ -16,6 +16,7 @@
 //! - [`offload`]: the object store that takes old data files
 //! - [`read_budget`]: limits the memory held by unsent read responses
 //! - `network`: calls between nodes
+//! - `roster`: where a member looks for the others, and which machine counts as each
 //! - `replication`: Raft and primary-copy, behind one trait
 //! - `runtime`: a partition's log, store, checkpoints, replay and snapshots, for every service
 //! - `services`: the state machines that partitions run
@@ -63,6 +64,7 @@ pub mod pds;
 pub mod problems;
 pub mod read_budget;
 mod replication;
+mod roster;
 mod runtime;
 mod scrub;
 mod services;

@@ -3,11 +3,13 @@
 use crate::api::config::Config;
 use crate::api::{GroupState, GroupStatus, Identity, Unavailable};
 use crate::data_dir::clock_jump;
+use crate::data_dir::copy_marker::CopyMarker;
 use crate::handle::Handle;
 use crate::handle::cluster::peering;
 use crate::offload_passes::OffloadPasses;
 use crate::open::{OpenError, Opened, open};
 use crate::read_budget::ReadBudget;
+use crate::roster::Roster;
 use crate::scrub::Faults;
 use crate::threads::{
     Commits, Offloader, Reply, ScrubOptions, Scrubber, Shard, ShardMessage, Shared, checkpointer, loaders, pool,
@@ -16,6 +18,7 @@ use crate::threads::{
 use highwater_base::{Clock, GroupId, Random};
 use highwater_disk::{Disk, File};
 use highwater_wal::Writer;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, mpsc};
@@ -52,6 +55,19 @@ impl Node {
         config: Config,
         disk: Arc<dyn Disk>,
         clock: Arc<dyn Clock>,
+        random: Box<dyn Random>,
+    ) -> Result<Self, OpenError> {
+        Self::open_declared(config, BTreeSet::new(), disk, clock, random)
+    }
+
+    /// As [`Self::open`], for a node that looks for the other members at `peers`, and not at its stored addresses.
+    /// # Errors
+    /// [`OpenError`].
+    pub fn open_declared(
+        config: Config,
+        peers: BTreeSet<String>,
+        disk: Arc<dyn Disk>,
+        clock: Arc<dyn Clock>,
         mut random: Box<dyn Random>,
     ) -> Result<Self, OpenError> {
         // Before the recovery, which writes to the WAL.
@@ -72,6 +88,8 @@ impl Node {
         let log_reader = log.reader();
         let writer = Writer::spawn(log);
         let storage = Faults::new(config.scrub_bytes_per_second).on_disk(Arc::clone(&disk));
+        // A corrupt marker is removed, and written again if the node is still a copy.
+        let marker = CopyMarker::read(&*disk, &config.data).unwrap_or_default();
         let shared = Arc::new(Shared {
             identity: Identity { cluster_id: cluster.cluster_id, node_id: cluster.node.0, protocol: PROTOCOL },
             time_offset: AtomicI64::new(clock.wall().0.wrapping_sub(clock.monotonic()).cast_signed()),
@@ -86,6 +104,8 @@ impl Node {
             readers: RwLock::new(readers.collect()),
             routes: Default::default(),
             network: Default::default(),
+            roster: Mutex::new(Roster::new(cluster.node.0, core.process(), peers, marker)),
+            review_due: Default::default(),
             peer_runtime: Default::default(),
             writer: writer.handle(),
             ingress_bytes: AtomicU64::new(0),

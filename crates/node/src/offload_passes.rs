@@ -6,6 +6,7 @@
 
 use crate::api::ColdOptions;
 use crate::api::config::Config;
+use crate::data_dir::copy_marker::CopyMarker;
 use crate::data_dir::rehearsal;
 use crate::divergent;
 use crate::offload::Cold;
@@ -56,7 +57,8 @@ pub(crate) struct OffloadPasses {
     pub cold: Cold,
     disk: Arc<dyn Disk>,
     data: PathBuf,
-    /// A directory that looks like a copy may share objects with the original.
+    looks_restored: bool,
+    /// A directory that looks like a copy, or was found to be one, may share objects with the original.
     holds_erasures: bool,
     nonces: SplitMix,
     wait_ms: u64,
@@ -71,6 +73,7 @@ impl OffloadPasses {
             cold: opened.cold.clone()?,
             disk: Arc::clone(disk),
             data: config.data.clone(),
+            looks_restored: opened.looks_restored,
             holds_erasures: opened.looks_restored,
             nonces: SplitMix::new(random.next_u64()),
             wait_ms: options.interval_ms.min(RETRY_MS.min),
@@ -107,6 +110,7 @@ impl OffloadPasses {
     }
 
     fn pass(&mut self, groups: Vec<Planned>, pace: Pace<'_>) -> Result<(), PassError> {
+        self.holds_erasures = self.looks_restored || CopyMarker::exists(&*self.disk, &self.data);
         let mut local_bytes = groups.iter().map(|group| group.plan.local_bytes).sum();
         let mut status = self.cold.status.lock();
         status.local_bytes = local_bytes;

@@ -7,11 +7,13 @@ use crate::api::cluster::ClusterStatus;
 use crate::api::config::Config;
 use crate::api::{ColdStatus, Dismissal, ReadAnswer, ScrubStatus};
 use crate::data_dir::clock_jump::ClockJump;
+use crate::data_dir::copy_marker::CopyMarker;
 use crate::data_dir::restore_marker::Mark;
 use crate::network::required_generations;
 use crate::offload_passes::{OffloadPasses, Planned};
 use crate::open::{OpenError, Opened, open};
 use crate::problems::{self, NodeFacts, ObjectStoreFacts, ServiceFacts};
+use crate::roster::Roster;
 use crate::scrub::{Faults, scrub_group};
 use crate::shard::{
     Answer, CheckedUpTo, Input, Job, Load, Now, ObjectLocated, OpenExport, Output, Packet, ReadLocated, ShardCore,
@@ -19,13 +21,14 @@ use crate::shard::{
 };
 use bytes::Bytes;
 use highwater_base::{Broken, GroupId, Millis, Random};
+use highwater_cluster::Change;
 use highwater_control::View;
 use highwater_disk::{Disk, File};
 use highwater_peer::generation::Generations;
 use highwater_store::{Checkpoint, ReadError, StoreReader};
 use highwater_stream::fork::Cleanup;
 use highwater_wal::{Frame, Log};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -51,6 +54,9 @@ pub struct ThreadlessNode<T> {
     failed: Option<String>,
     generation: u64,
     dismissal: Option<Dismissal>,
+    /// Present once it is declared.
+    roster: Option<Roster>,
+    candidates: BTreeMap<u64, Vec<String>>,
     offload_passes: Option<OffloadPasses>,
     /// The monotonic time of the last offload pass.
     offloaded_at: u64,
@@ -115,6 +121,8 @@ impl<T: Token> ThreadlessNode<T> {
             failed: None,
             generation: 0,
             dismissal: None,
+            roster: None,
+            candidates: BTreeMap::new(),
             offload_passes: None,
             offloaded_at: 0,
             monotonic: 0,
@@ -139,6 +147,7 @@ impl<T: Token> ThreadlessNode<T> {
             partitions_behind: core.partitions_behind(),
             failed: self.failed.clone(),
             dismissal: self.dismissal,
+            identity: self.roster.as_ref().map(Roster::faults).unwrap_or_default(),
             object_store: self.object_store_status().as_ref().map(ObjectStoreFacts::of).unwrap_or_default(),
             health: Some(core.health()),
             groups: groups.map(|group| (group.id, group.state)).collect(),
@@ -172,6 +181,46 @@ impl<T: Token> ThreadlessNode<T> {
         });
         let dismissed = |dismissal| self.dismissal = Some(dismissal);
         ours.check_against(self.core.own_node(), &theirs, other.core.own_node(), dismissed).is_ok()
+    }
+
+    /// Gives it a roster with this list of peers, which may be empty. Only the first call has an effect.
+    pub fn declare(&mut self, peers: BTreeSet<String>) {
+        if self.roster.is_none() {
+            let marker = CopyMarker::read(&*self.disk, &self.data).unwrap_or_default();
+            self.roster = Some(Roster::new(self.core.own_node(), self.core.process(), peers, marker));
+        }
+    }
+
+    /// Updates a declared node's roster, and returns the moves to propose to the control group.
+    pub fn review_roster(&mut self) -> Vec<Change> {
+        let Some(roster) = &mut self.roster else { return Vec::new() };
+        let plan = self.core.review_roster(roster, self.monotonic);
+        self.candidates = plan.candidates;
+        plan.moves
+    }
+
+    /// Where it looks for a member, as of the last review.
+    #[must_use]
+    pub fn candidates(&self, node: u64) -> Vec<String> {
+        self.candidates.get(&node).cloned().unwrap_or_default()
+    }
+
+    /// As [`Self::handshake`], between declared nodes, with the one that listens at `address`.
+    pub fn dial(&mut self, address: &str, other: &mut Self) -> bool {
+        let is_accepted = self.handshake(other);
+        let Some((ours, theirs)) = self.roster.as_mut().zip(other.roster.as_mut()) else { return false };
+        if !is_accepted || ours.reach(other.core.own_node(), address, &theirs.claim()).is_err() {
+            return false;
+        }
+        let verdict = theirs.judge(self.core.own_node(), &ours.claim(), other.monotonic);
+        let before = ours.marker().cloned();
+        ours.take_verdict(other.core.own_node(), &verdict);
+        if ours.marker() != before.as_ref()
+            && let Err(error) = CopyMarker::store(ours.marker(), &*self.disk, &self.data)
+        {
+            tracing::debug!(%error, "cannot update the file member.copy");
+        }
+        verdict.is_ok()
     }
 
     /// The status of its object store, if it has one.

@@ -140,12 +140,12 @@ fn configure(socket: &TcpStream) -> io::Result<()> {
     socket.set_write_timeout(Some(TIMEOUT))
 }
 
-fn write_message(stream: &mut impl Write, message: &[u8]) -> io::Result<()> {
+pub(crate) fn write_message(stream: &mut impl Write, message: &[u8]) -> io::Result<()> {
     stream.write_all(&[&(message.len() as u32).to_le_bytes(), message].concat())?;
     stream.flush()
 }
 
-fn read_message(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+pub(crate) fn read_message(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut header = [0; 4];
     stream.read_exact(&mut header)?;
     let length = u32::from_le_bytes(header) as usize;

@@ -8,6 +8,7 @@
 //! - [`address`]: where a node listens, given the name by which its peers reach it
 //! - [`hello`]: the greeting that names the cluster and nodes, and negotiates the version
 //! - [`generation`]: keeps replaced and removed nodes out
+//! - [`claim`]: tells two machines with one node ID apart
 //! - [`formation`]: single requests of nodes that are not members yet
 //! - `identity`: this node's greeting and certificates
 //! - `tls`: certificates derived from the cluster secret
@@ -26,6 +27,7 @@
 //! What the frames contain.
 
 pub mod address;
+pub mod claim;
 mod compression;
 pub mod formation;
 mod framing;

@@ -2,6 +2,7 @@
 //!
 //! A caller writes small amounts itself, without blocking, which saves a thread wake-up. The link's thread writes the rest.
 
+use crate::claim::{self, Claim, Verdict};
 use crate::generation::{self, Statement};
 use crate::hello::{Channel, Hello};
 use crate::identity::{Identity, SharedIdentity};
@@ -13,13 +14,15 @@ use highwater_base::Backoff;
 use rustls::{ClientConnection, Stream};
 use socket2::SockRef;
 use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
+use std::net::{Shutdown, SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Unsent bytes that the kernel may hold. No urgent frame can pass them.
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 const UNSENT_BYTES_MAX: u32 = 32 << 10;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often an idle connection carries an empty frame.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,6 +44,10 @@ struct Session {
     version: u16,
     /// The peer's.
     generation: u64,
+    /// The process that the peer has claimed to be, if any.
+    process: Option<u64>,
+    /// The address that was dialed.
+    address: String,
     tls: ClientConnection,
     plain: Vec<u8>,
     encrypted: Vec<u8>,
@@ -71,6 +78,10 @@ impl Session {
 
 #[derive(Default)]
 struct State {
+    /// Where to look for the node, in order.
+    candidates: Vec<String>,
+    /// The one of the latest connection.
+    address: String,
     /// Present while connected.
     socket: Option<Arc<TcpStream>>,
     /// Set while a call channel waits for the peer's last greeting. The peer may already be calling, and would wait in vain
@@ -80,6 +91,7 @@ struct State {
     version: u16,
     /// The generation of its peer.
     generation: u64,
+    process: Option<u64>,
     session: Option<Box<Session>>,
     queue: SendQueue,
     stopped: bool,
@@ -102,7 +114,6 @@ impl State {
 }
 
 pub(crate) struct Link {
-    pub address: String,
     node: u64,
     channel: Channel,
     state: Mutex<State>,
@@ -111,13 +122,14 @@ pub(crate) struct Link {
 
 impl Link {
     pub fn start(
-        address: String,
+        candidates: Vec<String>,
         node: u64,
         channel: Channel,
         identity: SharedIdentity,
         receiver: Arc<dyn Receiver>,
     ) -> io::Result<Arc<Self>> {
-        let link = Arc::new(Self { address, node, channel, state: Mutex::default(), wake: Condvar::new() });
+        let state = Mutex::new(State { candidates, ..State::default() });
+        let link = Arc::new(Self { node, channel, state, wake: Condvar::new() });
         let sender = Arc::clone(&link);
         std::thread::Builder::new().name("peer-send".to_owned()).spawn(move || sender.run(&identity, &*receiver))?;
         Ok(link)
@@ -146,6 +158,25 @@ impl Link {
     pub fn is_to_earlier(&self, generation: Option<&u64>) -> bool {
         let state = self.state();
         state.socket.is_some() && Some(&state.generation) < generation
+    }
+
+    /// The process that it is connected to, if that has made a claim.
+    pub fn process(&self) -> Option<u64> {
+        let state = self.state();
+        state.process.filter(|_| state.socket.is_some())
+    }
+
+    /// Closes the connection unless its address is one of these.
+    pub fn set_candidates(&self, candidates: &[String]) {
+        let mut state = self.state();
+        if state.candidates == candidates {
+            return;
+        }
+        state.candidates = candidates.to_vec();
+        if state.socket.is_some() && !candidates.contains(&state.address) {
+            state.disconnect();
+        }
+        self.wake();
     }
 
     pub fn stop(&self) {
@@ -203,24 +234,16 @@ impl Link {
         let mut pause_ms = 0;
         while !self.state().stopped {
             let identity = identity.lock().clone();
-            match self.connect(identity, receiver) {
+            match self.search(&identity, receiver) {
                 Ok(session) => {
                     self.serve(session);
                     receiver.closed(self.node, self.channel);
                     pause_ms = 0;
                 }
                 Err(error) => {
-                    let may_have_queued = self.state().is_opening;
-                    if may_have_queued {
-                        self.state().disconnect();
-                        receiver.closed(self.node, self.channel);
-                    }
-                    let node = self.node;
-                    let address = &self.address;
-                    let error = format!("cannot connect to node {node} at {address}: {error}");
                     let before = self.state().error.replace(error.clone());
                     if before.as_ref() != Some(&error) && self.channel == Channel::Replication {
-                        tracing::warn!(event = "peer_unreachable", node, "{error}");
+                        tracing::warn!(event = "peer_unreachable", node = self.node, "{error}");
                     }
                 }
             }
@@ -229,16 +252,54 @@ impl Link {
         }
     }
 
-    fn connect(&self, identity: Identity, receiver: &dyn Receiver) -> io::Result<Session> {
-        let hello = Hello { to: self.node, channel: self.channel, ..identity.hello };
-        let mut connected = Err(io::Error::other("the name has no address"));
-        for address in self.address.to_socket_addrs()? {
-            connected = TcpStream::connect_timeout(&address, Duration::from_secs(2));
-            if connected.is_ok() {
-                break;
+    /// Tries every candidate, and every IP address of a name, because any of them may lead to another node.
+    fn search(&self, identity: &Identity, receiver: &dyn Receiver) -> Result<Session, String> {
+        let candidates = self.state().candidates.clone();
+        let mut failures = Vec::new();
+        for address in candidates {
+            let sockets = address.to_socket_addrs().unwrap_or_else(|error| {
+                failures.push(format!("at {address}: {error}"));
+                Vec::new().into_iter()
+            });
+            for socket in sockets {
+                match self.attempt(&address, socket, identity, receiver) {
+                    Ok(session) => return Ok(session),
+                    Err(error) => failures.push(format!("at {address}: {error}")),
+                }
             }
         }
-        let mut socket = connected?;
+        failures.dedup();
+        if failures.is_empty() {
+            failures.push("at any address: `peers` lists none that is left for it".to_owned());
+        }
+        Err(format!("cannot connect to node {} {}", self.node, failures.join("; ")))
+    }
+
+    fn attempt(
+        &self,
+        address: &str,
+        socket: SocketAddr,
+        identity: &Identity,
+        receiver: &dyn Receiver,
+    ) -> io::Result<Session> {
+        let socket = TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT)?;
+        let result = self.greet(address, socket, identity.clone(), receiver);
+        let may_have_queued = result.is_err() && self.state().is_opening;
+        if may_have_queued {
+            self.state().disconnect();
+            receiver.closed(self.node, self.channel);
+        }
+        result
+    }
+
+    fn greet(
+        &self,
+        address: &str,
+        mut socket: TcpStream,
+        identity: Identity,
+        receiver: &dyn Receiver,
+    ) -> io::Result<Session> {
+        let hello = Hello { to: self.node, channel: self.channel, ..identity.hello };
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_write_timeout(Some(TIMEOUT))?;
@@ -264,9 +325,29 @@ impl Link {
         let version = hello.check(&Hello::read(&mut stream).map_err(tls::explain)?)?;
         let theirs = Statement::read(&mut stream, version)?;
         identity.generations.check(self.node, theirs, |dismissal| receiver.dismissed(dismissal))?;
+        let mut process = None;
+        if version >= claim::VERSION {
+            if let Some(theirs) = claim::read::<Option<Claim>>(&mut stream)? {
+                // Before the verdict, for which the other node may be waiting to be reached as well.
+                receiver.reach(self.node, address, &theirs)?;
+                process = Some(theirs.process);
+            }
+            claim::write(&mut stream, &receiver.claim())?;
+            let verdict: Verdict = claim::read(&mut stream)?;
+            receiver.take_verdict(self.node, &verdict);
+            verdict.map_err(io::Error::other)?;
+        }
         socket.set_read_timeout(None)?;
-        let generation = theirs.generation;
-        Ok(Session { socket: Arc::new(socket), version, generation, tls, plain: Vec::new(), encrypted: Vec::new() })
+        Ok(Session {
+            socket: Arc::new(socket),
+            version,
+            generation: theirs.generation,
+            process,
+            address: address.to_owned(),
+            tls,
+            plain: Vec::new(),
+            encrypted: Vec::new(),
+        })
     }
 
     /// Writes what callers leave, until the connection ends.
@@ -274,8 +355,14 @@ impl Link {
         let socket = Arc::clone(&session.socket);
         std::thread::scope(|scope| {
             let mut state = self.state();
+            if !state.candidates.contains(&session.address) {
+                // The candidates have changed during the handshake.
+                return state.disconnect();
+            }
             state.version = session.version;
             state.generation = session.generation;
+            state.process = session.process;
+            state.address.clone_from(&session.address);
             state.is_opening = false;
             state.socket = Some(Arc::clone(&socket));
             state.session = Some(Box::new(session));

@@ -3,7 +3,7 @@
 use crate::generation::Generations;
 use crate::hello::{Channel, Hello, VERSION, VERSION_OLDEST};
 use crate::identity::{Identity, SharedIdentity};
-use crate::inbound::{self, Receiver};
+use crate::inbound::{self, Caller, Receiver};
 use crate::outbound::{Link, LinkStatus};
 use crate::send_queue::SendQueue;
 use crate::tls;
@@ -26,6 +26,8 @@ struct Accepted {
     /// Its node and channel, once it has authenticated.
     peer: Option<(u64, Channel)>,
     generation: u64,
+    /// The process that it has claimed to be, if any.
+    process: Option<u64>,
 }
 
 impl Accepted {
@@ -157,23 +159,47 @@ impl Transport {
     /// # Errors
     /// If no thread can be created.
     pub fn set_peers(&self, addresses: &BTreeMap<u64, String>) -> io::Result<()> {
+        self.set_candidates(&addresses.iter().map(|(node, address)| (*node, vec![address.clone()])).collect())
+    }
+
+    /// As [`Self::set_peers`], with the addresses at which to look for each node, in order.
+    /// # Errors
+    /// If no thread can be created.
+    pub fn set_candidates(&self, candidates: &BTreeMap<u64, Vec<String>>) -> io::Result<()> {
         let Connections { links, stopped, .. } = &mut *self.write();
-        for (_, link) in links.extract_if(.., |(node, _), link| addresses.get(node) != Some(&link.address)) {
+        for (_, link) in links.extract_if(.., |(node, _), _| !candidates.contains_key(node)) {
             link.stop();
         }
         if *stopped {
             return Ok(());
         }
-        for (&to, address) in addresses {
+        for (&to, addresses) in candidates {
             for channel in [Channel::Replication, Channel::Calls] {
-                if let Entry::Vacant(entry) = links.entry((to, channel)) {
-                    let receiver = Arc::clone(&self.receiver);
-                    let link = Link::start(address.clone(), to, channel, self.identity.clone(), receiver)?;
-                    entry.insert(link);
+                match links.entry((to, channel)) {
+                    Entry::Occupied(entry) => entry.get().set_candidates(addresses),
+                    Entry::Vacant(entry) => {
+                        let receiver = Arc::clone(&self.receiver);
+                        entry.insert(Link::start(addresses.clone(), to, channel, self.identity.clone(), receiver)?);
+                    }
                 }
             }
         }
         Ok(())
+    }
+
+    /// Closes the connections of each node and process for which `counts` does not hold.
+    pub fn retain_processes(&self, counts: impl Fn(u64, u64) -> bool) {
+        let connections = self.read();
+        for accepted in &connections.accepted {
+            if accepted.peer.zip(accepted.process).is_some_and(|((node, _), process)| !counts(node, process)) {
+                accepted.close();
+            }
+        }
+        for ((node, _), link) in &connections.links {
+            if link.process().is_some_and(|process| !counts(*node, process)) {
+                link.reconnect();
+            }
+        }
     }
 
     /// Rejects new connections of nodes that do not support this protocol version.
@@ -293,7 +319,12 @@ impl Transport {
                 oldest.close();
             }
             let socket = Arc::new(socket);
-            connections.accepted.push(Accepted { socket: Arc::clone(&socket), peer: None, generation: 0 });
+            connections.accepted.push(Accepted {
+                socket: Arc::clone(&socket),
+                peer: None,
+                generation: 0,
+                process: None,
+            });
             let transport = Arc::clone(&self);
             let spawned =
                 std::thread::Builder::new().name("peer-receive".to_owned()).spawn(move || transport.serve(&socket));
@@ -309,7 +340,7 @@ impl Transport {
             return self.remove_accepted(socket);
         }
         let identity = self.identity.lock().clone();
-        let (hello, generation, tls) = match inbound::accept(socket, identity, &*self.receiver) {
+        let (caller, tls) = match inbound::accept(socket, identity, &*self.receiver, &|node| self.call_back(node)) {
             Ok(accepted) => accepted,
             Err(error) => {
                 self.log_rejection(socket, &error);
@@ -317,7 +348,8 @@ impl Transport {
                 return;
             }
         };
-        self.register_peer(socket, &hello, generation);
+        self.register_peer(socket, &caller);
+        let Caller { hello, generation, .. } = caller;
         // The node may have been replaced during the handshake.
         if self.identity.lock().generations.dismissal_of(hello.from, generation).is_some() {
             return self.remove_accepted(socket);
@@ -339,12 +371,19 @@ impl Transport {
         }
     }
 
-    fn register_peer(&self, socket: &Arc<TcpStream>, hello: &Hello, generation: u64) {
-        let (node, channel) = (hello.from, hello.channel);
+    fn call_back(&self, node: u64) {
+        for (_, link) in self.read().links.range((node, Channel::Replication)..=(node, Channel::Calls)) {
+            link.wake();
+        }
+    }
+
+    fn register_peer(&self, socket: &Arc<TcpStream>, caller: &Caller) {
+        let (node, channel) = (caller.hello.from, caller.hello.channel);
         let mut connections = self.write();
         if let Some(accepted) = connections.accepted.iter_mut().find(|other| Arc::ptr_eq(&other.socket, socket)) {
             accepted.peer = Some((node, channel));
-            accepted.generation = generation;
+            accepted.generation = caller.generation;
+            accepted.process = caller.process;
         }
         // The node is back: connect to it without waiting for the next attempt.
         if let Some(link) = connections.links.get(&(node, channel)) {
@@ -456,6 +495,19 @@ mod tests {
         pair[0].flush(Channel::Calls);
         assert_eq!(inbox.recv_timeout(Duration::from_secs(30)), Ok(Bytes::from_static(b"response")));
         stop(&pair);
+    }
+
+    #[test]
+    fn an_address_that_leads_to_another_node_is_passed_over() {
+        let (right, _inbox) = pair("a", 2, 1);
+        let (wrong, _other_inbox) = pair("a", 3, 1);
+        let address = |pair: &[Arc<Transport>; 2]| pair[1].listener().local_addr().expect("bound").to_string();
+        right[0].set_candidates(&[(2, vec![address(&wrong)])].into()).expect("threads");
+        wait_for(|| right[0].status().remove(&2)?.error.filter(|error| error.contains("it is node 3")));
+        right[0].set_candidates(&[(2, vec![address(&wrong), address(&right)])].into()).expect("threads");
+        wait_for(|| right[0].version(2));
+        stop(&right);
+        stop(&wrong);
     }
 
     #[test]

@@ -37,6 +37,8 @@ pub enum Invariant {
     LossIsPredicted,
     /// A machine that was replaced or removed takes no part in the cluster, and says so.
     DismissedStaysOut,
+    /// A copy of a member exchanges no packet with the original cluster, and both sides name the conflict.
+    CopyStaysApart,
     /// Nodes with the same list of peers form one cluster, which takes no request before it has its replicas.
     OneCluster,
     /// An empty node fences no disk that holds the only copy of a write.
@@ -228,6 +230,7 @@ impl Invariant {
             Self::OneCluster => "a list of peers gives one cluster, which serves only with its replicas",
             Self::EmptyNodeDisplacesNothing => "an empty node displaces no data",
             Self::DismissedStaysOut => "a replaced or removed machine stays out, and says so",
+            Self::CopyStaysApart => "a copy of a member never mixes with the original cluster",
             Self::OffloadingWastesNoSpace => "old data is offloaded, and every object belongs to a replica",
             Self::LossIsPredicted => "the loss of a node costs what status predicted",
             Self::TimeIsKept => "a stream with an expiry exists until that time, and not after",

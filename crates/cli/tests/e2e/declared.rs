@@ -1,12 +1,12 @@
 //! Tests clusters that form from `serve --peers`.
 
 use crate::cluster::{get, send};
-use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, program, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, copy_folder, folder, free_port, highwater, program, text, wait_for};
 use crate::pds::base;
 use std::fs;
 use std::path::Path;
 
-/// Four machines, which start when a test says so.
+/// Six machines, which start when a test says so.
 struct Site {
     nodes: Vec<Server>,
     addresses: Vec<String>,
@@ -20,11 +20,11 @@ impl Site {
         let key = highwater(["key", "generate"]).ok();
         fs::write(folder.path().join("key"), &key).expect("written");
         fs::write(folder.path().join("secret"), [7; 32]).expect("written");
-        let mut nodes = Vec::from_iter((0..4).map(|_| Server::new(folder.path())));
+        let mut nodes = Vec::from_iter((0..6).map(|_| Server::new(folder.path())));
         for (index, node) in nodes.iter_mut().enumerate() {
             node.data = folder.path().join(index.to_string());
         }
-        let mut addresses = Vec::from_iter((0..4).map(|_| format!("127.0.0.1:{}", free_port())));
+        let mut addresses = Vec::from_iter((0..6).map(|_| format!("127.0.0.1:{}", free_port())));
         addresses.sort();
         Self { nodes, addresses, key: key.trim().to_owned(), folder }
     }
@@ -63,6 +63,42 @@ impl Site {
 
     fn read(&self, index: usize) -> String {
         send("GET", &self.nodes[index].url("a/b"), &self.key, "").body_mut().read_to_string().expect("a body")
+    }
+
+    /// Forms a cluster of the first three machines, whose stream `a/b` holds "kept".
+    fn formed() -> Self {
+        let mut site = Self::new();
+        THREE.iter().for_each(|index| site.start(*index, THREE));
+        site.await_ready(THREE);
+        wait_for("the stream", || {
+            send("PUT", &site.nodes[0].url("a/b"), &site.key, "kept").status().is_success().then_some(())
+        });
+        site
+    }
+
+    fn append(&self, index: usize, body: &str) {
+        let mut command = program(env!("CARGO_BIN_EXE_highwater"));
+        command.args(["stream", "append", &self.nodes[index].url("a/b")]).env("HIGHWATER_TOKEN", &self.key);
+        ProcessOutput::of(&mut command, body.as_bytes()).ok();
+    }
+
+    fn await_data(&self, index: usize, data: &str) {
+        wait_for(data, || (self.read(index) == data).then_some(()));
+    }
+
+    fn await_status(&self, index: usize, words: &str) {
+        wait_for(words, || {
+            String::from_utf8_lossy(&self.run(index, &["cluster", "status"]).stdout).contains(words).then_some(())
+        });
+    }
+
+    /// Gives the machine three places on what a snapshot of this one's volume would hold.
+    fn clone_volume(&mut self, index: usize) {
+        self.nodes[index].kill();
+        copy_folder(&self.nodes[index].data, &self.nodes[index + 3].data);
+        highwater(["mark-restored", "--moved", "--data", text(&self.nodes[index + 3].data)]).ok();
+        self.nodes[index].launch();
+        wait_for("the original", || ureq::get(format!("{}/readyz", base(&self.nodes[index]))).call().ok());
     }
 
     /// Kills a node and exchanges its data directory with a spare, which is empty at first.
@@ -227,4 +263,79 @@ fn wrong_secret_or_list_is_named_and_creates_nothing() {
     assert!(is_empty(&site.nodes[2].data));
     site.start(2, &[2]);
     site.await_ready(&[2]);
+}
+
+const COPIES: &[usize] = &[3, 4, 5];
+
+#[test]
+fn copies_with_their_own_peers_form_a_separate_cluster() {
+    let mut site = Site::formed();
+    THREE.iter().for_each(|index| site.clone_volume(*index));
+    COPIES.iter().for_each(|index| site.start(*index, COPIES));
+    site.await_ready(COPIES);
+    site.nodes[2].terminate();
+    site.append(5, " staging");
+    site.start(2, THREE);
+    site.await_ready(THREE);
+    site.append(2, " production");
+    THREE.iter().for_each(|index| site.await_data(*index, "kept production"));
+    COPIES.iter().for_each(|index| site.await_data(*index, "kept staging"));
+    for index in [0, 3] {
+        let status = site.run(index, &["cluster", "status", "--wait", "40"]).ok();
+        assert!(!status.contains(&site.addresses[3 - index]), "{status}");
+    }
+}
+
+#[test]
+fn members_find_each_other_after_exchanging_volumes_or_changing_one_entry() {
+    let mut site = Site::formed();
+    site.nodes[1].kill();
+    site.nodes[2].kill();
+    let (second, third) = (site.nodes[1].data.clone(), site.nodes[2].data.clone());
+    (site.nodes[1].data, site.nodes[2].data) = (third, second);
+    site.start(1, THREE);
+    site.start(2, THREE);
+    site.await_ready(THREE);
+
+    // The others keep their lists.
+    site.nodes[0].terminate();
+    site.nodes[3].data = site.nodes[0].data.clone();
+    site.start(3, &[1, 2, 3]);
+    site.await_ready(&[1, 2, 3]);
+    site.nodes[1].terminate();
+    site.start(1, THREE);
+    site.await_ready(&[1, 2, 3]);
+
+    // An empty volume replaces the member that is at its address now.
+    site.swap_volume(2);
+    site.start(2, &[1, 2, 3]);
+    site.await_ready(&[1, 2, 3]);
+    site.await_data(2, "kept");
+}
+
+#[test]
+fn copy_that_reaches_the_original_is_rejected_until_it_is_marked() {
+    let mut site = Site::formed();
+    site.clone_volume(0);
+    site.start(3, &[1, 2, 3]);
+    site.await_reason(3, "this node is a copy of node 1");
+    site.await_status(0, "a copy of node 1 connects");
+    let marker = site.nodes[3].data.join("member.copy");
+    wait_for("the marker", || marker.exists().then_some(()));
+
+    // Nodes that have never heard both side by side reject it too.
+    (0..4).for_each(|index| site.nodes[index].kill());
+    site.start(1, THREE);
+    site.start(2, THREE);
+    site.start(3, &[1, 2, 3]);
+    site.await_status(1, "a copy of node 1 connects");
+    site.await_reason(3, "this node is a copy of node 1");
+    site.append(1, " more");
+
+    // The original is gone for good.
+    site.nodes[3].kill();
+    highwater(["mark-restored", "--data", text(&site.nodes[3].data)]).ok();
+    site.start(3, &[1, 2, 3]);
+    site.await_ready(&[1, 2, 3]);
+    site.await_data(3, "kept more");
 }

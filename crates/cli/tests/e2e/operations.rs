@@ -41,7 +41,7 @@ fn addresses_change_and_the_data_stays() {
     first.restart();
     assert_eq!(send("PUT", &first.url("a/s"), "", "kept").status(), 201);
     cluster(&first, &["init", "--peer-address", &peer(), "--peer-listen", &peer(), "--zone", "typo"]);
-    wait_for("the protocol", || (cluster(&first, &["status"])["protocol"] == 8).then_some(()));
+    wait_for("the protocol", || (cluster(&first, &["status"])["protocol"] == 9).then_some(()));
     cluster(
         &first,
         &["init", "--peer-address", &listen, "--advertise-url", &format!("http://localhost:{}", first.port)],
@@ -82,6 +82,47 @@ fn addresses_change_and_the_data_stays() {
     second.restart();
     assert_eq!(cluster(&second, &["status", "--wait", "30"])["nodes"][0]["peer_address"], one);
     assert_eq!(get(&second.url("a/s")), "kept");
+}
+
+#[test]
+fn copy_of_a_joined_member_does_not_displace_it_or_share_its_objects() {
+    let folder = folder();
+    let [mut first, mut second, mut copy] = ["1", "2", "copy"].map(|name| server(folder.path(), name));
+    let objects = folder.path().join("objects");
+    std::fs::create_dir(&objects).expect("a folder");
+    for server in [&mut first, &mut second, &mut copy] {
+        server.options = vec!["--groups=1".to_owned(), format!("--object-store=file://{}", text(&objects))];
+    }
+    first.restart();
+    cluster(&first, &["init", "--peer-address", &peer()]);
+    let mut second = join(&first, second, &[]);
+    let status = cluster(&first, &["status", "--wait", "30"]);
+    let address = status["nodes"][1]["peer_address"].as_str().expect("an address");
+    second.terminate();
+    copy_folder(&second.data, &copy.data);
+    highwater(["mark-restored", "--moved", "--data", text(&copy.data)]).ok();
+
+    // It starts first, with the member's address, which does not lead to it.
+    let data = text(&copy.data).to_owned();
+    highwater(["cluster", "set-address", "--data", &data, "--peer-address", address, "--peer-listen", &peer()]).ok();
+    copy.launch();
+    wait_for("the copy", || ureq::get(format!("{}/healthz", url(&copy))).call().ok());
+    second.restart();
+    let object_store = |server: &Server| {
+        let status: Value = serde_json::from_str(&get(&format!("{}/v1/admin/status", url(server)))).ok()?;
+        Some(status["node"]["object_store"].clone()).filter(|store| store["erasures_held"].is_boolean())
+    };
+    wait_for("the verdict", || get(&format!("{}/readyz", url(&copy))).contains("a copy of node 2").then_some(()));
+    wait_for("held deletions", || object_store(&copy).filter(|store| store["erasures_held"] == true));
+    let status = cluster(&first, &["status", "--wait", "30"]);
+    assert!(status["problems"].to_string().contains("identity_conflict"), "{status}");
+
+    copy.kill();
+    highwater(["cluster", "set-address", "--data", &data, "--peer-address", &peer()]).ok();
+    copy.launch();
+    wait_for("the copy", || ureq::get(format!("{}/healthz", url(&copy))).call().ok());
+    let [original, copied] = [&second, &copy].map(|server| wait_for("the status", || object_store(server)));
+    assert_ne!(original["life"], copied["life"]);
 }
 
 #[test]
@@ -218,7 +259,7 @@ fn a_recovered_node_confirms_queue_writes_until_it_has_peers_again() {
     assert_eq!(cluster(&first, &["accept-single-copy"])["spools"], 1);
     highwater(["queue", "send", "jobs", "confirmed", "--url", &url(&first)]).ok();
     cluster(&first, &["init", "--peer-address", &peer(), "--zone", "a"]);
-    wait_for("the protocol", || (cluster(&first, &["status"])["protocol"] == 8).then_some(()));
+    wait_for("the protocol", || (cluster(&first, &["status"])["protocol"] == 9).then_some(()));
     let _second = join(&first, server(folder.path(), "2"), &["--zone", "b"]);
     wait_for("numSync to return", || (sync() == 1).then_some(()));
     let nodes = cluster(&first, &["status"])["nodes"].clone();

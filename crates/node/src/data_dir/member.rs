@@ -3,6 +3,8 @@
 //!
 //! A backup does not hold it, so a restored backup starts as a single node that cannot reach the old cluster.
 
+use crate::data_dir::copy_marker::CopyMarker;
+use crate::data_dir::generation::GenerationFile;
 use crate::data_dir::small_file::{read, with_digest, write};
 use crate::data_dir::{OpenError, restore_marker};
 use highwater_base::codec::Writer;
@@ -72,19 +74,46 @@ pub fn set_addresses(
     listen: &str,
     peers: &[(u64, String)],
 ) -> Result<u64, OpenError> {
+    change_addresses(disk, data, (own, listen), peers, true)
+}
+
+/// As [`set_addresses`], for a node with `peers`. Its address may be one that another member had, because it looks for
+/// that member at every listed address.
+/// # Errors
+/// If the directory is in use or not a member's, or the address is invalid.
+pub fn set_declared_address(disk: &dyn Disk, data: &Path, own: &str, listen: &str) -> Result<u64, OpenError> {
+    change_addresses(disk, data, (own, listen), &[], false)
+}
+
+fn change_addresses(
+    disk: &dyn Disk,
+    data: &Path,
+    (own, listen): (&str, &str),
+    peers: &[(u64, String)],
+    must_be_unique: bool,
+) -> Result<u64, OpenError> {
     let (cluster, _lock) = restore_marker::stopped(disk, data)?;
     let failed = |error| OpenError::Io { path: data.join(NAME), error };
     let single =
         || OpenError::Settings(format!("{} is a single node's directory and has no peer address", data.display()));
     let mut member = Member::read(disk, data).map_err(failed)?.ok_or_else(single)?;
+    let before = member.addresses.clone();
     for (id, address) in peers.iter().cloned().chain([(cluster.node.0, own.to_owned())]) {
         let node = Node { peer_address: address, ..Node::default() };
         check_node(&node).map_err(|why| OpenError::Settings(why.to_string()))?;
         let unknown = || OpenError::Settings(format!("node {id} is not a member of this cluster"));
         *member.addresses.get_mut(&id).ok_or_else(unknown)? = node.peer_address;
     }
-    if let Some((other, _)) = member.addresses.iter().find(|(id, address)| **id != cluster.node.0 && *address == own) {
+    let holder = member.addresses.iter().find(|(id, address)| **id != cluster.node.0 && *address == own);
+    if let Some((other, _)) = holder.filter(|_| must_be_unique) {
         return Err(OpenError::Settings(format!("node {other} already has the peer address {own}")));
+    }
+    if before.get(&cluster.node.0).is_none_or(|stored| stored != own) {
+        // This may be a copy, which must not delete the objects that the original still uses.
+        GenerationFile::renew(disk, data, own)?;
+    }
+    if member.addresses != before {
+        CopyMarker::store(None, disk, data).map_err(failed)?;
     }
     listen.clone_into(&mut member.listen);
     member.write(disk, data).map_err(failed)?;

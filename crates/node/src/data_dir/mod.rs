@@ -2,8 +2,10 @@
 
 pub mod clock_jump;
 pub mod cluster_file;
+pub(crate) mod copy_marker;
 mod error;
 pub mod forming;
+pub(crate) mod generation;
 pub mod member;
 pub(crate) mod pds_run;
 pub mod pending_keys;

@@ -8,6 +8,7 @@
 //! identity file, so that a backup copied over the existing files is detected too.
 
 use crate::data_dir::cluster_file::{ClusterFile, ClusterFileError};
+use crate::data_dir::copy_marker::CopyMarker;
 use crate::data_dir::small_file::{self, write};
 use bytes::Bytes;
 use highwater_base::Random;
@@ -97,6 +98,8 @@ pub fn mark(disk: &dyn Disk, data: &Path, random: &mut dyn Random) -> Result<Mar
     let path = data.join(NAME_MARK);
     let again = disk.exists(&path).map_err(failed(&path))?;
     write_mark(disk, data, random).map_err(failed(&path))?;
+    // Its replicas are rebuilt, so it may now take the place of a member that is gone.
+    CopyMarker::store(None, disk, data).map_err(failed(data))?;
     renew_identity(disk, data).map_err(failed(&data.join(NAME_IDENTITY)))?;
     Ok(Marked { cluster_id: cluster.cluster_id, groups: cluster.groups, again })
 }

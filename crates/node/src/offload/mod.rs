@@ -4,19 +4,18 @@
 //! directory.
 
 mod claim;
-mod generation;
 mod status;
 mod watch;
 
+pub(crate) use crate::data_dir::generation::GenerationFile;
 pub(crate) use claim::ClaimedTier;
-pub(crate) use generation::GenerationFile;
 pub(crate) use status::OffloadStatus;
 
 use crate::api::ColdOptions;
 use crate::api::config::Config;
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::data_dir::restore_marker::Mark;
-use crate::data_dir::{OpenError, rehearsal};
+use crate::data_dir::{OpenError, generation, rehearsal};
 use highwater_base::Random;
 use highwater_disk::Disk;
 use highwater_store::{ColdTier as _, GenerationId, moved_files};

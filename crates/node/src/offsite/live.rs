@@ -79,6 +79,10 @@ impl Source for Live {
 
     fn term(&mut self) -> Option<u64> {
         self.handle.check_running().ok()?;
+        if self.handle.shared.roster().marker().is_some() {
+            // The bucket is the original's.
+            return None;
+        }
         self.runtime.block_on(self.handle.query_core(ShardCore::offsite_term)).ok()?
     }
 

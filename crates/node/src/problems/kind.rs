@@ -52,6 +52,7 @@ macro_rules! kinds {
 kinds! {
     NODE_STOPPED = Kind::new("node_stopped", Outage, "dmesg").unhealthy();
     NODE_DISMISSED = Kind::new("node_dismissed", Outage, "systemctl disable --now highwater").unhealthy();
+    NODE_NOT_ACCEPTED = Kind::new("node_not_accepted", Outage, CLUSTER_STATUS).unhealthy();
     NO_MAJORITY = Kind::new("no_majority", Outage, CLUSTER_STATUS).unhealthy();
     NODE_NOT_READY = Kind::new("node_not_ready", Outage, "highwater health --wait 60");
     DISK_FULL = Kind::new("disk_full", Outage, DISK);
@@ -81,6 +82,8 @@ kinds! {
     PDS_WRITES_FAILING = Kind::new("pds_writes_failing", Degraded, PDS_STATUS).reported();
 
     NODE_ABSENT = Kind::new("node_absent", Warning, CLUSTER_STATUS);
+    IDENTITY_CONFLICT = Kind::new("identity_conflict", Warning, CLUSTER_STATUS).reported();
+    ADDRESS_UNKNOWN = Kind::new("address_unknown", Warning, CLUSTER_STATUS);
     LINK_BROKEN = Kind::new("link_broken", Warning, CLUSTER_STATUS);
     DRAIN_BLOCKED = Kind::new("drain_blocked", Warning, CLUSTER_STATUS);
     LOST_WRITES_KEPT = Kind::new("lost_writes_kept", Warning, "highwater cluster export-lost --help");

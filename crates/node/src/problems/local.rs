@@ -1,5 +1,6 @@
 //! The problems that a node finds in itself and in the services that it runs.
 
+use super::identity::IdentityFault;
 use super::kind;
 use super::limits::SendLimit;
 use super::list::{List, for_account, node_scope, of_account};
@@ -27,6 +28,7 @@ pub struct NodeFacts {
     pub failed: Option<String>,
     /// Why its cluster does not accept it.
     pub dismissal: Option<Dismissal>,
+    pub(crate) identity: Vec<IdentityFault>,
     /// Whether it rejects writes for lack of space.
     pub is_disk_full: bool,
     /// Free bytes on its disk.
@@ -146,6 +148,7 @@ impl NodeFacts {
             unjoined_peers: Vec::new(),
             failed: status.failed.clone(),
             dismissal: None,
+            identity: Vec::new(),
             is_disk_full,
             disk_free_bytes: status.disk_free_bytes,
             faults: status.scrub.faults.len(),

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod history;
+mod identity;
 pub mod kind;
 mod limits;
 mod list;
@@ -13,6 +14,7 @@ mod offsite;
 
 pub use cluster::{logs, members, spool_name};
 pub(crate) use history::{ProblemChange, ProblemHistory};
+pub(crate) use identity::IdentityFault;
 pub use limits::SendLimit;
 pub use local::{NodeFacts, ObjectStoreFacts, OverdueQueue, PdsFacts, ServiceFacts, SubscriptionFault, skew};
 pub use loss::losses;
@@ -37,6 +39,7 @@ pub fn assess(node: &NodeFacts, services: &ServiceFacts, cluster: Option<&Cluste
         let message = "this node cannot reach a majority of the cluster, so it rejects most requests";
         list.add(&kind::NO_MAJORITY, "cluster", message);
     }
+    identity::add_problems(node.id, &node.identity, node.is_unready, &mut list);
     local::add_node_problems(node, has_majority, &mut list);
     if let Some(status) = &node.offsite {
         offsite::add_problems(status, &mut list);

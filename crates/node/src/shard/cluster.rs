@@ -86,6 +86,11 @@ impl Cluster {
         self.addresses.keys().copied()
     }
 
+    /// The peer addresses of all members, this one included.
+    pub fn all_addresses(&self) -> BTreeMap<u64, String> {
+        self.addresses.clone().into_iter().chain(self.address.clone().map(|own| (self.node, own))).collect()
+    }
+
     pub fn leave(&mut self) {
         self.leaving = true;
         self.changed();
@@ -140,8 +145,9 @@ impl Cluster {
         }
     }
 
-    /// Updates the peer addresses. A running node's own report takes precedence. The topology may be older than the
-    /// member file, so it overrides a known address only when it changes that address.
+    /// Updates the peer addresses. A running node's own report takes precedence, because the roster has reached it.
+    /// The topology may be older than the member file, so it overrides a known address only when it changes that
+    /// address.
     fn learn_addresses(&mut self, topology: &Topology) {
         for (id, node) in topology.members() {
             let previous = self.routes.topology.nodes.get(&id);
@@ -164,7 +170,7 @@ impl Cluster {
     }
 
     /// Whether this node has a control replica, and that has applied everything that its leader reports as committed.
-    fn is_control_current(&self, control: u32) -> bool {
+    pub fn is_control_current(&self, control: u32) -> bool {
         let has_applied = self.peers.leader(control).is_some_and(|leader| self.routes.control_applied >= leader.commit);
         has_applied && self.peers.replica(self.node, control).is_some() && self.is_caught_up(control)
     }

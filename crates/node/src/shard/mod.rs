@@ -15,6 +15,7 @@ mod compaction;
 mod divergence;
 mod health;
 mod history;
+mod identity;
 mod invariants;
 pub(crate) mod pds;
 mod position;

@@ -36,6 +36,7 @@ use crate::network::Network;
 use crate::offload::OffloadStatus;
 use crate::problems::{ProblemHistory, ServiceFacts};
 use crate::read_budget::ReadBudget;
+use crate::roster::Roster;
 use crate::scrub::Faults;
 use crate::shard::{Input, Routes, ShardCore};
 use backups::Backups;
@@ -50,8 +51,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, mpsc};
-use tokio::sync::{Semaphore, broadcast, watch};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, mpsc};
+use tokio::sync::{Notify, Semaphore, broadcast, watch};
 
 /// A read-only query of the core.
 pub(crate) type CoreQuery = Box<dyn FnOnce(&ShardCore<Reply>) + Send>;
@@ -107,6 +108,9 @@ pub(crate) struct Shared {
     pub routes: watch::Sender<Arc<Routes>>,
     /// Set once this node is a cluster member.
     pub network: OnceLock<Arc<Network>>,
+    pub roster: Mutex<Roster>,
+    /// Makes a member review its roster now.
+    pub review_due: Notify,
     /// Owns the threads that serve other nodes. Locked while a cluster is created.
     pub peer_runtime: tokio::sync::Mutex<Option<tokio::runtime::Runtime>>,
     pub writer: WriterHandle,
@@ -192,6 +196,10 @@ pub(crate) fn rejection_code(rejection: Option<&Unavailable>) -> u8 {
 }
 
 impl Shared {
+    pub fn roster(&self) -> MutexGuard<'_, Roster> {
+        self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn reader(&self, group: GroupId) -> Option<Arc<StoreReader>> {
         self.readers.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }

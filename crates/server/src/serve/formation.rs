@@ -125,7 +125,7 @@ impl Formation<'_> {
         let keeps_listener = own == *stored && member.listen != *stored;
         let declared = self.declared(own, keeps_listener.then(|| member.listen.clone()));
         if declared.declaration.own != *stored || declared.listen != member.listen {
-            member::set_addresses(&disk, data, &declared.declaration.own, &declared.listen, &[])?;
+            member::set_declared_address(&disk, data, &declared.declaration.own, &declared.listen)?;
         }
         warn_of_other_secrets(declared.clone());
         Ok(declared)

@@ -25,7 +25,7 @@ use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_http::{ConnectionThreads, HttpOptions, Server, Tls};
 use highwater_node::data_dir::rehearsal;
 use highwater_node::{Config, Handle, Node};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -154,7 +154,8 @@ async fn serve(settings: &Settings) -> Result<()> {
         declared = Some((tokio::task::block_in_place(|| formation.prepare(&mut waiting))?, waiting));
     }
     let offsite = if is_rehearsal { None } else { offsite::Offsite::check(settings)? };
-    let node = open(config.clone(), &data).await?;
+    let peers = cluster.map(|cluster| cluster.peers).unwrap_or_default();
+    let node = open_declared(config.clone(), &data, peers).await?;
     let handle = node.handle();
     if let Some(key) = admin_key {
         let created = tokio::spawn(admin_key::create_if_first(handle.clone(), key));
@@ -256,8 +257,12 @@ fn check_new_cluster(settings: &Settings, config: &Config, lacks_key: bool) -> R
 
 /// Opens or creates a data directory.
 pub async fn open(config: Config, data: &Path) -> Result<Node> {
+    open_declared(config, data, BTreeSet::new()).await
+}
+
+async fn open_declared(config: Config, data: &Path, peers: BTreeSet<String>) -> Result<Node> {
     let disk = Arc::new(OsDisk::private_in(data));
-    let open = move || Node::open(config, disk, Arc::new(SystemClock::new()), Box::new(SystemRandom));
+    let open = move || Node::open_declared(config, peers, disk, Arc::new(SystemClock::new()), Box::new(SystemRandom));
     tokio::task::spawn_blocking(open).await?.map_err(|error| data::open_error(data, error))
 }
 

@@ -10,6 +10,9 @@ const SOCKET_BYTES: u64 = 128 << 10;
 
 impl Cluster {
     pub(super) fn send(&mut self, from: u64, to: u64, packet: Packet) {
+        if let Some(unrouted) = &mut self.unrouted {
+            return unrouted.push((from, to, packet));
+        }
         let delay_ms = self.links.delay_ms.unwrap_or_else(|| self.delay(2, 800));
         let Some(process) = self.up.get_mut(&from) else { return };
         let connection = process.uplink.connections.entry(to).or_default();

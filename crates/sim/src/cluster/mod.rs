@@ -5,6 +5,7 @@
 
 mod backlog;
 mod capture;
+mod clones;
 mod databases;
 mod delivery_limits;
 mod dismissal;
@@ -201,6 +202,14 @@ pub fn run_offloading(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// The first invariant that broke.
 pub fn run_dismissal<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<W>(seed, print, dismissal::old_machines_wake_up, "dismissed")
+}
+
+/// Runs one seed in which copies of one, two or all volumes are started beside the originals.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_clones<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    let scenario = |cluster: &mut Cluster, workload: &mut W| clones::cloned_volumes(cluster, workload);
+    run_workload(seed, print, scenario, replay(seed, "orchestration::cloned"))
 }
 
 /// Runs one seed in which each node is stopped, and often wiped, as soon as all nodes are ready.

@@ -139,6 +139,8 @@ pub struct Cluster {
     pub(super) impairments: Impairments,
     /// Whether a packet needs a handshake, which a replaced or removed machine fails.
     pub(super) has_handshakes: bool,
+    /// If present, it takes every packet with its sender and its node, for a scenario that delivers them itself.
+    pub(super) unrouted: Option<Vec<(u64, u64, Packet)>>,
     pub(super) size: usize,
     /// What [`Self::draw_kind`] has yet to return, for each choice.
     pub(super) unused_kinds: BTreeMap<&'static str, Vec<u64>>,
@@ -177,6 +179,7 @@ impl Cluster {
             fault_percent: 0,
             impairments: Impairments::default(),
             has_handshakes: false,
+            unrouted: None,
             tampered,
             size,
             unused_kinds: BTreeMap::new(),

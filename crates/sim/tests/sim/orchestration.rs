@@ -20,6 +20,15 @@ fn formation_gives_one_cluster_and_displaces_no_data() {
     explore(QUEUE_FORMATION, &["predecessor fenced", "replacement would lose data"]);
 }
 
+#[test]
+fn cloned_volumes_never_mix_with_the_original() {
+    let volumes = ["one volume cloned", "two volumes cloned", "all volumes cloned", "copy marked as restored"];
+    let clusters = ["declared cluster cloned", "joined cluster cloned"];
+    let events = ["copy started during an outage", "copy acknowledged a write"];
+    explore(STREAM_CLONES, &[&volumes[..], &clusters, &events].concat());
+    explore(QUEUE_CLONES, &[]);
+}
+
 /// Nodes of different releases exchange these during an upgrade.
 #[test]
 fn formation_messages_keep_their_bytes() {

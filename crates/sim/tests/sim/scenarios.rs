@@ -56,6 +56,8 @@ scenarios! {
     OFFLOADING: cluster::run_offloading, cluster_seeds(3);
     STREAM_DISMISSAL: cluster::run_dismissal::<Streams>, cluster_seeds(3);
     QUEUE_DISMISSAL: cluster::run_dismissal::<Queues>, cluster_seeds(2);
+    STREAM_CLONES: cluster::run_clones::<Streams>, cluster_seeds(8);
+    QUEUE_CLONES: cluster::run_clones::<Queues>, cluster_seeds(2);
     STREAM_READINESS: cluster::run_readiness::<Streams>, cluster_seeds(3);
     QUEUE_READINESS: cluster::run_readiness::<Queues>, cluster_seeds(2);
     STREAM_FORMATION: cluster::run_formation::<Streams>, cluster_seeds(6);

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod drain;
+mod identity;
 pub(crate) mod peering;
 mod problems;
 mod quotas;

@@ -1,6 +1,6 @@
 //! Starts and stops a cluster member's peer transport, and serves the packets and calls that other nodes send.
 
-use super::{quotas, rescue};
+use super::{identity, quotas, rescue};
 use crate::api::Unavailable;
 use crate::api::queue::QueueAnswer;
 use crate::data_dir::member::Member;
@@ -18,6 +18,7 @@ use crate::threads::{Reply, Respond, ShardMessage, Shared};
 use bytes::Bytes;
 use highwater_base::{GroupId, wire};
 use highwater_cluster::version;
+use highwater_peer::claim::{Claim, Objection, Verdict};
 use highwater_peer::generation::Generations;
 use highwater_peer::{Channel, Dismissal, Receiver, Transport, hello};
 use highwater_queue::format::{Version1, Version4, Version5};
@@ -41,6 +42,7 @@ pub(crate) fn bind(address: &str) -> io::Result<TcpListener> {
 /// Connects this node to its peers.
 pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> io::Result<Runtime> {
     let identity = handle.identity();
+    handle.shared.roster().set_addresses(member.addresses.clone());
     let local = Arc::new(Handle { forwards: false, ..handle.clone() });
     let inbox = Arc::new(Inbox(Arc::downgrade(&local)));
     let generations = Generations { own: member.generation, required: required_generations(&handle.routes().topology) };
@@ -66,6 +68,7 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
     runtime.spawn(quotas::count_stored(Arc::clone(&local), Arc::clone(network)));
     runtime.spawn(rescue::propose_pending_keys(handle.clone()));
     runtime.spawn(count_divergent(Arc::clone(&local)));
+    runtime.spawn(identity::follow_roster(handle.clone(), Arc::clone(network)));
     runtime.spawn(follow_routes(local, Arc::clone(network)));
     Ok(runtime)
 }
@@ -92,11 +95,10 @@ async fn follow_routes(handle: Arc<Handle>, network: Arc<Network>) {
         // An older node could not apply the records that are now in use.
         network.transport.require_version(routes.topology.v3.version.max(version::OLDEST));
         network.transport.require_generations(required_generations(&routes.topology));
-        let mut result = network.transport.set_peers(&routes.addresses);
-        if !routes.up.is_empty() {
-            result = result.and(store_addresses(shared, &network, routes.addresses.clone()));
-        }
-        if let Err(error) = result {
+        shared.review_due.notify_one();
+        if !routes.up.is_empty()
+            && let Err(error) = store_addresses(shared, &network, routes.addresses.clone())
+        {
             tracing::warn!(event = "peers_not_updated", %error, "cannot update the list of peers");
         }
         if watch.changed().await.is_err() {
@@ -200,6 +202,32 @@ impl Receiver for Inbox {
     fn dismissed(&self, dismissal: Dismissal) {
         if let Some(handle) = self.0.upgrade() {
             handle.shared.dismissal.get_or_init(|| dismissal);
+        }
+    }
+
+    fn claim(&self) -> Option<Claim> {
+        // No claim would pass for an older version, which is not checked.
+        Some(self.0.upgrade().map(|handle| handle.shared.roster().claim()).unwrap_or_default())
+    }
+
+    fn reach(&self, node: u64, address: &str, claim: &Claim) -> io::Result<()> {
+        let handle = self.0.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+        handle.shared.roster().reach(node, address, claim).map_err(io::Error::other)?;
+        handle.shared.review_due.notify_one();
+        Ok(())
+    }
+
+    fn judge(&self, node: u64, claim: &Claim) -> Verdict {
+        let handle = self.0.upgrade().ok_or_else(|| Objection::NotReached(String::new()))?;
+        let verdict = handle.shared.roster().judge(node, claim, handle.shared.clock.monotonic());
+        handle.shared.review_due.notify_one();
+        verdict
+    }
+
+    fn take_verdict(&self, node: u64, verdict: &Verdict) {
+        if let Some(handle) = self.0.upgrade() {
+            handle.shared.roster().take_verdict(node, verdict);
+            handle.shared.review_due.notify_one();
         }
     }
 }

@@ -17,6 +17,7 @@ impl Handle {
         NodeFacts {
             dismissal: self.shared.dismissal.get().copied(),
             partitions_behind: self.shared.partitions_behind(),
+            identity: self.shared.roster().faults(),
             unjoined_peers: self.unjoined_peers(),
             ..facts
         }

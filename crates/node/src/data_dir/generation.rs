@@ -1,7 +1,7 @@
 //! The file with the generation ID under which a data directory writes to its object store (`docs/formats/cold.md`).
 //!
-//! The ID is part of each object's name. A restored directory gets a new one, so that it cannot overwrite the objects
-//! of the original.
+//! The ID is part of each object's name. A directory that is restored or has a new peer address gets a new one, so that
+//! it cannot overwrite or delete the objects of the original.
 
 use crate::data_dir::OpenError;
 use crate::data_dir::small_file::{RecordError, checked, with_digest};
@@ -33,6 +33,14 @@ pub(crate) struct GenerationFile {
 impl GenerationFile {
     pub fn draw(mark: u64, established: bool, random: &mut dyn Random) -> Self {
         Self { id: GenerationId(random.next_u64()), mark, established }
+    }
+
+    /// Begins a new generation, if the directory has one. Copies with different addresses get different IDs.
+    pub fn renew(disk: &dyn Disk, data: &Path, address: &str) -> Result<(), OpenError> {
+        let Some(file) = Self::read(disk, data)? else { return Ok(()) };
+        let digest = blake3::Hasher::new().update(&file.id.0.to_le_bytes()).update(address.as_bytes()).finalize();
+        let id = GenerationId(digest.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes));
+        Self { id, ..file }.write(disk, data).map_err(|error| OpenError::Io { path: data.join(NAME), error })
     }
 
     /// The directory's file, if it has one.

@@ -41,6 +41,11 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations: {summary: "The node is not ready, because it and the others disagree about who or where a member is."}
+      - alert: HighwaterRecoveryNeeded
+        expr: max by (job, code) (highwater_problems{code="recovery_needed"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations: {summary: "A majority of the nodes runs without its replicas."}
       - alert: HighwaterNoMajority
         expr: max by (job, code) (highwater_problems{code="no_majority"}) > 0
         for: 30s

@@ -92,8 +92,8 @@ pub enum Wait {
     ClusterMissing(String),
     /// No peer can admit a node.
     #[error(
-        "this node is empty, and no listed peer leads cluster {0}. Start a majority of its members with `peers` set, or \
-         see docs/operations/lost-majority.md"
+        "this node is empty, and no listed peer leads cluster {0}. Start a majority of its members with `peers` set. If \
+         their disks are lost or restored, use `highwater cluster recover`; see docs/operations/lost-majority.md"
     )]
     NoLeader(String),
 }

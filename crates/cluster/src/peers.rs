@@ -203,6 +203,19 @@ impl Peers {
         replicas.filter(|replica| replica.leads).max_by_key(|replica| replica.term)
     }
 
+    /// Whether a Raft group can never elect a leader, because half of its voters or more run without their replicas.
+    /// If no running node has a replica, each of the cluster's `members` is taken for a voter.
+    #[must_use]
+    pub fn has_lost_majority(&self, partition: u32, members: usize) -> bool {
+        let mut replicas = self.up().filter_map(|(node, _)| self.replica(node, partition)).peekable();
+        if replicas.peek().is_none() {
+            return 2 * self.up().count() >= members;
+        }
+        let is_lost = |id: &&ReplicaId| self.is_up(id.node()) && self.live(**id, partition).is_none();
+        replicas
+            .all(|replica| !replica.leads && 2 * replica.voters.iter().filter(is_lost).count() >= replica.voters.len())
+    }
+
     /// The value for [`NodeReport::rolled_back`].
     #[must_use]
     pub fn rolled_back(&self) -> Vec<(u64, u32, ReplicaId)> {
@@ -218,6 +231,32 @@ mod tests {
     fn report(position_at_open: u64, position: u64) -> Option<NodeReport> {
         let replica = ReplicaReport { id: ReplicaId(2), position, position_at_open, ..ReplicaReport::default() };
         Some(NodeReport { replicas: [(0, replica)].into(), ..NodeReport::default() })
+    }
+
+    #[test]
+    fn a_majority_is_lost_only_if_its_nodes_run_without_their_replicas() {
+        // Whether each running node has its replica.
+        for (nodes, is_lost) in [
+            (&[false][..], false),
+            (&[true, false], false),
+            (&[true, true, false], false),
+            (&[false, false], true),
+            (&[true, false, false], true),
+        ] {
+            let mut peers = Peers::default();
+            for (node, has_replica) in (1..).zip(nodes) {
+                let voters = [1, 2, 3].map(ReplicaId).into();
+                let replica =
+                    has_replica.then(|| (0, ReplicaReport { id: ReplicaId(node), voters, ..Default::default() }));
+                peers.admit(
+                    node,
+                    1,
+                    Some(NodeReport { replicas: replica.into_iter().collect(), ..Default::default() }),
+                    0,
+                );
+            }
+            assert_eq!(peers.has_lost_majority(0, 3), is_lost, "{nodes:?}");
+        }
     }
 
     #[test]

@@ -10,11 +10,12 @@ use crate::data_dir::member::{self, Invitation, Member};
 use crate::data_dir::{OpenError, forming};
 use crate::open;
 use highwater_base::{Random, wire};
-use highwater_cluster::formation::{Declaration, Presence, Responses, Stage};
+use highwater_cluster::formation::{Declaration, Presence, Responses, Stage, Wait};
 use highwater_disk::Disk;
 use highwater_peer::formation::Responder;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -127,6 +128,8 @@ impl Declared {
 pub struct Candidate<'a> {
     declared: &'a Declared,
     stage: Arc<Mutex<Stage>>,
+    /// The peers that had another secret file in the last round.
+    other_secrets: Mutex<BTreeSet<String>>,
     _responder: Responder,
 }
 
@@ -143,7 +146,7 @@ impl<'a> Candidate<'a> {
             Some(wire::encode(&[], &Presence { declaration: declaration.clone(), stage }))
         };
         let _responder = Responder::start(address::bind(&declared.listen)?, declared.credentials.clone(), respond)?;
-        Ok(Self { declared, stage, _responder })
+        Ok(Self { declared, stage, other_secrets: Mutex::default(), _responder })
     }
 
     /// Responds with `stage` from now on, and then queries all other peers. Blocks.
@@ -151,11 +154,40 @@ impl<'a> Candidate<'a> {
     pub fn round(&self, stage: Stage) -> Responses {
         *self.stage.lock().unwrap_or_else(PoisonError::into_inner) = stage;
         let declared = self.declared;
-        let query = |peer: &String| (peer.clone(), declared.query(peer).map_err(|error| error.to_string()));
-        std::thread::scope(|scope| {
+        let query = |peer: &String| (peer.clone(), declared.query(peer));
+        let results: Vec<_> = std::thread::scope(|scope| {
             let threads = Vec::from_iter(declared.declaration.others().map(|peer| scope.spawn(move || query(peer))));
             threads.into_iter().filter_map(|thread| thread.join().ok()).collect()
-        })
+        });
+        let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+        let denied = results.iter().filter(|(_, result)| result.as_ref().is_err_and(is_denied));
+        *self.other_secrets.lock().unwrap_or_else(PoisonError::into_inner) =
+            denied.map(|(peer, _)| peer.clone()).collect();
+        results.into_iter().map(|(peer, result)| (peer, result.map_err(|error| error.to_string()))).collect()
+    }
+
+    /// The message for a wait after the last round. The control leader may be among the peers that did not respond, so
+    /// their reasons come before any advice about a lost majority.
+    #[must_use]
+    pub fn explain(&self, wait: &Wait, responses: &Responses) -> String {
+        let Wait::NoLeader(cluster) = wait else { return wait.to_string() };
+        let other_secrets = Vec::from_iter(self.other_secrets.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        if !other_secrets.is_empty() {
+            return format!(
+                "this node is empty, and cannot ask {} for admission, because that has another cluster secret. Give \
+                 every node the same `cluster_secret_file`, and restart those where it changed",
+                other_secrets.join(" or ")
+            );
+        }
+        let silent =
+            responses.iter().filter_map(|(peer, response)| Some(format!("{peer}: {}", response.as_ref().err()?)));
+        match Vec::from_iter(silent).join("; ") {
+            silent if silent.is_empty() => wait.to_string(),
+            silent => format!(
+                "this node is empty, and no peer that responds leads cluster {cluster}. Start the others with `peers` \
+                 set ({silent}). Only if they are gone for good, see docs/operations/lost-majority.md"
+            ),
+        }
     }
 
     /// Requests admission, and responds with [`Stage::Joining`] until the next round. Blocks.

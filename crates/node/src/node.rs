@@ -106,6 +106,7 @@ impl Node {
             network: Default::default(),
             roster: Mutex::new(Roster::new(cluster.node.0, core.process(), peers, marker)),
             review_due: Default::default(),
+            needs_recovery: AtomicBool::new(false),
             peer_runtime: Default::default(),
             writer: writer.handle(),
             ingress_bytes: AtomicU64::new(0),

@@ -148,6 +148,7 @@ impl<T: Token> ThreadlessNode<T> {
             failed: self.failed.clone(),
             dismissal: self.dismissal,
             identity: self.roster.as_ref().map(Roster::faults).unwrap_or_default(),
+            needs_recovery: core.needs_recovery(),
             object_store: self.object_store_status().as_ref().map(ObjectStoreFacts::of).unwrap_or_default(),
             health: Some(core.health()),
             groups: groups.map(|group| (group.id, group.state)).collect(),

@@ -25,6 +25,11 @@ pub enum Channel {
     Calls,
 }
 
+/// The other side runs, and has the wrong version, cluster, node ID or secret.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Mismatch(pub String);
+
 /// The greeting that each side sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
@@ -109,7 +114,7 @@ impl Hello {
         } else {
             return Ok(common);
         };
-        Err(io::Error::other(mismatch))
+        Err(io::Error::other(Mismatch(mismatch)))
     }
 }
 

@@ -4,7 +4,7 @@
 
 use crate::claim::{self, Claim, Verdict};
 use crate::generation::{self, Statement};
-use crate::hello::{Channel, Hello};
+use crate::hello::{Channel, Hello, Mismatch};
 use crate::identity::{Identity, SharedIdentity};
 use crate::inbound::Receiver;
 use crate::send_queue::{SendQueue, Totals};
@@ -96,6 +96,8 @@ struct State {
     queue: SendQueue,
     stopped: bool,
     error: Option<String>,
+    /// Whether that error begins with a [`Mismatch`] at the first candidate.
+    is_mismatch: bool,
 }
 
 impl State {
@@ -143,6 +145,11 @@ impl Link {
         let state = self.state();
         let Totals { accepted_bytes, dropped_frames, .. } = state.queue.totals;
         LinkStatus { error: state.error.clone(), sent_bytes: accepted_bytes, dropped_frames }
+    }
+
+    pub fn mismatch(&self) -> Option<String> {
+        let state = self.state();
+        state.error.clone().filter(|_| state.is_mismatch)
     }
 
     pub fn fragments_sent(&self) -> u64 {
@@ -264,7 +271,12 @@ impl Link {
             for socket in sockets {
                 match self.attempt(&address, socket, identity, receiver) {
                     Ok(session) => return Ok(session),
-                    Err(error) => failures.push(format!("at {address}: {error}")),
+                    Err(error) => {
+                        if failures.is_empty() {
+                            self.state().is_mismatch = error.get_ref().is_some_and(|inner| inner.is::<Mismatch>());
+                        }
+                        failures.push(format!("at {address}: {error}"));
+                    }
                 }
             }
         }

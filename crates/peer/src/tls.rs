@@ -1,5 +1,6 @@
 //! Mutual TLS from one cluster secret: it seeds the CA key, and each process issues itself a certificate.
 
+use crate::hello::Mismatch;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -63,10 +64,10 @@ pub(crate) fn configs(
 /// Explains a failed handshake.
 pub(crate) fn explain(error: io::Error) -> io::Error {
     if error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) {
-        return io::Error::other(format!(
+        return io::Error::other(Mismatch(format!(
             "wrong certificate: the two nodes do not share a cluster secret ({error}). Join the node again with an empty \
              data directory"
-        ));
+        )));
     }
     error
 }

@@ -289,6 +289,12 @@ impl Transport {
         nodes
     }
 
+    /// The error of each node whose address leads to a server with the wrong version, cluster, node ID or secret.
+    #[must_use]
+    pub fn mismatches(&self) -> BTreeMap<u64, String> {
+        self.read().links.iter().filter_map(|((node, _), link)| Some((*node, link.mismatch()?))).collect()
+    }
+
     /// Closes the listener and every connection.
     pub fn stop(&self) {
         let mut connections = self.write();
@@ -542,6 +548,7 @@ mod tests {
             let (pair, _inbox) = pair(cluster, node, secret);
             let error = wait_for(|| pair[0].status().remove(&2)?.error);
             assert!(error.contains(expected), "{error}");
+            wait_for(|| pair[0].mismatches().remove(&2).filter(|error| error.contains(expected)));
             assert!(
                 !pair[0].send(2, Channel::Calls, Bytes::from_static(b"x")) && !pair[1].has_inbound(1, Channel::Calls)
             );

@@ -339,3 +339,49 @@ fn copy_that_reaches_the_original_is_rejected_until_it_is_marked() {
     site.await_ready(&[1, 2, 3]);
     site.await_data(3, "kept more");
 }
+
+#[test]
+fn empty_node_names_the_leaders_other_secret() {
+    let mut site = Site::formed();
+    let status = || site.run(0, &["cluster", "status", "--wait", "40", "--json"]).json();
+    let preferred_leader =
+        wait_for("the first node to lead", || Some(status()).filter(|status| status["control"]["leader"] == 1));
+    assert_eq!(preferred_leader["node_id"], 1);
+    fs::write(site.folder.path().join("secret"), [8; 32]).expect("written");
+    site.nodes[1].terminate();
+    site.start(1, THREE);
+    site.await_ready(THREE);
+    site.swap_volume(2);
+    site.start(2, THREE);
+    let reason = wait_for("the reason", || {
+        // It joins if the node with its secret happens to lead.
+        Some(site.readiness(2)).filter(|reason| reason.contains("cannot ask") || reason.starts_with("ready"))
+    });
+    assert!(!reason.contains("lost-majority"), "{reason}");
+
+    site.nodes[0].terminate();
+    site.start(0, THREE);
+    site.await_ready(THREE);
+    site.await_data(2, "kept");
+}
+
+#[test]
+fn volumes_that_are_all_marked_as_restored_name_the_recovery() {
+    let mut site = Site::formed();
+    site.run(0, &["cluster", "status", "--wait", "40"]).ok();
+    for &index in THREE {
+        site.nodes[index].kill();
+        highwater(["mark-restored", "--data", text(&site.nodes[index].data)]).ok();
+    }
+    THREE.iter().for_each(|index| site.start(*index, THREE));
+    THREE.iter().for_each(|index| site.await_reason(*index, "highwater cluster recover"));
+    assert!(!site.readiness(0).contains("corrupt"), "{}", site.readiness(0));
+
+    THREE.iter().for_each(|index| site.nodes[*index].kill());
+    let [data, second, third] = [0, 1, 2].map(|index| text(&site.nodes[index].data));
+    highwater(["cluster", "recover", "--data", data, "--from", second, "--from", third, "--accept-loss"]).ok();
+    fs::remove_dir_all(second).and_then(|()| fs::remove_dir_all(third)).expect("removed");
+    THREE.iter().for_each(|index| site.start(*index, THREE));
+    site.await_ready(THREE);
+    site.await_data(1, "kept");
+}

@@ -20,6 +20,8 @@ pub(crate) enum IdentityFault {
     ExpectedElsewhere { by: u64, address: String },
     /// A member is not found at any entry of `peers`, which lacks its last known address.
     Unlisted { node: u64, address: String },
+    /// A server responds at a member's address, and the handshake fails with this error.
+    Mismatch { node: u64, error: String },
 }
 
 /// A fault is an outage on a node that is not ready, and a warning on one that serves in spite of it.
@@ -64,6 +66,7 @@ pub(super) fn add_problems(own: u64, faults: &[IdentityFault], is_unready: bool,
                 );
                 list.add(unaccepted, node_scope(own), message);
             }
+            IdentityFault::Mismatch { node, error } => list.add(unaccepted, format!("link to node {node}"), error),
             IdentityFault::Unlisted { node, address } => {
                 let message = format!(
                     "node {node} is at none of the addresses in `peers`, which lacks its last address {address}. Start \

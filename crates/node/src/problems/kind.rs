@@ -53,6 +53,7 @@ kinds! {
     NODE_STOPPED = Kind::new("node_stopped", Outage, "dmesg").unhealthy();
     NODE_DISMISSED = Kind::new("node_dismissed", Outage, "systemctl disable --now highwater").unhealthy();
     NODE_NOT_ACCEPTED = Kind::new("node_not_accepted", Outage, CLUSTER_STATUS).unhealthy();
+    RECOVERY_NEEDED = Kind::new("recovery_needed", Outage, "highwater cluster recover --help").unhealthy();
     NO_MAJORITY = Kind::new("no_majority", Outage, CLUSTER_STATUS).unhealthy();
     NODE_NOT_READY = Kind::new("node_not_ready", Outage, "highwater health --wait 60");
     DISK_FULL = Kind::new("disk_full", Outage, DISK);

@@ -29,6 +29,8 @@ pub struct NodeFacts {
     /// Why its cluster does not accept it.
     pub dismissal: Option<Dismissal>,
     pub(crate) identity: Vec<IdentityFault>,
+    /// Whether a majority of the control group is lost for good.
+    pub(crate) needs_recovery: bool,
     /// Whether it rejects writes for lack of space.
     pub is_disk_full: bool,
     /// Free bytes on its disk.
@@ -149,6 +151,7 @@ impl NodeFacts {
             failed: status.failed.clone(),
             dismissal: None,
             identity: Vec::new(),
+            needs_recovery: false,
             is_disk_full,
             disk_free_bytes: status.disk_free_bytes,
             faults: status.scrub.faults.len(),
@@ -183,11 +186,17 @@ pub(super) fn add_node_problems(node: &NodeFacts, has_majority: bool, list: &mut
         );
         list.add(&kind::NODE_DISMISSED, &scope, message);
     }
+    if node.needs_recovery {
+        let message = "too many members were marked as restored or lost their replicas, so none can be rebuilt from the \
+                       others. Stop all nodes, and run `highwater cluster recover`; see docs/operations/lost-majority.md";
+        list.add(&kind::RECOVERY_NEEDED, "cluster", message);
+    }
     add_storage_problems(node, list);
     if let Some(health) = &node.health {
         add_health_problems(&scope, health, has_majority, list);
     }
-    for (id, state) in &node.groups {
+    // The advice for a single group, to wait or to save the rest, would be wrong.
+    for (id, state) in node.groups.iter().filter(|_| !node.needs_recovery) {
         let (kind, what) = match state {
             GroupState::Serving | GroupState::NoLeader => continue,
             GroupState::Starting => (kind::GROUP_STARTING, "is starting".to_owned()),

@@ -111,6 +111,8 @@ pub(crate) struct Shared {
     pub roster: Mutex<Roster>,
     /// Makes a member review its roster now.
     pub review_due: Notify,
+    /// As of that review: whether a majority of the control group is lost for good.
+    pub needs_recovery: AtomicBool,
     /// Owns the threads that serve other nodes. Locked while a cluster is created.
     pub peer_runtime: tokio::sync::Mutex<Option<tokio::runtime::Runtime>>,
     pub writer: WriterHandle,

@@ -61,7 +61,8 @@ impl Formation<'_> {
                 return Ok(declared.clone());
             }
             let has_data = stage == Stage::Single;
-            let reason = match declared.declaration.next_step(has_data, &candidate.round(stage)) {
+            let responses = candidate.round(stage);
+            let reason = match declared.declaration.next_step(has_data, &responses) {
                 Ok(Step::Init) => return Ok(declared.clone()),
                 Ok(Step::Create) => {
                     (self.check_creation)()?;
@@ -75,7 +76,7 @@ impl Formation<'_> {
                     }
                     Err(refusal) => refusal,
                 },
-                Err(wait) => wait.to_string(),
+                Err(wait) => candidate.explain(&wait, &responses),
             };
             waiting.report(&reason);
             std::thread::sleep(ROUND_INTERVAL);

@@ -5,6 +5,7 @@ use crate::handle::Handle;
 use crate::network::Network;
 use crate::roster::Plan;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The time between two reviews, while a member is down or a claimant connects, and otherwise.
@@ -17,8 +18,10 @@ pub(super) async fn follow_roster(handle: Handle, network: Arc<Network>) {
     let mut stored_marker = None;
     loop {
         let for_shard = Arc::clone(shared);
-        let plan =
-            handle.query_core(move |core| core.review_roster(&mut for_shard.roster(), for_shard.clock.monotonic()));
+        let plan = handle.query_core(move |core| {
+            for_shard.needs_recovery.store(core.needs_recovery(), Ordering::Relaxed);
+            core.review_roster(&mut for_shard.roster(), for_shard.clock.monotonic())
+        });
         let Ok(Plan { candidates, moves }) = plan.await else { return };
         if let Err(error) = network.transport.set_candidates(&candidates) {
             tracing::warn!(event = "peers_not_updated", %error, "cannot update the list of peers");

@@ -2,9 +2,10 @@
 
 use crate::api::{Problem, Status, Unavailable};
 use crate::handle::Handle;
-use crate::problems::{self, NodeFacts, ProblemChange, ServiceFacts};
+use crate::problems::{self, IdentityFault, NodeFacts, ProblemChange, ServiceFacts};
 use crate::shard::Input;
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -14,13 +15,25 @@ impl Handle {
     #[must_use]
     pub fn facts(&self, status: &Status) -> NodeFacts {
         let facts = NodeFacts::of(status, self.is_member(), self.disk_pressure());
+        let mut identity = self.shared.roster().faults();
+        identity.extend(self.mismatches());
         NodeFacts {
             dismissal: self.shared.dismissal.get().copied(),
             partitions_behind: self.shared.partitions_behind(),
-            identity: self.shared.roster().faults(),
+            identity,
+            needs_recovery: self.shared.needs_recovery.load(Ordering::Relaxed),
             unjoined_peers: self.unjoined_peers(),
             ..facts
         }
+    }
+
+    /// Why this node lacks a majority, if that is a wrong secret, cluster, node or version.
+    fn mismatches(&self) -> Vec<IdentityFault> {
+        let routes = self.routes();
+        let lacks_majority = 2 * routes.up.len() <= routes.addresses.len() + 1;
+        let network = self.shared.network.get().filter(|_| lacks_majority);
+        let mismatches = network.map(|network| network.transport.mismatches()).unwrap_or_default();
+        mismatches.into_iter().map(|(node, error)| IdentityFault::Mismatch { node, error }).collect()
     }
 
     fn unjoined_peers(&self) -> Vec<String> {

@@ -133,11 +133,30 @@ impl Spool {
         self.history.iter().any(|past| past.epoch > epoch && past.lsn == lsn)
     }
 
+    /// The decision that records a loss which only shows now: a replica whose log ends at this epoch and LSN had to be
+    /// kept for the operator. `None` if the history already says so, or no longer reaches back that far.
+    #[must_use]
+    pub fn correction_for(&self, epoch: u64, lsn: u64) -> Option<Decision> {
+        let mut later = self.history.iter().filter(|past| past.epoch > epoch);
+        let dropped_entries = later.clone().find(|past| past.lsn < lsn);
+        // Otherwise the control group was rolled back too, and has issued that epoch again.
+        let repeated_epoch = self.history.iter().find(|past| past.epoch == epoch);
+        let past = dropped_entries.or(repeated_epoch.filter(|_| !later.any(|past| past.possible_loss)))?;
+        (!past.possible_loss).then(|| Decision::Elect(Elected { possible_loss: true, ..*past }, Vec::new()))
+    }
+
     fn prefer(&mut self, node: u64) {
         self.nodes.sort_by_key(|other| *other != node);
     }
 
     fn decide(&mut self, decision: Decision) -> Result<(), Rejection> {
+        if let Decision::Elect(corrected @ Elected { possible_loss: true, .. }, _) = decision
+            && let Some(past) =
+                self.history.iter_mut().find(|past| **past == Elected { possible_loss: false, ..corrected })
+        {
+            *past = corrected;
+            return Ok(());
+        }
         let has_primary = self.elected().is_some();
         match decision {
             Decision::Begin(epoch) if epoch > self.epoch => self.epoch = epoch,
@@ -220,6 +239,8 @@ pub enum Decision {
     /// Begin the election of this epoch.
     Begin(u64),
     /// End it. A new spool's first election also names its replicas.
+    ///
+    /// Since protocol version 9, it may instead repeat a past election with `possible_loss` set, which corrects that.
     Elect(Elected, Vec<ReplicaId>),
     /// Start again from empty replicas: all were lost, and an operator accepted that.
     Reset,

@@ -8,7 +8,8 @@ use crate::data_dir::restore_marker;
 use crate::open::{OpenError, check_joinable};
 use crate::runtime::stores::{DIVERGENT, Stores};
 use highwater_base::Random;
-use highwater_cluster::PartitionId;
+use highwater_cluster::version::V9;
+use highwater_cluster::{Change, PartitionId, SpoolChange, Topology};
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,6 +17,19 @@ use std::sync::Arc;
 /// The number of replicas that are kept in a data directory.
 pub(crate) fn count(disk: &dyn Disk, data: &Path) -> u32 {
     disk.list(&data.join(DIVERGENT)).map_or(0, |names| names.len() as u32)
+}
+
+/// The changes that make the spools' histories show the losses for which copies are kept in a data directory.
+pub(crate) fn corrections(disk: &dyn Disk, data: &Path, topology: &Topology) -> Vec<Change> {
+    let correction = |name: &String| {
+        let [owner, "epoch", epoch, "lsn", _, lsn] = Vec::from_iter(name.split('-'))[..] else { return None };
+        let number = PartitionId::from_name(owner)?.as_spool()?;
+        let spool = topology.spools.by_number.get(&number)?;
+        let decision = spool.correction_for(epoch.parse().ok()?, lsn.parse().ok()?)?;
+        Some(Change::Spool(SpoolChange::Decide(number, spool.epoch, decision)))
+    };
+    let names = disk.list(&data.join(DIVERGENT)).unwrap_or_default();
+    names.iter().filter(|_| topology.supports(V9)).filter_map(correction).collect()
 }
 
 /// Creates a single node's data directory in `to` that serves a kept replica of a stream group or of the control group.

@@ -103,6 +103,34 @@ fn older_disk_under_a_spools_primary_loses_no_send() {
 }
 
 #[test]
+fn loss_that_only_a_late_copy_reveals_is_recorded_in_the_spools_history() {
+    let folder = disk_folder();
+    let (lab, snapshot) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("snapshot"));
+    lab.run(1, &["spool", "create", "three", "--replicas", "3", "--sync", "1"]).ok();
+    lab.run(1, &["queue", "create", "jobs", "--spool", "three"]).ok();
+    lab.healthy();
+    lab.act("stop", 3);
+    let send_job =
+        |node| wait_for("a send", || (lab.run(node, &["queue", "send", "jobs", "job"]).status == 0).then_some(()));
+    send_job(1);
+    lab.act("pause", 2);
+    copy_folder(&lab.data(2), &snapshot);
+    lab.act("resume", 2);
+    // Each write stores that the one before it is committed.
+    (0..10).for_each(|_| send_job(1));
+    (1..=2).for_each(|node| lab.act("kill", node));
+    copy_folder(&snapshot, &lab.data(2));
+    (2..=3).for_each(|node| lab.act("start", node));
+    send_job(2);
+    let shows_loss = || get(&format!("{}/v1/spools/three", lab.url(3))).contains(r#""possibleLoss":true"#);
+    assert!(!shows_loss(), "no running node can know of the loss");
+
+    lab.act("start", 1);
+    wait_for("the kept copy", || divergent_replica(&lab.data(1), "s"));
+    wait_for("the corrected history", || shows_loss().then_some(()));
+}
+
+#[test]
 fn a_backup_and_a_recovery_pass_over_a_corrupt_replica() {
     let folder = disk_folder();
     let lab = Lab::with(folder.path(), &[], &["--groups", "1", "--scrub-bytes-per-second", "0"]);

@@ -206,3 +206,23 @@ fn generations_and_replicas_keep_their_bytes() {
     assert!(stored.starts_with(&TAG_V7) && stored.ends_with(&[5, 1, 2, 2]));
     assert_eq!(Topology::decode(&stored), Ok(topology));
 }
+
+#[test]
+fn a_copy_that_returns_late_corrects_the_election_that_dropped_its_writes() {
+    use crate::spool::{Elected, Spool};
+    let elected = |(epoch, lsn)| Elected { epoch, lsn, ..Elected::default() };
+    let spool =
+        Spool { replicas: 3, epoch: 3, history: [(1, 1), (2, 5), (3, 9)].map(elected).into(), ..Spool::default() };
+    for (log_end, expected) in
+        [((1, 7), [false, true, false]), ((2, 12), [false, false, true]), ((3, 20), [false, false, true])]
+    {
+        let mut topology = Topology::default();
+        topology.spools.by_number.insert(1, spool.clone().into());
+        let correction = spool.correction_for(log_end.0, log_end.1).expect("an election");
+        topology.apply(Change::Spool(SpoolChange::Decide(1, 3, correction))).expect("accepted");
+        let corrected = &topology.spools.by_number[&1];
+        assert_eq!(Vec::from_iter(corrected.history.iter().map(|past| past.possible_loss)), expected);
+        assert_eq!(corrected.correction_for(log_end.0, log_end.1), None);
+    }
+    assert_eq!(spool.correction_for(0, 0), None, "an unreadable copy proves nothing");
+}

@@ -67,19 +67,27 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
     runtime.spawn(quotas::share_rates(Arc::clone(&local), Arc::clone(network)));
     runtime.spawn(quotas::count_stored(Arc::clone(&local), Arc::clone(network)));
     runtime.spawn(rescue::propose_pending_keys(handle.clone()));
-    runtime.spawn(count_divergent(Arc::clone(&local)));
+    runtime.spawn(watch_divergent(handle.clone()));
     runtime.spawn(identity::follow_roster(handle.clone(), Arc::clone(network)));
     runtime.spawn(follow_routes(local, Arc::clone(network)));
     Ok(runtime)
 }
 
 /// Polls `divergent/`, because the operator empties it while the server runs.
-async fn count_divergent(handle: Arc<Handle>) {
+async fn watch_divergent(handle: Handle) {
     let mut reported = 0;
     loop {
         let count = tokio::task::block_in_place(|| divergent::count(&*handle.shared.disk, &handle.shared.data));
         if count != reported && handle.send(Input::DivergentCopies(count)).is_ok() {
             reported = count;
+        }
+        if count > 0 {
+            let topology = Arc::clone(&handle.routes().topology);
+            let list = || divergent::corrections(&*handle.shared.disk, &handle.shared.data, &topology);
+            for correction in tokio::task::block_in_place(list) {
+                // The next round repeats one that fails.
+                drop(handle.change_topology(correction).await);
+            }
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

@@ -18,6 +18,7 @@ use crate::runtime::replay::{Opener, Replay};
 use crate::runtime::stores::{DIVERGENT, Stores, divergent_name};
 use crate::services::control::ControlState;
 use crate::services::pds::machine::PdsState;
+use crate::services::streams::StreamState;
 use crate::shard::{Recovery, open_group, replay};
 use highwater_base::planted::{Bug, active};
 use highwater_base::{NodeId, Random};
@@ -119,6 +120,8 @@ struct Replica {
     history: History,
     /// The first corruption in its files.
     fault: Option<String>,
+    /// Whether it is of a stream group, and has no stream and no unapplied entry that could create one.
+    is_empty: bool,
     /// For a spool: the stored bytes of each queue, after its whole log.
     queues: BTreeMap<String, u64>,
 }
@@ -294,7 +297,10 @@ impl Replica {
         while let Some(from) = cursor.filter(|_| faults.is_empty()) {
             cursor = reader.scrub(&store.plan_scrub(from, 8 << 20), &mut |_| true, &mut faults).next;
         }
+        let streams = (&*replay.machine as &dyn Any).downcast_ref::<StreamState>();
+        let is_applied = log.last() == log.base().index;
         Ok(Self {
+            is_empty: streams.is_some_and(|streams| streams.machine.streams() == 0) && is_applied,
             end: (log.term(log.last()).unwrap_or(log.base().term), log.last()),
             history: journal.history.clone(),
             fault: faults.first().map(|fault| format!("{}: {}", fault.path.display(), fault.what)),
@@ -376,6 +382,7 @@ impl Step {
                 (Some(Ok(_)), None) => "the recovered control group does not list this spool".to_owned(),
                 (Some(Ok(replica)), Some((_, best))) => match &replica.fault {
                     Some(fault) if replica.end > best.end || best.fault.is_some() => fault.clone(),
+                    _ if replica.is_empty => continue,
                     _ if best.history.contradicts(&replica.history.summary()) => "its history differs".to_owned(),
                     _ => continue,
                 },

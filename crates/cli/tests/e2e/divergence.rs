@@ -59,6 +59,33 @@ fn writes_lost_to_a_rollback_are_reported_and_can_be_exported() {
 }
 
 #[test]
+fn diverged_group_without_streams_is_not_kept() {
+    let folder = disk_folder();
+    let (lab, snapshot) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("snapshot"));
+    let create_and_delete = |node, path: &str| {
+        let url = lab.stream(node, path);
+        wait_for("the stream", || send("PUT", &url, "", "").status().is_success().then_some(()));
+        wait_for("its deletion", || (send("DELETE", &url, "", "").status() == 404).then_some(()));
+    };
+    lab.act("stop", 3);
+    create_and_delete(1, "a/first");
+    lab.act("pause", 2);
+    copy_folder(&lab.data(2), &snapshot);
+    lab.act("resume", 2);
+    (0..3).for_each(|_| create_and_delete(1, "a/lost"));
+    (1..=2).for_each(|node| lab.act("kill", node));
+    copy_folder(&snapshot, &lab.data(2));
+    (2..=3).for_each(|node| lab.act("start", node));
+    create_and_delete(2, "a/new");
+    lab.act("start", 1);
+
+    let log = lab.data(1).with_extension("log");
+    wait_for("the divergence", || fs::read_to_string(&log).expect("a log").contains("divergent/g0-").then_some(()));
+    lab.healthy();
+    assert_eq!(divergent_replica(&lab.data(1), "g0-"), None);
+}
+
+#[test]
 fn older_disk_under_a_spools_primary_loses_no_send() {
     let folder = disk_folder();
     let (lab, snapshot) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("snapshot"));

@@ -103,7 +103,7 @@ impl<T: Token> ShardCore<T> {
         tracing::error!(
             event = "replica_diverged",
             group = %partition.owner,
-            "this replica holds writes that its group lost. It is kept in divergent/{name} and rebuilt. See docs/operations/divergence.md"
+            "this replica has entries that its group lost, and is rebuilt. If it holds data, that is kept in divergent/{name}. See docs/operations/divergence.md"
         );
         self.begin_leaving(number, Retirement::Diverged, Some(name));
     }
@@ -117,6 +117,9 @@ impl<T: Token> ShardCore<T> {
     }
 
     pub(super) fn continue_leaving(&mut self, number: u32, out: &mut Vec<Output<T>>) {
+        // A frozen replica has applied its whole log by the time it is closed.
+        let streams = self.slots.get(&number).and_then(Slot::streams);
+        let is_empty = streams.is_some_and(|streams| streams.state.machine.streams() == 0);
         let Some(partition) = self.running_mut(number) else { return };
         let Some(leaving) = &mut partition.leaving else { return };
         if !leaving.frozen {
@@ -130,7 +133,8 @@ impl<T: Token> ShardCore<T> {
             return;
         }
         let reason = leaving.reason;
-        let keep_as = leaving.keep_as.clone();
+        // Groups without streams diverge too, by their elections. Keeping one would report a loss of nothing.
+        let keep_as = leaving.keep_as.clone().filter(|_| !is_empty);
         if let Some(pin) = partition.store.pin().filter(|_| !partition.has_unsaved_tail()) {
             let keep = keep_as.map_or(Keep::Nothing, |name| Keep::Checkpoint(Arc::new(pin), name));
             self.close_for(number, Task::Retire { keep }, Some(reason), out);

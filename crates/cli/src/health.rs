@@ -30,7 +30,8 @@ pub fn run(url: &str, wait_seconds: u64, json: bool) -> Result<()> {
     let client = client(url)?;
     let started = Instant::now();
     let response = loop {
-        let response = get_ready(&client, url);
+        // A probe must pass while only the PDS is down, but whoever waits wants to use it next.
+        let response = get(&client, &format!("{url}/readyz{}", if wait_seconds > 0 { "?pds" } else { "" }));
         if matches!(response, Ok((200, _))) || client.mistake().is_some() || started.elapsed().as_secs() >= wait_seconds
         {
             break response;
@@ -68,6 +69,10 @@ pub fn client(url: &str) -> Result<Client> {
 
 /// The status and the body of the response.
 pub fn get_ready(client: &Client, url: &str) -> Result<(u16, String), Unanswered> {
-    let response = client.manage(Verb::Get, &format!("{url}/readyz"), None, None)?;
+    get(client, &format!("{url}/readyz"))
+}
+
+fn get(client: &Client, url: &str) -> Result<(u16, String), Unanswered> {
+    let response = client.manage(Verb::Get, url, None, None)?;
     Ok((response.status, String::from_utf8_lossy(&response.body).into_owned()))
 }

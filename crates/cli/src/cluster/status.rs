@@ -46,12 +46,19 @@ pub fn wait(
     }
 }
 
+/// Whether a problem is an outage that `--wait` waits for. Mail and certificates do not hold up a rolling restart.
+fn is_awaited_outage(problem: &Problem) -> bool {
+    problem.severity == Severity::Outage
+        && !["pds_email_failing", "certificate_invalid"].contains(&problem.code.as_str())
+}
+
 /// Waits until the cluster is healthy and every replica of a group or spool has applied what was committed by then.
 /// Under load the lag itself never reaches zero.
 pub fn wait_caught_up(server: &Server, timeout: Duration) -> Result<ClusterStatus> {
     let mut targets = BTreeMap::new();
     wait(server, timeout, |status| {
-        problem(status).or_else(|| {
+        let outage = || list(status).into_iter().find(is_awaited_outage).map(|outage| outage.message);
+        problem(status).or_else(outage).or_else(|| {
             if targets.is_empty() {
                 targets = logs(status).map(|(name, commit, _)| (name, commit)).collect();
             }
@@ -72,9 +79,10 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     let view = if status.clustered { format!("as seen by node {}", status.node_id) } else { "a single node".into() };
     let voters = status.groups.iter().map(|group| group.voters.len()).min().unwrap_or(0);
     let tolerance = if voters < 3 { " (three are needed to survive the loss of a node)" } else { "" };
+    let outages = Vec::from_iter(list(status).into_iter().filter(is_awaited_outage));
     output::table(&[
         ("cluster", format!("{} ({view})", status.cluster_id)),
-        ("health", headline(status.healthy, &list(status)).to_owned()),
+        ("health", headline(status.healthy, &outages).to_owned()),
         ("protocol", status.protocol.to_string()),
         ("groups", status.groups.len().to_string()),
         ("voters", format!("{voters} per group{tolerance}")),

@@ -59,7 +59,8 @@ pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Requ
         let causes = messages(problems.iter().filter(|problem| problem.severity <= Severity::Degraded));
         (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", reason(&arrival, &causes.join("; "))))
     } else {
-        pds_readiness(&app, &arrival)
+        let is_replicated = app.of_node().is_some_and(|node| node.service.routes().topology.replicates_pds());
+        pds_readiness(&app, &arrival, is_replicated && request.uri().query() == Some("pds"))
     };
     (code, no_store, body).into_response()
 }
@@ -68,9 +69,9 @@ fn node_facts<S: Service>(app: &Admin<S>, status: &Status) -> NodeFacts {
     app.of_node().map_or_else(|| NodeFacts::of(status, false, false), |node| node.service.facts(status))
 }
 
-/// The PDS's part of readiness. An unavailable PDS makes only a listener without other services unready. Elsewhere it
-/// just adds a message.
-fn pds_readiness<S>(app: &Admin<S>, arrival: &Arrival) -> (StatusCode, String) {
+/// The PDS's part of readiness. An unavailable PDS makes a listener without other services unready. Elsewhere it just
+/// adds a message, unless it `is_awaited`.
+fn pds_readiness<S>(app: &Admin<S>, arrival: &Arrival, is_awaited: bool) -> (StatusCode, String) {
     let unavailable =
         |mounted: &Mounted| mounted.routers.as_ref().err().cloned().or_else(|| mounted.told.unavailable());
     let Some(why) = app.mounted.as_deref().and_then(unavailable) else {
@@ -79,6 +80,10 @@ fn pds_readiness<S>(app: &Admin<S>, arrival: &Arrival) -> (StatusCode, String) {
     let (services, why) = (arrival.front.services, reason(arrival, &why));
     if services.xrpc && !services.streams && !services.admin {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
+    }
+    // A PDS that is not mounted here will not come by waiting.
+    if is_awaited && app.mounted.as_deref().is_some_and(|mounted| mounted.routers.is_ok()) {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("the PDS is unavailable: {why}\n"));
     }
     (StatusCode::OK, format!("ready; the PDS is unavailable: {why}\n"))
 }

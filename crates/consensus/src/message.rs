@@ -82,9 +82,20 @@ impl Message {
     /// Encodes the message. Returns `None` for a local message kind.
     #[must_use]
     pub fn encode(&self) -> Option<Vec<u8>> {
+        self.encode_sharing(usize::MAX).map(|(bytes, _)| bytes)
+    }
+
+    /// As [`Self::encode`], in two parts. The second is the last entry if that has at least `bytes_min`, and is not a
+    /// copy of it.
+    #[must_use]
+    pub fn encode_sharing(&self, bytes_min: usize) -> Option<(Vec<u8>, Bytes)> {
         let message = &self.0;
+        let (copied, shared) = match message.entries.split_last() {
+            Some((last, others)) if last.data.len() >= bytes_min => (others, Some(Entry::from_raft(last.clone()))),
+            _ => (message.entries.as_slice(), None),
+        };
         let kind = KINDS.iter().find(|(_, kind)| *kind == message.get_msg_type())?.0;
-        let mut writer = Writer::with_capacity(128 + message.entries.iter().map(|e| e.data.len() + 32).sum::<usize>());
+        let mut writer = Writer::with_capacity(128 + copied.iter().map(|e| e.data.len() + 32).sum::<usize>());
         writer.u8(FORMAT_VERSION).u8(kind).u64(message.to).u64(message.from).u64(message.term);
         writer.u64(message.log_term).u64(message.index).u64(message.commit).u64(message.commit_term);
         writer.u64(message.request_snapshot).bool(message.reject).u64(message.reject_hint);
@@ -96,11 +107,14 @@ impl Message {
             w.bytes(&snapshot.data);
         });
         writer.u32(u32::try_from(message.entries.len()).ok()?);
-        for entry in &message.entries {
+        for entry in copied {
             let entry = Entry::from_raft(entry.clone());
             writer.u64(entry.index).bytes(&entry.record);
         }
-        Some(writer.into_vec())
+        if let Some(last) = &shared {
+            writer.u64(last.index).u32(u32::try_from(last.record.len()).ok()?);
+        }
+        Some((writer.into_vec(), shared.map(|last| last.record).unwrap_or_default()))
     }
 
     /// Decodes a message.

@@ -114,10 +114,6 @@ impl Network {
         self.send_frame((node, id), wire::encode(&header(kind, id), body))
     }
 
-    fn send_request(&self, (node, id): CallId, request: &impl Encode) -> bool {
-        self.send_frame((node, id), request.encode_after(&header(REQUEST, id)))
-    }
-
     /// Each call is a flow, so that a large one delays no other, and its cancellation cannot overtake it.
     fn send_frame(&self, (node, id): CallId, frame: Vec<u8>) -> bool {
         self.transport.enqueue(node, Channel::Calls, |queue, _| queue.push(id, frame.into()))
@@ -161,6 +157,24 @@ impl Network {
         call: CallId,
         request: &impl Encode,
     ) -> Result<Result<R, Unavailable>, CallError> {
+        self.call_encoded(call, request.encode_after(&header(REQUEST, call.1))).await
+    }
+
+    /// As [`Self::call`], but frees the request before it waits.
+    pub fn call_once<R: DeserializeOwned>(
+        &self,
+        node: u64,
+        request: impl Encode,
+    ) -> impl Future<Output = Result<Result<R, Unavailable>, CallError>> {
+        let call = self.new_call(node);
+        self.call_encoded(call, request.encode_after(&header(REQUEST, call.1)))
+    }
+
+    async fn call_encoded<R: DeserializeOwned>(
+        &self,
+        call: CallId,
+        frame: Vec<u8>,
+    ) -> Result<Result<R, Unavailable>, CallError> {
         let (node, _) = call;
         let (sender, receiver) = oneshot::channel();
         let busy = {
@@ -169,7 +183,7 @@ impl Network {
             waiting.len() > 2
         };
         let _pending = Pending(self, call);
-        if !self.transport.has_inbound(node, Channel::Calls) || !self.send_request(call, request) {
+        if !self.transport.has_inbound(node, Channel::Calls) || !self.send_frame(call, frame) {
             return Err(CallError::NotSent);
         }
         if !self.flush_due.swap(true, Ordering::SeqCst) {

@@ -30,9 +30,28 @@ const LARGE_FRAMES_MAX: usize = 2;
 
 const _: () = assert!(QUEUE_BYTES_MAX + 2 * FRAME_BYTES_MAX <= INCOMPLETE_BYTES_MAX);
 
+/// A frame in two parts, so that a large body can be shared between connections.
+struct Frame {
+    head: Bytes,
+    body: Bytes,
+}
+
+impl Frame {
+    fn len(&self) -> usize {
+        self.head.len() + self.body.len()
+    }
+
+    /// Up to a fragment's bytes from `offset` on, all of one part.
+    fn fragment(&self, offset: usize) -> &[u8] {
+        let rest =
+            offset.checked_sub(self.head.len()).map_or_else(|| &self.head[offset..], |offset| &self.body[offset..]);
+        &rest[..rest.len().min(FRAGMENT_BYTES)]
+    }
+}
+
 #[derive(Default)]
 struct Flow {
-    frames: VecDeque<Bytes>,
+    frames: VecDeque<Frame>,
     bytes: usize,
     /// How much of the first frame was sent.
     offset: usize,
@@ -97,7 +116,7 @@ impl SendQueue {
     }
 
     fn add_urgent(&mut self, frame: Bytes, is_repetitive: bool) -> bool {
-        if !self.admit(&frame, self.urgent_bytes < FLOW_BYTES_MAX) {
+        if !self.admit(frame.len(), self.urgent_bytes < FLOW_BYTES_MAX) {
             return false;
         }
         self.urgent_bytes += frame.len();
@@ -110,9 +129,22 @@ impl SendQueue {
         if self.may_hurry(flow, frame.len()) {
             return self.push_urgent(frame);
         }
+        self.add_to_flow(flow, Frame { head: Bytes::new(), body: frame })
+    }
+
+    /// As [`Self::push`], for the frame that `head` and `body` make up. A large body is not copied.
+    pub fn push_parts(&mut self, flow: u64, head: Bytes, body: Bytes) -> bool {
+        if body.len() <= SMALL_BYTES {
+            return self.push(flow, [head, body].concat().into());
+        }
+        self.add_to_flow(flow, Frame { head, body })
+    }
+
+    fn add_to_flow(&mut self, flow: u64, frame: Frame) -> bool {
         let reserve = if frame.len() <= SMALL_BYTES { FRAME_BYTES_MAX } else { 0 };
         let own_bytes = self.flows.get(&flow).map_or(0, |queued| queued.bytes);
-        if !self.admit(&frame, own_bytes < FLOW_BYTES_MAX + reserve && self.flow_bytes < QUEUE_BYTES_MAX + reserve) {
+        if !self.admit(frame.len(), own_bytes < FLOW_BYTES_MAX + reserve && self.flow_bytes < QUEUE_BYTES_MAX + reserve)
+        {
             return false;
         }
         let queued = self.flows.entry(flow).or_default();
@@ -125,10 +157,10 @@ impl SendQueue {
         true
     }
 
-    fn admit(&mut self, frame: &Bytes, has_space: bool) -> bool {
-        let is_admitted = has_space && frame.len() <= FRAME_BYTES_MAX;
+    fn admit(&mut self, bytes: usize, has_space: bool) -> bool {
+        let is_admitted = has_space && bytes <= FRAME_BYTES_MAX;
         if is_admitted {
-            self.totals.accepted_bytes += frame.len() as u64;
+            self.totals.accepted_bytes += bytes as u64;
         } else {
             self.totals.dropped_frames += 1;
         }
@@ -167,7 +199,7 @@ impl SendQueue {
             }
             self.large_begun += 1;
         }
-        let part = &frame[queued.offset..frame.len().min(queued.offset + FRAGMENT_BYTES)];
+        let part = frame.fragment(queued.offset);
         let sent = part.len();
         if has_fragments && sent < frame.len() {
             write_fragment(out, flow, frame.len(), part);
@@ -210,6 +242,19 @@ mod tests {
         queue.take_chunk(version, &mut chunk);
         reader.extend(&chunk);
         reader.take_frames().expect("valid frames")
+    }
+
+    #[test]
+    fn a_frame_in_two_parts_arrives_as_one() {
+        for (version, length) in [(7, 100), (7, 100_000), (8, 100), (8, 100_000)] {
+            let (mut queue, mut reader, mut frames) = (SendQueue::default(), FrameReader::default(), Vec::new());
+            let (head, body) = (Bytes::from("head"), Bytes::from_iter((0..length).map(|byte: u32| byte as u8)));
+            assert!(queue.push_parts(1, head.clone(), body.clone()));
+            while !queue.is_empty() {
+                frames.extend(transfer(&mut queue, &mut reader, version));
+            }
+            assert_eq!(frames, [[head, body].concat()]);
+        }
     }
 
     #[test]

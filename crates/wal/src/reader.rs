@@ -9,6 +9,9 @@ use highwater_disk::File;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
+/// A larger frame is read in parts, so that `scratch` never holds a second copy of it.
+const READ_BYTES: u64 = 2 << 20;
+
 /// Reads frames from any thread, concurrently with appends.
 #[derive(Clone)]
 pub struct LogReader {
@@ -62,14 +65,23 @@ impl LogReader {
             return Err(corrupt);
         }
         let start = file_offset(payload - FRAME_HEADER);
-        let raw_bytes = (end - start) as usize;
-        if scratch.len() < raw_bytes {
-            scratch.resize(raw_bytes, 0);
-        }
-        let raw = &mut scratch[..raw_bytes];
-        file.read_exact_at(raw, start).map_err(|error| ReadError::Io { segment, error })?;
         let begun = out.len();
-        let header = gather(raw, start, out);
+        let mut header = [0; FRAME_HEADER as usize];
+        let mut from = start;
+        while from < end {
+            let to = end.min((from + READ_BYTES) / SECTOR * SECTOR);
+            let raw_bytes = (to - from) as usize;
+            if scratch.len() < raw_bytes {
+                scratch.resize(raw_bytes, 0);
+            }
+            let raw = &mut scratch[..raw_bytes];
+            if let Err(error) = file.read_exact_at(raw, from) {
+                out.truncate(begun);
+                return Err(ReadError::Io { segment, error });
+            }
+            gather(raw, from, if from == start { &mut header } else { &mut [] }, out);
+            from = to;
+        }
         let segment_id = SegmentId { identity: self.identity, segment };
         let header = FrameHeader::decode(&header, segment_id, start).filter(|header| header.length == length);
         let body = &out[begun..];
@@ -89,9 +101,8 @@ impl LogReader {
     }
 }
 
-/// Strips the sector marks from a frame at file offset `start`. Returns its header and appends its payload.
-fn gather(bytes: &[u8], start: u64, payload: &mut Vec<u8>) -> [u8; FRAME_HEADER as usize] {
-    let mut header = [0; FRAME_HEADER as usize];
+/// Strips the sector marks from bytes at file offset `start`. Fills `header`, and appends the rest to `payload`.
+fn gather(bytes: &[u8], start: u64, header: &mut [u8], payload: &mut Vec<u8>) {
     let (mut from, mut headed) = (0, 0);
     while from < bytes.len() {
         let within = (start as usize + from) % SECTOR as usize;
@@ -103,5 +114,4 @@ fn gather(bytes: &[u8], start: u64, payload: &mut Vec<u8>) -> [u8; FRAME_HEADER 
         payload.extend_from_slice(rest);
         from += data + (SECTOR - DATA) as usize;
     }
-    header
 }

@@ -146,10 +146,7 @@ impl Handle {
         local: impl Fn() -> F,
     ) -> Result<R, Unavailable> {
         let Some(network) = self.forwarding() else { return local().await };
-        let remote = |node| {
-            let request = request();
-            async move { network.call(node, &request).await }
-        };
+        let remote = |node| network.call_once(node, request());
         // Boxed, so that a single node's requests do not carry its state.
         Box::pin(self.at_leader(partition, retry, remote, local)).await
     }

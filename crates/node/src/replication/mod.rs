@@ -23,6 +23,9 @@ pub(crate) enum MembershipError {
     Rejected(String),
 }
 
+/// From this size on, an entry takes noticeable memory and time to copy.
+pub(crate) const LARGE_ENTRY_BYTES: usize = 4 << 20;
+
 /// A replica's view of the cluster.
 pub(crate) struct ClusterView<'a> {
     pub partition: u32,
@@ -44,6 +47,8 @@ pub(crate) struct ClusterView<'a> {
 pub(crate) struct Outgoing {
     pub to: ReplicaId,
     pub message: Vec<u8>,
+    /// The rest of the message, which is shared with the log. A follower may have it already.
+    pub tail: Bytes,
     pub is_append: bool,
     pub has_entries: bool,
 }

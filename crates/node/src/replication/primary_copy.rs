@@ -54,6 +54,7 @@ impl Replication for PrimaryCopy {
         let encode = |(to, message): (_, Message)| Outgoing {
             to,
             message: wire::encode_exact(&message),
+            tail: Bytes::new(),
             is_append: message.is_append(),
             has_entries: message.has_entries(),
         };

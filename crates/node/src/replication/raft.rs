@@ -2,7 +2,8 @@
 //! transfer.
 
 use super::order::Order;
-use super::{ClusterView, MembershipError, Outgoing, Replication, RolledBack};
+use super::staging::PAYLOAD_BYTES_MIN;
+use super::{ClusterView, LARGE_ENTRY_BYTES, MembershipError, Outgoing, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_base::{Broken, NodeId};
@@ -158,9 +159,11 @@ impl Replication for Raft {
 
     fn take_messages(&mut self) -> Vec<Outgoing> {
         let encode = |message: Message| {
+            let (head, tail) = message.encode_sharing(PAYLOAD_BYTES_MIN)?;
             Some(Outgoing {
                 to: ReplicaId(message.to().0),
-                message: message.encode()?,
+                message: head,
+                tail,
                 is_append: message.is_append(),
                 has_entries: message.has_entries(),
             })

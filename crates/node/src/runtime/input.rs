@@ -28,6 +28,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+/// Smaller messages are copied out of their frame.
+const SHARED_BYTES_MIN: usize = 1 << 20;
+
 /// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
@@ -96,9 +99,10 @@ impl Packet {
         let compresses = self.is_routine && self.messages.iter().all(|envelope| !envelope.has_data);
         let push = if compresses { SendQueue::push_repetitive } else { SendQueue::push_urgent };
         let mut is_queued = is_empty || push(queue, self.encode(|| Some(version)).into());
-        for (flow, envelope) in deferred {
-            let packet = Self { process: self.process, report: None, messages: vec![envelope], is_routine: false };
-            is_queued &= queue.push(flow, packet.encode(|| Some(version)).into());
+        for (flow, Envelope { partition, from, to, message, .. }) in deferred {
+            // A packet with no report and one message, up to that message's bytes.
+            let head = wire::encode(&[], &(self.process, None::<()>, 1_usize, partition, from, to, message.len()));
+            is_queued &= queue.push_parts(flow, head.into(), message);
         }
         is_queued
     }
@@ -107,7 +111,28 @@ impl Packet {
     /// # Errors
     /// The decoder's.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (mut packet, rest): (Self, _) = wire::decode_prefix(bytes)?;
+        Self::decode_with(bytes, Bytes::copy_from_slice)
+    }
+
+    /// As [`Self::decode`], without copying a message that is most of the frame.
+    pub(crate) fn decode_shared(frame: &Bytes) -> Result<Self, DecodeError> {
+        // A small frame may be part of a much larger buffer, which a log entry would then keep alive.
+        let is_large = |message: &[u8]| message.len() >= SHARED_BYTES_MIN.max(frame.len() / 2);
+        Self::decode_with(
+            frame,
+            |bytes| if is_large(bytes) { frame.slice_ref(bytes) } else { Bytes::copy_from_slice(bytes) },
+        )
+    }
+
+    fn decode_with(bytes: &[u8], keep: impl Fn(&[u8]) -> Bytes) -> Result<Self, DecodeError> {
+        let ((process, report, count), mut rest): ((_, _, usize), _) = wire::decode_prefix(bytes)?;
+        let mut packet = Self { process, report, messages: Vec::new(), is_routine: false };
+        for _ in 0..count {
+            let ((partition, from, to, length), after) = wire::decode_prefix(rest)?;
+            let (message, after) = after.split_at_checked(length).ok_or(DecodeError::Short)?;
+            packet.messages.push(Envelope { partition, from, to, message: keep(message), flow: None, has_data: false });
+            rest = after;
+        }
         match &mut packet.report {
             _ if rest.is_empty() => {}
             Some(report) => report.decode_v3(rest)?,

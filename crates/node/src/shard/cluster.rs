@@ -7,6 +7,7 @@
 use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::{ClusterView, Outgoing};
 use crate::runtime::input::Envelope;
+use bytes::Bytes;
 use highwater_cluster::readiness::Readiness;
 use highwater_cluster::report::{Grants, NodeReportV3, ReportedProblem};
 use highwater_cluster::revocation::RevocationWatch;
@@ -176,18 +177,21 @@ impl Cluster {
     }
 }
 
-/// A partition's outgoing messages. They are dropped without a `wire_number`, the number by which peers know it.
+/// A partition's outgoing messages, each with its tail. They are dropped without a `wire_number`, the number by which
+/// peers know it.
 pub(super) fn take_envelopes<T>(
     partition: &mut Partition<T>,
     wire_number: Option<u32>,
-) -> impl Iterator<Item = Envelope> {
+) -> impl Iterator<Item = (Envelope, Bytes)> {
     let from = partition.replica;
-    partition.replication.take_messages().into_iter().filter_map(
-        move |Outgoing { to, message, is_append, has_entries }| {
-            let flow = is_append.then_some(wire_number?.into());
-            Some(Envelope { partition: wire_number?, from, to, message: message.into(), flow, has_data: has_entries })
-        },
-    )
+    let messages = partition.replication.take_messages().into_iter();
+    messages.filter_map(move |Outgoing { to, message, tail, is_append, has_entries }| {
+        let flow = is_append.then_some(wire_number?.into());
+        Some((
+            Envelope { partition: wire_number?, from, to, message: message.into(), flow, has_data: has_entries },
+            tail,
+        ))
+    })
 }
 
 impl<T: Token> ShardCore<T> {

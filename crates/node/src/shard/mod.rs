@@ -296,8 +296,8 @@ impl<T: Token> ShardCore<T> {
         if changed || applied(partition) != applied_before {
             self.cluster.changed();
         }
-        for envelope in cluster::take_envelopes(partition, wire_number) {
-            self.staged.pass(envelope, &mut self.cluster.outbox);
+        for (envelope, tail) in cluster::take_envelopes(partition, wire_number) {
+            self.staged.pass(envelope, &tail, &mut self.cluster.outbox);
         }
         if partition.replication.has_ready() {
             self.dirty.insert(number);

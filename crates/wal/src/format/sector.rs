@@ -113,6 +113,16 @@ impl<'a> SectorWriter<'a> {
         }
     }
 
+    /// Passes the buffer's whole pages and their file offset to `write`, and drops them, once it holds `bytes_min`.
+    pub(crate) fn drain(&mut self, bytes_min: usize, write: impl FnOnce(&[u8], u64)) {
+        if self.bytes.len() >= bytes_min {
+            let whole = self.bytes.len() / PAGE as usize * PAGE as usize;
+            write(&self.bytes[..whole], self.start);
+            self.bytes.drain(..whole);
+            self.start += whole as u64;
+        }
+    }
+
     fn mark_if_full(&mut self) {
         if self.bytes.len() as u64 % SECTOR == DATA {
             let sector = (self.start + self.bytes.len() as u64) / SECTOR;
@@ -120,8 +130,8 @@ impl<'a> SectorWriter<'a> {
         }
     }
 
-    /// Fills the last page with zeros.
-    pub(crate) fn finish(mut self) {
+    /// Fills the last page with zeros. Returns the file offset of the buffer.
+    pub(crate) fn finish(mut self) -> u64 {
         const ZEROS: [u8; DATA as usize] = [0; DATA as usize];
         self.mark_if_full();
         while !(self.bytes.len() as u64).is_multiple_of(PAGE) {
@@ -129,6 +139,7 @@ impl<'a> SectorWriter<'a> {
             self.write(&ZEROS[..free_bytes]);
             self.mark_if_full();
         }
+        self.start
     }
 }
 

@@ -44,6 +44,9 @@ fn data_bytes(frames: &[Frame]) -> u64 {
     BATCH_HEADER + frames.iter().map(frame).sum::<u64>()
 }
 
+/// A larger batch is written in parts, so that the buffer never holds a second copy of it.
+const WRITE_BYTES: usize = 2 << 20;
+
 impl Log {
     pub(super) fn append_frames(&mut self, frames: &[Frame]) -> Result<Vec<Location>, AppendError> {
         if frames.is_empty() {
@@ -240,6 +243,13 @@ impl Log {
             length: data_bytes(frames),
             synced: self.tail.flush_pos,
         };
+        let mut written = Ok(());
+        let mut write = |bytes: &[u8], offset: u64| {
+            assert!(offset + bytes.len() as u64 <= segment.bytes, "a batch stays inside its segment");
+            if written.is_ok() {
+                written = file.write_at(bytes, offset);
+            }
+        };
         let mut writer = SectorWriter::new(segment_id, start, &mut self.buffer);
         writer.write(&header.encode(segment_id, start));
         for frame in frames {
@@ -265,20 +275,23 @@ impl Log {
             writer.write(&header.encode(segment_id, offset));
             let location = Location { segment: number, offset: writer.offset(), length: header.length };
             locations.push(location);
-            writer.write(&frame.payload);
+            for part in frame.payload.chunks(WRITE_BYTES) {
+                writer.write(part);
+                writer.drain(WRITE_BYTES, &mut write);
+            }
             self.metrics.frames += 1;
             self.metrics.bytes += frame.payload.len() as u64;
         }
-        writer.finish();
-        let end = start + self.buffer.len() as u64;
+        let rest_at = writer.finish();
+        let end = rest_at + self.buffer.len() as u64;
         assert!(end + Table::file_bytes(segment.ranges.len()) <= segment.bytes, "a batch leaves space for the table");
-        let written = file.write_at(&self.buffer, start);
+        write(&self.buffer, rest_at);
         self.check(written, "writing to", number)?;
         self.tail.write_pos = end;
         self.tail.record_pos = self.tail.write_pos;
         self.metrics.batches += 1;
         // Capped, so that one huge batch among small ones does not dominate the mean.
-        let bytes = (self.buffer.len() as u64).min(4 * LARGE_BATCH_BYTES);
+        let bytes = (end - start).min(4 * LARGE_BATCH_BYTES);
         self.batch_bytes_mean = (self.batch_bytes_mean * 15 + bytes) / 16;
         Ok(())
     }

@@ -184,7 +184,7 @@ impl Receiver for Inbox {
         let Some(handle) = self.0.upgrade() else { return };
         let Some(network) = handle.shared.network.get() else { return };
         let input = |frame: &Bytes| match channel {
-            Channel::Replication => Packet::decode(frame).ok().map(|packet| Input::Peer(from, packet)),
+            Channel::Replication => Packet::decode_shared(frame).ok().map(|packet| Input::Peer(from, packet)),
             Channel::Calls => take_call(&handle, network, from, frame),
         };
         handle.shard.post_all(frames.iter().filter_map(input).collect());

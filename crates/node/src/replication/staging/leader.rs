@@ -52,9 +52,10 @@ impl<W> Staged<W> {
         stored >= self.needed || self.followers.len() < self.needed
     }
 
-    fn completes(&self, append: &Envelope) -> bool {
-        let is_usable = matches!(self.followers.get(&append.to.node()), Some(Progress::Sent | Progress::Stored(_)));
-        is_usable && self.write.is_none() && append.message.ends_with(&self.store[self.store.len() - self.length..])
+    /// Whether a message for a node ends with this payload, which that node has or will get.
+    fn completes(&self, node: u64, ending: &[u8]) -> bool {
+        let is_usable = matches!(self.followers.get(&node), Some(Progress::Sent | Progress::Stored(_)));
+        is_usable && self.write.is_none() && ending.ends_with(&self.store[self.store.len() - self.length..])
     }
 }
 
@@ -121,21 +122,28 @@ impl<W: AsRef<[u8]>> StagedWrites<W> {
         cancelled.filter_map(|(_, staged)| staged.write).collect()
     }
 
-    /// Takes a replication message for a follower. An append may leave only with a later [`Self::send`].
-    pub fn pass(&mut self, mut message: Envelope, out: &mut Vec<Envelope>) {
+    /// Takes a replication message for a follower, which goes on in `tail`. An append may leave only with a later
+    /// [`Self::send`].
+    pub fn pass(&mut self, mut message: Envelope, tail: &[u8], out: &mut Vec<Envelope>) {
+        let first = std::mem::take(&mut message.message);
+        let (start, ending) = if tail.is_empty() { (&[][..], &first[..]) } else { (&first[..], tail) };
+        let whole = || if tail.is_empty() { first.clone() } else { [start, ending].concat().into() };
         if message.flow.is_none() || self.is_empty() {
-            return out.push(message);
+            return out.push(Envelope { message: whole(), ..message });
         }
         let (node, partition) = (message.to.node(), message.partition);
         let mut lacked = None;
-        let found = self.staged.iter_mut().find(|(id, staged)| id.partition == partition && staged.completes(&message));
+        let found =
+            self.staged.iter_mut().find(|(id, staged)| id.partition == partition && staged.completes(node, ending));
         if let Some((id, staged)) = found {
             if staged.followers.remove(&node) == Some(Progress::Sent) {
                 staged.followers.insert(node, Progress::Awaited);
             }
-            let rest = StagingMessage::Append(*id).encode(&message.message[..message.message.len() - staged.length]);
+            let rest = StagingMessage::Append(*id).encode(&[start, &ending[..ending.len() - staged.length]].concat());
             message = Envelope { from: message.from, to: message.to, ..envelope(node, message.flow, rest) };
             lacked = Some(*id);
+        } else {
+            message.message = whole();
         }
         self.held.entry((node, partition)).or_default().push_back((message, lacked));
     }

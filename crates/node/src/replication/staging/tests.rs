@@ -49,8 +49,14 @@ fn run(seed: u64, loss_percent: u64) -> (Vec<Bytes>, [Follower; 2]) {
                 let message = Bytes::from([&[100 + log.len() as u8], body].concat());
                 log.push(message.clone());
                 for to in [2, 3].map(ReplicaId) {
-                    let (from, message) = (ReplicaId(1), message.clone());
-                    leader.pass(Envelope { partition: 5, from, to, message, flow: Some(5), has_data: true }, &mut out);
+                    // One follower's messages come in two parts.
+                    let (from, mut message) = (ReplicaId(1), message.clone());
+                    let tail = message.split_off(if to.0 == 2 { 1 } else { message.len() });
+                    leader.pass(
+                        Envelope { partition: 5, from, to, message, flow: Some(5), has_data: true },
+                        &tail,
+                        &mut out,
+                    );
                 }
             }
         }

@@ -112,6 +112,7 @@ impl Node {
             ingress_bytes: AtomicU64::new(0),
             ingress_bytes_max: config.ingress_bytes_max,
             upload_turns: ReadBudget::new(config.ingress_bytes_max / 2, config.read_room_wait_ms_max),
+            large_writes: ReadBudget::new(config.ingress_bytes_max / 2, config.read_room_wait_ms_max),
             read_budget: ReadBudget::new(config.read_bytes_held_max, config.read_room_wait_ms_max),
             uncommitted_bytes: AtomicU64::new(0),
             uncommitted_bytes_max: config.uncommitted_bytes_effective(),

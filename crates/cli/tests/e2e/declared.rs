@@ -385,3 +385,32 @@ fn volumes_that_are_all_marked_as_restored_name_the_recovery() {
     site.await_ready(THREE);
     site.await_data(1, "kept");
 }
+
+#[test]
+fn large_appends_through_every_node_take_turns_in_little_memory() {
+    const BODY_BYTES: u64 = 32 << 20;
+    let mut site = Site::new();
+    for node in &mut site.nodes {
+        node.environment = vec![("HIGHWATER_MEMORY", "256MiB"), ("HIGHWATER_PDS_ENABLED", "false")];
+    }
+    THREE.iter().for_each(|index| site.start(*index, THREE));
+    site.await_ready(THREE);
+    let before = Vec::from_iter(THREE.iter().map(|index| site.nodes[*index].memory_peak()));
+    let body = "x".repeat(BODY_BYTES as usize);
+    let create = |writer: usize| {
+        let request = ureq::put(site.nodes[writer % 3].url(&format!("a/{writer}")));
+        // A rejected upload may also find its connection closed.
+        request.header("Authorization", format!("Bearer {}", site.key)).send(body.as_str()).is_ok()
+    };
+    std::thread::scope(|scope| {
+        for writer in 0..6 {
+            scope.spawn(move || create(writer));
+        }
+    });
+    wait_for("a lone write", || create(6).then_some(()));
+    for (node, before) in site.nodes.iter().zip(before) {
+        // An unoptimized server is larger at rest, so only the growth counts.
+        let grown = node.memory_peak() - before;
+        assert!(grown < 8 * BODY_BYTES, "a node grew by {} MiB", grown >> 20);
+    }
+}

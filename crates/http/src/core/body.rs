@@ -111,7 +111,11 @@ async fn read_in_turn(
         let held = (bytes.len() + data.len()) as u64;
         if let Some(turns) = node.upload_turns().filter(|_| held > STEP_BYTES && !has_waited) {
             // After a timeout it goes on without a turn, so that stalled uploads cannot block the others.
-            turn = turns.wait(declared - bytes.len() as u64, ClientId::UNMETERED).await;
+            let remaining = declared - bytes.len() as u64;
+            turn = turns.wait(remaining, ClientId::UNMETERED).await;
+            if turn.is_none() {
+                node.check_upload_without_turn(remaining)?;
+            }
             has_waited = true;
         }
         reserve(held)?;

@@ -104,6 +104,8 @@ pub(crate) enum Request {
     Database(String, Chunk),
     /// Since version 8: as `Queue`, with the fields of queue format 5.
     QueueVersion5(u32, String, Version5<highwater_queue::Request>),
+    /// Since version 9: reserves this much of the cluster's budget for large writes, until the call is cancelled.
+    Reserve(u64),
 }
 
 impl Encode for Request {

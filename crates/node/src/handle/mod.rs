@@ -278,6 +278,8 @@ impl Handle {
             let proposal = Proposal::new(self.wall(), path, operation);
             return self.call_admitted(request::Write { proposal }, Some(admission)).await;
         }
+        let bytes = operation.body().len();
+        let _turn = if self.needs_turn(bytes) { Box::pin(self.await_turn(bytes as u64)).await? } else { None };
         let proposal = || Proposal::new(self.wall(), path.clone(), operation.clone());
         let local = || self.call(request::Write { proposal: proposal() });
         Box::pin(self.routed(self.group(&path), Retry::WRITE, || Request::Write(proposal()), local)).await

@@ -120,6 +120,8 @@ pub(crate) struct Shared {
     pub ingress_bytes_max: u64,
     /// The part of that limit for which large bodies take turns.
     pub upload_turns: ReadBudget,
+    /// On the control leader: the cluster's budget for the large writes of nodes that are short of memory.
+    pub large_writes: ReadBudget,
     /// The memory budget for read responses.
     pub read_budget: ReadBudget,
     pub uncommitted_bytes: AtomicU64,

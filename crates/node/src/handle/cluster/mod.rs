@@ -3,6 +3,7 @@
 mod catch_up;
 mod drain;
 mod identity;
+mod large_writes;
 pub(crate) mod peering;
 mod problems;
 mod quotas;

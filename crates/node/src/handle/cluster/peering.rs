@@ -299,6 +299,7 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         Request::Topology(change) => network.respond(call, &handle.change_topology(change).await),
         Request::ControlIndex => network.respond(call, &handle.control_index_here().await),
         Request::Position(partition) => network.respond(call, &handle.position_here(partition).await),
+        Request::Reserve(bytes) => handle.serve_reservation(&network, call, bytes).await,
         Request::OffsiteFlush => network.respond(call, &Ok(handle.shared.backups.flush_offsite().await)),
         Request::OffsiteStatus => {
             network.respond(call, &Ok(handle.shared.backups.offsite.status(handle.shared.clock.monotonic())));

@@ -1,6 +1,6 @@
 //! The in-memory log of unapplied entries, which the `raft` crate reads.
 
-use crate::entry::{ConfState, HardState};
+use crate::entry::{ConfState, ENTRY_HEADER_BYTES, HardState};
 use raft::eraftpb::{Entry, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::Cell;
@@ -17,6 +17,11 @@ pub trait Archive: Send + Sync {
 
     /// Reads a kept entry. If the read fails, the base moves up to `index`.
     fn entry(&self, index: u64) -> Option<crate::entry::Entry>;
+
+    /// The size of a kept entry, if that is known without reading it.
+    fn entry_bytes(&self, _index: u64) -> Option<u64> {
+        None
+    }
 }
 
 /// Contiguous entries after the base, which is the last compacted entry. Only its term is kept, for log matching.
@@ -31,6 +36,8 @@ pub(crate) struct MemoryLog {
     pub archive: Option<Arc<dyn Archive>>,
     /// Allows one message to be read from the archive. Each response sets it, so followers pace their own catch-up.
     pub may_read: Cell<bool>,
+    /// A larger entry is not read from the archive for a message now.
+    pub read_bytes_max: u64,
 }
 
 impl MemoryLog {
@@ -41,7 +48,16 @@ impl MemoryLog {
         entries: VecDeque<Entry>,
     ) -> Self {
         let (base_index, base_term) = base;
-        Self { base_index, base_term, hard_state, conf_state, entries, archive: None, may_read: Cell::new(false) }
+        Self {
+            base_index,
+            base_term,
+            hard_state,
+            conf_state,
+            entries,
+            archive: None,
+            may_read: Cell::new(false),
+            read_bytes_max: u64::MAX,
+        }
     }
 
     /// Appends entries, first truncating any conflicting tail.
@@ -89,6 +105,12 @@ impl MemoryLog {
         self.archive.as_ref().map_or(memory, |archive| archive.base().min(memory))
     }
 
+    /// The size of an entry that is only in the archive, or 0.
+    fn archived_bytes(&self, index: u64) -> u64 {
+        let archive = self.archive.as_ref().filter(|_| index <= self.base_index);
+        archive.and_then(|archive| archive.entry_bytes(index)).unwrap_or(0)
+    }
+
     fn entry(&self, index: u64) -> Option<Entry> {
         match index.checked_sub(self.base_index + 1) {
             Some(position) => self.entries.get(usize::try_from(position).ok()?).cloned(),
@@ -116,7 +138,8 @@ impl Storage for MemoryLog {
         if low <= self.base_index && low <= self.oldest().0 {
             return Err(Error::Store(StorageError::Compacted));
         }
-        if low <= self.base_index && context.can_async() && !self.may_read.take() {
+        let is_too_large = || self.archived_bytes(low) > self.read_bytes_max;
+        if low <= self.base_index && context.can_async() && (!self.may_read.take() || is_too_large()) {
             return Err(Error::Store(StorageError::LogTemporarilyUnavailable));
         }
         if high > self.last() + 1 {
@@ -126,6 +149,10 @@ impl Storage for MemoryLog {
         let mut left = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         for index in low..high {
+            // A large entry would be read only to be left out. Its header may not count, so a small one is read.
+            if !entries.is_empty() && self.archived_bytes(index) > left.saturating_add(ENTRY_HEADER_BYTES as u64) {
+                break;
+            }
             let entry = self.entry(index).ok_or(Error::Store(StorageError::Compacted))?;
             let bytes = entry.data.len() as u64;
             // Always return at least one entry, or a large one would stall replication.

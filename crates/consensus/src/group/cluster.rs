@@ -71,6 +71,16 @@ impl Group {
         }
     }
 
+    /// Takes back one tick of the time for which a follower has not heard its leader, or a leader has waited for a
+    /// majority. Elections, handovers and the reaction to a closed connection keep their pace.
+    pub fn delay_timeout(&mut self) {
+        let raft = &mut self.raw.raft;
+        let is_settled = raft.leader_id != 0 && raft.lead_transferee.is_none();
+        if is_settled && raft.election_elapsed < self.election_ticks_min {
+            raft.election_elapsed = raft.election_elapsed.saturating_sub(1);
+        }
+    }
+
     /// Lets followers learn the commit index from the next append or heartbeat, which halves the messages per write.
     pub fn piggyback_commits(&mut self) {
         self.raw.skip_bcast_commit(true);

@@ -4,6 +4,7 @@
 //! way to a follower, so on a slow link it would queue one large entry again and again.
 
 use super::Group;
+use highwater_base::NodeId;
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
 use std::collections::VecDeque;
@@ -30,6 +31,20 @@ struct Sent {
 }
 
 impl Group {
+    /// Whether an append of at least `bytes` is on its way to a follower, or about to leave.
+    #[must_use]
+    pub fn is_sending(&self, follower: NodeId, bytes: usize) -> bool {
+        let is_large = |message: &Message| message.entries.iter().any(|entry| entry.data.len() >= bytes);
+        let window = self.windows.get(&follower.0);
+        window.is_some_and(|window| window.appends.iter().any(|sent| sent.bytes >= bytes))
+            || self.raw.raft.msgs.iter().any(|message| message.to == follower.0 && is_large(message))
+    }
+
+    /// Makes followers that lag wait for entries of more than `bytes`, until this is called again.
+    pub fn limit_catch_up(&mut self, bytes: u64) {
+        self.raw.mut_store().read_bytes_max = bytes;
+    }
+
     /// Counts an outgoing append, or takes the entries out of a large probe.
     pub(super) fn limit_append(&mut self, message: &mut Message) {
         let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();

@@ -66,6 +66,14 @@ pub(crate) trait Replication: Send {
     fn step(&mut self, from: ReplicaId, message: Bytes, has_space: bool) -> Result<(), RolledBack>;
     /// `node_ticks` is the same for all partitions of a node, so that their heartbeats share a packet.
     fn tick(&mut self, node_ticks: u64);
+    /// Makes the next tick not count towards the election timeout.
+    fn delay_timeout(&mut self) {}
+    /// Whether a large entry is on its way to a replica.
+    fn is_sending_large(&self, _to: ReplicaId) -> bool {
+        false
+    }
+    /// Sets whether large entries that a lagging replica lacks have to wait.
+    fn hold_large_catch_up(&mut self, _is_held: bool) {}
     /// The connection to a node closed.
     fn unreachable(&mut self, _node: u64) {}
     /// Sets the monotonic time, at the start of every event-loop iteration.

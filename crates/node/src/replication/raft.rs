@@ -106,6 +106,18 @@ impl Replication for Raft {
         self.hand_over();
     }
 
+    fn delay_timeout(&mut self) {
+        self.group.delay_timeout();
+    }
+
+    fn is_sending_large(&self, to: ReplicaId) -> bool {
+        self.group.is_sending(NodeId(to.0), LARGE_ENTRY_BYTES)
+    }
+
+    fn hold_large_catch_up(&mut self, is_held: bool) {
+        self.group.limit_catch_up(if is_held { LARGE_ENTRY_BYTES as u64 } else { u64::MAX });
+    }
+
     fn unreachable(&mut self, node: u64) {
         for id in self.report().members().filter(|id| id.node() == node) {
             self.group.unreachable(NodeId(id.0));

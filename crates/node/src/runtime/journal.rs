@@ -79,6 +79,10 @@ impl Archive for Retained {
         if index == window.base.0 { Some(window.base.1) } else { window.get(index).map(|(term, _)| *term) }
     }
 
+    fn entry_bytes(&self, index: u64) -> Option<u64> {
+        self.window().get(index).map(|(_, stored)| stored.location.length.into())
+    }
+
     fn entry(&self, index: u64) -> Option<Entry> {
         let mut window = self.window();
         let record = self.log.read(window.get(index)?.1.location).ok();

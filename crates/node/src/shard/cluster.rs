@@ -5,7 +5,7 @@
 //! serves each partition. A *placement* is the set of nodes that should hold a partition.
 
 use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
-use crate::replication::{ClusterView, Outgoing};
+use crate::replication::{ClusterView, LARGE_ENTRY_BYTES, Outgoing};
 use crate::runtime::input::Envelope;
 use bytes::Bytes;
 use highwater_cluster::readiness::Readiness;
@@ -284,19 +284,27 @@ impl<T: Token> ShardCore<T> {
         }
         let lineage = self.shared_pds().unwrap_or(Lineage::NONE);
         for envelope in messages {
+            if envelope.message.len() >= LARGE_ENTRY_BYTES {
+                self.large_entries.note_moving(self.ticks);
+            }
             let Some(envelope) = self.unstage((from, process), envelope, now) else { continue };
             let Envelope { partition, from: sender, to, message, .. } = envelope;
             let Some(number) = lineage.local_number(partition) else { continue };
             // A replica counts only after a report has shown that it was not rolled back.
             let known = sender.node() == from && self.cluster.peers.live(sender, number).is_some();
             let has_space = self.follower_has_space(message.len() as u64);
+            let is_turn_taken = self.large_entries.is_taken(from, number, self.ticks);
             let Some(partition) = self.running_mut(number).filter(|partition| known && partition.replica == to) else {
                 continue;
             };
             if partition.leaving.is_some() || partition.conflicts.contains(&sender) {
                 continue;
             }
-            if partition.replication.step(sender, message, has_space).is_err() {
+            partition.replication.hold_large_catch_up(is_turn_taken);
+            let stepped = partition.replication.step(sender, message, has_space);
+            let is_sending = partition.replication.is_sending_large(sender);
+            self.large_entries.update(from, number, is_sending, self.ticks);
+            if stepped.is_err() {
                 self.retire(number, out);
             }
             self.dirty.insert(number);

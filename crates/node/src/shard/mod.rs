@@ -17,6 +17,7 @@ mod health;
 mod history;
 mod identity;
 mod invariants;
+mod large_entries;
 pub(crate) mod pds;
 mod position;
 mod readiness;
@@ -99,6 +100,7 @@ pub struct ShardCore<T> {
     pds: pds::LocalPds,
     staged: StagedWrites<staging::Write<T>>,
     stored_payloads: StoredPayloads,
+    large_entries: large_entries::LargeEntries,
     /// Partitions with an index lookup in flight.
     loading: BTreeSet<u32>,
     /// Groups that have something to do in this turn.
@@ -340,6 +342,9 @@ impl<T: Token> ShardCore<T> {
         {
             let due = service.tick(self.ticks, &mut cx);
             let partition = service.partition_mut();
+            if self.large_entries.delays_timeouts(self.ticks) {
+                partition.replication.delay_timeout();
+            }
             partition.replication.tick(self.ticks);
             if due || partition.replication.has_ready() {
                 self.dirty.insert(partition.id.0);

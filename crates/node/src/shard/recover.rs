@@ -169,6 +169,7 @@ impl<T> ShardCore<T> {
             cluster: Cluster::new(recovery.node.0, process, addresses),
             staged: StagedWrites::new(process),
             stored_payloads: Default::default(),
+            large_entries: Default::default(),
             rebuilds: Rebuilds::new(generation, random.next_u64()),
             loading: BTreeSet::new(),
             dirty: BTreeSet::new(),

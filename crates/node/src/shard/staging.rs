@@ -2,6 +2,7 @@
 
 use super::{Now, Output, ShardCore, Token};
 use crate::api::Unavailable;
+use crate::replication::LARGE_ENTRY_BYTES;
 use crate::replication::staging::{PAYLOAD_BYTES_MIN, Quorum, StagingMessage};
 use crate::runtime::input::Envelope;
 use crate::runtime::request::Request;
@@ -41,6 +42,9 @@ impl<T: Token> ShardCore<T> {
     }
 
     pub(super) fn stage(&mut self, number: u32, token: T, request: Request, (wire_number, quorum): (u32, Quorum)) {
+        if request.payload().len() >= LARGE_ENTRY_BYTES {
+            self.large_entries.note_moving(self.ticks);
+        }
         self.uncommitted_bytes += request.payload().len() as u64;
         self.staged.add(wire_number, Write { number, token, request }, quorum);
     }

@@ -1,8 +1,9 @@
 //! A cluster simulation scenario with large appends on slow links, beside the small writes of another workload.
 
 use super::faults::{grow_cluster, heal};
+use super::honesty::FOREVER_MS;
 use super::uplink::LinkOptions;
-use super::world::{Cluster, STREAM_GROUPS, Workload, spool_partition};
+use super::world::{CONTROL_GROUP, Cluster, Event, STREAM_GROUPS, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::{Incarnation, Millis};
 use highwater_node::api::route::group_of;
@@ -64,6 +65,49 @@ pub(super) fn slow_links(cluster: &mut Cluster, workload: &mut dyn Workload, ver
     }
     restart_with_lagging_node(cluster, workload)?;
     workload.finish(cluster)
+}
+
+/// A node catches up on large entries of every group, and copying one takes longer than an election timeout.
+pub(super) fn starved_catch_up(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    const MISSED: u64 = 8;
+    cluster.size = 3;
+    cluster.config.wal_segment_bytes = 2 * WRITE_BYTES;
+    cluster.config.wal_bytes_max = 64 * WRITE_BYTES;
+    grow_cluster(cluster, workload)?;
+    let lagging = cluster.shuffled_nodes()[0];
+    cluster.crash(lagging, true, FOREVER_MS);
+    cluster.run_for(5_000, workload)?;
+    for number in 0..MISSED {
+        let (path, body) = (format!("large/{number}"), vec![7; WRITE_BYTES as usize].into());
+        let group = group_of(&path, STREAM_GROUPS).0;
+        let create = Create::plain("application/octet-stream", Incarnation::issue(&mut cluster.random), body);
+        let proposal = Proposal::new(Millis(0), path, Operation::Create(create));
+        let is_written = |_: &_, answer| matches!(answer, Answer::Write(Ok(_))).then_some(());
+        cluster.call(workload, group, |token| Input::request(token, proposal.clone()), is_written)?;
+    }
+    cluster.run_for(6_000, workload)?;
+
+    let terms = |cluster: &Cluster| -> u64 {
+        let term = |group| cluster.up.values().map(|node| node.threadless.core().partition_status(group).term).max();
+        (0..=CONTROL_GROUP).filter_map(term).sum()
+    };
+    let (sent_before, terms_before) = (cluster.sent_bytes, terms(cluster));
+    cluster.step_bytes_per_ms = WRITE_BYTES as usize / cluster.between(2_000..2_500) as usize;
+    cluster.schedule.after(1, Event::Start(lagging));
+    heal(cluster, workload)?;
+    for _ in 0..60 {
+        if cluster.up[&lagging].threadless.core().stored_bytes("large") == MISSED * WRITE_BYTES {
+            let (sent, elections) = (cluster.sent_bytes - sent_before, terms(cluster) - terms_before);
+            cluster.trace.count("starved node caught up");
+            // Each group may hand its leadership back to the node.
+            let is_repeated = sent > (MISSED + 2) * WRITE_BYTES || elections > 2 * u64::from(CONTROL_GROUP + 1);
+            return hold(Invariant::Heals, !is_repeated, || {
+                format!("{sent} bytes were sent, through {elections} elections")
+            });
+        }
+        cluster.run_for(1_000, workload)?;
+    }
+    Err(Invariant::Heals.violation(format!("node {lagging} has not caught up")))
 }
 
 /// Sends to a second queue in the spool that the workload uses most.

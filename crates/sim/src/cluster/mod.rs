@@ -102,6 +102,13 @@ pub fn run_slow_links<W: Workload + Default, const VERSION: u16>(
     run_scenario::<W>(seed, print, |cluster, workload| large_writes::slow_links(cluster, workload, VERSION), "large")
 }
 
+/// Runs one seed in which nodes that are short of processor time bring one up to date on large entries.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_starvation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_scenario::<recovery::NoClients>(seed, print, large_writes::starved_catch_up, "starved")
+}
+
 /// Runs one seed of operator commands and other changes, each followed by a restart of only a majority.
 /// # Errors
 /// The first invariant that broke.

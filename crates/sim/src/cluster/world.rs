@@ -36,7 +36,7 @@ pub(super) const CONTROL_GROUP: u32 = STREAM_GROUPS;
 pub(super) const PDS: u32 = 1 << 31;
 pub(super) const DATA: &str = "/data";
 
-/// A step takes time for the messages that it reads and writes, at 500 MB/s.
+/// A step takes time for the messages that it reads and writes, usually at 500 MB/s.
 const STEP_BYTES_PER_MS: usize = 500_000;
 
 /// The true time at which a run begins. Far from zero, so that a clock can be days behind.
@@ -122,6 +122,7 @@ pub struct Cluster {
     pub(super) links: LinkOptions,
     pub(super) sent_bytes: u64,
     pub(super) longest_step_ms: usize,
+    pub(super) step_bytes_per_ms: usize,
     /// Whether each step checks the whole state of its node, which is too slow for a large one.
     pub(super) checks_state: bool,
     /// Set when the cluster has recovered, and cleared by any note or fault.
@@ -173,6 +174,7 @@ impl Cluster {
             links: LinkOptions::default(),
             sent_bytes: 0,
             longest_step_ms: 0,
+            step_bytes_per_ms: STEP_BYTES_PER_MS,
             checks_state: true,
             fault_free: None,
             blocked_links,
@@ -478,7 +480,7 @@ impl Cluster {
         let (packets, mut voted) = (process.threadless.packets(), false);
         let answers = Vec::from_iter(process.answers.drain(..).chain(process.threadless.answers()));
         let sent_bytes: usize = packets.iter().map(|(_, packet)| message_bytes(packet)).sum();
-        let step_ms = (std::mem::take(&mut process.step_bytes) + sent_bytes) / STEP_BYTES_PER_MS;
+        let step_ms = (std::mem::take(&mut process.step_bytes) + sent_bytes) / self.step_bytes_per_ms;
         self.longest_step_ms = self.longest_step_ms.max(step_ms);
         if step_ms > 0 {
             process.backlog.get_or_insert_default();

@@ -84,6 +84,11 @@ fn large_writes_on_slow_links_delay_no_small_write() {
     explore(QUEUE_SLOW_LINKS, &["small write passed a large one"]);
 }
 
+#[test]
+fn starved_catch_up_sends_each_entry_once() {
+    explore(STARVATION, &["starved node caught up"]);
+}
+
 /// Before peer protocol 8, heartbeats waited behind whole frames.
 #[test]
 fn large_writes_without_fragments_cause_elections() {

@@ -54,6 +54,7 @@ scenarios! {
     DOWNTIME: cluster::run_downtime, cluster_seeds(3);
     CORRECTED_CLOCKS: cluster::run_corrected_clocks, cluster_seeds(2);
     OFFLOADING: cluster::run_offloading, cluster_seeds(3);
+    STARVATION: cluster::run_starvation, cluster_seeds(2);
     STREAM_DISMISSAL: cluster::run_dismissal::<Streams>, cluster_seeds(3);
     QUEUE_DISMISSAL: cluster::run_dismissal::<Queues>, cluster_seeds(2);
     STREAM_CLONES: cluster::run_clones::<Streams>, cluster_seeds(8);

@@ -59,6 +59,33 @@ fn writes_lost_to_a_rollback_are_reported_and_can_be_exported() {
 }
 
 #[test]
+fn diverged_group_without_streams_is_not_kept() {
+    let folder = disk_folder();
+    let (lab, snapshot) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("snapshot"));
+    let create_and_delete = |node, path: &str| {
+        let url = lab.stream(node, path);
+        wait_for("the stream", || send("PUT", &url, "", "").status().is_success().then_some(()));
+        wait_for("its deletion", || (send("DELETE", &url, "", "").status() == 404).then_some(()));
+    };
+    lab.act("stop", 3);
+    create_and_delete(1, "a/first");
+    lab.act("pause", 2);
+    copy_folder(&lab.data(2), &snapshot);
+    lab.act("resume", 2);
+    (0..3).for_each(|_| create_and_delete(1, "a/lost"));
+    (1..=2).for_each(|node| lab.act("kill", node));
+    copy_folder(&snapshot, &lab.data(2));
+    (2..=3).for_each(|node| lab.act("start", node));
+    create_and_delete(2, "a/new");
+    lab.act("start", 1);
+
+    let log = lab.data(1).with_extension("log");
+    wait_for("the divergence", || fs::read_to_string(&log).expect("a log").contains("divergent/g0-").then_some(()));
+    lab.healthy();
+    assert_eq!(divergent_replica(&lab.data(1), "g0-"), None);
+}
+
+#[test]
 fn older_disk_under_a_spools_primary_loses_no_send() {
     let folder = disk_folder();
     let (lab, snapshot) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("snapshot"));
@@ -100,6 +127,34 @@ fn older_disk_under_a_spools_primary_loses_no_send() {
     let page: serde_json::Value = serde_json::from_str(&page).expect("JSON");
     let messages = page["messages"].as_array().expect("a page of messages");
     assert_eq!(Vec::from_iter(messages.iter().filter_map(|message| message["body"].as_str())), bodies);
+}
+
+#[test]
+fn loss_that_only_a_late_copy_reveals_is_recorded_in_the_spools_history() {
+    let folder = disk_folder();
+    let (lab, snapshot) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("snapshot"));
+    lab.run(1, &["spool", "create", "three", "--replicas", "3", "--sync", "1"]).ok();
+    lab.run(1, &["queue", "create", "jobs", "--spool", "three"]).ok();
+    lab.healthy();
+    lab.act("stop", 3);
+    let send_job =
+        |node| wait_for("a send", || (lab.run(node, &["queue", "send", "jobs", "job"]).status == 0).then_some(()));
+    send_job(1);
+    lab.act("pause", 2);
+    copy_folder(&lab.data(2), &snapshot);
+    lab.act("resume", 2);
+    // Each write stores that the one before it is committed.
+    (0..10).for_each(|_| send_job(1));
+    (1..=2).for_each(|node| lab.act("kill", node));
+    copy_folder(&snapshot, &lab.data(2));
+    (2..=3).for_each(|node| lab.act("start", node));
+    send_job(2);
+    let shows_loss = || get(&format!("{}/v1/spools/three", lab.url(3))).contains(r#""possibleLoss":true"#);
+    assert!(!shows_loss(), "no running node can know of the loss");
+
+    lab.act("start", 1);
+    wait_for("the kept copy", || divergent_replica(&lab.data(1), "s"));
+    wait_for("the corrected history", || shows_loss().then_some(()));
 }
 
 #[test]

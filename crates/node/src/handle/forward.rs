@@ -106,6 +106,8 @@ pub(crate) enum Request {
     QueueVersion5(u32, String, Version5<highwater_queue::Request>),
     /// Since version 9: as `Queue`, with the fields of queue format 6.
     QueueVersion6(u32, String, Version6<highwater_queue::Request>),
+    /// Since version 9: reserves this much of the cluster's budget for large writes, until the call is cancelled.
+    Reserve(u64),
 }
 
 impl Encode for Request {
@@ -148,10 +150,7 @@ impl Handle {
         local: impl Fn() -> F,
     ) -> Result<R, Unavailable> {
         let Some(network) = self.forwarding() else { return local().await };
-        let remote = |node| {
-            let request = request();
-            async move { network.call(node, &request).await }
-        };
+        let remote = |node| network.call_once(node, request());
         // Boxed, so that a single node's requests do not carry its state.
         Box::pin(self.at_leader(partition, retry, remote, local)).await
     }

@@ -23,6 +23,9 @@ pub(crate) enum MembershipError {
     Rejected(String),
 }
 
+/// From this size on, an entry takes noticeable memory and time to copy.
+pub(crate) const LARGE_ENTRY_BYTES: usize = 4 << 20;
+
 /// A replica's view of the cluster.
 pub(crate) struct ClusterView<'a> {
     pub partition: u32,
@@ -44,6 +47,8 @@ pub(crate) struct ClusterView<'a> {
 pub(crate) struct Outgoing {
     pub to: ReplicaId,
     pub message: Vec<u8>,
+    /// The rest of the message, which is shared with the log. A follower may have it already.
+    pub tail: Bytes,
     pub is_append: bool,
     pub has_entries: bool,
 }
@@ -61,6 +66,14 @@ pub(crate) trait Replication: Send {
     fn step(&mut self, from: ReplicaId, message: Bytes, has_space: bool) -> Result<(), RolledBack>;
     /// `node_ticks` is the same for all partitions of a node, so that their heartbeats share a packet.
     fn tick(&mut self, node_ticks: u64);
+    /// Makes the next tick not count towards the election timeout.
+    fn delay_timeout(&mut self) {}
+    /// Whether a large entry is on its way to a replica.
+    fn is_sending_large(&self, _to: ReplicaId) -> bool {
+        false
+    }
+    /// Sets whether large entries that a lagging replica lacks have to wait.
+    fn hold_large_catch_up(&mut self, _is_held: bool) {}
     /// The connection to a node closed.
     fn unreachable(&mut self, _node: u64) {}
     /// Sets the monotonic time, at the start of every event-loop iteration.

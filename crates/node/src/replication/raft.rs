@@ -2,7 +2,8 @@
 //! transfer.
 
 use super::order::Order;
-use super::{ClusterView, MembershipError, Outgoing, Replication, RolledBack};
+use super::staging::PAYLOAD_BYTES_MIN;
+use super::{ClusterView, LARGE_ENTRY_BYTES, MembershipError, Outgoing, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_base::{Broken, NodeId};
@@ -105,6 +106,18 @@ impl Replication for Raft {
         self.hand_over();
     }
 
+    fn delay_timeout(&mut self) {
+        self.group.delay_timeout();
+    }
+
+    fn is_sending_large(&self, to: ReplicaId) -> bool {
+        self.group.is_sending(NodeId(to.0), LARGE_ENTRY_BYTES)
+    }
+
+    fn hold_large_catch_up(&mut self, is_held: bool) {
+        self.group.limit_catch_up(if is_held { LARGE_ENTRY_BYTES as u64 } else { u64::MAX });
+    }
+
     fn unreachable(&mut self, node: u64) {
         for id in self.report().members().filter(|id| id.node() == node) {
             self.group.unreachable(NodeId(id.0));
@@ -158,9 +171,11 @@ impl Replication for Raft {
 
     fn take_messages(&mut self) -> Vec<Outgoing> {
         let encode = |message: Message| {
+            let (head, tail) = message.encode_sharing(PAYLOAD_BYTES_MIN)?;
             Some(Outgoing {
                 to: ReplicaId(message.to().0),
-                message: message.encode()?,
+                message: head,
+                tail,
                 is_append: message.is_append(),
                 has_entries: message.has_entries(),
             })

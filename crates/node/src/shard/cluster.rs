@@ -5,8 +5,9 @@
 //! serves each partition. A *placement* is the set of nodes that should hold a partition.
 
 use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
-use crate::replication::{ClusterView, Outgoing};
+use crate::replication::{ClusterView, LARGE_ENTRY_BYTES, Outgoing};
 use crate::runtime::input::Envelope;
+use bytes::Bytes;
 use highwater_cluster::readiness::Readiness;
 use highwater_cluster::report::{Grants, NodeReportV3, ReportedProblem};
 use highwater_cluster::revocation::RevocationWatch;
@@ -86,6 +87,11 @@ impl Cluster {
         self.addresses.keys().copied()
     }
 
+    /// The peer addresses of all members, this one included.
+    pub fn all_addresses(&self) -> BTreeMap<u64, String> {
+        self.addresses.clone().into_iter().chain(self.address.clone().map(|own| (self.node, own))).collect()
+    }
+
     pub fn leave(&mut self) {
         self.leaving = true;
         self.changed();
@@ -140,8 +146,9 @@ impl Cluster {
         }
     }
 
-    /// Updates the peer addresses. A running node's own report takes precedence. The topology may be older than the
-    /// member file, so it overrides a known address only when it changes that address.
+    /// Updates the peer addresses. A running node's own report takes precedence, because the roster has reached it.
+    /// The topology may be older than the member file, so it overrides a known address only when it changes that
+    /// address.
     fn learn_addresses(&mut self, topology: &Topology) {
         for (id, node) in topology.members() {
             let previous = self.routes.topology.nodes.get(&id);
@@ -164,24 +171,27 @@ impl Cluster {
     }
 
     /// Whether this node has a control replica, and that has applied everything that its leader reports as committed.
-    fn is_control_current(&self, control: u32) -> bool {
+    pub fn is_control_current(&self, control: u32) -> bool {
         let has_applied = self.peers.leader(control).is_some_and(|leader| self.routes.control_applied >= leader.commit);
         has_applied && self.peers.replica(self.node, control).is_some() && self.is_caught_up(control)
     }
 }
 
-/// A partition's outgoing messages. They are dropped without a `wire_number`, the number by which peers know it.
+/// A partition's outgoing messages, each with its tail. They are dropped without a `wire_number`, the number by which
+/// peers know it.
 pub(super) fn take_envelopes<T>(
     partition: &mut Partition<T>,
     wire_number: Option<u32>,
-) -> impl Iterator<Item = Envelope> {
+) -> impl Iterator<Item = (Envelope, Bytes)> {
     let from = partition.replica;
-    partition.replication.take_messages().into_iter().filter_map(
-        move |Outgoing { to, message, is_append, has_entries }| {
-            let flow = is_append.then_some(wire_number?.into());
-            Some(Envelope { partition: wire_number?, from, to, message: message.into(), flow, has_data: has_entries })
-        },
-    )
+    let messages = partition.replication.take_messages().into_iter();
+    messages.filter_map(move |Outgoing { to, message, tail, is_append, has_entries }| {
+        let flow = is_append.then_some(wire_number?.into());
+        Some((
+            Envelope { partition: wire_number?, from, to, message: message.into(), flow, has_data: has_entries },
+            tail,
+        ))
+    })
 }
 
 impl<T: Token> ShardCore<T> {
@@ -274,19 +284,27 @@ impl<T: Token> ShardCore<T> {
         }
         let lineage = self.shared_pds().unwrap_or(Lineage::NONE);
         for envelope in messages {
+            if envelope.message.len() >= LARGE_ENTRY_BYTES {
+                self.large_entries.note_moving(self.ticks);
+            }
             let Some(envelope) = self.unstage((from, process), envelope, now) else { continue };
             let Envelope { partition, from: sender, to, message, .. } = envelope;
             let Some(number) = lineage.local_number(partition) else { continue };
             // A replica counts only after a report has shown that it was not rolled back.
             let known = sender.node() == from && self.cluster.peers.live(sender, number).is_some();
             let has_space = self.follower_has_space(message.len() as u64);
+            let is_turn_taken = self.large_entries.is_taken(from, number, self.ticks);
             let Some(partition) = self.running_mut(number).filter(|partition| known && partition.replica == to) else {
                 continue;
             };
             if partition.leaving.is_some() || partition.conflicts.contains(&sender) {
                 continue;
             }
-            if partition.replication.step(sender, message, has_space).is_err() {
+            partition.replication.hold_large_catch_up(is_turn_taken);
+            let stepped = partition.replication.step(sender, message, has_space);
+            let is_sending = partition.replication.is_sending_large(sender);
+            self.large_entries.update(from, number, is_sending, self.ticks);
+            if stepped.is_err() {
                 self.retire(number, out);
             }
             self.dirty.insert(number);

@@ -61,7 +61,8 @@ impl Formation<'_> {
                 return Ok(declared.clone());
             }
             let has_data = stage == Stage::Single;
-            let reason = match declared.declaration.next_step(has_data, &candidate.round(stage)) {
+            let responses = candidate.round(stage);
+            let reason = match declared.declaration.next_step(has_data, &responses) {
                 Ok(Step::Init) => return Ok(declared.clone()),
                 Ok(Step::Create) => {
                     (self.check_creation)()?;
@@ -75,7 +76,7 @@ impl Formation<'_> {
                     }
                     Err(refusal) => refusal,
                 },
-                Err(wait) => wait.to_string(),
+                Err(wait) => candidate.explain(&wait, &responses),
             };
             waiting.report(&reason);
             std::thread::sleep(ROUND_INTERVAL);
@@ -125,7 +126,7 @@ impl Formation<'_> {
         let keeps_listener = own == *stored && member.listen != *stored;
         let declared = self.declared(own, keeps_listener.then(|| member.listen.clone()));
         if declared.declaration.own != *stored || declared.listen != member.listen {
-            member::set_addresses(&disk, data, &declared.declaration.own, &declared.listen, &[])?;
+            member::set_declared_address(&disk, data, &declared.declaration.own, &declared.listen)?;
         }
         warn_of_other_secrets(declared.clone());
         Ok(declared)

@@ -5,6 +5,7 @@
 
 mod backlog;
 mod capture;
+mod clones;
 mod databases;
 mod delivery_limits;
 mod dismissal;
@@ -99,6 +100,13 @@ pub fn run_slow_links<W: Workload + Default, const VERSION: u16>(
     print: bool,
 ) -> Result<Report, Box<Failure>> {
     run_scenario::<W>(seed, print, |cluster, workload| large_writes::slow_links(cluster, workload, VERSION), "large")
+}
+
+/// Runs one seed in which nodes that are short of processor time bring one up to date on large entries.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_starvation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_scenario::<recovery::NoClients>(seed, print, large_writes::starved_catch_up, "starved")
 }
 
 /// Runs one seed of operator commands and other changes, each followed by a restart of only a majority.
@@ -201,6 +209,14 @@ pub fn run_offloading(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// The first invariant that broke.
 pub fn run_dismissal<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<W>(seed, print, dismissal::old_machines_wake_up, "dismissed")
+}
+
+/// Runs one seed in which copies of one, two or all volumes are started beside the originals.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_clones<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    let scenario = |cluster: &mut Cluster, workload: &mut W| clones::cloned_volumes(cluster, workload);
+    run_workload(seed, print, scenario, replay(seed, "orchestration::cloned"))
 }
 
 /// Runs one seed in which each node is stopped, and often wiped, as soon as all nodes are ready.

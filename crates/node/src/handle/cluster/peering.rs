@@ -1,6 +1,6 @@
 //! Starts and stops a cluster member's peer transport, and serves the packets and calls that other nodes send.
 
-use super::{quotas, rescue};
+use super::{identity, quotas, rescue};
 use crate::api::Unavailable;
 use crate::api::queue::QueueAnswer;
 use crate::data_dir::member::Member;
@@ -18,6 +18,7 @@ use crate::threads::{Reply, Respond, ShardMessage, Shared};
 use bytes::Bytes;
 use highwater_base::{GroupId, wire};
 use highwater_cluster::version;
+use highwater_peer::claim::{Claim, Objection, Verdict};
 use highwater_peer::generation::Generations;
 use highwater_peer::{Channel, Dismissal, Receiver, Transport, hello};
 use highwater_queue::format::{Version1, Version4, Version5, Version6};
@@ -41,6 +42,7 @@ pub(crate) fn bind(address: &str) -> io::Result<TcpListener> {
 /// Connects this node to its peers.
 pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> io::Result<Runtime> {
     let identity = handle.identity();
+    handle.shared.roster().set_addresses(member.addresses.clone());
     let local = Arc::new(Handle { forwards: false, ..handle.clone() });
     let inbox = Arc::new(Inbox(Arc::downgrade(&local)));
     let generations = Generations { own: member.generation, required: required_generations(&handle.routes().topology) };
@@ -65,18 +67,27 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
     runtime.spawn(quotas::share_rates(Arc::clone(&local), Arc::clone(network)));
     runtime.spawn(quotas::count_stored(Arc::clone(&local), Arc::clone(network)));
     runtime.spawn(rescue::propose_pending_keys(handle.clone()));
-    runtime.spawn(count_divergent(Arc::clone(&local)));
+    runtime.spawn(watch_divergent(handle.clone()));
+    runtime.spawn(identity::follow_roster(handle.clone(), Arc::clone(network)));
     runtime.spawn(follow_routes(local, Arc::clone(network)));
     Ok(runtime)
 }
 
 /// Polls `divergent/`, because the operator empties it while the server runs.
-async fn count_divergent(handle: Arc<Handle>) {
+async fn watch_divergent(handle: Handle) {
     let mut reported = 0;
     loop {
         let count = tokio::task::block_in_place(|| divergent::count(&*handle.shared.disk, &handle.shared.data));
         if count != reported && handle.send(Input::DivergentCopies(count)).is_ok() {
             reported = count;
+        }
+        if count > 0 {
+            let topology = Arc::clone(&handle.routes().topology);
+            let list = || divergent::corrections(&*handle.shared.disk, &handle.shared.data, &topology);
+            for correction in tokio::task::block_in_place(list) {
+                // The next round repeats one that fails.
+                drop(handle.change_topology(correction).await);
+            }
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -92,11 +103,10 @@ async fn follow_routes(handle: Arc<Handle>, network: Arc<Network>) {
         // An older node could not apply the records that are now in use.
         network.transport.require_version(routes.topology.v3.version.max(version::OLDEST));
         network.transport.require_generations(required_generations(&routes.topology));
-        let mut result = network.transport.set_peers(&routes.addresses);
-        if !routes.up.is_empty() {
-            result = result.and(store_addresses(shared, &network, routes.addresses.clone()));
-        }
-        if let Err(error) = result {
+        shared.review_due.notify_one();
+        if !routes.up.is_empty()
+            && let Err(error) = store_addresses(shared, &network, routes.addresses.clone())
+        {
             tracing::warn!(event = "peers_not_updated", %error, "cannot update the list of peers");
         }
         if watch.changed().await.is_err() {
@@ -174,7 +184,7 @@ impl Receiver for Inbox {
         let Some(handle) = self.0.upgrade() else { return };
         let Some(network) = handle.shared.network.get() else { return };
         let input = |frame: &Bytes| match channel {
-            Channel::Replication => Packet::decode(frame).ok().map(|packet| Input::Peer(from, packet)),
+            Channel::Replication => Packet::decode_shared(frame).ok().map(|packet| Input::Peer(from, packet)),
             Channel::Calls => take_call(&handle, network, from, frame),
         };
         handle.shard.post_all(frames.iter().filter_map(input).collect());
@@ -200,6 +210,32 @@ impl Receiver for Inbox {
     fn dismissed(&self, dismissal: Dismissal) {
         if let Some(handle) = self.0.upgrade() {
             handle.shared.dismissal.get_or_init(|| dismissal);
+        }
+    }
+
+    fn claim(&self) -> Option<Claim> {
+        // No claim would pass for an older version, which is not checked.
+        Some(self.0.upgrade().map(|handle| handle.shared.roster().claim()).unwrap_or_default())
+    }
+
+    fn reach(&self, node: u64, address: &str, claim: &Claim) -> io::Result<()> {
+        let handle = self.0.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+        handle.shared.roster().reach(node, address, claim).map_err(io::Error::other)?;
+        handle.shared.review_due.notify_one();
+        Ok(())
+    }
+
+    fn judge(&self, node: u64, claim: &Claim) -> Verdict {
+        let handle = self.0.upgrade().ok_or_else(|| Objection::NotReached(String::new()))?;
+        let verdict = handle.shared.roster().judge(node, claim, handle.shared.clock.monotonic());
+        handle.shared.review_due.notify_one();
+        verdict
+    }
+
+    fn take_verdict(&self, node: u64, verdict: &Verdict) {
+        if let Some(handle) = self.0.upgrade() {
+            handle.shared.roster().take_verdict(node, verdict);
+            handle.shared.review_due.notify_one();
         }
     }
 }
@@ -268,6 +304,7 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         Request::Topology(change) => network.respond(call, &handle.change_topology(change).await),
         Request::ControlIndex => network.respond(call, &handle.control_index_here().await),
         Request::Position(partition) => network.respond(call, &handle.position_here(partition).await),
+        Request::Reserve(bytes) => handle.serve_reservation(&network, call, bytes).await,
         Request::OffsiteFlush => network.respond(call, &Ok(handle.shared.backups.flush_offsite().await)),
         Request::OffsiteStatus => {
             network.respond(call, &Ok(handle.shared.backups.offsite.status(handle.shared.clock.monotonic())));

@@ -97,7 +97,6 @@ kinds! {
     OPEN_FILES_LOW = Kind::new("open_files_low", Warning, "systemctl edit highwater").reported();
     SEND_LIMIT_REACHED = Kind::new("send_limit_reached", Warning, "highwater queue list").reported();
     MESSAGES_OVERDUE = Kind::new("messages_overdue", Warning, "highwater queue list").reported();
-    QUEUE_STALLED = Kind::new("queue_stalled", Warning, "highwater queue list").reported();
     SUBSCRIPTION_FAILING = Kind::new("subscription_failing", Warning, "highwater subscription list");
     DATABASE_CONTESTED = Kind::new("database_contested", Warning, "highwater db status FILE").reported();
     DATABASE_WITHOUT_WRITER = Kind::new("database_without_writer", Warning, "highwater db list").reported();
@@ -107,6 +106,7 @@ kinds! {
 
     STREAMS_OVERDUE = Kind::new("streams_overdue", Notice, "highwater stream list");
     CAPTURE_VANISHED = Kind::new("capture_vanished", Notice, "highwater db status FILE").reported();
+    QUEUE_STALLED = Kind::new("queue_stalled", Notice, "highwater queue list").reported();
     MESSAGES_EXPIRED = Kind::new("messages_expired", Notice, "highwater queue list").reported();
     REHEARSAL = Kind::new("rehearsal", Notice, "highwater restore --help");
     SEND_LIMIT_NEAR = Kind::new("send_limit_near", Notice, "highwater queue list").reported();

@@ -380,6 +380,9 @@ pub fn http_request(data: &[u8]) {
     let fields: Vec<(String, Vec<u8>)> = lines.filter_map(field).collect();
     let fields: Vec<(&str, &[u8])> = fields.iter().map(|(name, value)| (name.as_str(), value.as_slice())).collect();
     highwater_http::parse_anything(&target, &fields);
+    for (_, value) in fields {
+        highwater_http::parse_undone_header(&String::from_utf8_lossy(value));
+    }
 }
 
 /// An SQS request: a line with its action, a line with its `Authorization` header, and its body.

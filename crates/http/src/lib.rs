@@ -62,6 +62,8 @@ pub use network::Network;
 pub use options::HttpOptions;
 pub use policy::{ListenerPolicy, Services};
 #[doc(hidden)]
+pub use queues::parse_undone_header;
+#[doc(hidden)]
 pub use queues::restore as queue_restore;
 pub use router::router;
 pub use server::{Listener, ServeError, Server, serve};

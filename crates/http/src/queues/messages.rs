@@ -234,6 +234,11 @@ fn parse_undone(header: &str) -> Result<Vec<UndoneCommits>, Problem> {
     })
 }
 
+/// Parses a value of the header `Highwater-Undone`, and discards the result. For its fuzz target.
+pub fn parse_undone_header(header: &str) {
+    drop(parse_undone(header));
+}
+
 pub(super) async fn store_batch(call: &mut Call<'_>, batch: Batch, retry: Retry) -> Result<Vec<(u64, bool)>, Problem> {
     if let Some(account) = call.authority.view.account(call.account) {
         auth::check_storage(call.node, &call.authority.view, account, batch.bytes())

@@ -18,6 +18,7 @@ mod usage;
 
 pub(crate) use call::{Call, Queues};
 pub(crate) use leases::{deliver, releases};
+pub use messages::parse_undone_header;
 pub(crate) use messages::{attribute_text, body_text, store};
 pub(crate) use problem::{Kind, Problem};
 

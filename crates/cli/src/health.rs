@@ -30,10 +30,10 @@ pub fn run(url: &str, wait_seconds: u64, json: bool) -> Result<()> {
     let client = client(url)?;
     let started = Instant::now();
     let response = loop {
-        // A probe must pass while only the PDS is down, but whoever waits wants to use it next.
-        let response = get(&client, &format!("{url}/readyz{}", if wait_seconds > 0 { "?pds" } else { "" }));
-        if matches!(response, Ok((200, _))) || client.mistake().is_some() || started.elapsed().as_secs() >= wait_seconds
-        {
+        let is_last = started.elapsed().as_secs() >= wait_seconds;
+        // A caller that waits wants to use the PDS next. In the end, a server without it is still ready, and says so.
+        let response = get(&client, &format!("{url}/readyz{}", if is_last { "" } else { "?pds" }));
+        if matches!(response, Ok((200, _))) || client.mistake().is_some() || is_last {
             break response;
         }
         std::thread::sleep(PAUSE);

@@ -298,6 +298,11 @@ pub fn sqlite_wal(data: &[u8]) {
     assert_eq!(apply(), apply());
 }
 
+/// The root, a snapshot object, the names of objects, and the URL of a database in a bucket.
+pub fn bucket_objects(data: &[u8]) {
+    highwater_bucket::fuzz(data);
+}
+
 /// An off-site object's frame, a manifest, a restore point's name, a credentials file, and a database's `rejoined`.
 pub fn offsite_objects(data: &[u8]) {
     highwater_node::offsite::fuzz(data);

@@ -55,6 +55,7 @@ const TARGETS: &[Target] = &[
     ("sqlite_btree", crate::sqlite_btree, &[]),
     ("sqlite_history", crate::sqlite_history, &["crates/sqlite/golden"]),
     ("sqlite_wal", crate::sqlite_wal, &[]),
+    ("bucket_objects", crate::bucket_objects, &["crates/bucket/golden"]),
     ("offsite_objects", crate::offsite_objects, &["crates/node/golden"]),
     ("backup_pds_files", crate::backup_pds_files, &[]),
     ("peer_hello", crate::peer_hello, &[]),

@@ -13,6 +13,7 @@ usage: cargo xtask bench NAME
   capture [--from DIRECTORY] [ROW...]: db exec --capture and --gate beside stock SQLite and Litestream
   replicas [--from DIRECTORY]: lag, takeover and read rate, beside stock SQLite and Litestream
   offsite [--from DIRECTORY]: the off-site backup beside Litestream, on SeaweedFS
+  bucket [--from DIRECTORY] [ROW...]: protect with only a bucket, beside Litestream, on SeaweedFS
   recovery [--from DIRECTORY] [--megabytes N] [--megabits N]: that backup across elections, and a restore
   upload [--from DIRECTORY] [--rounds N]: what a restore point uploads after small writes
   takeover [--from DIRECTORY] [ACCOUNTS [RECORDS_EACH]]: a takeover of @atproto/pds, and a restore
@@ -27,6 +28,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
         ["databases", rest @ ..] => script_without_options("bench/peers/databases.py", rest),
         ["replicas", rest @ ..] => script_without_options("bench/peers/replicas.py", rest),
         ["offsite", rest @ ..] => script_without_options("interop/s3/offsite_bench.py", rest),
+        ["bucket", rest @ ..] => script("interop/s3/protect_bench.py", rest.to_vec()),
         ["capture", rest @ ..] => script("bench/peers/capture.py", rest.to_vec()),
         ["recovery", rest @ ..] => script("interop/s3/recovery_bench.py", rest.to_vec()),
         ["upload", rest @ ..] => script("interop/s3/upload_bench.py", rest.to_vec()),

@@ -36,6 +36,24 @@ pub enum Bug {
     TrustLocalClock,
     /// Retention uses only the time that a commit carries.
     TrustCommitTime,
+    /// An append to a bucket replaces the slot at its offset.
+    BucketOverwritesSlot,
+    /// An append to a bucket is confirmed without reading the root afterwards.
+    BucketSkipsWriteCheck,
+    /// A reader takes a missing slot for the end without reading the root afterwards.
+    BucketSkipsReadCheck,
+    /// A claim creates its slot although the root has a later epoch.
+    BucketClaimsLate,
+    /// A rejected PUT of a slot counts as another writer's, without reading the slot.
+    BucketTrustsRejection,
+    /// The root of a stream in a bucket is replaced without a condition.
+    BucketOverwritesRoot,
+    /// Slots are deleted before the root says that they are packed.
+    BucketDeletesFirst,
+    /// A chunk has the same name in every generation of the snapshot.
+    BucketReusesChunkNames,
+    /// A stream in a bucket ends at its first missing slot.
+    BucketEndsAtGap,
     /// A stream is stored without its retention start offset.
     ForgetRetained,
     /// The control machine revokes a key without marking it as changed.

@@ -2,6 +2,7 @@
 
 use crate::cluster::arguments::ClusterCommand;
 use crate::db::arguments::DbCommand;
+use crate::db::bucket::WithBucket;
 use crate::lab::arguments::LabArguments;
 use crate::manage::arguments::{AccountCommand, KeyCommand, PlanCommand, Target};
 use crate::nodes::WithNodes;
@@ -38,7 +39,7 @@ pub enum Tool {
     ///
     /// It restores what is missing first. With --gate, no response leaves before the commits that precede it are
     /// replicated. It exits with the program's status, or with 100 after another machine has taken over.
-    Protect(crate::db::protect::Arguments),
+    Protect(WithBucket<crate::db::protect::Arguments>),
     /// Run the server
     Serve {
         /// Mark the data directory, a copy of another, as a rehearsal: from now on its server calls nothing outside
@@ -84,7 +85,7 @@ pub enum Tool {
     /// Manage subscriptions, which notify a webhook or workers of new stream data
     Subscription(WithNodes<crate::subscription::Command>),
     /// Replicate, restore and verify an SQLite database
-    Db(WithNodes<DbCommand>),
+    Db(WithBucket<WithNodes<DbCommand>>),
     /// Create queues, and send, receive and process messages
     Queue(Connection<QueueCommand>),
     /// Manage spools, which store and replicate queues

@@ -58,7 +58,7 @@ fn main() -> ExitCode {
     }
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match arguments.tool {
-        Tool::Protect(arguments) => db::protect::run(&arguments),
+        Tool::Protect(arguments) => arguments.run(|arguments| db::protect::run(&arguments)),
         Tool::Serve { settings, rehearsal } => run_server(&settings, rehearsal),
         Tool::Health { url, wait, json } => health::run(&url, wait, json),
         Tool::Status { server, target } => status::run(server.as_deref(), target),
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
         Tool::Subscription(command) => command.run(subscription::run),
         Tool::Queue(command) => command.run(queue::run),
         Tool::Spool(command) => command.run(queue::spool::run),
-        Tool::Db(db) => db::run(db.command, db.nodes),
+        Tool::Db(db) => db.run(|db| db::run(db.command, db.nodes)),
         Tool::Cluster(command) => command.run(cluster::run),
         Tool::Clock(command) => clock::run(command),
         Tool::Lab(arguments) => lab::run(arguments),

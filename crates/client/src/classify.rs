@@ -98,6 +98,9 @@ pub struct Answer<T> {
 /// The code of a request that reached no server.
 const NOT_SENT: &str = "NOT_SENT";
 
+/// The code of an answer that a bucket gave instead of a server.
+pub(crate) const BUCKET_CODE: &str = "BUCKET";
+
 impl<T> Answer<T> {
     /// The result when no response arrived.
     #[must_use]
@@ -147,6 +150,7 @@ impl<T> Answer<T> {
         };
         match (self.status, code.is_empty(), self.message.is_empty()) {
             (0, _, _) => self.message.clone(),
+            _ if self.code == BUCKET_CODE => self.message.clone(),
             (status, true, true) => match reason(status) {
                 Some(reason) => format!("HTTP {status} {reason}"),
                 None => format!("HTTP {status}"),

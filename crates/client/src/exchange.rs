@@ -160,9 +160,12 @@ impl Client {
     fn record_date(&self, reply: &Reply) {
         let date = reply.headers.text("date").ok().flatten().and_then(|text| httpdate::parse_http_date(text).ok());
         if let Some(since_epoch) = date.and_then(|date| date.duration_since(UNIX_EPOCH).ok()) {
-            let seen = (Millis(since_epoch.as_millis() as u64), Instant::now());
-            *self.last_date.lock().unwrap_or_else(PoisonError::into_inner) = Some(seen);
+            self.record_time(Millis(since_epoch.as_millis() as u64));
         }
+    }
+
+    pub(crate) fn record_time(&self, time: Millis) {
+        *self.last_date.lock().unwrap_or_else(PoisonError::into_inner) = Some((time, Instant::now()));
     }
 
     pub(crate) fn timeout(&self) -> Duration {

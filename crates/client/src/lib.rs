@@ -50,6 +50,7 @@
 // # Modules
 // - `server`, `durable`, `error`: the interface for applications; `mistake`: wrong settings
 // - `stream`: create, append, claim, close, head, read and delete; `snapshot`: snapshots and retention
+// - `requests`: their arguments and results; `backend`: the same requests, served by a bucket
 // - `queue`: send, receive and settle. It retries when that is safe
 // - `classify`: what a response proves, as a pure function
 // - `producer`: receipts and producer rejections; `head`: server identity and stream state
@@ -70,6 +71,8 @@
 // Any workspace crate other than `base` and `api`. It is embedded in other programs, so it has no async runtime and starts no
 // threads.
 
+#[doc(hidden)]
+pub mod backend;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod backup;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
@@ -94,6 +97,7 @@ pub mod nodes;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod producer;
 pub mod queue;
+mod requests;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod retry_after;
 mod roots;

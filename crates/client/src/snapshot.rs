@@ -3,11 +3,13 @@
 //! A snapshot is the stream's state at an offset, which lets the data before that offset be deleted. It is uploaded as
 //! one body, as staged parts, or as content-addressed chunks with a manifest that lists them.
 
+use crate::backend::{self, Owner, State};
 use crate::classify::{Answer, WriteKind, Written, classify, read};
 use crate::error_body::ERROR_BODY_BYTES_MAX;
 use crate::head::{Head, head};
 use crate::headers::canonical_decimal;
 use crate::message::{Reply, Request};
+pub use crate::requests::ChunkId;
 use crate::stream::Stream;
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Offset, limits};
@@ -16,9 +18,6 @@ use ureq::http::Method;
 
 /// The content type of snapshots published here. It is part of their digest.
 pub const CONTENT_TYPE: &str = "application/octet-stream";
-
-/// The first 16 bytes of the BLAKE3 hash of a chunk.
-pub type ChunkId = [u8; 16];
 
 /// A stream's head with its snapshot fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +39,14 @@ pub struct SnapshotHead {
     pub outage_end_ms: Option<u64>,
     /// The length of that outage.
     pub outage_ms: Option<u64>,
+}
+
+impl SnapshotHead {
+    fn of_bucket(State { head, snapshot }: State) -> Self {
+        let (offset, digest) = snapshot.unzip();
+        let (bytes_max, forked_from, outage_end_ms, outage_ms) = (None, None, None, None);
+        Self { head, offset, bytes_max, digest, takes_chunks: true, forked_from, outage_end_ms, outage_ms }
+    }
 }
 
 /// What a snapshot is published from.
@@ -68,6 +75,9 @@ impl<'a> Snapshots<'a> {
     /// Finds the latest snapshot.
     #[must_use]
     pub fn head(self) -> Answer<SnapshotHead> {
+        if let Some(answer) = self.stream.in_bucket(|bucket| bucket.head(Some(self.incarnation))) {
+            return answer.map(SnapshotHead::of_bucket);
+        }
         self.parsed(&self.request(Method::HEAD, "", None), |Reply { headers, .. }| {
             Some(SnapshotHead {
                 head: head(headers)?,
@@ -146,24 +156,36 @@ impl<'a> Snapshots<'a> {
     /// Lists the chunks that the stream stores itself.
     #[must_use]
     pub fn chunk_ids(self) -> Answer<Vec<ChunkId>> {
+        if let Some(answer) = self.stream.in_bucket(|bucket| bucket.chunk_ids(self.incarnation)) {
+            return answer;
+        }
         self.download(Method::GET, "/snapshot/chunks").map(|body| body.as_chunks().0.to_vec())
     }
 
     /// Reads a chunk of the stream, or one that it inherited as a fork.
     #[must_use]
     pub fn chunk(self, id: ChunkId) -> Answer<Bytes> {
+        if let Some(answer) = self.stream.in_bucket(|bucket| bucket.chunk(self.incarnation, id)) {
+            return answer;
+        }
         self.download(Method::GET, &chunk_path(id))
     }
 
     /// Has the server read a chunk and compare it with its ID.
     #[must_use]
     pub fn check_chunk(self, id: ChunkId) -> Answer<()> {
+        if let Some(answer) = self.stream.in_bucket(|bucket| bucket.chunk(self.incarnation, id)) {
+            return answer.map(drop);
+        }
         self.download(Method::HEAD, &chunk_path(id)).map(drop)
     }
 
     /// Stores a chunk. It is deleted when the next manifest is published, unless that lists it.
     #[must_use]
     pub fn put_chunk(self, id: ChunkId, bytes: &[u8]) -> Answer<()> {
+        if let Some(answer) = self.stream.in_bucket(|bucket| bucket.put_chunk(self.owner(), id, bytes)) {
+            return answer;
+        }
         let request = self.request(Method::PUT, &chunk_path(id), Some(bytes));
         self.parsed(&request, |reply| reply.headers.has("stream-snapshot-part").then_some(()))
     }
@@ -171,6 +193,9 @@ impl<'a> Snapshots<'a> {
     /// Reads the latest manifest, or the start of any other snapshot, with its digest.
     #[must_use]
     pub fn manifest(self) -> Answer<(Digest, Bytes)> {
+        if let Some(answer) = self.stream.in_bucket(|bucket| bucket.manifest(self.incarnation)) {
+            return answer;
+        }
         let mut request = self.request(Method::GET, "/snapshot/manifest", None);
         request.answer_bytes_max = limits::REQUEST_BYTES_MAX;
         self.parsed(&request, |reply| {
@@ -187,6 +212,11 @@ impl<'a> Snapshots<'a> {
         chunks: &[ChunkId],
         manifest: &[u8],
     ) -> Answer<Written> {
+        if let Some(answer) =
+            self.stream.in_bucket(|bucket| bucket.publish_manifest(self.owner(), offset, replaces, chunks, manifest))
+        {
+            return answer;
+        }
         let replaces = replaces.map(|digest| format!("&replaces={digest}")).unwrap_or_default();
         let path = format!("/snapshot/manifest?offset={}&chunks={}{replaces}", offset.0, chunks.len());
         let body = [chunks.as_flattened(), manifest].concat();
@@ -196,7 +226,14 @@ impl<'a> Snapshots<'a> {
     /// Deletes the stream's bytes below `offset`, which must not be past the snapshot.
     #[must_use]
     pub fn retain(self, offset: Offset) -> Answer<Written> {
+        if let Some(answer) = self.stream.in_bucket(|bucket| bucket.retain(self.owner(), offset)) {
+            return answer;
+        }
         self.write(WriteKind::Retention, &self.request(Method::PUT, &format!("/retention/{offset}"), Some(&[])))
+    }
+
+    fn owner(self) -> Owner {
+        Owner { incarnation: self.incarnation, epoch: self.stream.owner_epoch }
     }
 
     fn download(self, method: Method, path: &str) -> Answer<Bytes> {
@@ -222,6 +259,9 @@ impl<'a> Snapshots<'a> {
     }
 
     fn send<T>(self, request: &Request<'_>, parse: impl FnOnce(Reply) -> Answer<T>) -> Answer<T> {
+        if backend::is_bucket(&request.url) {
+            return backend::needs_server();
+        }
         self.stream.client().attempt(request).1.map_or_else(Answer::failed, parse)
     }
 }

@@ -3,13 +3,15 @@
 //! An incarnation ID identifies one history of a stream, and changes when the stream is recreated or the server is
 //! restored. A claim is a producer's first write in a new epoch, which fences the previous epoch.
 
+use crate::backend::{self, Backend};
 use crate::classify::{Answer, Outcome, WriteKind, Written, classify, read};
 use crate::error_body::ERROR_BODY_BYTES_MAX;
 use crate::exchange::{Client, Reply, Request};
 pub use crate::head::Expiry;
-use crate::head::{Head, Identity, head, identity};
+use crate::head::{head, identity};
 use crate::headers::Headers;
 use crate::message::Failure;
+pub use crate::requests::{Append, Create, From, HeadAnswer, Key, Read, ReadResponse};
 use crate::token::TokenId;
 use crate::url::StreamUrl;
 use bytes::Bytes;
@@ -17,117 +19,33 @@ use highwater_base::{Digest, Incarnation, Offset, limits};
 use std::sync::Arc;
 use ureq::http::Method;
 
-/// The producer key that makes a write idempotent.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Key {
-    /// The producer ID.
-    pub id: String,
-    /// Its epoch.
-    pub epoch: u64,
-    /// The write's sequence number within the epoch. 0 claims the epoch.
-    pub seq: u64,
-}
-
-/// An append, a claim or a close.
-#[derive(Debug, Clone)]
-pub struct Append<'a> {
-    /// The data. A keyed write also sends its digest.
-    pub body: &'a [u8],
-    /// The stream's content type.
-    pub content_type: &'a str,
-    /// The expected incarnation.
-    pub incarnation: Option<Incarnation>,
-    /// The producer's key.
-    pub key: Option<Key>,
-    /// Whether it closes the stream.
-    pub close: bool,
-}
-
-/// The settings of a new stream.
-#[derive(Debug, Clone)]
-pub struct Create<'a> {
-    /// Its content type.
-    pub content_type: &'a str,
-    /// Its expiry, if any.
-    pub expiry: Option<Expiry>,
-    /// Whether to create it closed.
-    pub close: bool,
-    /// Its first bytes.
-    pub body: Option<&'a [u8]>,
-}
-
-impl Default for Create<'_> {
-    fn default() -> Self {
-        Self { content_type: "application/octet-stream", expiry: None, close: false, body: None }
-    }
-}
-
-/// Where a read starts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum From {
-    /// At the first retained byte.
-    #[default]
-    Start,
-    /// At the tail.
-    Now,
-    /// At this offset.
-    At(Offset),
-}
-
-/// A read of a range.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Read {
-    /// Where it starts.
-    pub from: From,
-    /// The size limit of the response. Do not set it for JSON streams, whose messages are returned whole.
-    pub bytes_max: Option<u64>,
-    /// Whether to confirm leadership first, so that the read sees every acknowledged write.
-    pub leader: bool,
-    /// The expected incarnation.
-    pub incarnation: Option<Incarnation>,
-    /// How long to wait at the tail for new data (a long poll). Cannot be combined with `leader`.
-    pub wait_ms: Option<u64>,
-}
-
-/// A chunk of a stream, as returned by one read.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReadResponse {
-    /// The data, which is empty at the tail. For a JSON stream, an array of messages.
-    pub body: Bytes,
-    /// The content type, or empty if there is no data.
-    pub content_type: String,
-    /// The offset after the data.
-    pub next: Offset,
-    /// The stream's incarnation ID.
-    pub incarnation: Incarnation,
-    /// Whether the read reached the tail.
-    pub up_to_date: bool,
-    /// Whether the read reached the end of a closed stream.
-    pub closed: bool,
-}
-
-/// The result of a HEAD request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeadAnswer {
-    /// The server's identity, if it sent a complete one.
-    pub identity: Option<Identity>,
-    /// The stream's state.
-    pub answer: Answer<Head>,
-}
-
 /// Requests to one stream, with every detail of their responses. [`crate::DurableStream`] is simpler.
 #[derive(Debug, Clone)]
 pub struct Stream {
     client: Arc<Client>,
     url: StreamUrl,
-    owner_epoch: Option<u64>,
+    pub(crate) owner_epoch: Option<u64>,
+    /// Serves the requests instead of a server, if the URL is a bucket's.
+    backend: Option<Arc<dyn Backend>>,
 }
 
 impl Stream {
     /// Creates a handle without contacting the server.
     #[must_use]
     pub fn new(client: Arc<Client>, url: StreamUrl) -> Self {
-        Self { client, url, owner_epoch: None }
+        let buckets = backend::buckets_for(url.as_str());
+        let backend = buckets.map(|buckets| buckets.open(url.as_str(), client.timeout()));
+        Self { client, url, owner_epoch: None, backend }
+    }
+
+    /// `None` if the stream is on a server.
+    pub(crate) fn in_bucket<T>(&self, request: impl FnOnce(&dyn Backend) -> T) -> Option<T> {
+        let backend = self.backend.as_deref()?;
+        let answer = request(backend);
+        if let Some(time) = backend.time() {
+            self.client.record_time(time);
+        }
+        Some(answer)
     }
 
     /// A handle whose appends and snapshot requests state the epoch under which the caller owns the stream's database.
@@ -162,6 +80,9 @@ impl Stream {
     /// Like [`Self::create`], with all settings.
     #[must_use]
     pub fn create_with(&self, create: &Create<'_>) -> (TokenId, Answer<Written>) {
+        if let Some(answer) = self.in_bucket(|bucket| bucket.create(create)) {
+            return (TokenId::default(), answer);
+        }
         let mut headers = vec![("content-type", create.content_type.to_owned())];
         headers.extend(create.expiry.as_ref().map(Expiry::header));
         if create.close {
@@ -195,9 +116,23 @@ impl Stream {
         self.append_in_order(append, None)
     }
 
+    /// Like [`Self::append`], for an owner, which knows where the stream ends. A bucket needs that; a server does not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn append_at(&self, append: &Append<'_>, end: Offset) -> (TokenId, Answer<Written>) {
+        match self.in_bucket(|bucket| bucket.append(append, Some(end))) {
+            Some(answer) => (TokenId::default(), answer),
+            None => self.append(append),
+        }
+    }
+
     /// Like [`Self::append`]. The server rejects it unless `stream_seq` sorts after that of every earlier append.
     #[must_use]
     pub fn append_in_order(&self, append: &Append<'_>, stream_seq: Option<&str>) -> (TokenId, Answer<Written>) {
+        // A bucket needs no `stream_seq` to keep a late attempt out, because each attempt names its offset.
+        if let Some(answer) = self.in_bucket(|bucket| bucket.append(append, None)) {
+            return (TokenId::default(), answer);
+        }
         let mut headers = vec![("content-type", append.content_type.to_owned())];
         headers.extend(self.owner_header());
         headers.extend(stream_seq.map(|seq| ("stream-seq", seq.to_owned())));
@@ -221,6 +156,9 @@ impl Stream {
     /// Deletes the stream. With `incarnation`, only if it matches.
     #[must_use]
     pub fn delete(&self, incarnation: Option<Incarnation>) -> (TokenId, Answer<Written>) {
+        if let Some(answer) = self.in_bucket(|bucket| bucket.delete(incarnation)) {
+            return (TokenId::default(), answer);
+        }
         let headers = incarnation.map(|id| ("stream-incarnation", id.to_string())).into_iter().collect();
         self.write(WriteKind::Delete, Method::DELETE, headers, None)
     }
@@ -228,6 +166,9 @@ impl Stream {
     /// Fetches the stream's state.
     #[must_use]
     pub fn head(&self) -> (TokenId, HeadAnswer) {
+        if let Some(answer) = self.in_bucket(|bucket| bucket.head(None).map(|state| state.head)) {
+            return (TokenId::default(), HeadAnswer { identity: Some(backend::identity()), answer });
+        }
         let (token, reply) = self.exchange(Method::HEAD, String::new(), Vec::new(), None, ERROR_BODY_BYTES_MAX as u64);
         let answer = match reply {
             Err(cause) => HeadAnswer { identity: None, answer: Answer::failed(cause) },
@@ -242,6 +183,9 @@ impl Stream {
     /// Reads a range, or waits at the tail. An empty result means that there was no new data.
     #[must_use]
     pub fn read(&self, request: &Read) -> (TokenId, Answer<ReadResponse>) {
+        if let Some(answer) = self.in_bucket(|bucket| bucket.read(request)) {
+            return (TokenId::default(), answer);
+        }
         let query = query(request);
         let headers: Vec<_> =
             request.incarnation.map(|id| ("stream-incarnation", id.to_string())).into_iter().collect();

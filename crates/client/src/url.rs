@@ -1,5 +1,6 @@
 //! Stream URLs.
 
+use crate::backend::{buckets_for, is_bucket};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::fmt;
 use thiserror::Error;
@@ -8,17 +9,33 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum UrlError {
     /// It starts with neither `http://` nor `https://`.
-    #[error("{0:?} is not a stream URL: it must start with http:// or https://")]
+    #[error("{:?} is not a stream URL: it must start with http:// or https://{}", .0, scheme_advice(.0))]
     Scheme(String),
     /// It names no host.
     #[error("{0:?} is not a stream URL: the host is missing")]
     Host(String),
     /// It has no path below `/v1/stream/`.
-    #[error("{0:?} is not a stream URL: its path must be /v1/stream/ followed by the stream name")]
+    #[error("{:?} is not a stream URL: {}", .0, path_advice(.0))]
     Path(String),
     /// It has a user, a query, a fragment or an invalid character.
     #[error("{0:?} is not a stream URL: remove any user, query or fragment, and percent-encode special characters")]
     Extra(String),
+}
+
+fn scheme_advice(url: &str) -> &'static str {
+    if is_bucket(url) {
+        ". This needs a server; a bucket works with `highwater protect` and `highwater db`"
+    } else {
+        ""
+    }
+}
+
+fn path_advice(url: &str) -> &'static str {
+    if is_bucket(url) {
+        "it needs a path, as in s3://bucket/app or file:///srv/replica/app"
+    } else {
+        "its path must be /v1/stream/ followed by the stream name"
+    }
 }
 
 /// A validated stream URL.
@@ -37,6 +54,7 @@ impl StreamUrl {
         let rest = text
             .strip_prefix("http://")
             .or_else(|| text.strip_prefix("https://"))
+            .or_else(|| buckets_for(text).and(text.split_once("://")).map(|(_, rest)| rest))
             .ok_or_else(|| UrlError::Scheme(given()))?;
         if rest.contains(['?', '#']) || rest.contains(char::is_control) || rest.ends_with(' ') {
             return Err(UrlError::Extra(given()));
@@ -45,7 +63,11 @@ impl StreamUrl {
         if authority.contains(['@', ' ']) || !authority.is_ascii() {
             return Err(UrlError::Extra(given()));
         }
-        if authority.is_empty() || authority.starts_with(':') {
+        let is_directory = text.starts_with("file://");
+        if is_directory && !authority.is_empty() {
+            return Err(UrlError::Path(given()));
+        }
+        if (authority.is_empty() && !is_directory) || authority.starts_with(':') {
             return Err(UrlError::Host(given()));
         }
         let segments = path.strip_suffix('/').unwrap_or(path).split('/');

@@ -49,7 +49,11 @@ pub(crate) fn check_encryption(key_file: Option<&Path>, is_unencrypted: bool) ->
     }
 }
 
-fn read_key(path: &Path) -> Result<Key> {
+/// Reads a key file.
+///
+/// # Errors
+/// If it is unreadable, too short or too long.
+pub fn read_key(path: &Path) -> Result<Key> {
     let mut contents = Vec::new();
     std::fs::File::open(path)?.take(KEY_FILE_BYTES_MAX + 1).read_to_end(&mut contents)?;
     if contents.len() as u64 > KEY_FILE_BYTES_MAX {

@@ -38,7 +38,7 @@ const PURE: [(&str, &[&str]); 11] = [
 ];
 
 /// From lowest to highest. A crate depends only on those listed before it.
-const LAYERS: [&str; 28] = [
+const LAYERS: [&str; 29] = [
     "highwater-api",
     "highwater-base",
     "highwater-disk",
@@ -57,6 +57,7 @@ const LAYERS: [&str; 28] = [
     "highwater-client",
     "highwater-sqlite",
     "highwater-node",
+    "highwater-bucket",
     "highwater-host",
     "highwater-http",
     "highwater-xrpc",

@@ -108,7 +108,9 @@ pub enum DbCommand {
     },
     /// Make an earlier state of a database the current one, as a new commit that can be undone
     Rollback(super::rollback::Arguments),
-    /// Delete a database and its history from the server
+    /// Move a database, or those of a protected directory, between a bucket and a server
+    Move(super::relocate::Arguments),
+    /// Delete a database and its history from the server or bucket
     Delete {
         /// Stream URL
         url: String,
@@ -119,9 +121,9 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// List the databases on a server, with their branches, size, last commit and restore window
+    /// List the databases on a server or in a bucket, with their branches, size, last commit and restore window
     List {
-        /// Server URL, or a stream URL or path that the listed ones begin with
+        /// Server URL, a stream URL or path that the listed ones begin with, or a folder in a bucket
         #[arg(env = "HIGHWATER_URL", default_value = "http://127.0.0.1:4437")]
         url: String,
         /// Print the result as JSON

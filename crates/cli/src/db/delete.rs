@@ -1,11 +1,14 @@
 //! `highwater db delete`: deletes a database's stream, after naming the branches that depend on it.
 
+use super::bucket_catalog;
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, segment, text};
 use crate::{confirm, nodes, output, response, stream};
 use anyhow::Result;
 use highwater_api::databases::{Database, DatabasePage};
+use highwater_base::Incarnation;
+use highwater_client::backend::is_bucket;
 use highwater_client::{Nodes, Verb};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
@@ -14,6 +17,9 @@ use serde_json::json;
 const NAMES_MAX: usize = 20;
 
 pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()> {
+    if is_bucket(url) {
+        return from_bucket(url, yes, json);
+    }
     let nodes = nodes::or_from_environment(nodes)?;
     let stream = stream::open(url, &nodes)?;
     let url = stream.url().as_str();
@@ -65,6 +71,31 @@ pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()>
     if let Some(remaining) = kept {
         println!("{}", kept_for(&remaining));
     }
+    Ok(())
+}
+
+fn from_bucket(url: &str, yes: bool, json: bool) -> Result<()> {
+    let stream = stream::open(url, &Nodes::default())?;
+    let url = stream.url().as_str();
+    let head = stream::fetch_head(&stream);
+    if head.as_ref().is_err_and(|error| exit::is(error, Status::NotFound)) {
+        // This removes what an interrupted deletion left. No stream has that incarnation.
+        drop(stream.delete(Some(Incarnation::MIN)));
+        return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {url}")));
+    }
+    let incarnation = head?.incarnation;
+    if !yes {
+        let mut own = bucket_catalog::find(url)?.into_iter().find(|database| database.path.is_empty());
+        bucket_catalog::describe(url, own.iter_mut());
+        own.iter().try_for_each(|database| ask(url, database))?;
+    }
+    stream::into_result(&stream, stream.delete(Some(incarnation)).1)?;
+    // A record that stays is harmless, and the next capture to this URL corrects it.
+    drop(highwater_sqlite::capture::forget_access(url, Default::default()));
+    if json {
+        return output::json(&json!({ "url": url, "branches": [], "data_kept": false }));
+    }
+    println!("{url} is deleted");
     Ok(())
 }
 

@@ -1,13 +1,15 @@
-//! `highwater db list`: lists the databases on a server.
+//! `highwater db list`: lists the databases on a server or in a bucket.
 
+use super::bucket_catalog;
 use super::times::show_window;
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
 use crate::{nodes, output, response, values};
 use anyhow::{Result, ensure};
-use highwater_api::databases::{Database, DatabasePage, Point};
+use highwater_api::databases::{Contents, Database, DatabasePage, Point};
 use highwater_client::Nodes;
+use highwater_client::backend::is_bucket;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 
@@ -37,6 +39,11 @@ pub struct Below {
 }
 
 pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
+    if is_bucket(url) {
+        let (own, others): (Vec<_>, Vec<_>) = bucket_catalog::find(url)?.into_iter().partition(|it| it.path.is_empty());
+        let databases = others.into_iter().map(|database| (database.path.clone(), database)).collect();
+        return Ok(Below { is_database: !own.is_empty(), databases });
+    }
     let (server, path) = connect(url, nodes)?;
     let path = path.trim_end_matches('/');
     if path.is_empty() {
@@ -75,9 +82,29 @@ pub fn fetch(server: &Server, prefix: &str) -> Result<Vec<Database>> {
     Ok(databases)
 }
 
+/// A bucket's databases have their whole URLs as paths.
+fn described(url: &str, nodes: Option<Nodes>) -> Result<Vec<Database>> {
+    if !is_bucket(url) {
+        let (server, prefix) = connect(url, nodes)?;
+        return fetch(&server, &prefix);
+    }
+    let mut databases = bucket_catalog::find(url)?;
+    bucket_catalog::describe(url, databases.iter_mut());
+    for database in &mut databases {
+        database.path = bucket_catalog::url_of(url, database);
+    }
+    Ok(databases)
+}
+
+/// What the database at `url` holds, unless it is damaged.
+pub(super) fn contents(url: &str, nodes: &Nodes) -> Result<Option<Contents>> {
+    // Its path is a prefix of all the others.
+    let own = described(url, Some(nodes.clone()))?.into_iter().next();
+    Ok(own.and_then(|database| database.contents))
+}
+
 pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
-    let (server, prefix) = connect(url, nodes)?;
-    let databases = fetch(&server, &prefix)?;
+    let databases = described(url, nodes)?;
     if json {
         return output::json(&json!({ "databases": databases }));
     }

@@ -3,6 +3,8 @@
 pub mod arguments;
 mod bind;
 mod branch;
+pub mod bucket;
+mod bucket_catalog;
 mod bypass;
 mod capture;
 mod captured;
@@ -19,6 +21,7 @@ mod local;
 mod promote;
 pub mod protect;
 mod push;
+mod relocate;
 mod repair;
 mod restore;
 mod rollback;
@@ -28,6 +31,7 @@ mod verify;
 
 use anyhow::{Context as _, Result};
 use arguments::DbCommand;
+use highwater_client::backend::is_bucket;
 use highwater_client::{Nodes, Options};
 use highwater_sqlite::branch::{BranchOptions, BranchPoint};
 use highwater_sqlite::engine::Layout;
@@ -38,6 +42,7 @@ use std::path::{Path, PathBuf};
 /// Runs one command.
 pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
     let client = ConnectOptions { client: Options::from_environment(), nodes };
+    check_bucket(&command)?;
     match command {
         DbCommand::Bind { file, url, page_size, auto_vacuum, json } => {
             bind::run(&absolute(&file)?, &url, page_size, auto_vacuum.as_deref(), client, json)
@@ -55,7 +60,10 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Restore { url, file, detached, commit, at, json } => {
             if protect::is_directory(&file) && commit.is_none() {
                 match list::below(&url, client.nodes.clone()) {
-                    Ok(below) if !below.is_database && !below.databases.is_empty() => {
+                    Ok(mut below) if !below.is_database && !below.databases.is_empty() => {
+                        if is_bucket(&url) && at.is_some() {
+                            bucket_catalog::describe(&url, below.databases.iter_mut().map(|(_, database)| database));
+                        }
                         return restore::directory(&url, below, &file, at, client.nodes.as_ref(), json);
                     }
                     Err(error) if file.is_dir() => return Err(error),
@@ -63,7 +71,8 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                     _ => {}
                 }
             }
-            let latest = if detached { RestoreMode::Detached } else { RestoreMode::Bound };
+            // A bound file is for the extension, which cannot use a bucket.
+            let latest = if detached || is_bucket(&url) { RestoreMode::Detached } else { RestoreMode::Bound };
             restore::run(
                 &url,
                 &absolute(&file)?,
@@ -80,6 +89,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             branch::run(&source, &url, point, options, client, json)
         }
         DbCommand::Rollback(arguments) => rollback::run(&arguments, client.nodes),
+        DbCommand::Move(arguments) => relocate::run(&arguments, client.nodes.as_ref()),
         DbCommand::Delete { url, yes, json } => delete::run(&url, client.nodes, yes, json),
         DbCommand::List { url, json } => list::run(&url, client.nodes, json),
         DbCommand::History { url, limit, until, json } => history::list(&url, limit, until, client, json),
@@ -103,6 +113,27 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         ),
         DbCommand::SetUrl { file, url, json } => repair::set_url(&absolute(&file)?, &url, client, json),
         DbCommand::Verify { file, url, json } => verify::run(&absolute(&file)?, &url, client, json),
+    }
+}
+
+/// Refuses what a bucket cannot do, and finds wrong settings before the command's first request.
+fn check_bucket(command: &DbCommand) -> Result<()> {
+    const COPY: &str = "Restore the database to a file with `highwater db restore`, and protect that under a new URL";
+    match command {
+        DbCommand::Bind { url, .. } => bucket::refuse_extension(url),
+        DbCommand::Branch { source, url, .. } => {
+            [source, url].into_iter().try_for_each(|url| bucket::require_server(url, "a branch", COPY))
+        }
+        DbCommand::Dismiss { url } => {
+            bucket::require_server(url, "dismissing a vanished writer", "A bucket does not watch its writers")
+        }
+        DbCommand::Restore { url, .. }
+        | DbCommand::Delete { url, .. }
+        | DbCommand::Verify { url, .. }
+        | DbCommand::History { url, .. }
+        | DbCommand::Follow { url, .. }
+        | DbCommand::SetUrl { url, .. } => bucket::check(url),
+        _ => Ok(()),
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Stream URL or path. Each database of a directory gets a stream below it
+    /// Stream URL or path on a server, s3://BUCKET/PATH or file:///PATH. Each database of a directory gets a stream below it
     url: String,
     /// Database file, or a directory if it is one or ends with /; restored as needed
     #[arg(value_name = "PATH")]

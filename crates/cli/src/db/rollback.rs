@@ -44,6 +44,7 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
     let url = &arguments.url;
+    super::bucket::check(url)?;
     let mode = arguments.commit.map(RestoreMode::Commit).or(arguments.at.map(RestoreMode::At));
     let mode = mode.context("give --commit or --at")?;
     let scratch = scratch::directory(
@@ -102,7 +103,7 @@ fn explain(url: &str, rollback: &Rollback) {
 }
 
 /// A callback that shows the progress of one step after another.
-fn progress() -> impl FnMut(&'static str, u64, u64) {
+pub(super) fn progress() -> impl FnMut(&'static str, u64, u64) {
     let mut shown_step = "";
     let mut shown = None;
     move |step, done, total| {

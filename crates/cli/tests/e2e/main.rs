@@ -24,6 +24,7 @@ mod reports;
 mod server;
 mod session;
 mod shim;
+mod strict_bucket;
 mod subscriptions;
 mod tcp_proxy;
 mod user_input;

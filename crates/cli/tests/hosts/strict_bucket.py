@@ -8,6 +8,8 @@ The rules come from:
   error codes under Error.
 - [MD5] https://github.com/aristidb/aws/issues/243 and https://github.com/awslabs/aws-sigv4-proxy/issues/45: an unsigned
   Content-MD5 gets 403.
+- [IF] The S3 user guide, "How to prevent object overwrites with conditional writes": 412 if the condition fails, 404
+  for If-Match without an object, and 409 if another request for the key is in progress.
 - [AMZ] https://github.com/apache/arrow-rs-object-store/issues/484: so does an unsigned x-amz- header.
 """
 
@@ -39,6 +41,13 @@ state = {
     "read_only": False,
     # How many of the next reads of packs get 503.
     "throttled": 0,
+    # "enforced", or what another provider does with them: "ignored" or "rejected".
+    "conditions": "enforced",
+    # Every conditional PUT with a multiple of this number gets 409, or is applied and gets 500.
+    "conflict_every": 0,
+    "lose_response_every": 0,
+    "conditional_puts": 0,
+    "down": False,
     # The requests that broke a rule.
     "violations": [],
 }
@@ -56,6 +65,14 @@ def require(holds, status, code, is_violation=True):
 
 def in_base64(digest):
     return base64.b64encode(digest.digest()).decode()
+
+
+def etag(body):
+    return f'"{hashlib.md5(body).hexdigest()}"'
+
+
+def is_due(fault):
+    return state[fault] and state["conditional_puts"] % state[fault] == 0
 
 
 class Connection(BaseHTTPRequestHandler):
@@ -93,6 +110,7 @@ class Connection(BaseHTTPRequestHandler):
         # This also catches a request for the instance's credentials.
         require(bucket == "bucket", 404, "NoSuchBucket")
         self.check_signature(url.path, query)
+        require(not state["down"], 503, "ServiceUnavailable", is_violation=False)  # [API]
         require(len(key.encode()) <= 1024, 400, "KeyTooLongError")  # [API]
         if self.command == "GET" and not key:
             return self.list_objects(query)
@@ -138,8 +156,23 @@ class Connection(BaseHTTPRequestHandler):
         # [API] Object Lock needs a checksum. The client sends no second one.
         require(len(given) == 1, 400, "InvalidRequest")
         require(self.headers[given[0]] == in_base64(algorithms[given[0]](self.body)), 400, "BadDigest")  # [API]
+        is_conditional = "If-None-Match" in self.headers or "If-Match" in self.headers
+        if is_conditional and state["conditions"] != "ignored":
+            self.check_condition(key)
         objects[key] = self.body
-        return 200, b"", {"ETag": f'"{hashlib.md5(self.body).hexdigest()}"'}
+        require(not (is_conditional and is_due("lose_response_every")), 500, "InternalError", is_violation=False)
+        return 200, b"", {"ETag": etag(self.body)}
+
+    def check_condition(self, key):
+        require(state["conditions"] != "rejected", 501, "NotImplemented", is_violation=False)
+        state["conditional_puts"] += 1
+        require(not is_due("conflict_every"), 409, "ConditionalRequestConflict", is_violation=False)  # [IF]
+        if "If-None-Match" in self.headers:
+            require(self.headers["If-None-Match"] == "*", 501, "NotImplemented")  # [API]
+            require(key not in objects, 412, "PreconditionFailed", is_violation=False)  # [IF]
+        else:
+            require(key in objects, 404, "NoSuchKey", is_violation=False)  # [IF]
+            require(self.headers["If-Match"] == etag(objects[key]), 412, "PreconditionFailed", is_violation=False)
 
     def get_object(self, key):
         if state["throttled"] and "/packs/" in key:
@@ -147,7 +180,7 @@ class Connection(BaseHTTPRequestHandler):
             raise Rejected(503, "SlowDown", is_violation=False)  # [API]
         require(key in objects, 404, "NoSuchKey", is_violation=False)
         body = objects[key]
-        headers = {"ETag": f'"{hashlib.md5(body).hexdigest()}"', "Last-Modified": self.date_time_string()}
+        headers = {"ETag": etag(body), "Last-Modified": self.date_time_string()}
         if "Range" not in self.headers:
             return 200, body, headers
         wanted = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers["Range"])
@@ -157,11 +190,12 @@ class Connection(BaseHTTPRequestHandler):
         return 206, body[first : last + 1], {**headers, "Content-Range": f"bytes {first}-{last}/{len(body)}"}
 
     def list_objects(self, query):
-        known = {"list-type", "prefix", "delimiter", "continuation-token"}
+        known = {"list-type", "prefix", "delimiter", "continuation-token", "start-after"}
         require(query.get("list-type") == "2" and query.keys() <= known, 501, "NotImplemented")
         prefix, delimiter = query.get("prefix", ""), query.get("delimiter")
         # [API] The token is opaque. This one has characters that a query must encode.
         after = base64.b64decode(query.get("continuation-token", "").removeprefix("+/="), validate=True).decode()
+        after = after or query.get("start-after", "")
         rows = {}
         for key in (key for key in objects if key.startswith(prefix)):
             if delimiter and delimiter in key[len(prefix) :]:

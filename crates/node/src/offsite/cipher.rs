@@ -7,6 +7,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 
 const MAGIC: &[u8; 8] = b"HWOFFSIT";
 const HEADER_BYTES: usize = 8 + 2 + 8 + 16;
+const DIGEST_BYTES: usize = 32;
 const KEY_BYTES_MIN: usize = 32;
 /// The key ID of an object that is not encrypted.
 const NO_KEY: [u8; 8] = [0; 8];
@@ -98,7 +99,7 @@ impl Cipher {
 
     pub fn open_object(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Error> {
         let corrupt = || Error::Corrupt(name.to_owned());
-        let (framed, digest) = object.split_last_chunk::<32>().ok_or_else(corrupt)?;
+        let (framed, digest) = object.split_last_chunk::<DIGEST_BYTES>().ok_or_else(corrupt)?;
         let (header, body) = framed.split_first_chunk::<HEADER_BYTES>().ok_or_else(corrupt)?;
         if !header.starts_with(MAGIC) || blake3::hash(framed).as_bytes() != digest {
             return Err(corrupt());
@@ -121,4 +122,43 @@ impl Cipher {
 
 pub(super) fn draw_salt(draw: &mut dyn FnMut() -> u64) -> Salt {
     (u128::from(draw()) << 64 | u128::from(draw())).to_be_bytes()
+}
+
+/// Frames and encrypts the objects of a database in a bucket, as the backup's are.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct Sealer(Cipher);
+
+impl Sealer {
+    /// Without a key, objects only get a checksum.
+    #[must_use]
+    pub fn new(key: Option<Key>) -> Self {
+        Self(Cipher(key))
+    }
+
+    /// `draw` must return unpredictable numbers.
+    pub fn seal(&self, name: &str, draw: &mut dyn FnMut() -> u64, body: &[u8]) -> Vec<u8> {
+        self.0.frame_object(name, Version::One, &draw_salt(draw), body)
+    }
+
+    /// # Errors
+    /// The object is corrupt, or has another key or version.
+    pub fn open(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Error> {
+        self.0.open_object(name, object)
+    }
+
+    /// The bytes that sealing adds.
+    #[must_use]
+    pub fn overhead(&self) -> u64 {
+        (HEADER_BYTES + self.0.tag_bytes() + DIGEST_BYTES) as u64
+    }
+
+    /// A hash for an object's name. With a key, it reveals nothing about `bytes`.
+    #[must_use]
+    pub fn name_hash(&self, bytes: &[u8]) -> u128 {
+        // The key itself, with 16 bytes of input, would give away an object's key.
+        let key = self.0.key().map(|key| blake3::derive_key("highwater bucket names 1", &key.0));
+        let hash = key.map_or_else(|| blake3::hash(bytes), |key| blake3::keyed_hash(&key, bytes));
+        u128::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    }
 }

@@ -32,7 +32,7 @@ mod uploader;
 
 pub use crate::api::offsite::{OffsiteStatus, Position};
 pub use bucket::Bucket;
-pub use cipher::Key;
+pub use cipher::{Key, Sealer};
 pub use error::Error;
 pub use manual::upload_backup;
 pub use packer::Sizes;

@@ -12,6 +12,9 @@ use highwater_store::{ColdTier, Folder};
 use std::path::Path;
 use std::sync::Arc;
 
+#[cfg(not(feature = "s3"))]
+const WITHOUT_S3: &str = "this binary was built without S3; rebuild with `--features s3`, or use a file:// URL";
+
 /// Who uses a bucket.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Purpose {
@@ -51,6 +54,18 @@ fn connect(location: &str, purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
     bail!("{location} is not an object store URL; use file:///srv/archive or s3://bucket/prefix")
 }
 
+/// Opens `s3://bucket` for databases that are kept in it, without sending a request.
+///
+/// # Errors
+/// If the name or the connection settings are invalid.
+#[doc(hidden)]
+pub fn open_for_databases(bucket: &str) -> Result<Arc<dyn highwater_bucket::Store>> {
+    #[cfg(feature = "s3")]
+    return s3::open_for_databases(bucket);
+    #[cfg(not(feature = "s3"))]
+    bail!("cannot use {bucket}: {WITHOUT_S3}")
+}
+
 fn folder(path: &str) -> Result<Arc<dyn ColdTier>> {
     if !Path::new(path).is_absolute() {
         bail!("file://{path} is not an absolute path; use three slashes, as in file:///srv/archive");
@@ -65,7 +80,7 @@ fn bucket(location: &str, purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
 
 #[cfg(not(feature = "s3"))]
 fn bucket(_location: &str, _purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
-    bail!("this binary was built without S3; rebuild with `--features s3`, or use a file:// URL")
+    bail!(WITHOUT_S3)
 }
 
 #[cfg(test)]

@@ -2,11 +2,11 @@
 //! branch databases.
 
 use bytes::Bytes;
-use highwater_api::databases::{self, Contents};
+use highwater_api::databases::Contents;
 use highwater_base::Offset;
 use highwater_http::database_format::{BranchPoint, BranchStart, Commit, DatabaseFormat, StoredDatabase, Writer};
 use highwater_sqlite::batch::Until;
-use highwater_sqlite::catalog::{Point, Stored};
+use highwater_sqlite::catalog::Stored;
 use serde_json::{Value, json};
 use std::io;
 
@@ -18,23 +18,9 @@ fn stored<'a>(database: &StoredDatabase<'a>) -> Stored<'a> {
     Stored { retained: database.retained, next: database.next, manifest: database.manifest, read: database.read }
 }
 
-fn point(point: Option<Point>) -> Option<databases::Point> {
-    point.map(|(commit, time)| databases::Point { commit, time_ms: time.map(|time| time.0) })
-}
-
 impl DatabaseFormat for Sqlite {
     fn describe(&self, database: &StoredDatabase<'_>) -> io::Result<Value> {
-        let found = stored(database).describe()?;
-        let contents = Contents {
-            database_bytes: found.database_bytes,
-            epoch: found.epoch,
-            retention_ms: found.retention_ms,
-            last: point(found.last),
-            snapshot: point(found.snapshot),
-            oldest: point(found.oldest),
-            expires_at_ms: None,
-        };
-        Ok(json!(contents))
+        Ok(json!(Contents::from(stored(database).describe()?)))
     }
 
     fn branch_start(&self, database: &StoredDatabase<'_>, point: BranchPoint) -> io::Result<BranchStart> {

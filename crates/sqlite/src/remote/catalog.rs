@@ -17,6 +17,7 @@ use crate::formats::batch::{
 use crate::formats::record;
 use crate::local::engine::wall;
 use bytes::Bytes;
+use highwater_api::databases;
 use highwater_base::{Millis, Offset};
 use stamps::StampSearch;
 use std::collections::VecDeque;
@@ -74,6 +75,21 @@ pub struct Description {
     pub oldest: Option<Point>,
     /// The point-in-time window. `None` keeps all history.
     pub retention_ms: Option<u64>,
+}
+
+impl From<Description> for databases::Contents {
+    fn from(found: Description) -> Self {
+        let point = |(commit, time): Point| databases::Point { commit, time_ms: time.map(|time| time.0) };
+        Self {
+            database_bytes: found.database_bytes,
+            epoch: found.epoch,
+            retention_ms: found.retention_ms,
+            last: found.last.map(point),
+            snapshot: found.snapshot.map(point),
+            oldest: found.oldest.map(point),
+            expires_at_ms: None,
+        }
+    }
 }
 
 /// The point at which a branch diverges from its source.

@@ -12,6 +12,7 @@ mod tree;
 
 pub use arguments::{Arguments, require_capture};
 
+use super::bucket;
 use super::child::{self, STOP_GRACE, Supervisor};
 use crate::exit::{self, Status};
 use anyhow::Result;
@@ -78,6 +79,10 @@ pub fn run(
     let supervisor = Supervisor::start()?;
     // These checks precede the claim, so that a mistake fences no other machine.
     child::exit_if_missing(command);
+    for url in [url].into_iter().chain(arguments.also.iter().map(|(url, _)| url.as_str())) {
+        bucket::refuse_unused_key(url)?;
+        bucket::check_target(url)?;
+    }
     let (directory, first) = match target {
         Target::Directory { excluded } => (Some(Directory::open(url, path, excluded, options.nodes.clone())?), None),
         Target::Exec | Target::File => (None, Some((url, path))),
@@ -139,6 +144,7 @@ pub fn run(
         ending.failure.iter().for_each(|error| eprintln!("highwater: {error:#}"));
         ending.failure = Some(exit::with(Status::Failed, failure));
     }
+    bucket::finish();
     end(ending, status, is_required)
 }
 

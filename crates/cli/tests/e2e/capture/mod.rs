@@ -1,6 +1,7 @@
 //! Tests `db exec --capture` on databases that stock SQLite writes.
 
 mod advice;
+mod buckets;
 mod directories;
 mod evidence;
 mod gate;

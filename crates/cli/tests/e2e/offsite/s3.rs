@@ -1,62 +1,14 @@
-//! The S3 client against `strict_bucket.py`, which verifies signatures with botocore and enforces Amazon's rules.
+//! Backups and offloaded files in the strict bucket.
 
 use super::{append_and_wait, notes};
-use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, program, script, text};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, program, text};
 use crate::pds::base;
-use serde_json::{Value, json};
+use crate::strict_bucket::StrictBucket;
+use serde_json::json;
 use std::fs;
-use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Stdio};
 
 /// It has characters that a path and a query must encode.
 const URL: &str = "s3://bucket/a b+c=d&é";
-
-struct StrictBucket {
-    process: Child,
-    endpoint: &'static str,
-}
-
-impl StrictBucket {
-    fn start() -> Self {
-        let mut python = program("/usr/bin/python3");
-        let mut process = python.arg(script("strict_bucket.py")).stdout(Stdio::piped()).spawn().expect("Python runs");
-        let mut port = String::new();
-        BufReader::new(process.stdout.take().expect("it is piped")).read_line(&mut port).expect("a line");
-        let port: u16 = port.trim().parse().expect("the bucket starts; it needs python3-botocore");
-        Self { process, endpoint: format!("http://127.0.0.1:{port}").leak() }
-    }
-
-    /// Changes its state, and returns all of it.
-    fn control(&self, changes: Value) -> Value {
-        let mut response =
-            ureq::post(format!("{}/control", self.endpoint)).send(changes.to_string()).expect("a response");
-        serde_json::from_slice(&response.body_mut().read_to_vec().expect("a body")).expect("JSON")
-    }
-
-    fn environment(&self, more: &[(&'static str, &'static str)]) -> Vec<(&'static str, &'static str)> {
-        let own = [
-            ("AWS_ACCESS_KEY_ID", "first"),
-            ("AWS_SECRET_ACCESS_KEY", "secret"),
-            ("AWS_SESSION_TOKEN", ""),
-            ("AWS_REGION", "eu-central-1"),
-            ("AWS_ALLOW_HTTP", "true"),
-            ("AWS_ENDPOINT_URL", self.endpoint),
-            ("AWS_ENDPOINT_URL_S3", self.endpoint),
-            ("AWS_METADATA_ENDPOINT", self.endpoint),
-        ];
-        [&own, more].concat()
-    }
-
-    fn violations(&self) -> Value {
-        self.control(json!({}))["violations"].take()
-    }
-}
-
-impl Drop for StrictBucket {
-    fn drop(&mut self) {
-        drop(self.process.kill().and_then(|()| self.process.wait()));
-    }
-}
 
 fn run(arguments: &[&str], environment: &[(&str, &str)]) -> ProcessOutput {
     ProcessOutput::of(program(env!("CARGO_BIN_EXE_highwater")).args(arguments).envs(environment.iter().copied()), b"")

@@ -52,6 +52,12 @@ impl Environment {
         self.get(name).is_some_and(super::transport::is_true)
     }
 
+    /// The endpoint's host, for messages.
+    pub fn provider(&self) -> String {
+        let endpoint = GROUPS[0].iter().rev().find_map(|name| url(self.get(name)?).ok());
+        endpoint.and_then(|url| url.host_str().map(str::to_owned)).unwrap_or_else(|| "Amazon S3".to_owned())
+    }
+
     pub fn check_bucket(&self, name: &str) -> Result<()> {
         // Ceph puts a tenant and a colon before the name, which works only in a path.
         let is_in_host = self.is_true("AWS_VIRTUAL_HOSTED_STYLE_REQUEST") || self.is_true("AWS_S3_EXPRESS");

@@ -6,9 +6,12 @@
 
 mod checksum;
 mod credentials;
+mod databases;
 mod environment;
 mod errors;
 mod transport;
+
+pub(super) use databases::open_for_databases;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
@@ -26,6 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
+use transport::ProviderClock;
 
 /// How long a command repeats a request that keeps failing.
 const RETRY_FOR: Duration = Duration::from_secs(300);
@@ -41,6 +45,8 @@ pub struct Bucket {
     md5_uploads: Option<Md5Uploads>,
     prefix: String,
     url: String,
+    provider: String,
+    clock: ProviderClock,
     is_command: bool,
     has_responded: AtomicBool,
     /// `None` only during drop.
@@ -52,6 +58,12 @@ pub struct Bucket {
 /// # Errors
 /// If the URL is invalid, or the environment lacks the connection settings.
 pub fn open(url: &str, is_offsite: bool, is_command: bool) -> Result<Arc<dyn ColdTier>> {
+    let variable_prefix = if is_offsite { "HIGHWATER_OFFSITE_" } else { "HIGHWATER_OBJECT_STORE_" };
+    Ok(Arc::new(connect(url, variable_prefix, is_command)?))
+}
+
+/// `AWS_` variables with `variable_prefix` replace those without.
+fn connect(url: &str, variable_prefix: &str, is_command: bool) -> Result<Bucket> {
     let (name, prefix) = url.strip_prefix("s3://").map_or(("", ""), |rest| rest.split_once('/').unwrap_or((rest, "")));
     if name.is_empty() {
         bail!("{url} has no bucket name; use s3://bucket/prefix");
@@ -63,8 +75,7 @@ pub fn open(url: &str, is_offsite: bool, is_command: bool) -> Result<Arc<dyn Col
     let retry = RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(15), ..RetryConfig::default() };
     let variables =
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let environment =
-        Environment::new(if is_offsite { "HIGHWATER_OFFSITE_" } else { "HIGHWATER_OBJECT_STORE_" }, variables);
+    let environment = Environment::new(variable_prefix, variables);
     environment.check_bucket(name)?;
     let mut warn = |text| {
         if is_command {
@@ -84,15 +95,17 @@ pub fn open(url: &str, is_offsite: bool, is_command: bool) -> Result<Arc<dyn Col
         md5_uploads = Some(Md5Uploads::new(builder, options, &bucket, connections));
     }
     let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();
-    Ok(Arc::new(Bucket {
+    Ok(Bucket {
         bucket,
+        provider: environment.provider(),
+        clock: connector.clock,
         md5_uploads,
         is_command,
         has_responded: AtomicBool::new(false),
         prefix: prefix.trim_matches('/').to_owned(),
         url: url.trim_end_matches('/').to_owned(),
         runtime: Some(runtime.context("cannot start the runtime")?),
-    }))
+    })
 }
 
 impl Drop for Bucket {
@@ -107,6 +120,11 @@ impl Drop for Bucket {
 impl Bucket {
     fn path(&self, name: &str) -> Path {
         Path::from(format!("{}/{name}", self.prefix))
+    }
+
+    /// A client that gives `payload` its checksum.
+    fn uploader(&self, payload: &PutPayload) -> Result<AmazonS3, Error> {
+        self.md5_uploads.as_ref().map_or_else(|| Ok(self.bucket.clone()), |uploads| uploads.client_for(payload))
     }
 
     /// Blocks on a request. For a command, it repeats one that may pass later.
@@ -175,10 +193,7 @@ impl ColdTier for Bucket {
         }
         let path = self.path(name);
         let payload = PutPayload::from_iter(payload);
-        let client = match &self.md5_uploads {
-            Some(uploads) => uploads.client_for(&payload).map_err(|error| ColdError::Unreachable(describe(&error)))?,
-            None => self.bucket.clone(),
-        };
+        let client = self.uploader(&payload).map_err(|error| ColdError::Unreachable(describe(&error)))?;
         self.wait(async || client.put(&path, payload.clone()).await).map(drop)
     }
 

@@ -13,8 +13,9 @@ use reqwest::{Certificate, NoProxy, Proxy};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -24,7 +25,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Up to this much of an upload can be in buffers, where its progress cannot be seen.
 const BUFFERED_BYTES_MAX: u64 = 4 << 20;
 /// The rate at which those buffers are given time to drain.
-const DRAINED_BYTES_PER_SECOND: u64 = 32 << 10;
+pub(super) const DRAINED_BYTES_PER_SECOND: u64 = 32 << 10;
 const FRAME_BYTES: usize = 32 << 10;
 
 pub(super) fn is_true(text: &str) -> bool {
@@ -34,6 +35,25 @@ pub(super) fn is_true(text: &str) -> bool {
 #[derive(Debug, Clone)]
 pub(super) struct Connector {
     roots: Vec<Certificate>,
+    pub clock: ProviderClock,
+}
+
+/// The `Date` of the last successful response, and when that arrived.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ProviderClock(Arc<Mutex<Option<(SystemTime, Instant)>>>);
+
+impl ProviderClock {
+    pub fn now(&self) -> Option<SystemTime> {
+        let (date, arrived) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        date.checked_add(arrived.elapsed())
+    }
+
+    fn observe(&self, response: &reqwest::Response) {
+        let text = response.headers().get("date").filter(|_| response.status().is_success());
+        if let Some(date) = text.and_then(|text| httpdate::parse_http_date(text.to_str().ok()?).ok()) {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((date, Instant::now()));
+        }
+    }
 }
 
 impl Connector {
@@ -48,7 +68,7 @@ impl Connector {
             .into_iter()
             .filter(|root| rustls::RootCertStore::empty().add(root.clone()).is_ok());
         roots.extend(usable.filter_map(|root| Certificate::from_der(&root).ok()));
-        Ok(Self { roots })
+        Ok(Self { roots, clock: ProviderClock::default() })
     }
 
     fn client(&self, options: &ClientOptions) -> reqwest::Result<reqwest::Client> {
@@ -77,7 +97,7 @@ impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client =
             self.client(options).map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?;
-        Ok(HttpClient::new(Transport { client, stall_timeout: STALL_TIMEOUT }))
+        Ok(HttpClient::new(Transport { client, stall_timeout: STALL_TIMEOUT, clock: self.clock.clone() }))
     }
 }
 
@@ -85,6 +105,7 @@ impl HttpConnector for Connector {
 struct Transport {
     client: reqwest::Client,
     stall_timeout: Duration,
+    clock: ProviderClock,
 }
 
 fn failed(error: reqwest::Error) -> HttpError {
@@ -120,6 +141,7 @@ impl Transport {
                 () = sleep(timeout) => return Err(stalled(timeout)),
             }
         };
+        self.clock.observe(&response);
         let timeout = self.stall_timeout;
         let watched = |body| HttpResponseBody::new(Download { body, timeout, deadline: Box::pin(sleep(timeout)) });
         Ok(hyper::Response::from(response).map(watched))
@@ -209,7 +231,7 @@ mod tests {
             std::future::pending::<()>().await;
         });
         let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
-        let transport = Transport { client, stall_timeout: Duration::from_secs(1) };
+        let transport = Transport { client, stall_timeout: Duration::from_secs(1), clock: ProviderClock::default() };
         transport.send(hyper::Request::get(url).body(Bytes::new().into()).unwrap()).await?.into_body().bytes().await
     }
 

@@ -166,6 +166,17 @@ pub fn forget_access(url: &str, options: Options) -> std::result::Result<(), Cap
     Ok(())
 }
 
+/// Gives the database at `to` the mode and owner that were recorded for the one at `from`.
+/// # Errors
+/// They could not be read or recorded.
+pub fn copy_access(from: &str, to: &str, options: Options) -> std::result::Result<(), CaptureError> {
+    let context = Context::new(Path::new("."), options.clone());
+    match fetch(&context, from)? {
+        Some(access) => AccessStream::new(&context, to, options.timeout)?.record(access),
+        None => forget_access(to, options),
+    }
+}
+
 /// Records each change of the source's mode and owner.
 pub(super) struct Publisher {
     url: String,

@@ -2,6 +2,7 @@
 
 use super::context::Context;
 use crate::local::engine::StopCode;
+use highwater_client::backend::{Buckets, buckets_for};
 use std::fmt::Display;
 
 /// One word of a shell's command line.
@@ -13,8 +14,14 @@ fn quoted(word: impl Display) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Without it, a command would fail on an encrypted stream, or create a new one unencrypted.
+fn key_flag(url: &str) -> String {
+    let file = buckets_for(url).and_then(Buckets::key_file);
+    file.map(|file| format!(" --key-file {}", quoted(file.display()))).unwrap_or_default()
+}
+
 fn start(context: &Context, flags: &str, url: &str) -> String {
-    format!("`highwater db exec --capture {flags}{} {} -- true`", quoted(url), quoted(context.name()))
+    format!("`highwater db exec --capture {flags}{} {}{} -- true`", quoted(url), quoted(context.name()), key_flag(url))
 }
 
 /// The command that runs a start, and nothing else.
@@ -34,7 +41,7 @@ pub(super) fn on_file(context: &Context, command: &str, arguments: &[&str]) -> S
 }
 
 pub(super) fn rollback(url: &str, commit: u64) -> String {
-    format!("`highwater db rollback {} --commit {commit}`", quoted(url))
+    format!("`highwater db rollback {} --commit {commit}{}`", quoted(url), key_flag(url))
 }
 
 pub(super) fn leave_wal(context: &Context) -> String {

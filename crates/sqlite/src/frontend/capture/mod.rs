@@ -34,7 +34,7 @@ mod state;
 mod tail;
 mod worker;
 
-pub use access::{create_directories, forget_access};
+pub use access::{copy_access, create_directories, forget_access};
 pub use context::{CaptureError, Event, Options};
 pub use frames::read_published;
 pub use handle::{Capture, Finished};

@@ -61,8 +61,11 @@ pub(crate) fn report(engine: &Engine, identity: &Report) -> Report {
     }
 }
 
-/// Returns `None` if the server, or a proxy before it, does not serve this request.
+/// Returns `None` for a bucket, and if the server or a proxy before it does not serve this request.
 pub(crate) fn exchange(remote: &Remote, exchange: &Exchange) -> Result<Option<Update>, StreamError> {
+    if remote.is_bucket() {
+        return Ok(None);
+    }
     let url = remote.url();
     Ok(remote.with_retries(|| remote.stream.client().exchange_copies(split_url(&url).0, exchange))?.done())
 }

@@ -11,6 +11,7 @@ use crate::sys::spawn::spawn;
 use highwater_api::copies::{Intent, Report};
 use highwater_base::Offset;
 use highwater_client::Options;
+use highwater_client::backend::is_bucket;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
@@ -20,6 +21,8 @@ use std::time::{Duration, Instant};
 const INTERVAL_MIN: Duration = Duration::from_millis(copies::INTERVAL_MS);
 /// What each database of the process adds to the interval.
 const INTERVAL_SHARE: Duration = Duration::from_secs(2);
+/// A bucket charges for each request, so many databases make no more than one does.
+const BUCKET_INTERVAL_SHARE: Duration = INTERVAL_MIN;
 
 /// A process that ends sooner sends no report.
 const FIRST_REPORT: Duration = Duration::from_secs(2);
@@ -73,7 +76,8 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         if last.0 != stream_end || is_watched || self.engine.is_standby() {
             *last = (stream_end, Instant::now());
         }
-        let interval = INTERVAL_MIN.max(INTERVAL_SHARE * DATABASES.load(SeqCst));
+        let share = if is_bucket(&self.engine.meta().binding.url) { BUCKET_INTERVAL_SHARE } else { INTERVAL_SHARE };
+        let interval = INTERVAL_MIN.max(share * DATABASES.load(SeqCst));
         let mut report_at = lock(&self.report_at);
         let checks = last.1.elapsed() >= interval;
         let reports = self.engine.role() == Role::Single && Instant::now() >= *report_at;

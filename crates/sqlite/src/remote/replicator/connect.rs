@@ -92,6 +92,10 @@ impl Remote {
         Self { deadline, ..self }
     }
 
+    pub(crate) fn is_bucket(&self) -> bool {
+        highwater_client::backend::is_bucket(self.stream.url().as_str())
+    }
+
     pub(crate) fn url(&self) -> String {
         self.stream.url().to_string()
     }

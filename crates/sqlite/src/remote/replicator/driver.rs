@@ -15,6 +15,7 @@ use crate::local::settings;
 use crate::local::shared::{Lock, Text, Word};
 use crate::sys::guard::lock;
 use highwater_base::{Clock, Offset};
+use highwater_client::backend::buckets_for;
 use highwater_client::{Stream, StreamUrl, TokenId};
 use highwater_disk::{SystemClock, SystemRandom};
 use std::collections::VecDeque;
@@ -37,6 +38,8 @@ const TAKEOVER_MS: u64 = 25;
 const LINGER_MS: u64 = 2;
 /// Time between appends while no caller waits. Each costs a sync here and one on the server, which compete with commits.
 const INTERVAL_MS: u64 = 25;
+/// The same for a bucket, which charges for each request.
+const BUCKET_INTERVAL_MS: u64 = 1_000;
 /// Pending bytes that are sent without waiting.
 const EAGER_BYTES: u64 = 2 << 20;
 /// Pending bytes above which a batch counts as large.
@@ -95,10 +98,25 @@ struct DriverState {
     success_marker: (Offset, u64),
     pending_since: Option<u64>,
     sent_at: Option<u64>,
+    /// When the last batch was sent.
+    appended_at: Option<u64>,
     /// When a `synced()` call was last resolved.
     resolved_at: Option<u64>,
     polled_at: u64,
     local_retry_at: u64,
+}
+
+impl DriverState {
+    /// For a bucket, the least time between two batches while a caller waits.
+    fn bucket_interval_ms(&self) -> Option<u64> {
+        buckets_for(self.performer.stream.url().as_str()).map(|buckets| buckets.interval().as_millis() as u64)
+    }
+
+    /// The earliest time of the next small batch. Only a bucket has a limit.
+    fn paced_until(&self, is_awaited: bool) -> u64 {
+        let Some((interval_ms, appended_at)) = self.bucket_interval_ms().zip(self.appended_at) else { return 0 };
+        appended_at + if is_awaited { interval_ms } else { interval_ms.max(BUCKET_INTERVAL_MS) }
+    }
 }
 
 struct LogPrefix<'a>(&'a Engine, LogPosition);
@@ -151,6 +169,7 @@ impl Driver {
             success_marker: Default::default(),
             pending_since: None,
             sent_at: None,
+            appended_at: None,
             resolved_at: None,
             polled_at: 0,
             local_retry_at: 0,
@@ -311,7 +330,8 @@ impl Driver {
         self.scheduled.store(true, SeqCst);
         let pending_since = *core.pending_since.get_or_insert(now);
         let batched = (pending_since + LINGER_MS).max(core.sent_at.map_or(0, |at| at + INTERVAL_MS));
-        core.machine.deadline().unwrap_or(if awaited || self.is_eager() { now } else { batched })
+        let paced = if awaited { now } else { batched }.max(core.paced_until(awaited));
+        core.machine.deadline().unwrap_or(if self.is_eager() { now } else { paced })
     }
 
     /// A standby's log holds another machine's commits, which look pending until a round of catching up ends.
@@ -427,12 +447,18 @@ impl Driver {
     }
 
     fn send(&self, core: &mut DriverState, request: &Request, prepared: io::Result<super::perform::Body>) {
-        // Calls made during the syncs before an append can still use it as their round trip.
-        if let Some((id, target_lsn)) = self.next_request(core) {
+        let is_bucket = core.bucket_interval_ms().is_some();
+        // Calls made during the syncs before an append can still use it as their round trip. Their newer commits would
+        // follow at once, which a bucket's interval forbids.
+        let request_meanwhile = if is_bucket { None } else { self.next_request(core) };
+        if let Some((id, target_lsn)) = request_meanwhile {
             core.machine.synced_before_send(id, target_lsn);
         }
         let sent_at = self.clock.monotonic();
         core.sent_at = Some(sent_at);
+        if matches!(request, Request::Append(_)) {
+            core.appended_at = Some(sent_at);
+        }
         let (token, reply) = match prepared {
             Ok(body) => core.performer.perform(request, body, &|| self.clock.monotonic()),
             Err(error) => {
@@ -448,7 +474,8 @@ impl Driver {
         self.last_status.store(reply.status(), SeqCst);
         self.step(core, Event::Answered { token, reply: Box::new(reply) });
         let was_quick = self.clock.monotonic() < sent_at + DIRECT_RESPONSE_MS_MAX;
-        self.responsive.store(was_quick && core.machine.deadline().is_none(), SeqCst);
+        // A bucket's requests do not end at a caller's deadline, so only sender threads make them.
+        self.responsive.store(was_quick && !is_bucket && core.machine.deadline().is_none(), SeqCst);
         // A stop is shown only once it is in force.
         if !core.pending_actions.iter().any(|action| matches!(action, Action::Stop(_))) {
             self.publish_status(core.machine.snapshot());

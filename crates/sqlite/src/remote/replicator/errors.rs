@@ -4,6 +4,7 @@ use super::machine::Condition;
 use super::setup::{key_advice, path_advice};
 use crate::local::bind::BindError;
 use crate::local::engine::{OpenError, StopCode, StopReason};
+use highwater_client::backend::is_bucket;
 use highwater_client::{SetupError, UrlError};
 use thiserror::Error;
 
@@ -203,6 +204,9 @@ pub(crate) enum ErrorKind {
 }
 
 fn describe_refusal(code: &str, url: &str, found: &str) -> String {
+    if is_bucket(url) {
+        return format!("{url}: {found}");
+    }
     let separator = if url.is_empty() { "" } else { ": " };
     let about_path = if code == code::FORBIDDEN { path_advice(url) } else { "" };
     format!("{url}{separator}{found}{about_path}{}", key_advice(code))

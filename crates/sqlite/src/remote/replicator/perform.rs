@@ -107,18 +107,20 @@ impl Performer {
     }
 
     pub(super) fn perform(&self, request: &Request, body: Body, now_ms: &dyn Fn() -> u64) -> (TokenId, Reply) {
-        let (epoch, seq) = match request {
+        let (epoch, seq, end) = match request {
             Request::Head => {
                 let (token, answer) = self.stream.head();
                 return (token, Reply::Head(answer));
             }
             Request::Opening => return self.read(Offset(0), OPENING_BYTES),
             Request::Tail { at, bytes_max } => return self.read(*at, *bytes_max),
-            Request::Claim(claim) => (claim.epoch, 0),
-            Request::Append(batch) => (batch.epoch, batch.seq),
+            Request::Claim(claim) => (claim.epoch, 0, None),
+            Request::Append(batch) => (batch.epoch, batch.seq, Some(batch.stream_offset)),
         };
         match body {
-            Some((body, digest)) => self.append(&body, digest, epoch, seq, now_ms),
+            Some((body, digest)) => {
+                self.append(&body, digest, Key { id: PRODUCER_ID.to_owned(), epoch, seq }, end, now_ms)
+            }
             None => (TokenId::default(), Reply::Local("a write without a body".to_owned())),
         }
     }
@@ -145,14 +147,24 @@ impl Performer {
         Ok((body, digest))
     }
 
-    fn append(&self, body: &[u8], digest: Digest, epoch: u64, seq: u64, now_ms: &dyn Fn() -> u64) -> (TokenId, Reply) {
+    /// `end` is where a batch must land. A claim has none.
+    fn append(
+        &self,
+        body: &[u8],
+        digest: Digest,
+        key: Key,
+        end: Option<Offset>,
+        now_ms: &dyn Fn() -> u64,
+    ) -> (TokenId, Reply) {
         let started = now_ms();
-        let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch, seq });
+        let epoch = key.epoch;
         let incarnation = Some(self.incarnation);
-        let append = Append { body, content_type: CONTENT_TYPE, incarnation, key, close: false };
-        // A claim that states its epoch makes the server reject snapshot requests without one.
-        let (token, answer) =
-            if seq == 0 { self.stream.with_owner_epoch(epoch).append(&append) } else { self.stream.append(&append) };
+        let append = Append { body, content_type: CONTENT_TYPE, incarnation, key: Some(key), close: false };
+        let (token, answer) = match end {
+            Some(end) => self.stream.append_at(&append, end),
+            // A claim that states its epoch makes the server reject snapshot requests without one.
+            None => self.stream.with_owner_epoch(epoch).append(&append),
+        };
         let took_ms = now_ms().saturating_sub(started);
         (token, Reply::Written { answer, body_bytes: body.len() as u64, digest, took_ms })
     }

@@ -13,6 +13,7 @@ use crate::local::engine::{Engine, StatusParts, StopCode, StopReason};
 use crate::local::shared::{Text, Word};
 use crate::sys::guard::lock;
 use highwater_base::Random;
+use highwater_client::backend::{Buckets, buckets_for};
 use highwater_client::{Stream, StreamUrl};
 use highwater_disk::{SystemRandom, memory};
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,8 @@ const THREAD_RETRY: Duration = Duration::from_millis(100);
 pub struct Replication {
     driver: Arc<Driver>,
     pub(crate) client: Arc<highwater_client::Client>,
+    /// Present if the stream is in a bucket.
+    buckets: Option<&'static dyn Buckets>,
     process: u32,
     /// Distinguishes this handle's sync points from those of an earlier handle.
     nonce: u32,
@@ -72,6 +75,7 @@ impl Replication {
         let replication = Arc::new(Self {
             driver,
             client,
+            buckets: buckets_for(&binding.url),
             process: std::process::id(),
             nonce,
             waiting: AtomicUsize::new(0),
@@ -317,7 +321,12 @@ impl Replication {
             return StatusParts { role: "forked".to_owned(), ..StatusParts::default() };
         }
         let engine = &self.driver.engine;
-        Report::load(&engine.shared).parts(engine.stop_reason().is_some(), self.waiting.load(SeqCst))
+        let mut parts = Report::load(&engine.shared).parts(engine.stop_reason().is_some(), self.waiting.load(SeqCst));
+        if let Some((all, put_or_list)) = self.buckets.map(Buckets::recent_requests) {
+            parts.replication["bucket_requests_per_minute"] =
+                serde_json::json!({ "all": all, "put_or_list": put_or_list });
+        }
+        parts
     }
 
     /// The status page of the database.

@@ -102,7 +102,7 @@ impl<'a> Source<'a> {
             }
             Ok(true)
         };
-        workers::for_each(&positions, image.chunk_bytes(), copy, |position, downloaded| {
+        workers::for_each(self.remote, &positions, image.chunk_bytes(), copy, |position, downloaded| {
             missing.remove(&position);
             let bytes = chunks[position].stored_bytes as usize;
             if downloaded { meter.add(bytes, 0) } else { meter.skip(bytes) }

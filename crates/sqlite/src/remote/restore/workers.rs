@@ -2,12 +2,15 @@
 
 use crate::local::bind::BindError;
 use crate::remote::replicator::StreamError;
+use crate::remote::replicator::connect::Remote;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::sync_channel;
 
 /// Enough to keep the link, the server's disk and the local one busy together.
 const WORKERS_MAX: u64 = 4;
+/// A bucket takes tens of milliseconds for each request.
+const BUCKET_WORKERS_MAX: u64 = 16;
 
 /// Bytes of pages that all workers hold. Each also holds them compressed, and once more while it verifies them.
 const HELD_BYTES_MAX: u64 = 32 << 20;
@@ -15,12 +18,14 @@ const HELD_BYTES_MAX: u64 = 32 << 20;
 /// Runs `job` for each of `items`, and passes the results to `done` on the calling thread, in any order. Starts no job
 /// after one has failed. `item_bytes` is the size of a chunk.
 pub(crate) fn for_each<I: Copy + Send + Sync, T: Send>(
+    remote: &Remote,
     items: &[I],
     item_bytes: u64,
     job: impl Fn(I) -> Result<T, StreamError> + Sync,
     mut done: impl FnMut(I, T),
 ) -> Result<(), StreamError> {
-    let workers = (HELD_BYTES_MAX / item_bytes.max(1)).clamp(1, WORKERS_MAX) as usize;
+    let workers_max = if remote.is_bucket() { BUCKET_WORKERS_MAX } else { WORKERS_MAX };
+    let workers = (HELD_BYTES_MAX / item_bytes.max(1)).clamp(1, workers_max) as usize;
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let (sender, results) = sync_channel(0);

@@ -14,6 +14,7 @@ use crate::sys::json_file::read_json;
 use crate::sys::spawn::spawn;
 use highwater_base::Offset;
 use highwater_base::planted::{Bug, active};
+use highwater_client::backend::is_bucket;
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,6 +28,9 @@ const EXIT_BYTES_MAX: u64 = 64 << 20;
 /// An idle database is checked at every this many polls.
 const IDLE_POLLS: u64 = 10;
 
+/// The least time between two background attempts on a bucket, which charges for each of their requests.
+const BUCKET_PAUSE_MS: u64 = 60_000;
+
 /// This process's ID while it runs an attempt: one at a time bounds its memory and disk use.
 static RUNNING: AtomicU32 = AtomicU32::new(0);
 
@@ -39,6 +43,8 @@ pub(crate) struct Scheduler {
     stream_end: AtomicU64,
     idle_polls: AtomicU64,
     polls: AtomicU64,
+    /// When the last attempt began, in Unix milliseconds.
+    started_ms: AtomicU64,
 }
 
 impl Scheduler {
@@ -49,6 +55,7 @@ impl Scheduler {
             stream_end: AtomicU64::new(0),
             idle_polls: AtomicU64::new(0),
             polls: AtomicU64::new(0),
+            started_ms: AtomicU64::new(0),
         })
     }
 
@@ -60,7 +67,7 @@ impl Scheduler {
         let idle = self.idle_polls.fetch_add(1, SeqCst);
         // A process that has just started leaves the server alone unless a snapshot is needed.
         let settled = self.polls.fetch_add(1, SeqCst) >= IDLE_POLLS;
-        if (idle == 0 || idle % IDLE_POLLS == 2) && self.is_due(idle > 0, settled) {
+        if (idle == 0 || idle % IDLE_POLLS == 2) && !self.is_paced() && self.is_due(idle > 0, settled) {
             self.start(if idle > 0 { Trigger::Idle } else { Trigger::Busy });
         }
     }
@@ -78,6 +85,10 @@ impl Scheduler {
             self.start(Trigger::Idle);
             wait();
         }
+    }
+
+    fn is_paced(&self) -> bool {
+        wall().0.abs_diff(self.started_ms.load(SeqCst)) < BUCKET_PAUSE_MS && is_bucket(&self.engine.meta().binding.url)
     }
 
     fn is_due(&self, quiet: bool, may_examine: bool) -> bool {
@@ -102,6 +113,7 @@ impl Scheduler {
         if RUNNING.swap(std::process::id(), SeqCst) == std::process::id() {
             return;
         }
+        self.started_ms.store(wall().0, SeqCst);
         let this = self.clone();
         let run = move || {
             if let Some(_only) = this.engine.shared.try_lock(Lock::Snapshot) {

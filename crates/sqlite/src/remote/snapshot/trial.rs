@@ -51,10 +51,16 @@ impl TrialRestore<'_> {
             let chunk_bytes = self.image.chunk_bytes();
             let mut meter = Meter::new(chunks.len() as u64 * chunk_bytes, report);
             let mut omitted = 0;
-            workers::for_each(&Vec::from_iter(0..chunks.len()), chunk_bytes, load, |_, checksum| {
-                omitted ^= checksum;
-                meter.add(chunk_bytes as usize, 0);
-            })?;
+            workers::for_each(
+                self.source.remote,
+                &Vec::from_iter(0..chunks.len()),
+                chunk_bytes,
+                load,
+                |_, checksum| {
+                    omitted ^= checksum;
+                    meter.add(chunk_bytes as usize, 0);
+                },
+            )?;
             copy.omit_pages(omitted);
             self.replay(copy, self.image)?;
             if copy.is_consistent() {

@@ -119,6 +119,7 @@ impl<'a> Uploader<'a> {
         let mut checksum = 0;
         let upload = |position| self.upload_chunk(&chunked, position, read);
         workers::for_each(
+            self.store.remote,
             &Vec::from_iter(0..chunked.count()),
             chunk_bytes,
             upload,
@@ -206,7 +207,9 @@ impl<'a> Uploader<'a> {
         let ids = Vec::from_iter(self.ids(image));
         let mut meter = Meter::new(ids.len() as u64 * image.chunk_bytes(), report);
         let check = |id| self.check_chunk(id);
-        workers::for_each(&ids, image.chunk_bytes(), check, |_, ()| meter.add(image.chunk_bytes() as usize, 0))
+        workers::for_each(self.store.remote, &ids, image.chunk_bytes(), check, |_, ()| {
+            meter.add(image.chunk_bytes() as usize, 0)
+        })
     }
 
     /// Replaces the snapshot, unless another machine has done so since the attempt began.

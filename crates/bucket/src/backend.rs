@@ -1,0 +1,241 @@
+//! Gives the client's requests to the protocol, and its results back as a server's answers.
+
+use crate::error::{Error, Result};
+use crate::format::{Root, State as RootState};
+use crate::objects::Fault;
+use crate::protocol::{Log, Manifest};
+use crate::stream::Stream;
+use bytes::Bytes;
+use highwater_api::Code;
+use highwater_base::{Digest, Incarnation, Millis, Offset, limits};
+use highwater_client::backend::{self, Backend, Owner, State, rejection};
+use highwater_client::snapshot::ChunkId;
+use highwater_client::{
+    Answer, Append, Create, From as ReadFrom, Head, Key, Outcome, ProducerRejection, Read, ReadResponse, Receipt,
+    Rejection, Written,
+};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A bucket cannot wait for new data, so a long poll pauses this long instead.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// One client's handle on a stream.
+pub(crate) struct Handle {
+    /// Or why it cannot be opened, which is then the answer to every request.
+    pub stream: Result<Arc<Stream>>,
+    pub patience: Duration,
+}
+
+impl fmt::Debug for Handle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Handle").field(&self.stream.as_ref().map(|stream| &stream.url)).finish()
+    }
+}
+
+impl Handle {
+    fn query<T>(
+        &self,
+        incarnation: Option<Incarnation>,
+        operation: impl AsyncFnOnce(&Log<'_>) -> Result<T>,
+    ) -> Result<T> {
+        self.stream.clone()?.run(self.patience, incarnation, operation)
+    }
+
+    fn write<T>(
+        &self,
+        incarnation: Option<Incarnation>,
+        operation: impl AsyncFnOnce(&Log<'_>) -> Result<T>,
+    ) -> Result<T> {
+        self.stream.clone()?.require_conditions(self.patience)?;
+        self.query(incarnation, operation)
+    }
+
+    /// A write that only the stream's owner may make.
+    fn as_owner<T>(&self, owner: Owner, operation: impl AsyncFnOnce(&Log<'_>, u64) -> Result<T>) -> Answer<T> {
+        let epoch = owner.epoch.unwrap_or_default();
+        match self.write(Some(owner.incarnation), async |log| operation(log, epoch).await) {
+            Err(error @ Error::Fenced(_)) => refuse(coded(409, Code::NotDatabaseOwner), &error),
+            result => answer(result),
+        }
+    }
+
+    fn append_keyed(&self, append: &Append<'_>, key: &Key, end: Option<Offset>) -> Answer<Written> {
+        let Key { epoch, seq, .. } = *key;
+        let result = match end {
+            _ if append.close || append.body.is_empty() => return backend::needs_server(),
+            _ if seq == 0 => self.write(append.incarnation, async |log| log.claim(epoch, append.body).await),
+            Some(end) => self.write(append.incarnation, async |log| log.append(epoch, end.0, append.body).await),
+            None => return backend::needs_server(),
+        };
+        if let Err(error @ Error::Fenced(current)) = &result {
+            let producer = if *current == epoch {
+                ProducerRejection::KeyConflict { epoch }
+            } else {
+                ProducerRejection::StaleEpoch { epoch: *current }
+            };
+            return refuse(Rejection { producer: Some(producer), ..rejection(403) }, error);
+        }
+        answer(result).map(|appended| {
+            Written::Receipt(Receipt {
+                epoch,
+                seq,
+                closed: None,
+                range: Some((Offset(appended.start), Offset(appended.start + append.body.len() as u64))),
+                incarnation: appended.incarnation,
+                repeat: appended.is_repeat,
+                closes_stream: false,
+            })
+        })
+    }
+}
+
+fn coded(status: u16, code: Code) -> Rejection {
+    Rejection { code: code.name().to_owned(), ..rejection(status) }
+}
+
+fn refuse<T>(rejection: Rejection, error: &Error) -> Answer<T> {
+    backend::answer(Outcome::Refused(rejection), error.to_string())
+}
+
+fn answer<T>(result: Result<T>) -> Answer<T> {
+    let error = match result {
+        Ok(value) => return backend::answer(Outcome::Done(value), String::new()),
+        Err(error) => error,
+    };
+    let rejection = match &error {
+        // A write that fails like this may have taken effect.
+        Error::Request(Fault::Unavailable(_)) | Error::Contended | Error::WentBack => {
+            return backend::answer(Outcome::Unknown, error.to_string());
+        }
+        Error::Missing(_) | Error::Corrupt(_) => {
+            let code = Code::StoredBytesDamaged.name().to_owned();
+            return Answer { code, ..backend::answer(Outcome::Unknown, error.to_string()) };
+        }
+        Error::NotFound | Error::NotInSnapshot => rejection(404),
+        Error::Replaced => rejection(412),
+        Error::Retained(retained) => Rejection { next: Some(Offset(*retained)), ..rejection(410) },
+        Error::BeyondEnd(end) => Rejection { next: Some(Offset(*end)), ..rejection(416) },
+        Error::Closed | Error::Fenced(_) | Error::OtherType(_) | Error::SnapshotChanged => rejection(409),
+        Error::RootMissing | Error::Version(_) | Error::Unsafe { .. } | Error::Setup(_) => rejection(400),
+        Error::Request(_) | Error::KeyNeeded | Error::WrongKey | Error::NotEncrypted => rejection(403),
+    };
+    refuse(rejection, &error)
+}
+
+fn state(root: Root, end: u64) -> State {
+    let snapshot = root.snapshot.as_ref().map(|snapshot| Offset(snapshot.offset)).zip(root.snapshot_digest());
+    let head = Head {
+        incarnation: root.incarnation,
+        next: Offset(end),
+        retained: Offset(root.retained),
+        closed: root.state == RootState::Closed,
+        content_type: root.content_type,
+        previous: None,
+        expiry: None,
+        request_bytes_max: None,
+    };
+    State { head, snapshot }
+}
+
+async fn read(log: &Log<'_>, request: &Read) -> Result<ReadResponse> {
+    let at = match request.from {
+        ReadFrom::At(offset) => offset.0,
+        ReadFrom::Start => log.head().await?.0.retained,
+        ReadFrom::Now => {
+            let (root, end) = log.head().await?;
+            return Ok(response(root, end, Vec::new(), true));
+        }
+    };
+    let piece = log.read(at, request.bytes_max.unwrap_or(limits::READ_BYTES_MAX)).await?;
+    Ok(response(piece.root, at, piece.bytes, piece.is_at_end))
+}
+
+fn response(root: Root, at: u64, bytes: Vec<u8>, is_at_end: bool) -> ReadResponse {
+    ReadResponse {
+        next: Offset(at + bytes.len() as u64),
+        body: bytes.into(),
+        incarnation: root.incarnation,
+        up_to_date: is_at_end,
+        closed: is_at_end && root.state == RootState::Closed,
+        content_type: root.content_type,
+    }
+}
+
+impl Backend for Handle {
+    fn head(&self, incarnation: Option<Incarnation>) -> Answer<State> {
+        answer(self.query(incarnation, async |log| log.head().await)).map(|(root, end)| state(root, end))
+    }
+
+    fn create(&self, create: &Create<'_>) -> Answer<Written> {
+        if create.close || create.expiry.is_some() || create.body.is_some_and(|body| !body.is_empty()) {
+            return backend::needs_server();
+        }
+        answer(self.write(None, async |log| log.create(create.content_type).await)).map(Written::Incarnation)
+    }
+
+    fn append(&self, append: &Append<'_>, end: Option<Offset>) -> Answer<Written> {
+        let next = match (&append.key, append.close, append.body) {
+            (Some(key), ..) => return self.append_keyed(append, key, end),
+            (None, true, []) => self.write(append.incarnation, async |log| log.close().await),
+            (None, false, [_, ..]) => self.write(append.incarnation, async |log| log.append_unowned(append.body).await),
+            _ => return backend::needs_server(),
+        };
+        answer(next).map(|next| Written::Appended { next: Offset(next), closed: append.close })
+    }
+
+    fn read(&self, request: &Read) -> Answer<ReadResponse> {
+        let result = self.query(request.incarnation, async |log| read(log, request).await);
+        if let (Some(wait_ms), Ok(response)) = (request.wait_ms, &result)
+            && response.body.is_empty()
+        {
+            std::thread::sleep(POLL_INTERVAL.min(Duration::from_millis(wait_ms)));
+        }
+        answer(result)
+    }
+
+    fn delete(&self, incarnation: Option<Incarnation>) -> Answer<Written> {
+        // Asking first spares a missing stream the probe, which would leave directories behind.
+        let deleted = self.query(None, async |log| log.has_root().await).and_then(|has_root| {
+            if has_root { self.write(incarnation, async |log| log.delete().await) } else { Err(Error::NotFound) }
+        });
+        answer(deleted).map(|()| Written::Holds)
+    }
+
+    fn chunk_ids(&self, incarnation: Incarnation) -> Answer<Vec<ChunkId>> {
+        answer(self.query(Some(incarnation), async |log| log.chunk_ids().await))
+    }
+
+    fn chunk(&self, incarnation: Incarnation, id: ChunkId) -> Answer<Bytes> {
+        answer(self.query(Some(incarnation), async |log| log.chunk(id).await)).map(Bytes::from)
+    }
+
+    fn put_chunk(&self, owner: Owner, id: ChunkId, bytes: &[u8]) -> Answer<()> {
+        self.as_owner(owner, async |log, epoch| log.put_chunk(epoch, id, bytes).await)
+    }
+
+    fn manifest(&self, incarnation: Incarnation) -> Answer<(Digest, Bytes)> {
+        answer(self.query(Some(incarnation), async |log| log.manifest().await))
+    }
+
+    fn publish_manifest(
+        &self,
+        owner: Owner,
+        offset: Offset,
+        replaces: Option<Digest>,
+        chunks: &[ChunkId],
+        bytes: &[u8],
+    ) -> Answer<Written> {
+        let manifest = Manifest { offset: offset.0, replaces, chunks, bytes };
+        self.as_owner(owner, async |log, epoch| log.publish(epoch, &manifest).await).map(|()| Written::Holds)
+    }
+
+    fn retain(&self, owner: Owner, offset: Offset) -> Answer<Written> {
+        self.as_owner(owner, async |log, epoch| log.retain(epoch, offset.0).await).map(|()| Written::Holds)
+    }
+
+    fn time(&self) -> Option<Millis> {
+        self.stream.as_ref().ok()?.connection.store.time()
+    }
+}

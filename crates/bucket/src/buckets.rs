@@ -1,0 +1,172 @@
+//! The buckets and streams that a process has open, and the thread that does their background work.
+
+use crate::backend::Handle;
+use crate::error::{Error, Result};
+use crate::folder::FileSystem;
+use crate::location::{FILE_SYSTEM, Location};
+use crate::meter::Meter;
+use crate::objects::Store;
+use crate::protocol::Found;
+use crate::stream::{Connection, Stream, lock};
+use highwater_client::backend::{self, Backend};
+use highwater_client::exchange::PROGRESS_TIMEOUT;
+use highwater_node::offsite::{Key, Sealer};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Once};
+use std::time::Duration;
+
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// At exit: the timeout of a request, and the streams whose ends are recorded at a time.
+const FINISH_PATIENCE: Duration = Duration::from_secs(2);
+const FINISH_THREADS: usize = 16;
+
+/// How a process uses buckets.
+pub struct Settings {
+    /// The key that encrypts every object, and its file.
+    pub key: Option<(Key, PathBuf)>,
+    /// The least time between two appends to a stream while a caller waits for them.
+    pub interval: Duration,
+    /// Opens `s3://NAME` without sending a request, or says which setting is wrong.
+    pub open_s3: fn(&str) -> std::result::Result<Arc<dyn Store>, String>,
+    /// Shows a line to the operator.
+    pub warn: fn(&str),
+}
+
+/// A process's access to buckets.
+pub struct Buckets {
+    settings: Settings,
+    meter: Arc<Meter>,
+    connections: Mutex<BTreeMap<String, Arc<Connection>>>,
+    /// All handles on a stream share what the process remembers of it.
+    streams: Arc<Mutex<BTreeMap<Location, Arc<Stream>>>>,
+    upkeep: Once,
+}
+
+impl Buckets {
+    /// Makes `s3://` and `file://` stream URLs in this process.
+    #[must_use]
+    pub fn install(settings: Settings) -> &'static Self {
+        let (meter, connections, streams) = Default::default();
+        let buckets: &'static Self =
+            Box::leak(Box::new(Self { settings, meter, connections, streams, upkeep: Once::new() }));
+        backend::install(buckets);
+        buckets
+    }
+
+    fn connection(&self, bucket: &str) -> Result<Arc<Connection>> {
+        let mut connections = lock(&self.connections);
+        let entry = match connections.entry(bucket.to_owned()) {
+            Entry::Occupied(entry) => return Ok(entry.get().clone()),
+            Entry::Vacant(entry) => entry,
+        };
+        let store: Arc<dyn Store> = match bucket {
+            FILE_SYSTEM => Arc::new(FileSystem),
+            _ => (self.settings.open_s3)(bucket).map_err(Error::Setup)?,
+        };
+        let connection = Connection {
+            store,
+            sealer: Sealer::new(self.settings.key.as_ref().map(|(key, _)| key.clone())),
+            meter: self.meter.clone(),
+            warn: self.settings.warn,
+            is_probed: Mutex::new(false),
+        };
+        Ok(entry.insert(Arc::new(connection)).clone())
+    }
+
+    fn stream(&self, url: &str) -> Result<Arc<Stream>> {
+        let location = Location::parse(url)?;
+        let connection = self.connection(&location.bucket)?;
+        let prefix = location.prefix.clone();
+        Ok(lock(&self.streams)
+            .entry(location)
+            .or_insert_with(|| Arc::new(Stream::new(url, connection, prefix)))
+            .clone())
+    }
+
+    fn start_upkeep(&self) {
+        let streams = self.streams.clone();
+        let run = move || {
+            loop {
+                let mut has_more = false;
+                for stream in with_upkeep(&streams) {
+                    has_more |= stream.keep_up(PROGRESS_TIMEOUT);
+                }
+                if !has_more {
+                    std::thread::sleep(UPKEEP_INTERVAL);
+                }
+            }
+        };
+        if let Err(error) = std::thread::Builder::new().name("highwater-bucket".into()).spawn(run) {
+            (self.settings.warn)(&format!("small objects will not be packed: {error}"));
+        }
+    }
+
+    /// Checks that the provider enforces conditional writes. The first write does so otherwise.
+    /// # Errors
+    /// `Unsafe`, or a failed request.
+    pub fn probe(&self, url: &str) -> Result<()> {
+        self.stream(url)?.require_conditions(PROGRESS_TIMEOUT)
+    }
+
+    /// Checks the URL and the connection settings, and that the key fits the stream if there is one.
+    /// # Errors
+    /// One of them is wrong, or the stream cannot be read.
+    pub fn check_key(&self, url: &str) -> Result<()> {
+        self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.has_root().await).map(drop)
+    }
+
+    /// The streams at and below a URL.
+    /// # Errors
+    /// A request failed, or a stream has another key.
+    pub fn search(&self, url: &str) -> Result<Vec<Found>> {
+        self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.search().await)
+    }
+
+    /// The size of a stream's objects.
+    /// # Errors
+    /// The stream cannot be read.
+    pub fn stored_bytes(&self, url: &str) -> Result<u64> {
+        self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.stored_bytes().await)
+    }
+
+    /// Before the process exits: records where each stream that it wrote to ends. An outage ends the attempt.
+    pub fn finish(&self) {
+        let streams = with_upkeep(&self.streams);
+        std::thread::scope(|scope| {
+            for share in streams.chunks(streams.len().div_ceil(FINISH_THREADS).max(1)) {
+                scope.spawn(move || {
+                    for stream in share {
+                        if stream.record_end(FINISH_PATIENCE).is_err_and(|error| error.is_temporary()) {
+                            break;
+                        }
+                    }
+                });
+            }
+        });
+    }
+}
+
+fn with_upkeep(streams: &Mutex<BTreeMap<Location, Arc<Stream>>>) -> Vec<Arc<Stream>> {
+    lock(streams).values().filter(|stream| stream.has_upkeep()).cloned().collect()
+}
+
+impl backend::Buckets for Buckets {
+    fn open(&self, url: &str, patience: Duration) -> Arc<dyn Backend> {
+        self.upkeep.call_once(|| self.start_upkeep());
+        Arc::new(Handle { stream: self.stream(url), patience })
+    }
+
+    fn interval(&self) -> Duration {
+        self.settings.interval
+    }
+
+    fn key_file(&self) -> Option<&Path> {
+        self.settings.key.as_ref().map(|(_, file)| file.as_path())
+    }
+
+    fn recent_requests(&self) -> (u64, u64) {
+        self.meter.recent()
+    }
+}

@@ -1,0 +1,179 @@
+//! A directory as a bucket. An object is a file, which is synced before it gets its name.
+
+use crate::objects::{Condition, Fault, Listed, Object, Objects, Pending, Store};
+use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
+use highwater_base::{Digest, Millis};
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::task::{Context, Waker};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// Held while a file in its directory is compared and replaced.
+const LOCK_FILE: &str = ".lock";
+const LOCK_RETRY: Duration = Duration::from_millis(2);
+
+/// The whole file system. An object's name is its absolute path without the first slash.
+pub(crate) struct FileSystem;
+
+impl Store for FileSystem {
+    fn objects(&self, patience: Duration) -> Box<dyn Objects + '_> {
+        Box::new(Files { patience })
+    }
+
+    fn block_on(&self, mut task: LocalBoxFuture<'_, ()>) {
+        // Each request blocks until it is done, so the task only ever yields.
+        while task.poll_unpin(&mut Context::from_waker(Waker::noop())).is_pending() {}
+    }
+
+    fn time(&self) -> Option<Millis> {
+        Some(Millis(SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_millis() as u64))
+    }
+
+    fn provider(&self) -> String {
+        "this file system".to_owned()
+    }
+}
+
+struct Files {
+    /// How long to wait for another process's lock.
+    patience: Duration,
+}
+
+/// Runs a request when it is polled.
+fn request<'a, T>(name: &str, run: impl FnOnce(&Path) -> io::Result<T> + 'a) -> Pending<'a, T> {
+    let path = PathBuf::from(format!("/{name}"));
+    async move {
+        run(&path).map_err(|error| {
+            let text = format!("{}: {error}", path.display());
+            match error.kind() {
+                ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::NotADirectory => {
+                    Fault::Denied(text)
+                }
+                ErrorKind::Unsupported => Fault::Unsupported(text),
+                _ => Fault::Unavailable(text),
+            }
+        })
+    }
+    .boxed_local()
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    // A protected directory may have a database or a subdirectory with an object's name.
+    if path.is_dir() { Ok(None) } else { unless_missing(fs::read(path)) }
+}
+
+fn version(bytes: &[u8]) -> String {
+    Digest::of(bytes).to_string()
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+/// Creates the missing directories of a path, so that they survive a power cut.
+fn create_directory(path: &Path) -> io::Result<()> {
+    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
+    create_directory(parent)?;
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        _ if !path.is_dir() => Err(ErrorKind::NotADirectory.into()),
+        _ => sync(parent),
+    }
+}
+
+/// The entries of a directory that `is_wanted` accepts, sorted by name.
+fn entries(path: &Path, is_wanted: impl Fn(&str, fs::FileType) -> bool) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in unless_missing(fs::read_dir(path))?.into_iter().flatten() {
+        let entry = entry?;
+        let kind = unless_missing(entry.file_type())?;
+        names
+            .extend(entry.file_name().into_string().ok().filter(|name| kind.is_some_and(|kind| is_wanted(name, kind))));
+    }
+    names.sort();
+    Ok(names)
+}
+
+impl Files {
+    fn lock(&self, directory: &Path) -> io::Result<File> {
+        let file = File::options().create(true).append(true).open(directory.join(LOCK_FILE))?;
+        let started = Instant::now();
+        loop {
+            match file.try_lock() {
+                Ok(()) => return Ok(file),
+                Err(TryLockError::WouldBlock) if started.elapsed() < self.patience => std::thread::sleep(LOCK_RETRY),
+                Err(TryLockError::WouldBlock) => return Err(io::Error::other("another process keeps it locked")),
+                Err(TryLockError::Error(error)) => return Err(error),
+            }
+        }
+    }
+
+    fn write(&self, path: &Path, bytes: &[u8], condition: &Condition) -> io::Result<bool> {
+        let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
+        create_directory(directory)?;
+        // Its name starts with a dot, which no object's does.
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        file.write_all(bytes)?;
+        file.as_file().sync_data()?;
+        let is_stored = match condition {
+            Condition::None => file.persist(path).map(|_| true)?,
+            Condition::Absent => match file.persist_noclobber(path) {
+                Err(failed) if failed.error.kind() == ErrorKind::AlreadyExists => false,
+                persisted => persisted.map(|_| true)?,
+            },
+            Condition::Version(expected) => {
+                let _lock = self.lock(directory)?;
+                let is_current = read(path)?.is_some_and(|stored| version(&stored) == *expected);
+                if is_current {
+                    file.persist(path)?;
+                }
+                is_current
+            }
+        };
+        // Also after a rejection: the caller may confirm what an interrupted attempt left unsynced.
+        sync(directory)?;
+        Ok(is_stored)
+    }
+}
+
+impl Objects for Files {
+    fn get<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Object>> {
+        request(name, |path| Ok(read(path)?.map(|bytes| Object { version: version(&bytes), bytes: bytes.into() })))
+    }
+
+    fn put<'a>(&'a self, name: &'a str, bytes: Vec<u8>, condition: Condition) -> Pending<'a, bool> {
+        request(name, move |path| self.write(path, &bytes, &condition))
+    }
+
+    fn list<'a>(&'a self, folder: &'a str, after: Option<&'a str>, limit: usize) -> Pending<'a, Vec<Listed>> {
+        request(folder, move |path| {
+            let names = entries(path, |name, kind| !kind.is_dir() && !name.starts_with('.') && Some(name) > after)?;
+            let mut listed = Vec::new();
+            for name in names.into_iter().take(limit) {
+                // It may have been deleted meanwhile.
+                listed.extend(
+                    unless_missing(path.join(&name).metadata())?.map(|file| Listed { name, bytes: file.len() }),
+                );
+            }
+            Ok(listed)
+        })
+    }
+
+    fn folders<'a>(&'a self, folder: &'a str) -> Pending<'a, Vec<String>> {
+        request(folder, |path| entries(path, |_, kind| kind.is_dir()))
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Pending<'a, ()> {
+        request(name, |path| unless_missing(fs::remove_file(path)).map(drop))
+    }
+}

@@ -1,0 +1,80 @@
+//! What a provider must offer: objects with conditional writes, and listings in order.
+
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use highwater_base::Millis;
+use std::time::Duration;
+
+/// Why a request failed. A failed write may have taken effect, or may still do so.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Fault {
+    /// It may pass later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A setting or a permission is wrong.
+    #[error("{0}")]
+    Denied(String),
+    /// The provider has no conditional writes.
+    #[error("{0}")]
+    Unsupported(String),
+}
+
+/// A request in flight.
+pub type Pending<'a, T> = LocalBoxFuture<'a, Result<T, Fault>>;
+
+/// When a PUT takes effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Condition {
+    /// Always.
+    None,
+    /// If there is no such object.
+    Absent,
+    /// If the object has this [`Object::version`].
+    Version(String),
+}
+
+/// A whole object.
+#[derive(Debug, Clone)]
+pub struct Object {
+    /// Its contents.
+    pub bytes: Bytes,
+    /// Changes with them, like an `ETag`.
+    pub version: String,
+}
+
+/// An object in a listing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listed {
+    /// Its name within the folder.
+    pub name: String,
+    /// Its size.
+    pub bytes: u64,
+}
+
+/// Requests to one bucket. Each sees every write that was confirmed before it began.
+pub trait Objects {
+    /// `None` only if the provider says that this object does not exist.
+    fn get<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Object>>;
+    /// `false` if the condition was rejected. An earlier attempt of the same request may be why.
+    fn put<'a>(&'a self, name: &'a str, bytes: Vec<u8>, condition: Condition) -> Pending<'a, bool>;
+    /// The first `limit` objects of a folder without subfolders whose names sort after `after`, in order.
+    fn list<'a>(&'a self, folder: &'a str, after: Option<&'a str>, limit: usize) -> Pending<'a, Vec<Listed>>;
+    /// The names of a folder's subfolders.
+    fn folders<'a>(&'a self, folder: &'a str) -> Pending<'a, Vec<String>>;
+    /// Succeeds also if there is no such object.
+    fn delete<'a>(&'a self, name: &'a str) -> Pending<'a, ()>;
+}
+
+/// A connection to one bucket, which threads share.
+pub trait Store: Send + Sync {
+    /// Its requests fail after `patience` without a response.
+    fn objects(&self, patience: Duration) -> Box<dyn Objects + '_>;
+    /// Runs a task that waits for those requests.
+    fn block_on(&self, task: LocalBoxFuture<'_, ()>);
+    /// The provider's clock, if a response has shown it.
+    fn time(&self) -> Option<Millis>;
+    /// The provider's name, for messages.
+    fn provider(&self) -> String;
+}

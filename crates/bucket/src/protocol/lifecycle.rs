@@ -1,0 +1,146 @@
+//! Creates, closes, deletes and finds streams.
+
+use super::{ATTEMPTS_MAX, CONCURRENT_REQUESTS, Log, Stored};
+use crate::error::{Error, Result};
+use crate::format::{FOLDERS, Root, State, is_incarnation};
+use crate::location::join;
+use crate::objects::Condition;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use highwater_base::Incarnation;
+use highwater_base::random::SplitMix;
+use std::sync::Mutex;
+
+/// Folders that a search for streams opens. It bounds the time and the bill if the prefix holds something else.
+const SEARCHED_FOLDERS_MAX: usize = 20_000;
+
+/// A stream at or below a prefix.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Found {
+    /// Relative to the prefix. Empty for the prefix itself.
+    pub path: String,
+    /// Its content type, or the damage that hides it.
+    pub content_type: std::result::Result<String, Error>,
+}
+
+/// What a search found in one folder.
+struct Searched {
+    stream: Option<Found>,
+    subfolders: Vec<String>,
+}
+
+impl Log<'_> {
+    /// Creates the stream, or confirms that it exists with this content type.
+    pub async fn create(&self, content_type: &str) -> Result<Incarnation> {
+        for _ in 0..ATTEMPTS_MAX {
+            let (counter, condition) = match self.find_root().await? {
+                None => (0, Condition::Absent),
+                Some(Stored { root, version }) if root.state == State::Deleted => {
+                    // Nothing would refer to the objects of an interrupted deletion afterwards.
+                    self.purge(&root).await?;
+                    (root.counter + 1, Condition::Version(version))
+                }
+                Some(Stored { root, .. }) if root.content_type == content_type => return Ok(root.incarnation),
+                Some(Stored { root, .. }) => return Err(Error::OtherType(root.content_type)),
+            };
+            let root = Root::new(Incarnation::issue(&mut SplitMix::new((self.random)())), content_type, counter);
+            if self.put_root(&root, condition).await? {
+                return Ok(root.incarnation);
+            }
+        }
+        Err(Error::Contended)
+    }
+
+    /// Returns the end. Every confirmed write is below it, since a writer reads the root before it confirms one.
+    pub async fn close(&self) -> Result<u64> {
+        let known = self.known_root().await?;
+        let close = |root: &mut Root| {
+            root.state = State::Closed;
+            Ok(())
+        };
+        let closed = self.change(&known, close).await?;
+        Ok(self.scan(&closed).await?.end)
+    }
+
+    /// Also finishes an interrupted deletion, and then reports that there is no stream.
+    pub async fn delete(&self) -> Result<()> {
+        let Stored { root, .. } = self.find_root().await?.ok_or(Error::NotFound)?;
+        if root.state != State::Deleted && self.incarnation.is_some_and(|wanted| wanted != root.incarnation) {
+            return Err(Error::Replaced);
+        }
+        // Invariant 6: the root stops referring to the objects before they go.
+        let mark = |root: &mut Root| {
+            root.state = State::Deleted;
+            root.claim.clear();
+            root.snapshot = None;
+            Ok(())
+        };
+        match self.change(&root, mark).await {
+            Ok(_) | Err(Error::NotFound) => self.purge(&root).await?,
+            Err(error) => return Err(error),
+        }
+        if root.state == State::Deleted { Err(Error::NotFound) } else { Ok(()) }
+    }
+
+    async fn purge(&self, root: &Root) -> Result<()> {
+        for folder in FOLDERS {
+            self.sweep(root, folder, |_| true).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if there is a root that this process cannot read.
+    pub async fn has_root(&self) -> Result<bool> {
+        Ok(self.fetch_root().await?.is_some())
+    }
+
+    /// The size of the stream's objects.
+    pub async fn stored_bytes(&self) -> Result<u64> {
+        let root = self.known_root().await?;
+        let mut bytes = 0;
+        for folder in FOLDERS {
+            let listed = self.list(&root.folder(folder), None, usize::MAX).await?;
+            bytes += listed.iter().map(|object| object.bytes).sum::<u64>();
+        }
+        Ok(bytes)
+    }
+
+    /// The streams at and below the prefix, sorted.
+    pub async fn search(&self) -> Result<Vec<Found>> {
+        let mut found = Vec::new();
+        let mut level = vec![String::new()];
+        let mut opened = 0;
+        while !level.is_empty() {
+            opened += level.len();
+            if opened > SEARCHED_FOLDERS_MAX {
+                let text = format!("the prefix has more than {SEARCHED_FOLDERS_MAX} folders; give a longer one");
+                return Err(Error::Setup(text));
+            }
+            let searches = stream::iter(std::mem::take(&mut level)).map(|path| self.search_folder(path));
+            for searched in searches.buffered(CONCURRENT_REQUESTS).try_collect::<Vec<_>>().await? {
+                found.extend(searched.stream);
+                level.extend(searched.subfolders);
+            }
+        }
+        found.sort_by(|a, b| a.path.cmp(&b.path));
+        Ok(found)
+    }
+
+    async fn search_folder(&self, path: String) -> Result<Searched> {
+        let prefix = join(self.prefix, &path);
+        let memory = Mutex::default();
+        let log = Log { prefix: &prefix, memory: &memory, ..*self };
+        let mut subfolders = self.objects.folders(&prefix).await?;
+        let has_objects = subfolders.iter().any(|folder| is_incarnation(folder));
+        let content_type = match log.fetch_root().await {
+            Ok(Some(Stored { root, .. })) => (root.state != State::Deleted).then_some(Ok(root.content_type)),
+            Ok(None) => has_objects.then_some(Err(Error::RootMissing)),
+            // One damaged database does not hide the others. Without objects beside it, the file is not ours.
+            Err(error) if error.is_damage() => has_objects.then_some(Err(error)),
+            Err(error) => return Err(error),
+        };
+        subfolders.retain(|folder| !is_incarnation(folder));
+        let subfolders = subfolders.iter().map(|folder| join(&path, folder)).collect();
+        Ok(Searched { stream: content_type.map(|content_type| Found { path, content_type }), subfolders })
+    }
+}

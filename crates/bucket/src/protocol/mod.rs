@@ -1,0 +1,230 @@
+//! The protocol: every decision about a stream in a bucket.
+//!
+//! Each operation is a future that waits only for [`Objects`], and uses no clock and no thread. This file has what they
+//! share: the sealed objects, the root, and what a process remembers of both.
+
+mod lifecycle;
+mod read;
+mod snapshot;
+mod upkeep;
+mod write;
+
+pub use lifecycle::Found;
+pub(crate) use snapshot::Manifest;
+pub(crate) use upkeep::PackLimits;
+
+use crate::error::{Error, Result};
+use crate::format::{ROOT, Root, Snapshot, State, is_incarnation};
+use crate::location::join;
+use crate::objects::{Condition, Listed, Objects};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use highwater_base::Incarnation;
+use highwater_base::planted::{Bug, active};
+use highwater_client::snapshot::ChunkId;
+use highwater_node::offsite::{Error as FrameError, Sealer};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// How often an operation starts over because of other writers, before it leaves the retry to its caller.
+const ATTEMPTS_MAX: usize = 16;
+/// Requests that one operation has in flight.
+const CONCURRENT_REQUESTS: usize = 32;
+
+/// An end of the stream, and the root's epoch when it was seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct End {
+    pub epoch: u64,
+    pub offset: u64,
+}
+
+/// What a process remembers of a stream's incarnation. It saves requests, and proves nothing.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Memory {
+    /// The newest that was read or written.
+    pub root: Option<Root>,
+    seen: Option<End>,
+    /// The end of this process's last confirmed batch.
+    pub written: Option<End>,
+    /// About how many slots are not packed.
+    pub slots: usize,
+    /// A snapshot object, with its name.
+    snapshot: Option<(String, Arc<Snapshot>)>,
+    /// The chunks that this process uploaded, with their generations.
+    uploaded: BTreeMap<ChunkId, u64>,
+    /// The names of the chunks that an interrupted snapshot left.
+    leftovers: BTreeSet<String>,
+}
+
+/// One process's view of a stream.
+#[derive(Clone, Copy)]
+pub(crate) struct Log<'a> {
+    pub objects: &'a dyn Objects,
+    pub prefix: &'a str,
+    pub sealer: &'a Sealer,
+    pub memory: &'a Mutex<Memory>,
+    pub random: &'a dyn Fn() -> u64,
+    /// Operations fail once the stream has another.
+    pub incarnation: Option<Incarnation>,
+}
+
+/// A root as it was read.
+struct Stored {
+    root: Root,
+    version: String,
+}
+
+fn require_owner(root: &Root, epoch: u64) -> Result<()> {
+    match root.state {
+        State::Open if root.epoch == epoch => Ok(()),
+        State::Open => Err(Error::Fenced(root.epoch)),
+        State::Closed | State::Deleted => Err(Error::Closed),
+    }
+}
+
+impl Log<'_> {
+    fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Uses the memory, unless it is about another incarnation than `root`.
+    fn recall<T>(&self, root: &Root, use_it: impl FnOnce(&mut Memory) -> T) -> Option<T> {
+        let mut memory = self.memory();
+        let is_same = memory.root.as_ref().is_some_and(|known| known.incarnation == root.incarnation);
+        is_same.then(|| use_it(&mut memory))
+    }
+
+    fn remember_root(&self, root: &Root) {
+        let mut memory = self.memory();
+        match &mut memory.root {
+            Some(known) if known.incarnation == root.incarnation => {
+                if known.counter < root.counter {
+                    *known = root.clone();
+                }
+            }
+            _ => *memory = Memory { root: Some(root.clone()), ..Memory::default() },
+        }
+    }
+
+    fn remember_end(&self, root: &Root, offset: u64) {
+        self.recall(root, |memory| memory.seen = memory.seen.max(Some(End { epoch: root.epoch, offset })));
+    }
+
+    async fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let Some(object) = self.objects.get(&join(self.prefix, name)).await? else { return Ok(None) };
+        // The root has shown that the key is right.
+        self.sealer.open(name, &object.bytes).map(Some).map_err(|_| Error::Corrupt(name.to_owned()))
+    }
+
+    async fn put(&self, name: &str, body: &[u8], condition: Condition) -> Result<bool> {
+        let sealed = self.sealer.seal(name, &mut || (self.random)(), body);
+        Ok(self.objects.put(&join(self.prefix, name), sealed, condition).await?)
+    }
+
+    async fn list(&self, folder: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
+        Ok(self.objects.list(&join(self.prefix, folder), after, limit).await?)
+    }
+
+    /// Deletes the objects of a folder whose names `is_garbage` accepts.
+    async fn sweep(&self, root: &Root, folder: &str, is_garbage: impl Fn(&str) -> bool) -> Result<()> {
+        let listed = self.list(&root.folder(folder), None, usize::MAX).await?;
+        let garbage = listed.iter().filter(|object| is_garbage(&object.name));
+        let names = Vec::from_iter(garbage.map(|object| join(self.prefix, &root.object(folder, &object.name))));
+        let deletions = stream::iter(&names).map(|name| self.objects.delete(name));
+        Ok(deletions.buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?)
+    }
+
+    /// Reads the root, which may be that of a deleted stream.
+    async fn fetch_root(&self) -> Result<Option<Stored>> {
+        let earlier = self.memory().root.as_ref().map(|known| (known.incarnation, known.counter));
+        let Some(object) = self.objects.get(&join(self.prefix, ROOT)).await? else { return Ok(None) };
+        let root = self.open_root(&object.bytes)?;
+        if earlier.is_some_and(|(incarnation, counter)| root.incarnation == incarnation && root.counter < counter) {
+            return Err(Error::WentBack);
+        }
+        self.remember_root(&root);
+        Ok(Some(Stored { root, version: object.version }))
+    }
+
+    fn open_root(&self, object: &[u8]) -> Result<Root> {
+        match self.sealer.open(ROOT, object) {
+            Ok(plain) => Root::decode(&plain),
+            Err(FrameError::NotEncrypted) => {
+                let plain = Sealer::new(None).open(ROOT, object).ok();
+                let root = plain.and_then(|plain| Root::decode(&plain).ok());
+                root.filter(|root| root.state == State::Deleted).ok_or(Error::NotEncrypted)
+            }
+            Err(FrameError::KeyNeeded) => Err(Error::KeyNeeded),
+            Err(FrameError::WrongKey) => Err(Error::WrongKey),
+            Err(FrameError::Version(version)) => Err(Error::Version(version.into())),
+            Err(_) => Err(Error::Corrupt(ROOT.to_owned())),
+        }
+    }
+
+    /// Like [`Self::fetch_root`]. A lost root must not look like a new database, which would start empty.
+    async fn find_root(&self) -> Result<Option<Stored>> {
+        if let Some(stored) = self.fetch_root().await? {
+            return Ok(Some(stored));
+        }
+        if !self.objects.folders(self.prefix).await?.iter().any(|folder| is_incarnation(folder)) {
+            return Ok(None);
+        }
+        // The stream may have been created between the two requests.
+        self.fetch_root().await?.map(Some).ok_or(Error::RootMissing)
+    }
+
+    async fn load(&self, incarnation: Option<Incarnation>) -> Result<Stored> {
+        match self.find_root().await? {
+            None => Err(Error::NotFound),
+            Some(stored) if stored.root.state == State::Deleted => Err(Error::NotFound),
+            Some(stored) if incarnation.is_some_and(|wanted| wanted != stored.root.incarnation) => Err(Error::Replaced),
+            Some(stored) => Ok(stored),
+        }
+    }
+
+    /// A root that may be outdated.
+    async fn known_root(&self) -> Result<Root> {
+        let is_wanted = |root: &Root| Some(root.incarnation) == self.incarnation && root.state != State::Deleted;
+        let remembered = self.memory().root.clone().filter(is_wanted);
+        match remembered {
+            Some(root) => Ok(root),
+            None => Ok(self.load(self.incarnation).await?.root),
+        }
+    }
+
+    /// The current root of the same incarnation.
+    async fn reload(&self, known: &Root) -> Result<Root> {
+        Ok(self.load(Some(known.incarnation)).await?.root)
+    }
+
+    /// Applies `edit` to the current root, and returns the result. It must tolerate finding its own earlier edit.
+    async fn change(&self, known: &Root, edit: impl Fn(&mut Root) -> Result<()>) -> Result<Root> {
+        for _ in 0..ATTEMPTS_MAX {
+            let Stored { root, version } = self.load(Some(known.incarnation)).await?;
+            let mut changed = root.clone();
+            edit(&mut changed)?;
+            if changed == root {
+                return Ok(root);
+            }
+            // Invariant 5: the root is replaced only by one who has seen it, and never goes back.
+            changed.counter += 1;
+            assert!(changed.epoch >= root.epoch && changed.packed >= root.packed && changed.retained >= root.retained);
+            let condition =
+                if active(Bug::BucketOverwritesRoot) { Condition::None } else { Condition::Version(version) };
+            if self.put_root(&changed, condition).await? {
+                return Ok(changed);
+            }
+        }
+        Err(Error::Contended)
+    }
+
+    async fn put_root(&self, root: &Root, condition: Condition) -> Result<bool> {
+        // A deleted stream's root is not encrypted, so that its prefix can be used again with any key.
+        let plain = Sealer::new(None);
+        let writer = if root.state == State::Deleted { Log { sealer: &plain, ..*self } } else { *self };
+        let is_stored = writer.put(ROOT, &root.encode(), condition).await?;
+        if is_stored {
+            self.remember_root(root);
+        }
+        Ok(is_stored)
+    }
+}

@@ -1,0 +1,140 @@
+//! Appends and claims. Each creates a slot, and then reads the root.
+
+use super::{ATTEMPTS_MAX, End, Log, require_owner};
+use crate::error::{Error, Result};
+use crate::format::Root;
+use crate::objects::Condition;
+use highwater_base::planted::{Bug, active};
+use highwater_base::{Digest, Incarnation};
+
+/// A confirmed write.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Appended {
+    pub incarnation: Incarnation,
+    pub start: u64,
+    /// An earlier attempt had applied it.
+    pub is_repeat: bool,
+}
+
+/// What an attempt to create a slot found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Slot {
+    Created,
+    /// It has the same bytes already.
+    Same,
+    Other,
+    /// The PUT was rejected, but the slot does not exist. Another PUT is in flight, or the slot was packed.
+    Absent,
+}
+
+impl Log<'_> {
+    async fn create_slot(&self, root: &Root, start: u64, body: &[u8]) -> Result<Slot> {
+        assert!(!body.is_empty(), "an empty slot would take the next one's name");
+        let name = root.slot(start);
+        // Invariant 1: only one writer gets each offset, so there is one history.
+        let condition = if active(Bug::BucketOverwritesSlot) { Condition::None } else { Condition::Absent };
+        if self.put(&name, body, condition).await? {
+            return Ok(Slot::Created);
+        }
+        if active(Bug::BucketTrustsRejection) {
+            return Ok(Slot::Other);
+        }
+        // Invariant 4: our own earlier attempt may have caused the rejection.
+        Ok(self.get(&name).await?.map_or(Slot::Absent, |stored| if stored == body { Slot::Same } else { Slot::Other }))
+    }
+
+    /// Appends the owner's next batch. A retry must have the same bytes.
+    pub async fn append(&self, epoch: u64, start: u64, body: &[u8]) -> Result<Appended> {
+        let known = self.known_root().await?;
+        let slot = self.create_slot(&known, start, body).await?;
+        // Invariant 2: a writer that was paused may have created a slot whose name a later owner has packed and freed.
+        // Invariant 3: an owner that reads another epoch stops, and so leaves the next slot to the claim.
+        let root = if active(Bug::BucketSkipsWriteCheck) {
+            Root { epoch, packed: 0, ..known }
+        } else {
+            self.reload(&known).await?
+        };
+        require_owner(&root, epoch)?;
+        let slot = if root.packed > start { self.compare_with_pack(start, body).await? } else { slot };
+        match slot {
+            Slot::Other => Err(Error::Fenced(root.epoch)),
+            Slot::Absent => Err(Error::Contended),
+            Slot::Created | Slot::Same => {
+                let offset = start + body.len() as u64;
+                self.remember_end(&root, offset);
+                self.recall(&root, |memory| {
+                    memory.written = memory.written.max(Some(End { epoch, offset }));
+                    memory.slots += 1;
+                });
+                Ok(Appended { incarnation: root.incarnation, start, is_repeat: slot == Slot::Same })
+            }
+        }
+    }
+
+    /// The owner may have packed a slot before the response to its PUT arrived.
+    async fn compare_with_pack(&self, start: u64, body: &[u8]) -> Result<Slot> {
+        match self.read(start, body.len() as u64).await {
+            Ok(read) if read.bytes == body => Ok(Slot::Same),
+            Ok(_) | Err(Error::Retained(_)) => Ok(Slot::Other),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Begins an epoch with `body`, which must be unique to this claim.
+    pub async fn claim(&self, epoch: u64, body: &[u8]) -> Result<Appended> {
+        let digest = Digest::of(body).to_string();
+        // Invariant 3: the epoch rises first. A busy owner would otherwise win every next slot.
+        let raise = |root: &mut Root| {
+            if root.epoch < epoch {
+                root.epoch = epoch;
+                root.claim = digest.clone();
+            }
+            require_owner(root, epoch)?;
+            if root.claim == digest { Ok(()) } else { Err(Error::Fenced(root.epoch)) }
+        };
+        let known = self.change(&self.known_root().await?, raise).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let tail = self.scan(&known).await?;
+            // The end that was found may follow a later claim, and epochs must not fall.
+            if !active(Bug::BucketClaimsLate) {
+                require_owner(&tail.root, epoch)?;
+            }
+            let last =
+                tail.slots.last().filter(|last| last.end == tail.end && last.end - last.start == body.len() as u64);
+            let (start, slot) = match last {
+                Some(last) if self.holds(&known, last.start, body).await? => (last.start, Slot::Same),
+                _ => (tail.end, self.create_slot(&known, tail.end, body).await?),
+            };
+            if matches!(slot, Slot::Other | Slot::Absent) {
+                continue;
+            }
+            // Invariant 2. Only a later owner can have packed this offset.
+            let root = self.reload(&known).await?;
+            require_owner(&root, epoch)?;
+            self.remember_end(&root, start + body.len() as u64);
+            return Ok(Appended { incarnation: root.incarnation, start, is_repeat: slot == Slot::Same });
+        }
+        Err(Error::Contended)
+    }
+
+    async fn holds(&self, root: &Root, start: u64, body: &[u8]) -> Result<bool> {
+        match self.get(&root.slot(start)).await {
+            Err(Error::Corrupt(_)) => Ok(false),
+            stored => Ok(stored?.is_some_and(|stored| stored == body)),
+        }
+    }
+
+    /// Appends to a stream that has no owner, and so is never packed. Returns the new end. A retry may append twice.
+    pub async fn append_unowned(&self, body: &[u8]) -> Result<u64> {
+        for _ in 0..ATTEMPTS_MAX {
+            let (root, end) = self.head().await?;
+            require_owner(&root, 0)?;
+            // Equal bytes may be another writer's.
+            if self.create_slot(&root, end, body).await? == Slot::Created {
+                require_owner(&self.reload(&root).await?, 0)?;
+                return Ok(end + body.len() as u64);
+            }
+        }
+        Err(Error::Contended)
+    }
+}

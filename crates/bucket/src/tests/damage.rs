@@ -1,0 +1,195 @@
+//! Missing and corrupt objects, unsafe providers, keys, and the lifecycle of a stream.
+
+use super::provider::{Conditions, PREFIX, Provider, finish};
+use crate::error::{Error, Result};
+use crate::format::{Root, Snapshot};
+use crate::objects::Fault;
+use crate::probe::probe;
+use crate::protocol::{Log, Manifest, Memory, PackLimits};
+use highwater_base::planted::{Bug, plant};
+use highwater_node::offsite::{Key, Sealer};
+use std::sync::Mutex;
+
+const RECORDS: [&[u8]; 5] = [b"claim", b"packed", b"first", b"second", b"last"];
+const CHUNK: [u8; 16] = [7; 16];
+const CHUNK_BYTES: &[u8] = b"pages of the database";
+
+fn sealer(key: Option<u8>) -> Sealer {
+    Sealer::new(key.map(|byte| Key::new(&[byte; 32]).unwrap()))
+}
+
+/// Runs an operation in a new process.
+fn run<T>(provider: &Provider, operation: impl AsyncFnOnce(&Log<'_>) -> Result<T>) -> Result<T> {
+    finish(provider.run(&Mutex::default(), operation))
+}
+
+/// A stream with a pack, three slots, a snapshot and a recorded end. Also returns its owner's memory.
+fn filled(key: Option<u8>) -> (Provider, Mutex<Memory>) {
+    let mut provider = Provider::new(1, Conditions::Enforced);
+    provider.sealer = sealer(key);
+    let memory = Mutex::<Memory>::default();
+    let fill = async |log: &Log<'_>| {
+        log.create("test").await?;
+        log.claim(1, RECORDS[0]).await?;
+        let mut end = RECORDS[0].len() as u64;
+        for record in &RECORDS[1..] {
+            log.append(1, end, record).await?;
+            end += record.len() as u64;
+        }
+        log.pack(1, PackLimits { slots: 2, bytes: 100 }).await?;
+        log.put_chunk(1, CHUNK, CHUNK_BYTES).await?;
+        log.publish(1, &Manifest { offset: end, replaces: None, chunks: &[CHUNK], bytes: b"manifest" }).await?;
+        let written = log.memory.lock().unwrap().unrecorded_end().unwrap();
+        log.record_end(written).await
+    };
+    finish(provider.run(&memory, fill)).unwrap();
+    (provider, memory)
+}
+
+async fn read_all(log: &Log<'_>) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    loop {
+        let piece = log.read(bytes.len() as u64, 100).await?;
+        bytes.extend(piece.bytes);
+        if piece.is_at_end {
+            log.manifest().await?;
+            assert_eq!(log.chunk(CHUNK).await?, CHUNK_BYTES);
+            return Ok(bytes);
+        }
+    }
+}
+
+fn names(provider: &Provider) -> Vec<String> {
+    provider.objects.borrow().keys().cloned().collect()
+}
+
+#[test]
+fn every_missing_or_corrupt_object_is_named_and_never_the_end() {
+    let (provider, _) = filled(None);
+    assert_eq!(run(&provider, read_all).unwrap(), RECORDS.concat());
+    let intact = provider.objects.borrow().clone();
+    assert_eq!(intact.len(), 7);
+    for (name, bytes) in &intact {
+        let flipped = Vec::from_iter(bytes.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == 36)));
+        for damaged in [None, Some(Vec::new()), Some(bytes[..bytes.len() - 1].to_vec()), Some(flipped)] {
+            let mut objects = intact.clone();
+            objects.remove(name);
+            objects.extend(damaged.clone().map(|bytes| (name.clone(), bytes)));
+            provider.objects.replace(objects);
+            let error = run(&provider, read_all).unwrap_err().to_string();
+            let relative = name.strip_prefix(&format!("{PREFIX}/")).unwrap();
+            // Only the listing knows a pack's name.
+            let named = relative.split_inclusive("/pack").next().unwrap();
+            assert!(error.contains(named), "{name}, {damaged:?}: {error}");
+        }
+    }
+}
+
+#[test]
+fn taking_a_gap_for_the_end_is_noticed() {
+    let (provider, _) = filled(None);
+    let middle = names(&provider).into_iter().filter(|name| name.contains("/log/")).nth(1).unwrap();
+    provider.objects.borrow_mut().remove(&middle);
+    assert!(matches!(run(&provider, read_all), Err(Error::Missing(_))));
+    plant(Some(Bug::BucketEndsAtGap));
+    let read = run(&provider, read_all);
+    plant(None);
+    assert_eq!(read.unwrap(), RECORDS[..3].concat());
+}
+
+#[test]
+fn probe_accepts_only_a_provider_that_enforces_conditions() {
+    use Conditions::{Enforced, IgnoresAbsent, IgnoresVersion, NotAtomic, NotImplemented, RejectsEveryVersion};
+    for conditions in [Enforced, IgnoresAbsent, IgnoresVersion, RejectsEveryVersion, NotAtomic, NotImplemented] {
+        let provider = Provider::new(1, conditions);
+        let result = finish(probe(&provider, "probe"));
+        assert_eq!(matches!(result, Err(Fault::Unsupported(_))), conditions != Enforced, "{conditions:?}");
+        assert_eq!(names(&provider), [""; 0]);
+    }
+    for seed in 0..200 {
+        let provider = Provider::new(seed, Enforced);
+        provider.fault_percent.set(10);
+        assert!(!matches!(finish(probe(&provider, "probe")), Err(Fault::Unsupported(_))), "seed {seed}");
+    }
+}
+
+#[test]
+fn key_hides_contents_and_names_and_a_wrong_one_is_named() {
+    let (mut provider, _) = filled(Some(1));
+    assert_eq!(run(&provider, read_all).unwrap(), RECORDS.concat());
+    for bytes in provider.objects.borrow().values() {
+        for secret in RECORDS.into_iter().chain([CHUNK_BYTES, b"manifest", b"epoch"]) {
+            assert!(!bytes.windows(secret.len()).any(|window| window == secret));
+        }
+    }
+    let chunk = |provider| names(provider).into_iter().find(|name| name.contains("/chunk/")).unwrap();
+    let (mut plain, _) = filled(None);
+    assert_ne!(chunk(&provider).rsplit('/').next(), chunk(&plain).rsplit('/').next());
+    for (key, error) in [(None, Error::KeyNeeded), (Some(2), Error::WrongKey)] {
+        provider.sealer = sealer(key);
+        assert_eq!(run(&provider, async |log| log.create("test").await), Err(error));
+    }
+    plain.sealer = sealer(Some(1));
+    assert_eq!(run(&plain, read_all), Err(Error::NotEncrypted));
+}
+
+#[test]
+fn owner_confirms_nothing_after_its_stream_is_closed_deleted_or_emptied() {
+    let end = RECORDS.concat().len() as u64;
+    let append = |provider: &Provider, owner: &Mutex<Memory>| {
+        finish(provider.run(owner, async |log| log.append(1, end, b"late").await)).unwrap_err()
+    };
+    let (provider, owner) = filled(None);
+    assert_eq!(run(&provider, async |log| log.close().await), Ok(end));
+    assert_eq!(append(&provider, &owner), Error::Closed);
+    assert_eq!(run(&provider, async |log| log.claim(2, b"claim").await).unwrap_err(), Error::Closed);
+
+    let (mut provider, owner) = filled(Some(1));
+    run(&provider, async |log| log.delete().await).unwrap();
+    assert_eq!(names(&provider), [format!("{PREFIX}/root")]);
+    assert_eq!(append(&provider, &Mutex::new(owner.lock().unwrap().clone())), Error::NotFound);
+    provider.sealer = sealer(Some(2));
+    assert_eq!(run(&provider, async |log| log.search().await), Ok(Vec::new()));
+    provider.sealer = sealer(Some(1));
+    run(&provider, async |log| log.create("test").await).unwrap();
+    assert_eq!(names(&provider).len(), 1, "the late slot is gone");
+    assert_eq!(append(&provider, &owner), Error::Replaced);
+
+    let (provider, owner) = filled(None);
+    provider.objects.take();
+    assert_eq!(append(&provider, &owner), Error::RootMissing);
+}
+
+#[test]
+fn idle_owner_checks_its_stream_with_two_requests() {
+    let (provider, owner) = filled(None);
+    provider.requests.set(0);
+    assert_eq!(finish(provider.run(&owner, async |log| log.head().await)).unwrap().1, RECORDS.concat().len() as u64);
+    assert_eq!(provider.requests.get(), 2);
+}
+
+#[test]
+fn retention_leaves_only_the_snapshot() {
+    let (provider, owner) = filled(None);
+    let end = RECORDS.concat().len() as u64;
+    assert_eq!(finish(provider.run(&owner, async |log| log.retain(1, end + 1).await)), Err(Error::SnapshotChanged));
+    finish(provider.run(&owner, async |log| log.retain(1, end).await)).unwrap();
+    assert_eq!(names(&provider).len(), 3);
+    assert_eq!(run(&provider, read_all), Err(Error::Retained(end)));
+    assert!(run(&provider, async |log| log.read(end, 1).await).unwrap().is_at_end);
+}
+
+#[test]
+fn objects_of_format_version_1_decode() {
+    let stored = include_bytes!("../../golden/root-1.json");
+    let root = Root::decode(stored).unwrap();
+    assert_eq!((root.epoch, root.packed, root.retained, root.end, root.generation), (3, 4096, 1024, 5000, 2));
+    assert_eq!(root.encode(), stored);
+    let later = String::from_utf8_lossy(stored).replace("\"version\":1", "\"version\":2");
+    assert_eq!(Root::decode(later.as_bytes()), Err(Error::Version(2)));
+    let snapshot = Snapshot::decode(include_bytes!("../../golden/snapshot-1.bin")).unwrap();
+    assert_eq!(
+        (Vec::from_iter(snapshot.chunks), &snapshot.manifest[..]),
+        (vec![([1; 16], 0), ([2; 16], 1)], &b"manifest"[..])
+    );
+}

@@ -1,0 +1,5 @@
+//! Tests of the protocol on a simulated bucket, and of the stored format.
+
+mod damage;
+mod provider;
+mod simulation;

@@ -1,0 +1,123 @@
+//! Lets `protect` and the `db` commands take `s3://` and `file://` URLs.
+
+use crate::exit::{self, Status};
+use anyhow::{Context as _, Result};
+use highwater_bucket::{Buckets, Error, Fault, Settings};
+use highwater_client::backend::is_bucket;
+use highwater_server::bucket::read_key;
+use highwater_server::object_store;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+/// A longer interval would outlast the gate's default timeout.
+const INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+static BUCKETS: OnceLock<&'static Buckets> = OnceLock::new();
+
+/// A command that can use a bucket.
+#[derive(Debug, clap::Args)]
+pub struct WithBucket<A: clap::Args> {
+    #[command(flatten)]
+    arguments: A,
+    /// Encrypt a database in a bucket with this file of 32 or more random bytes
+    #[arg(long, global = true, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Least time between two uploads to a bucket while a response waits; a longer one costs less
+    #[arg(long, global = true, value_name = "DURATION", default_value = "100ms", value_parser = interval)]
+    bucket_interval: Duration,
+}
+
+fn interval(text: &str) -> Result<Duration> {
+    let interval = humantime::parse_duration(text.trim()).context("expected a duration such as 100ms or 1s")?;
+    anyhow::ensure!(interval <= INTERVAL_MAX, "it must be at most {} s", INTERVAL_MAX.as_secs());
+    Ok(interval)
+}
+
+impl<A: clap::Args> WithBucket<A> {
+    pub fn run(self, run: impl FnOnce(A) -> Result<()>) -> Result<()> {
+        let read = |file: PathBuf| match read_key(&file) {
+            Ok(key) => Ok((key, std::path::absolute(&file).unwrap_or(file))),
+            Err(error) => {
+                Err(exit::with(Status::Wrong, format!("cannot use --key-file {}: {error:#}", file.display())))
+            }
+        };
+        let settings = Settings {
+            key: self.key_file.map(read).transpose()?,
+            interval: self.bucket_interval,
+            open_s3: |bucket| object_store::open_for_databases(bucket).map_err(|error| format!("{error:#}")),
+            warn: |text| eprintln!("highwater: {text}"),
+        };
+        BUCKETS.get_or_init(|| Buckets::install(settings));
+        let result = run(self.arguments);
+        finish();
+        result
+    }
+}
+
+pub(super) fn buckets() -> &'static Buckets {
+    BUCKETS.get().expect("every command that takes a database's URL is a `WithBucket`")
+}
+
+/// Must precede the exit of a process that has written to a bucket.
+pub(super) fn finish() {
+    buckets().finish();
+}
+
+/// Gives an error its URL and exit status.
+pub(super) fn failure(url: &str, error: &Error) -> anyhow::Error {
+    match error {
+        // It names the URL itself, unless that holds a secret.
+        Error::Setup(text) => exit::with(Status::Wrong, text.clone()),
+        _ if error.is_mistake() => exit::with(Status::Wrong, format!("{url}: {error}")),
+        _ if error.is_temporary() => exit::with(Status::Later, format!("{url}: {error}")),
+        Error::NotFound => exit::with(Status::NotFound, format!("{url}: {error}")),
+        _ => exit::with(Status::Failed, format!("{url}: {error}")),
+    }
+}
+
+/// Fails for a mistake. An outage or damage is left to the command, which may be able to go on.
+fn unless_mistaken(url: &str, result: Result<(), Error>) -> Result<bool> {
+    match result {
+        Err(error) if error.is_mistake() || matches!(error, Error::Request(Fault::Denied(_))) => {
+            Err(failure(url, &error))
+        }
+        result => Ok(result.is_ok()),
+    }
+}
+
+/// Checks the settings and the key, if the URL is a bucket's.
+pub(super) fn check(url: &str) -> Result<()> {
+    if is_bucket(url) { unless_mistaken(url, buckets().check_key(url)).map(drop) } else { Ok(()) }
+}
+
+/// Like [`check`], for the URL that a database is about to be replicated to. It also probes the provider.
+pub(super) fn check_target(url: &str) -> Result<()> {
+    if !is_bucket(url) {
+        return Ok(());
+    }
+    let responds = unless_mistaken(url, buckets().check_key(url))?;
+    if responds { unless_mistaken(url, buckets().probe(url)).map(drop) } else { Ok(()) }
+}
+
+/// A user who gives a key expects encryption, which a server's stream does not have.
+pub(super) fn refuse_unused_key(url: &str) -> Result<()> {
+    use highwater_client::backend::Buckets as _;
+    if is_bucket(url) || buckets().key_file().is_none() {
+        return Ok(());
+    }
+    Err(exit::with(Status::Wrong, format!("--key-file encrypts a database in a bucket, but {url} is on a server")))
+}
+
+/// `what` names a feature that a bucket lacks, and `instead` is a sentence about the alternative.
+pub(super) fn require_server(url: &str, what: &str, instead: &str) -> Result<()> {
+    if is_bucket(url) {
+        Err(exit::with(Status::Wrong, format!("{what} needs a server, not a bucket. {instead}")))
+    } else {
+        Ok(())
+    }
+}
+
+pub(super) fn refuse_extension(url: &str) -> Result<()> {
+    require_server(url, "the extension", "Run the program unchanged under `highwater protect` instead")
+}

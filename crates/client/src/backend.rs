@@ -1,0 +1,115 @@
+//! Lets a bucket hold a stream instead of a server.
+//!
+//! Only the executable links an S3 client. It installs [`Buckets`] at its start, and from then on `s3://` and `file://`
+//! are stream URLs. A [`Backend`] answers as a server would, so its callers need not tell the two apart.
+
+#![allow(missing_docs, reason = "the items are those of `Stream` and `Snapshots`, under the same names")]
+
+use crate::classify::{Answer, BUCKET_CODE, Outcome, Rejection, Written};
+use crate::head::{Head, Identity, PROTOCOL};
+use crate::requests::{Append, ChunkId, Create, Read, ReadResponse};
+use bytes::Bytes;
+use highwater_base::{Digest, Incarnation, Millis, Offset};
+use std::fmt::Debug;
+use std::path::Path;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+static BUCKETS: OnceLock<&'static dyn Buckets> = OnceLock::new();
+
+/// A process's access to buckets.
+pub trait Buckets: Send + Sync {
+    /// Sends no request. `patience` is the timeout without progress.
+    fn open(&self, url: &str, patience: Duration) -> std::sync::Arc<dyn Backend>;
+    /// The least time between two appends to a stream while a caller waits for them.
+    fn interval(&self) -> Duration;
+    /// The file of the key that encrypts the objects.
+    fn key_file(&self) -> Option<&Path>;
+    /// The requests of the last minute, and how many of them were PUT or LIST, which cost the most.
+    fn recent_requests(&self) -> (u64, u64);
+}
+
+/// A stream's state, and the offset and digest of its snapshot.
+#[derive(Debug, Clone)]
+pub struct State {
+    pub head: Head,
+    pub snapshot: Option<(Offset, Digest)>,
+}
+
+/// Who asks to change a stream's snapshot or retention.
+#[derive(Debug, Clone, Copy)]
+pub struct Owner {
+    pub incarnation: Incarnation,
+    pub epoch: Option<u64>,
+}
+
+/// One stream in a bucket. The methods are those of `Stream` and `Snapshots`.
+pub trait Backend: Debug + Send + Sync {
+    fn head(&self, incarnation: Option<Incarnation>) -> Answer<State>;
+    fn create(&self, create: &Create<'_>) -> Answer<Written>;
+    /// `end` is where the stream ends. Only a claim and an append without a key can do without it.
+    fn append(&self, append: &Append<'_>, end: Option<Offset>) -> Answer<Written>;
+    fn read(&self, read: &Read) -> Answer<ReadResponse>;
+    fn delete(&self, incarnation: Option<Incarnation>) -> Answer<Written>;
+    fn chunk_ids(&self, incarnation: Incarnation) -> Answer<Vec<ChunkId>>;
+    fn chunk(&self, incarnation: Incarnation, id: ChunkId) -> Answer<Bytes>;
+    fn put_chunk(&self, owner: Owner, id: ChunkId, bytes: &[u8]) -> Answer<()>;
+    fn manifest(&self, incarnation: Incarnation) -> Answer<(Digest, Bytes)>;
+    fn publish_manifest(
+        &self,
+        owner: Owner,
+        offset: Offset,
+        replaces: Option<Digest>,
+        chunks: &[ChunkId],
+        manifest: &[u8],
+    ) -> Answer<Written>;
+    fn retain(&self, owner: Owner, offset: Offset) -> Answer<Written>;
+    /// The bucket's clock, if a response has shown it.
+    fn time(&self) -> Option<Millis>;
+}
+
+/// Only the first call has an effect.
+pub fn install(buckets: &'static dyn Buckets) {
+    BUCKETS.get_or_init(|| buckets);
+}
+
+/// Whether the URL has the scheme of a bucket, or of a directory that serves as one.
+#[must_use]
+pub fn is_bucket(url: &str) -> bool {
+    url.starts_with("s3://") || url.starts_with("file://")
+}
+
+/// `None` for a server's URL, and in a process that cannot use buckets.
+#[must_use]
+pub fn buckets_for(url: &str) -> Option<&'static dyn Buckets> {
+    BUCKETS.get().copied().filter(|_| is_bucket(url))
+}
+
+/// All buckets have one identity. The incarnation ID tells their streams apart.
+pub(crate) fn identity() -> Identity {
+    Identity { protocol: PROTOCOL, cluster_id: "bucket".to_owned() }
+}
+
+/// A definite rejection, with the status that a server would give.
+#[must_use]
+pub fn rejection(status: u16) -> Rejection {
+    let code = BUCKET_CODE.to_owned();
+    Rejection { status, code, producer: None, incarnation: None, next: None, request_bytes_max: None }
+}
+
+/// An answer that is described by `message` alone, since its status never was an HTTP response's.
+#[must_use]
+pub fn answer<T>(outcome: Outcome<T>, message: String) -> Answer<T> {
+    let (status, code) = match &outcome {
+        Outcome::Done(_) => (200, BUCKET_CODE),
+        Outcome::Refused(rejection) => (rejection.status, rejection.code.as_str()),
+        Outcome::Redirected | Outcome::Unknown => (503, BUCKET_CODE),
+    };
+    Answer { status, code: code.to_owned(), outcome, message, retry_after_ms: None }
+}
+
+/// The answer to a request that no bucket serves.
+#[must_use]
+pub fn needs_server<T>() -> Answer<T> {
+    answer(Outcome::Refused(rejection(400)), "this needs a Highwater server, not a bucket".to_owned())
+}

@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict"
 import { execFile, spawn } from "node:child_process"
-import { once } from "node:events"
 import { createInterface } from "node:readline"
 import { test } from "node:test"
 import { fileURLToPath } from "node:url"
@@ -15,7 +14,10 @@ import { until } from "../clients/bed.mjs"
 import { HIGHWATER, PYTHON, Server, sleep } from "../server.mjs"
 import { Network } from "./network.mjs"
 
-/** Calls `post` until the returned function is called. */
+/**
+ * Calls `post` until the returned function is called. Every bot is paced by this event loop, which also verifies the commits.
+ * One that posted on its own would outrun the consumers on a busy machine, and their backlog would stall the other bots.
+ */
 function keepPosting(post, posted) {
   let isStopped = false
   const done = (async () => {
@@ -31,32 +33,35 @@ function keepPosting(post, posted) {
 }
 
 /**
- * Each logs in once, adds the URIs of its acknowledged posts to `posted`, and returns a function that stops it.
+ * Each logs in once, and returns a function that makes one post.
  * After a login the SDKs go to the URL in the DID document, where production has a load balancer. Here each keeps its node.
  */
 const BOTS = {
-  async "@atproto/api"(service, { handle, password }, posted) {
+  async "@atproto/api"(service, { handle, password }) {
     const agent = new AtpAgent({ service })
     await agent.login({ identifier: handle, password })
     agent.sessionManager.pdsUrl = new URL(service)
-    return keepPosting(() => agent.post({ text: "Still here" }), posted)
+    return () => agent.post({ text: "Still here" })
   },
 
-  async "@skyware/bot"(service, { handle, password }, posted) {
+  async "@skyware/bot"(service, { handle, password }) {
     const bot = new Bot({ service, emitEvents: false })
     await bot.login({ identifier: handle, password })
     bot.handler.session.pdsUri = service
-    return keepPosting(() => bot.post({ text: "Still here" }), posted)
+    return () => bot.post({ text: "Still here" })
   },
 
-  async "PyPI atproto"(service, { handle, password }, posted) {
+  async "PyPI atproto"(service, { handle, password }, t) {
     const script = fileURLToPath(new URL("failover_bot.py", import.meta.url))
     const bot = spawn(PYTHON, [script, service, handle, password], { stdio: ["pipe", "pipe", "inherit"] })
-    const closed = once(bot, "close")
-    createInterface(bot.stdout).on("line", (line) => line.startsWith("at://") && posted.push(line))
-    return () => {
-      bot.stdin.end()
-      return closed
+    t.after(() => bot.stdin.end())
+    const lines = createInterface(bot.stdout)[Symbol.asyncIterator]()
+    assert.equal((await lines.next()).value, "ready")
+    return async () => {
+      bot.stdin.write("\n")
+      const { value: uri } = await lines.next()
+      assert.match(uri, /^at:/)
+      return { uri }
     }
   },
 }
@@ -101,13 +106,12 @@ test("bots and consumers on every node continue when the leader is killed", asyn
   }
   const firstSeq = (await operate(lab, "status")).stream.newest
   const consumers = lab.urls.map((url) => follow(url, keys))
-  const bots = []
-  for (const url of lab.urls) {
-    for (const [sdk, start] of Object.entries(BOTS)) {
-      const posted = []
-      bots.push({ name: `${sdk} on ${url}`, posted, stop: await start(url, accounts.get(sdk), posted) })
-    }
+  const loggedIn = []
+  for (const [sdk, logIn] of Object.entries(BOTS)) {
+    const onNode = async (url) => ({ name: `${sdk} on ${url}`, post: await logIn(url, accounts.get(sdk), t), posted: [] })
+    loggedIn.push(...(await Promise.all(lab.urls.map(onNode))))
   }
+  const bots = loggedIn.map(({ name, post, posted }) => ({ name, posted, stop: keepPosting(post, posted) }))
   const morePosts = async () => {
     const goals = bots.map(({ posted }) => posted.length + 2)
     for (const [index, { name, posted }] of bots.entries()) {

@@ -25,6 +25,17 @@ pub struct Claim {
     pub is_copy: bool,
 }
 
+/// How far one replica of a member had written its WAL, by that member's own report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The partition's number.
+    pub partition: u32,
+    /// The replica's ID.
+    pub replica: u64,
+    /// The end of its durable frames.
+    pub position: u64,
+}
+
 /// Why a node does not count the process that connects to it. The messages are for that process.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -38,6 +49,9 @@ pub enum Objection {
     /// The member runs at this address, and is another process.
     #[error("this node is a copy of the member that runs at {0}")]
     Copy(String),
+    /// As `OtherAddress`, with what the member had stored there. A process that started with less is a copy.
+    #[error("it expects this node at {0}, and has yet to accept the new address")]
+    OtherAddressAfter(String, Progress),
 }
 
 /// Whether a node counts the process that connects to it.
@@ -70,5 +84,16 @@ mod tests {
         for verdict in verdicts {
             assert_eq!(read::<Verdict>(&mut source).expect("a verdict"), verdict);
         }
+    }
+
+    #[test]
+    fn verdict_with_progress_keeps_its_bytes() {
+        let golden = include_bytes!("../golden/progress-9.bin");
+        let progress = Progress { partition: 5, replica: 2, position: 300 };
+        let verdict: Verdict = Err(Objection::OtherAddressAfter("a:1".to_owned(), progress));
+        let mut bytes = Vec::new();
+        write(&mut bytes, &verdict).expect("written");
+        assert_eq!(bytes, golden);
+        assert_eq!(read::<Verdict>(&mut &golden[..]).expect("a verdict"), verdict);
     }
 }

@@ -340,6 +340,25 @@ fn copy_that_reaches_the_original_is_rejected_until_it_is_marked() {
     site.await_data(3, "kept more");
 }
 
+/// Nobody hears the two side by side, so the copy used to be taken for a member that had moved.
+#[test]
+fn older_copy_does_not_take_the_place_of_a_member_that_is_down() {
+    let mut site = Site::formed();
+    site.clone_volume(0);
+    site.append(0, " later");
+    wait_for("its replica", || {
+        let url = format!("{}?consistency=local", site.nodes[0].url("a/b"));
+        (send("GET", &url, &site.key, "").body_mut().read_to_string().ok()? == "kept later").then_some(())
+    });
+    site.nodes[0].terminate();
+    site.start(3, &[1, 2, 3]);
+    site.await_reason(3, "this node is a copy of node 1");
+    site.await_status(1, "a copy of node 1 connects");
+    site.start(0, THREE);
+    site.await_ready(THREE);
+    site.await_data(0, "kept later");
+}
+
 #[test]
 fn empty_node_names_the_leaders_other_secret() {
     let mut site = Site::formed();

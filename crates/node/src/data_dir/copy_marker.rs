@@ -1,4 +1,4 @@
-//! The file `member.copy`, which records that another machine was found running as this member
+//! The file `member.copy`, which records that this directory was found to be a copy of a member
 //! (`docs/formats/cluster.md`). It keeps the copy from taking the member's place during a later outage.
 
 use super::small_file::{read, with_digest, write};

@@ -8,7 +8,7 @@ const SEE_COPIES: &str = "see docs/operations/staging.md";
 /// A disagreement about which machine is a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum IdentityFault {
-    /// Another node has heard this one beside the member that it claims to be.
+    /// Another node has heard this one beside the member that it claims to be, or knows of writes that it lacks.
     IsCopy { found_by: u64, original: String },
     /// A copy of a member connects to this node, and gives this address as its own.
     CopyRejected { node: u64, address: String },
@@ -31,8 +31,9 @@ pub(super) fn add_problems(own: u64, faults: &[IdentityFault], is_unready: bool,
         match fault {
             IdentityFault::IsCopy { found_by, original } => {
                 let message = format!(
-                    "this node is a copy of node {own}, which node {found_by} heard at {original} at the same time. \
-                     Stop it, or give it no address of the original cluster; {SEE_COPIES}"
+                    "this node is a copy of node {own}, which node {found_by} has heard at {original}. Stop it, or \
+                     give it no address of the original cluster. If that node is gone for good, stop this one and run \
+                     `highwater mark-restored --data` on its directory; {SEE_COPIES}"
                 );
                 list.add(if is_unready { unaccepted } else { &kind::IDENTITY_CONFLICT }, node_scope(own), message);
             }
@@ -47,7 +48,8 @@ pub(super) fn add_problems(own: u64, faults: &[IdentityFault], is_unready: bool,
                     "put that address into `peers` here, and restart".to_owned()
                 } else {
                     format!(
-                        "stop this node, and run `highwater cluster set-address --data` with `--peer {node}={address}`"
+                        "stop this node, and run `highwater cluster set-address --data` with its own `--peer-address` \
+                         and `--peer {node}={address}`"
                     )
                 };
                 let message = format!(

@@ -11,7 +11,7 @@ mod tests;
 
 use crate::data_dir::copy_marker::CopyMarker;
 use highwater_cluster::{Change, Node, Peers, Topology};
-use highwater_peer::claim::{Claim, Objection, Verdict};
+use highwater_peer::claim::{Claim, Objection, Progress, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long two processes must be heard side by side. The packets of one that has ended arrive sooner.
@@ -101,6 +101,12 @@ pub(crate) struct Roster {
     unlisted: BTreeSet<u64>,
     /// The members that expect this node at another address.
     expected_elsewhere: BTreeMap<u64, String>,
+    /// The latest write that each other member has reported, and the process that reported it.
+    progress: BTreeMap<u64, (u64, Progress)>,
+    /// The WAL position with which this process opened each of its replicas, by partition and replica ID.
+    opened: BTreeMap<(u32, u64), u64>,
+    /// When each member's address last refused a connection.
+    refused_at: BTreeMap<u64, u64>,
     /// When it last had a control leader, or else its first review.
     current_at: Option<u64>,
 }
@@ -155,6 +161,13 @@ impl Roster {
         Ok(())
     }
 
+    /// Notes that nothing listens at an address that this node has dialed for a member.
+    pub fn note_refusal(&mut self, node: u64, address: &str, now: u64) {
+        if self.addresses.get(&node).is_some_and(|known| known == address) {
+            self.refused_at.insert(node, now);
+        }
+    }
+
     /// Decides on a process that connects as a member.
     pub fn judge(&mut self, node: u64, claim: &Claim, now: u64) -> Verdict {
         if self.counts(node, claim.process) {
@@ -182,6 +195,8 @@ impl Roster {
             Err(Objection::Copy(known))
         } else if address == known || self.listed.contains(&address) || claimant.is_followed {
             Err(Objection::NotReached(address))
+        } else if let Some((_, progress)) = self.progress.get(&node).filter(|(process, _)| *process != claim.process) {
+            Err(Objection::OtherAddressAfter(known, *progress))
         } else {
             Err(Objection::OtherAddress(known))
         }
@@ -192,12 +207,38 @@ impl Roster {
         self.expected_elsewhere.remove(&node);
         match verdict {
             Ok(()) => drop(self.marker.take_if(|marker| marker.found_by == node)),
-            Err(Objection::Copy(original)) if self.marker.is_none() => {
-                self.marker =
-                    Some(CopyMarker { found_by: node, original: original.clone(), listed: self.listed.clone() });
+            Err(Objection::Copy(original)) => self.mark_as_copy(node, original),
+            // A disk that has moved holds all that its member reported. A snapshot lacks the later writes.
+            Err(Objection::OtherAddressAfter(original, progress)) if self.lacks(progress) => {
+                self.mark_as_copy(node, original);
             }
-            Err(Objection::OtherAddress(address)) => drop(self.expected_elsewhere.insert(node, address.clone())),
+            Err(Objection::OtherAddress(address) | Objection::OtherAddressAfter(address, _)) => {
+                self.expected_elsewhere.insert(node, address.clone());
+            }
             Err(_) => {}
+        }
+    }
+
+    fn lacks(&self, progress: &Progress) -> bool {
+        self.opened.get(&(progress.partition, progress.replica)).is_some_and(|opened| *opened < progress.position)
+    }
+
+    fn mark_as_copy(&mut self, found_by: u64, original: &str) {
+        if self.marker.is_none() {
+            self.marker = Some(CopyMarker { found_by, original: original.to_owned(), listed: self.listed.clone() });
+        }
+    }
+
+    fn note_positions(&mut self, view: &View<'_>) {
+        for (node, peer) in view.addresses.keys().filter_map(|node| Some((*node, view.peers.get(*node)?))) {
+            let replicas = peer.report.replicas.iter();
+            if node == self.node {
+                let opened = replicas.map(|(partition, own)| ((*partition, own.id.0), own.position_at_open));
+                self.opened = opened.collect();
+            } else if let Some((partition, latest)) = replicas.max_by_key(|(_, replica)| replica.position) {
+                let progress = Progress { partition: *partition, replica: latest.id.0, position: latest.position };
+                self.progress.insert(node, (peer.process, progress));
+            }
         }
     }
 
@@ -209,6 +250,7 @@ impl Roster {
         for (node, reached) in &mut self.reached {
             reached.has_reported |= view.peers.get(*node).is_some_and(|peer| peer.process == reached.process);
         }
+        self.note_positions(view);
         if view.is_current || self.current_at.is_none() {
             self.current_at = Some(view.now);
         }
@@ -250,7 +292,9 @@ impl Roster {
             && !self.up.contains(&node)
             && known != Some(&claimant.address)
             && self.agrees(node, &claimant.claim);
-        let silent_ms = view.now.saturating_sub(claimant.first_at.max(member.map_or(0, |member| member.heard_at)));
+        // Up to its latest claim, which then says whether a verdict has shown it to be a copy.
+        let silent_since = claimant.first_at.max(member.map_or(0, |member| member.heard_at));
+        let silent_ms = claimant.last_at.saturating_sub(silent_since);
         let is_new = known.is_none() && recorded.is_none();
         let is_followed = may_have_moved
             && if is_new {
@@ -282,9 +326,11 @@ impl Roster {
     fn may_follow_alone(&self, node: u64, view: &View<'_>) -> bool {
         let lacks_leader = self.current_at.is_some_and(|at| view.now >= at + LONE_MOVE_MS);
         let has_shut_down = view.peers.get(node).and_then(|peer| peer.health()).is_some_and(|health| health.leaving);
-        // With `peers` there must be a sign that the member is not running on the other side of a partition.
-        let is_confirmed = has_shut_down || self.addresses.len() <= 2 || is_heard(node, view.peers);
-        lacks_leader && (self.listed.is_empty() || is_confirmed)
+        // Without `peers`, the claimant's address comes from `set-address`, and so from an operator.
+        let is_gone =
+            self.listed.is_empty() && self.refused_at.get(&node).is_some_and(|at| view.now < at + CLAIMANT_SILENCE_MS);
+        // There must be a sign that the member is not running on the other side of a partition.
+        lacks_leader && (has_shut_down || is_gone || self.addresses.len() <= 2 || is_heard(node, view.peers))
     }
 
     /// A stored address that `peers` lacks may be the original's, in a copy. It is dialed only if the member connects

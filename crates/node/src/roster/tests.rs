@@ -1,7 +1,7 @@
 use super::*;
 use crate::problems::IdentityFault;
-use highwater_cluster::NodeReport;
 use highwater_cluster::health::Health;
+use highwater_cluster::{NodeReport, ReplicaId, ReplicaReport};
 
 const ORIGINAL: u64 = 10;
 const OTHER: u64 = 11;
@@ -14,6 +14,12 @@ fn claim(process: u64, names: [&str; 3]) -> Claim {
     Claim { process, addresses: addresses(names), is_copy: false }
 }
 
+/// The report of node 1, whose replica was opened at one WAL position and has reached another.
+fn report(position_at_open: u64, position: u64) -> NodeReport {
+    let replica = ReplicaReport { id: ReplicaId(1), position, position_at_open, ..ReplicaReport::default() };
+    NodeReport { replicas: [(0, replica)].into(), ..NodeReport::default() }
+}
+
 /// Node 3 of a cluster at `a`, `b` and `c`, which has reached node 1.
 struct Member {
     roster: Roster,
@@ -22,6 +28,8 @@ struct Member {
     has_majority: bool,
     /// The last report of node 1, if that runs.
     original: Option<Health>,
+    /// Whether the address of node 1 refuses connections.
+    is_refused: bool,
     now: u64,
 }
 
@@ -34,7 +42,8 @@ impl Member {
         roster.set_addresses(known);
         roster.reach(1, "a:1", &claim(ORIGINAL, ["a", "b", "c"])).expect("the first process");
         let original = Some(Health::default());
-        let mut member = Self { roster, topology, peers: Peers::default(), has_majority: true, original, now: 0 };
+        let peers = Peers::default();
+        let mut member = Self { roster, topology, peers, has_majority: true, original, is_refused: false, now: 0 };
         member.review();
         member
     }
@@ -45,6 +54,9 @@ impl Member {
             let mut report = NodeReport::default();
             report.v3.health = Some(health.clone());
             self.peers.admit(1, ORIGINAL, Some(report), self.now);
+        }
+        if self.is_refused {
+            self.roster.note_refusal(1, "a:1", self.now);
         }
         self.peers.expire(self.now);
         let Self { topology, peers, has_majority, now, .. } = self;
@@ -111,15 +123,42 @@ fn claimant_that_knows_other_machines_has_not_moved() {
 }
 
 #[test]
-fn without_a_majority_a_declared_node_follows_only_a_member_that_has_shut_down() {
-    for (listed, leaving, follows) in
-        [(&["a", "b", "c"][..], false, false), (&["a", "b", "c"], true, true), (&[], false, true)]
-    {
+fn without_a_majority_a_move_needs_a_sign_that_the_member_has_stopped() {
+    let declared = &["a", "b", "c"][..];
+    for (listed, leaving, is_refused, follows) in [
+        (declared, false, false, false),
+        (declared, false, true, false),
+        (declared, true, false, true),
+        (&[], false, false, false),
+        (&[], false, true, true),
+        (&[], true, false, true),
+    ] {
         let mut member = Member::new(listed);
         member.original = Some(Health { leaving, ..Health::default() });
         member.review();
-        (member.original, member.has_majority) = (None, false);
-        assert_eq!(member.hear(&claim(OTHER, ["x", "b", "c"])).2, follows, "{listed:?}, {leaving}");
+        (member.original, member.has_majority, member.is_refused) = (None, false, is_refused);
+        assert_eq!(member.hear(&claim(OTHER, ["x", "b", "c"])).2, follows, "{listed:?}, {leaving}, {is_refused}");
+    }
+}
+
+#[test]
+fn newcomer_that_lacks_the_members_writes_has_not_moved() {
+    for (opened_at, has_moved) in [(8, false), (9, true)] {
+        let mut member = Member::new(&[]);
+        member.original = None;
+        member.peers.admit(1, ORIGINAL, Some(report(5, 9)), member.now);
+        member.review();
+
+        let (mut newcomer, mut peers) = (Roster::new(1, OTHER, BTreeSet::new(), None), Peers::default());
+        peers.admit(1, OTHER, Some(report(opened_at, 20)), 0);
+        let addresses = addresses(["x", "b", "c"]);
+        newcomer.review(&View { addresses, topology: &member.topology, peers: &peers, is_current: false, now: 0 });
+        newcomer.take_verdict(3, &member.roster.judge(1, &newcomer.claim(), member.now));
+        for _ in 0..20 {
+            assert!(member.review().moves.is_empty(), "a move needs a claim that follows the verdict");
+        }
+        assert_eq!(newcomer.marker().is_none(), has_moved);
+        assert_eq!(member.hear(&newcomer.claim()).1, has_moved);
     }
 }
 

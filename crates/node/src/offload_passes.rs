@@ -9,7 +9,7 @@ use crate::api::config::Config;
 use crate::data_dir::copy_marker::CopyMarker;
 use crate::data_dir::rehearsal;
 use crate::divergent;
-use crate::offload::Cold;
+use crate::offload::{Cold, GenerationFile, Holder};
 use crate::open::Opened;
 use crate::runtime::stores::DISCARDED;
 use highwater_base::planted::{Bug, active};
@@ -60,6 +60,7 @@ pub(crate) struct OffloadPasses {
     looks_restored: bool,
     /// A directory that looks like a copy, or was found to be one, may share objects with the original.
     holds_erasures: bool,
+    holder: Holder,
     nonces: SplitMix,
     wait_ms: u64,
     retry_ms: u64,
@@ -69,13 +70,16 @@ impl OffloadPasses {
     /// `None` if the node has no object store, or may not write to it.
     pub fn new<T>(config: &Config, disk: &Arc<dyn Disk>, opened: &Opened<T>, random: &mut dyn Random) -> Option<Self> {
         let options = config.cold.clone().filter(|_| !rehearsal::is_on())?;
+        let cold = opened.cold.clone()?;
+        let mut nonces = SplitMix::new(random.next_u64());
         Some(Self {
-            cold: opened.cold.clone()?,
+            holder: Holder::new(cold.generation, cold.is_new, nonces.next_u64()),
+            cold,
             disk: Arc::clone(disk),
             data: config.data.clone(),
             looks_restored: opened.looks_restored,
             holds_erasures: opened.looks_restored,
-            nonces: SplitMix::new(random.next_u64()),
+            nonces,
             wait_ms: options.interval_ms.min(RETRY_MS.min),
             retry_ms: RETRY_MS.min,
             options,
@@ -110,7 +114,8 @@ impl OffloadPasses {
     }
 
     fn pass(&mut self, groups: Vec<Planned>, pace: Pace<'_>) -> Result<(), PassError> {
-        self.holds_erasures = self.looks_restored || CopyMarker::exists(&*self.disk, &self.data);
+        self.holds_erasures =
+            self.looks_restored || self.holder.is_displaced() || CopyMarker::exists(&*self.disk, &self.data);
         let mut local_bytes = groups.iter().map(|group| group.plan.local_bytes).sum();
         let mut status = self.cold.status.lock();
         status.local_bytes = local_bytes;
@@ -120,16 +125,43 @@ impl OffloadPasses {
         drop(status);
         // Also when there is no work, so that a problem shows before the object store is needed.
         self.cold.tier.claim().map_err(PassError::failed)?;
+        self.check_holder()?;
+        self.holder.count_pass();
         for Planned { reader, plan } in &groups {
-            for file in plan.erasable.iter().filter(|_| !self.holds_erasures) {
+            for file in plan.erasable.iter().filter(|_| self.may_erase()) {
                 self.count_erasure(reader.erase(*file, self.cold.generation)?);
             }
             for file in &plan.recalls {
                 local_bytes += self.recall(reader, *file, pace)?;
+                self.check_holder()?;
             }
         }
         self.move_oldest(&groups, local_bytes, pace)?;
         self.erase_discarded(pace)
+    }
+
+    fn may_erase(&self) -> bool {
+        !self.holds_erasures && self.holder.may_delete()
+    }
+
+    /// Gives the generation up if another server turns out to use it.
+    fn check_holder(&mut self) -> Result<(), PassError> {
+        if self.holds_erasures {
+            return Ok(());
+        }
+        self.holder.check(&*self.cold.tier).map_err(PassError::failed)?;
+        if !self.holder.is_displaced() {
+            return Ok(());
+        }
+        self.holds_erasures = true;
+        self.cold.status.lock().erasures_held = true;
+        tracing::warn!(
+            event = "object_store_shared",
+            "another server runs on a copy of this data directory, or on its original. This one deletes no object, \
+             and uses a new prefix after its next start; see docs/operations/staging.md"
+        );
+        // The other server may be down at that start, and could not object again.
+        GenerationFile::renew(&*self.disk, &self.data, &self.nonces.next_u64().to_string()).map_err(PassError::failed)
     }
 
     /// Deletes the objects of replicas that this node has replaced or removed.
@@ -137,7 +169,7 @@ impl OffloadPasses {
         let discarded = DiscardedObjects::new(Arc::clone(&self.disk), self.data.join(DISCARDED));
         let names = discarded.list().map_err(PassError::failed)?;
         // A kept copy of a diverged replica may name the same objects. It exists before they are listed.
-        if self.holds_erasures || divergent::count(&*self.disk, &self.data) > 0 || active(Bug::LeakObjects) {
+        if !self.may_erase() || divergent::count(&*self.disk, &self.data) > 0 || active(Bug::LeakObjects) {
             return Ok(());
         }
         for name in names {
@@ -184,6 +216,7 @@ impl OffloadPasses {
             if local_bytes <= self.options.local_bytes_max {
                 break;
             }
+            self.check_holder()?;
             let upload = UploadId { life: self.cold.generation, nonce: self.nonces.next_u64() };
             match groups[group].reader.offload(file, upload, pace) {
                 Ok(None) => {}

@@ -125,6 +125,37 @@ fn copy_of_a_joined_member_does_not_displace_it_or_share_its_objects() {
     assert_ne!(original["life"], copied["life"]);
 }
 
+/// The copy has the original's address, as in an isolated network, so only the object store can tell it.
+#[test]
+fn copy_that_cannot_reach_the_original_deletes_none_of_its_objects() {
+    let folder = folder();
+    let [mut original, mut copy] = ["1", "copy"].map(|name| server(folder.path(), name));
+    let objects = folder.path().join("objects");
+    std::fs::create_dir(&objects).expect("a folder");
+    for server in [&mut original, &mut copy] {
+        server.options = vec!["--groups=1".to_owned(), format!("--object-store=file://{}", text(&objects))];
+    }
+    original.restart();
+    let address = peer();
+    cluster(&original, &["init", "--peer-address", &address]);
+    let life = crate::cold::status(&original)["life"].clone();
+    let claim = objects.join(life.as_str().expect("a prefix").replace("life", "holder"));
+    wait_for("the claim", || claim.exists().then_some(()));
+    original.pause();
+    copy_folder(&original.data, &copy.data);
+    original.resume();
+    let data = text(&copy.data);
+    highwater(["mark-restored", "--moved", "--data", data]).ok();
+    highwater(["cluster", "set-address", "--data", data, "--peer-address", &address, "--peer-listen", &peer()]).ok();
+
+    copy.restart();
+    wait_for("held deletions", || (crate::cold::status(&copy)["erasures_held"] == true).then_some(()));
+    assert_eq!(crate::cold::status(&original)["erasures_held"], false);
+    copy.terminate();
+    copy.restart();
+    assert_ne!(crate::cold::status(&copy)["life"], life);
+}
+
 #[test]
 fn the_default_spool_grows_with_the_cluster_while_sends_continue() {
     let folder = folder();

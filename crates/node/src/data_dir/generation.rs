@@ -35,10 +35,10 @@ impl GenerationFile {
         Self { id: GenerationId(random.next_u64()), mark, established }
     }
 
-    /// Begins a new generation, if the directory has one. Copies with different addresses get different IDs.
-    pub fn renew(disk: &dyn Disk, data: &Path, address: &str) -> Result<(), OpenError> {
+    /// Begins a new generation, if the directory has one. Copies with different salts get different IDs.
+    pub fn renew(disk: &dyn Disk, data: &Path, salt: &str) -> Result<(), OpenError> {
         let Some(file) = Self::read(disk, data)? else { return Ok(()) };
-        let digest = blake3::Hasher::new().update(&file.id.0.to_le_bytes()).update(address.as_bytes()).finalize();
+        let digest = blake3::Hasher::new().update(&file.id.0.to_le_bytes()).update(salt.as_bytes()).finalize();
         let id = GenerationId(digest.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes));
         Self { id, ..file }.write(disk, data).map_err(|error| OpenError::Io { path: data.join(NAME), error })
     }

@@ -4,11 +4,13 @@
 //! directory.
 
 mod claim;
+mod holder;
 mod status;
 mod watch;
 
 pub(crate) use crate::data_dir::generation::GenerationFile;
 pub(crate) use claim::ClaimedTier;
+pub(crate) use holder::Holder;
 pub(crate) use status::OffloadStatus;
 
 use crate::api::ColdOptions;
@@ -34,6 +36,8 @@ pub(crate) struct Cold {
     pub tier: Arc<ClaimedTier>,
     /// The generation ID for new objects.
     pub generation: GenerationId,
+    /// Whether this start began that generation.
+    pub is_new: bool,
     pub status: Arc<OffloadStatus>,
 }
 
@@ -85,7 +89,8 @@ pub(crate) fn open(
     if !rehearsal::is_on() && claim_with_timeout(&tier)? && !file.established {
         GenerationFile { established: true, ..file.clone() }.write(&**disk, data).map_err(failed)?;
     }
-    Ok(Some(Cold { tier, generation: file.id, status }))
+    let is_new = known.is_none_or(|known| known.id != file.id);
+    Ok(Some(Cold { tier, generation: file.id, is_new, status }))
 }
 
 /// Refuses to create a cluster whose object store belongs to another. One that does not respond is checked later.

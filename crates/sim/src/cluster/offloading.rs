@@ -25,6 +25,9 @@ const APPEND_BYTES: usize = 48 << 10;
 /// How soon a deletion must free its space.
 const FREEING_MS: u64 = 60_000;
 
+/// How long after its start a node deletes no object.
+const PROBATION_MS: u64 = 35_000;
+
 struct Scenario<'a> {
     cluster: &'a mut Cluster,
     store: Arc<ObjectStore>,
@@ -194,6 +197,10 @@ impl Scenario<'_> {
         self.store.lock().condition = Condition::Working;
         heal(self.cluster, &mut NoClients)?;
         self.wait(DELAY_MS)?;
+        // A node that has just started deletes nothing until its claim to the generation has stood.
+        if self.cluster.up.keys().any(|node| self.objects_of(*node).len() as u64 != self.status(*node).files) {
+            self.wait(PROBATION_MS)?;
+        }
         for node in self.cluster.up.keys() {
             let listed = problems(self.cluster, *node);
             hold(Invariant::StatusIsHonest, listed.iter().all(|problem| problem.severity == Severity::Notice), || {

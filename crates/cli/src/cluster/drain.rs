@@ -49,8 +49,15 @@ pub fn run(mut server: Server, id: u64, force: bool, target: Target) -> Result<(
 fn other_node(own: &ClusterStatus, mut target: Target) -> Result<Server> {
     for node in own.nodes.iter().filter(|node| node.id != own.node_id && node.up) {
         target.url.clone_from(&node.info.url);
+        // A copy of a cluster has the original's ID, keys and URLs. Only its peer addresses differ.
+        let is_that_node = |seen: ClusterStatus| {
+            let mut nodes = seen.nodes.iter();
+            seen.cluster_id == own.cluster_id
+                && seen.node_id == node.id
+                && nodes.any(|other| other.id == node.id && other.info.peer_address == node.info.peer_address)
+        };
         if let Ok(server) = Server::new(&target)
-            && status::fetch(&server).is_ok_and(|seen| seen.cluster_id == own.cluster_id && seen.node_id == node.id)
+            && status::fetch(&server).is_ok_and(is_that_node)
         {
             return Ok(server);
         }

@@ -156,6 +156,37 @@ fn copy_that_cannot_reach_the_original_deletes_none_of_its_objects() {
     assert_ne!(crate::cold::status(&copy)["life"], life);
 }
 
+/// The command goes to another node's advertised URL, which in a copy is the original's.
+#[test]
+fn drain_in_a_copy_leaves_the_original_alone() {
+    let folder = folder();
+    let [mut first, mut second, mut one, mut two] = ["1", "2", "one", "two"].map(|name| server(folder.path(), name));
+    for server in [&mut first, &mut second, &mut one, &mut two] {
+        server.options = vec!["--groups=1".to_owned()];
+    }
+    first.restart();
+    cluster(&first, &["init", "--peer-address", &peer(), "--advertise-url", &url(&first)]);
+    let second = join(&first, second, &[]);
+    cluster(&first, &["status", "--wait", "30"]);
+    let addresses = [peer(), peer()];
+    for (index, (original, copy)) in [(&first, &mut one), (&second, &mut two)].into_iter().enumerate() {
+        original.pause();
+        copy_folder(&original.data, &copy.data);
+        original.resume();
+        let (data, other) = (text(&copy.data), format!("{}={}", 2 - index, addresses[1 - index]));
+        highwater(["mark-restored", "--moved", "--data", data]).ok();
+        highwater(["cluster", "set-address", "--data", data, "--peer-address", &addresses[index], "--peer", &other])
+            .ok();
+        copy.launch();
+    }
+    wait_for("the copy", || ureq::get(format!("{}/readyz", url(&two))).call().ok());
+    let address_of_first = || cluster(&two, &["status", "--wait", "30"])["nodes"][0]["peer_address"].clone();
+    wait_for("its addresses", || (address_of_first() == addresses[0]).then_some(()));
+
+    highwater(["cluster", "drain", "2", "--force", "--url", &url(&two)]).fails(2, &["this is node 2 itself"]);
+    assert_eq!(cluster(&first, &["status", "--wait", "30"])["nodes"][1]["state"], "active");
+}
+
 #[test]
 fn the_default_spool_grows_with_the_cluster_while_sends_continue() {
     let folder = folder();

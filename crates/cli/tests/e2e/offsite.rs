@@ -7,6 +7,7 @@ mod s3;
 
 use crate::fixture::{ProcessOutput, Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;
+use crate::operations::{cluster, peer};
 use crate::pds::{base, create, newest};
 use serde_json::Value;
 use std::fs;
@@ -111,6 +112,43 @@ fn a_lost_server_is_restored_with_every_service() {
     server.kill();
     bucket.replace(&mut server, &["--at", earlier]);
     assert_eq!((notes(&server).as_str(), account.note(&server, "note").as_deref()), ("one ", Some("kept")));
+}
+
+/// A restore used to take the copy's points for the newest of the original.
+#[test]
+fn copy_with_a_new_address_uploads_nothing_and_a_moved_cluster_continues() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut original = bucket.server(folder.path(), "100ms");
+    cluster(&original, &["init", "--peer-address", &peer()]);
+    append_and_wait(&base(&original), "one ");
+    original.terminate();
+    let mut copy = crate::operations::server(folder.path(), "copy");
+    copy.options.clone_from(&original.options);
+    copy_folder(&original.data, &copy.data);
+    highwater(["mark-restored", "--moved", "--data", text(&copy.data)]).ok();
+    for server in [&original, &copy] {
+        highwater(["cluster", "set-address", "--data", text(&server.data), "--peer-address", &peer()]).ok();
+    }
+    original.restart();
+    append_and_wait(&base(&original), "two ");
+    append_and_wait(&base(&original), "three");
+    original.terminate();
+    assert!(!original.data.join("member.moved").exists());
+
+    let points = bucket.run(&["backup", "list"], &[]).json();
+    copy.restart();
+    let error = wait_for("the refusal", || status(&base(&copy))["offsite"]["error"].as_str().map(str::to_owned));
+    assert!(error.contains("taken for a copy"), "{error}");
+    append(&base(&copy), "staging");
+    copy.terminate();
+    assert_eq!(bucket.run(&["backup", "list"], &[]).json(), points);
+
+    // The remedy.
+    let other = Bucket::new(&folder.path().join("copy"));
+    copy.options = other.flags("100ms").map(str::to_owned).into();
+    copy.restart();
+    append_and_wait(&base(&copy), " again");
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use crate::data_dir::copy_marker::CopyMarker;
 use crate::data_dir::generation::GenerationFile;
 use crate::data_dir::small_file::{read, with_digest, write};
-use crate::data_dir::{OpenError, restore_marker};
+use crate::data_dir::{OpenError, move_marker, restore_marker};
 use highwater_base::codec::Writer;
 use highwater_base::wire;
 use highwater_cluster::topology::{Node, check_node};
@@ -111,6 +111,7 @@ fn change_addresses(
     if before.get(&cluster.node.0).is_none_or(|stored| stored != own) {
         // This may be a copy, which must not delete the objects that the original still uses.
         GenerationFile::renew(disk, data, own)?;
+        move_marker::set(disk, data, true).map_err(failed)?;
     }
     if member.addresses != before {
         CopyMarker::store(None, disk, data).map_err(failed)?;

@@ -7,6 +7,7 @@ mod error;
 pub mod forming;
 pub(crate) mod generation;
 pub mod member;
+pub(crate) mod move_marker;
 pub(crate) mod pds_run;
 pub mod pending_keys;
 pub mod rehearsal;

@@ -50,6 +50,12 @@ pub enum Error {
         /// Its cluster's ID.
         owner: String,
     },
+    /// The server has a new peer address, and the bucket at this URL has writes that it lacks.
+    #[error(
+        "{0} has writes that this cluster lacks, and this node has a new peer address, so it is taken for a copy and \
+         uploads nothing. Give `offsite` another prefix on every node, or remove it; see docs/operations/staging.md"
+    )]
+    CopiedCluster(String),
     /// No restore point matches.
     #[error("there is no such restore point")]
     NoPoint,

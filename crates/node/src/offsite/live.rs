@@ -4,6 +4,7 @@ use super::source::{Pinned, Source};
 use crate::api::Unavailable;
 use crate::api::backup::Files;
 use crate::api::offsite::{OffsiteStatus, Position};
+use crate::data_dir::move_marker;
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
 use crate::shard::{Export, ShardCore};
@@ -21,6 +22,7 @@ pub(super) struct Live {
     pub handle: Handle,
     /// Its own, because a round may outlast the server's.
     pub runtime: Runtime,
+    has_moved: bool,
 }
 
 struct PdsFiles(Box<dyn Files>);
@@ -37,7 +39,8 @@ impl Export for PdsFiles {
 
 impl Live {
     pub fn new(handle: Handle) -> io::Result<Self> {
-        Ok(Self { handle, runtime: tokio::runtime::Builder::new_current_thread().enable_time().build()? })
+        let has_moved = move_marker::is_set(&*handle.shared.disk, &handle.shared.data)?;
+        Ok(Self { handle, runtime: tokio::runtime::Builder::new_current_thread().enable_time().build()?, has_moved })
     }
 
     /// Has the control group's leader run a round, and returns whether that was complete.
@@ -92,6 +95,10 @@ impl Source for Live {
 
     fn looks_restored(&self) -> bool {
         self.handle.shared.looks_restored
+    }
+
+    fn has_moved(&self) -> bool {
+        self.has_moved
     }
 
     fn position(&mut self, id: PartitionId) -> Result<Position, Unavailable> {
@@ -150,6 +157,11 @@ impl Source for Live {
     }
 
     fn report(&mut self, status: OffsiteStatus) {
-        self.handle.shared.backups.offsite.set(status, self.monotonic());
+        let shared = &self.handle.shared;
+        if self.has_moved && status.lag_ms == 0 {
+            // The next report tries again.
+            self.has_moved = move_marker::set(&*shared.disk, &shared.data, false).is_err();
+        }
+        shared.backups.offsite.set(status, self.monotonic());
     }
 }

@@ -156,6 +156,10 @@ impl Rounds {
             let saved = manifest.parts.get(&name_of(id)).and_then(|part| part.position);
             saved.is_some_and(|saved| source.position(id).is_ok_and(|now| now.is_rolled_back_from(&saved.to_actual())))
         });
+        // A cluster that has moved has all that it backed up. A copy's points would pass for the original's newest.
+        if is_rolled_back && source.has_moved() {
+            return Err(Error::CopiedCluster(self.bucket.url()));
+        }
         if (is_rolled_back || source.looks_restored()) && point.kind != Kind::Kept {
             self.bucket.put_manifest(&Point { kind: Kind::Kept, ..point }, &salt(source), &manifest)?;
             tracing::warn!(event = "offsite_point_kept", %point, "the bucket may have writes that this server lacks; that restore point will not expire");

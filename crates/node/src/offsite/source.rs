@@ -31,6 +31,11 @@ pub trait Source {
     /// Whether the data directory is an unmarked copy.
     fn looks_restored(&self) -> bool;
 
+    /// Whether the node has a new peer address, and has not seen a complete backup since.
+    fn has_moved(&self) -> bool {
+        false
+    }
+
     /// A position that covers every write acknowledged before the call.
     /// # Errors
     /// The partition does not serve.

@@ -56,6 +56,8 @@ pub struct Uploader {
     is_pending: bool,
     round_due: u64,
     failing_since: Option<u64>,
+    /// Whether a round has found the cluster to be a copy. Its own writes would hide that from a later one.
+    is_copy: bool,
     status: OffsiteStatus,
 }
 
@@ -80,6 +82,7 @@ impl Uploader {
             is_pending: true,
             round_due: now,
             failing_since: None,
+            is_copy: false,
             status,
         }
     }
@@ -179,6 +182,9 @@ impl Uploader {
 
     /// Returns what the new point lacks.
     fn round(&mut self, term: u64, source: &mut dyn Source) -> Result<Vec<String>, Error> {
+        if self.is_copy {
+            return Err(Error::CopiedCluster(self.bucket.url()));
+        }
         let Options { keep_ms, sizes, .. } = self.options;
         let now = source.monotonic();
         let session = match &mut self.session {
@@ -211,6 +217,7 @@ impl Uploader {
 
     fn round_failed(&mut self, began: u64, error: &Error, now: u64) {
         tracing::debug!(event = "offsite_round_failed", %error, "an off-site round failed and will be repeated");
+        self.is_copy |= matches!(error, Error::CopiedCluster(_));
         let failing_ms = now - *self.failing_since.get_or_insert(began);
         let has_never_worked = self.session.is_none() && !matches!(error, Error::Partition { .. });
         if failing_ms >= QUIET_MS || has_never_worked {

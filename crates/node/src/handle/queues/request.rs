@@ -107,6 +107,8 @@ impl Handle {
         request: &Request,
         confirm_wait: Duration,
     ) -> Result<QueueAnswer, Unavailable> {
+        let bytes = if let Request::Send(batch) = request { batch.payload().len() } else { 0 };
+        let _turn = if self.needs_turn(bytes) { Box::pin(self.await_turn(bytes as u64)).await? } else { None };
         let retry = if request.is_write() {
             Retry { timeout: confirm_wait, awaits_transfers: false, ..Retry::WRITE }
         } else {

@@ -274,6 +274,30 @@ pub(crate) fn block_on<R: Send + 'static>(
 mod tests {
     use super::*;
     use crate::api::pds::{Identity, Summary};
+    use highwater_base::Millis;
+    use highwater_cluster::spool::{Decision, Elected};
+    use highwater_cluster::{ReplicaId, SpoolChange};
+
+    #[test]
+    fn reserve_call_keeps_its_bytes() {
+        // The request, and then both responses.
+        let golden = include_bytes!("../../golden/reserve-9.bin");
+        let responses = (Ok::<(), Unavailable>(()), Err::<(), _>(Unavailable::IngressBodyBytesLimit));
+        assert_eq!(wire::encode(&wire::encode(&[], &Request::Reserve(300)), &responses), golden);
+        let (request, rest) = wire::decode_prefix(golden).expect("a request");
+        assert!(matches!(request, Request::Reserve(300)));
+        assert_eq!(wire::decode(rest), Ok(responses));
+    }
+
+    #[test]
+    fn corrected_election_keeps_its_bytes() {
+        let golden = include_bytes!("../../golden/corrected-election-9.bin");
+        let (primary, at) = (ReplicaId(3), Millis(300));
+        let elected = Elected { epoch: 2, primary, process: 4, lsn: 5, at, possible_loss: true, hold_ms: 6 };
+        let change = Change::Spool(SpoolChange::Decide(1, 9, Decision::Elect(elected, Vec::new())));
+        assert_eq!(wire::encode(&[], &Request::Topology(change.clone())), golden);
+        assert!(matches!(wire::decode(golden), Ok(Request::Topology(decoded)) if decoded == change));
+    }
 
     #[test]
     fn pds_summary_call_keeps_its_bytes() {

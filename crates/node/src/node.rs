@@ -97,6 +97,7 @@ impl Node {
             dismissal: Default::default(),
             service_facts: Mutex::default(),
             database_peer: Mutex::default(),
+            stored_captures: (0..cluster.groups).map(|_| tokio::sync::Mutex::default()).collect(),
             problem_history: Mutex::default(),
             opened_ms: clock.monotonic(),
             clock,

@@ -1,7 +1,10 @@
-//! Finds the databases whose work waits for a writer.
+//! Finds the databases whose work waits for a writer, and keeps track of those that are captured.
 
 use highwater_node::Handle;
 use highwater_node::api::databases::Unattended;
+use std::time::Duration;
+
+const STORE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The paths of those that have unsent work, or ready messages in a queue that they send to.
 pub(super) async fn with_work(node: &Handle, databases: Vec<Unattended>) -> Vec<String> {
@@ -23,4 +26,12 @@ pub(super) async fn with_work(node: &Handle, databases: Vec<Unattended>) -> Vec<
         .filter(|database| database.has_unsent || has_jobs(database))
         .map(|database| database.path.clone())
         .collect()
+}
+
+/// Keeps the stored list of open captures current, for the next leader.
+pub(super) async fn store_captures(node: Handle) {
+    loop {
+        tokio::time::sleep(STORE_INTERVAL).await;
+        node.store_captures().await;
+    }
 }

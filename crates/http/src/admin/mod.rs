@@ -26,6 +26,7 @@ impl<S: Service> Admin<S> {
         if let Some(node) = self.of_node() {
             tasks.spawn(self.history.clone().record(node.clone()));
             tasks.spawn(status::watch_services(self.clone(), node.service.clone()));
+            tasks.spawn(databases::store_captures(node.service.clone()));
             tasks.spawn(node.service.clone().watch_problems());
         }
     }

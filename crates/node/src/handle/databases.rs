@@ -5,11 +5,10 @@ use super::forward::{Chunk, Request, Retry};
 use crate::api::Unavailable;
 use crate::api::databases::DatabaseFacts;
 
-use crate::shard::{ShardCore, request};
+use crate::shard::ShardCore;
 use crate::threads::{PeerHandler, Reply};
 use bytes::Bytes;
 use highwater_api::copies::{CopyStatus, Exchange, Update};
-use highwater_base::GroupId;
 use highwater_cluster::version::V8;
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -77,7 +76,7 @@ impl Handle {
     }
 
     pub(crate) async fn exchange_in(&self, group: u32, exchange: Exchange) -> Result<Update, Unavailable> {
-        let local = || self.call(request::Copies { group: GroupId(group), exchange: exchange.clone() });
+        let local = || self.exchange_here(group, exchange.clone());
         self.routed(group, Retry::READ, || Request::Copies(group, exchange.clone()), local).await
     }
 

@@ -100,6 +100,8 @@ pub(crate) struct Shared {
     pub service_facts: Mutex<ServiceFacts>,
     /// Serves the database queries that other nodes forward.
     pub database_peer: Mutex<Option<PeerHandler>>,
+    /// One for each stream group.
+    pub stored_captures: Vec<tokio::sync::Mutex<crate::handle::captures::StoredCaptures>>,
     pub problem_history: Mutex<ProblemHistory>,
     pub opened_ms: u64,
     pub random: Mutex<Box<dyn Random>>,

@@ -1,6 +1,6 @@
 //! The copies of one database: which one writes, which ones want to, and how far each has read.
 
-use highwater_api::copies::{CopyStatus, Intent, QUEUES_MAX, Report, Role, View, is_captured};
+use highwater_api::copies::{CopyStatus, Exchange, Intent, QUEUES_MAX, Report, Role, View, is_captured};
 use highwater_stream::owner::DatabaseHead;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +35,7 @@ impl Member {
     fn is_open_capture(&self, head: &DatabaseHead) -> bool {
         is_captured(&self.report.id)
             && self.report.intent != Intent::Close
+            && self.report.incarnation == head.incarnation.get()
             && self.report.epoch == head.epoch
             && head.epoch > 0
     }
@@ -196,6 +197,18 @@ impl Database {
     /// The capture that should be reporting, and is not.
     pub fn vanished_capture(&self, now: u64) -> Option<&Member> {
         self.members.values().find(|member| member.is_open_capture(&self.head) && member.live_until <= now)
+    }
+
+    /// The reports from which another leader would expect the same captures. They change only when one starts, closes
+    /// or vanishes.
+    pub fn open_captures(&self, now: u64) -> impl Iterator<Item = Exchange> {
+        self.members.values().filter(|member| member.is_open_capture(&self.head)).map(move |member| {
+            let Report { path, id, incarnation, role, epoch, commit, interval_ms, .. } = member.report.clone();
+            let report = Report { path, id, incarnation, role, epoch, ..Report::default() };
+            let report =
+                if member.live_until > now { Report { interval_ms, ..report } } else { Report { commit, ..report } };
+            Exchange { host: member.host.clone(), reports: vec![report], ..Exchange::default() }
+        })
     }
 
     pub fn next_writer(&self, now: u64) -> Option<&String> {

@@ -62,6 +62,15 @@ impl<T> Streams<T> {
         self.copies.roster.view(path, self.copies.ticked_at)
     }
 
+    /// The term since which this leader has collected reports.
+    pub fn copies_term(&self) -> u64 {
+        self.copies.roster.term()
+    }
+
+    pub fn open_captures(&self) -> Vec<Exchange> {
+        self.copies.roster.open_captures()
+    }
+
     pub fn add_database_facts(&self, facts: &mut DatabaseFacts) {
         self.copies.roster.add_facts(facts);
     }

@@ -191,6 +191,19 @@ impl Roster {
         Some(self.entries.get(path)?.database.view(path, self.group, now))
     }
 
+    pub fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// One exchange for each machine with open captures, as of the last sweep.
+    pub fn open_captures(&self) -> Vec<Exchange> {
+        let mut hosts = BTreeMap::<String, Vec<Report>>::new();
+        for capture in self.entries.values().flat_map(|entry| entry.database.open_captures(self.swept_at)) {
+            hosts.entry(capture.host).or_default().extend(capture.reports);
+        }
+        hosts.into_iter().map(|(host, reports)| Exchange { host, reports, ..Exchange::default() }).collect()
+    }
+
     /// Adds what the health model needs, as of the last sweep.
     pub fn add_facts(&self, facts: &mut DatabaseFacts) {
         facts.contested.extend(self.takeovers.contested(Millis(self.swept_at)));

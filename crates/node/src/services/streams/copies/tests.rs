@@ -134,3 +134,38 @@ fn silent_capture_is_reported_until_it_closes_or_another_writer_claims() {
         }
     }
 }
+
+#[test]
+fn stored_captures_show_a_new_leader_what_has_vanished() {
+    const GOLDEN: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/captures-1.json"));
+    let mut report = Exchange { host: "web-1".into(), watcher: None, ..exchange(1, Intent::Stay, 1, 100) };
+    report.reports[0].id += "-protect";
+    report.reports[0].role = Role::Single;
+    report.reports[0].interval_ms = 10_000;
+    let lead = |head, reports: &[Exchange]| {
+        let mut roster = Roster::new(0, 1, 0);
+        roster.add("db", head, 0);
+        for exchange in reports {
+            roster.record(exchange, 0);
+        }
+        roster
+    };
+    let vanished = |roster: &mut Roster, now| {
+        let mut facts = crate::api::databases::DatabaseFacts::default();
+        roster.sweep(now);
+        roster.add_facts(&mut facts);
+        facts.uncaptured.pop().map(|database| database.host)
+    };
+    let golden: Vec<Exchange> = serde_json::from_str(GOLDEN).unwrap();
+    assert_eq!(lead(head(1, 100), &[report]).open_captures()[0].reports, golden[0].reports);
+
+    // A capture that was alive gets time to report, and one that had vanished does not.
+    let mut second = lead(head(1, 100), &golden);
+    assert_eq!([22_999, 23_000].map(|now| vanished(&mut second, now)), [None, Some("web-1".into())]);
+    assert!(vanished(&mut lead(head(1, 100), &second.open_captures()), 3_000).is_some());
+
+    let restored = DatabaseHead { incarnation: Incarnation::issue(&mut SplitMix::new(2)), ..head(1, 100) };
+    for later in [head(2, 180), restored] {
+        assert_eq!(vanished(&mut lead(later, &golden), 23_000), None);
+    }
+}

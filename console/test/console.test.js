@@ -129,7 +129,7 @@ test("a database is shown and branched by keyboard, and its restore command work
   await shot("databases");
 });
 
-test("a killed sidecar shows in the list and the banner, until it is dismissed", async () => {
+test("a killed sidecar shows in the list, the overview and the banner, until it is dismissed", async () => {
   execFileSync("sqlite3", ["wiki.db", "CREATE TABLE page (text)"], { cwd: dir });
   const sidecar = spawn(binary, ["protect", "--url", url, "apps/wiki", "wiki.db"], { cwd: dir, stdio: "ignore" });
   const slowly = { timeout: 90_000 };
@@ -141,6 +141,9 @@ test("a killed sidecar shows in the list and the banner, until it is dismissed",
   }
   const banner = page.getByText("the database apps/wiki is not protected");
   await banner.waitFor(slowly);
+  await page.getByRole("row", { name: /apps\/wiki not protected/ }).waitFor(slowly);
+  await click("Overview", "link");
+  await page.getByRole("heading", { name: "Last hour" }).waitFor();
   await page.getByRole("row", { name: /apps\/wiki not protected/ }).waitFor(slowly);
   highwater("db", "dismiss", "apps/wiki");
   await banner.waitFor({ state: "hidden", ...slowly });

@@ -31,6 +31,8 @@ export interface DatabaseList {
   cursor: string | null;
 }
 
+const NO_DATABASES = "No databases here. `highwater protect apps/NAME FILE -- COMMAND` creates one.";
+
 export const describeCommit = (at?: Commit | null): string => (!at ? "none" : at.time_ms ? `${ago(at.time_ms)} (commit ${count(at.commit)})` : `commit ${count(at.commit)}`);
 export const restorable = ({ oldest }: Database): string => (!oldest ? "–" : oldest.time_ms ? `since ${time(oldest.time_ms)}` : `since commit ${oldest.commit}`);
 
@@ -41,7 +43,23 @@ function Protection({ database }: { database: Database }): VNode | null {
   const writer = copies.find((copy) => copy.live && copy.writer) ?? live ?? copies.find((copy) => copy.writer);
   if (!writer || !/-(capture|protect)$/.test(writer.id)) return null;
   if (!writer.live) return <Badge tone="bad">not protected: not running on {writer.host}</Badge>;
-  return <Badge tone={writer.error ? "bad" : "good"}>{writer.error ? "not protected" : "protected"} on {writer.host}</Badge>;
+  return <Badge tone={writer.error ? "bad" : "good"}>{writer.error ? "not protected" : "protected"} on {writer.host}{writer.error && `: ${writer.error.split(":")[0]}`}</Badge>;
+}
+
+/** For the overview. Listing scans the streams, so it is short and is refreshed rarely. */
+export function SomeDatabases(): VNode {
+  const loaded = useApi<DatabaseList>("/v1/databases?limit=8", 15_000);
+  const rows = loaded.data?.databases.toSorted((a, b) => a.path.localeCompare(b.path)).map((database) => [
+    <><Link page="databases" to={database.path} /> <Protection database={database} /></>,
+    describeCommit(database.last),
+    bytes(database.database_bytes),
+  ]);
+  return (
+    <Card title="Databases" of={loaded}>
+      <Table head={["Path", "Last commit", "Size"]} rows={rows} empty={loaded.data?.cursor ? "" : NO_DATABASES} />
+      {loaded.data?.cursor && <p><a href="#databases">Show all</a></p>}
+    </Card>
+  );
 }
 
 function List({ prefix }: { prefix: string }): VNode {
@@ -56,7 +74,7 @@ function List({ prefix }: { prefix: string }): VNode {
     restorable(database),
     count(database.branches.length),
   ]);
-  const empty = data ? "No databases here. `highwater protect apps/NAME FILE -- COMMAND` creates one." : error ? "" : "Loading…";
+  const empty = data ? NO_DATABASES : error ? "" : "Loading…";
   return (
     <>
       {error && <p role="alert" class="bad">{error.message}</p>}

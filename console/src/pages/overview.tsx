@@ -3,6 +3,7 @@ import { useApi } from "../api";
 import { Chart } from "../chart";
 import { Card, bytes, count } from "../ui";
 import { Nodes } from "./cluster";
+import { SomeDatabases } from "./databases";
 
 /** Rates are per second. A figure is null while it cannot be read. */
 interface Sample {
@@ -43,6 +44,7 @@ export function OverviewPage(): VNode {
           {chart(`Requests per second to node ${history.data?.node_id}`, { all: "requests", "server errors": "errors" })}
         </div>
       </Card>
+      <SomeDatabases />
       <Nodes />
     </>
   );

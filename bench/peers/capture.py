@@ -1,19 +1,21 @@
-"""Measures `db exec --capture` and its gate, beside stock SQLite in WAL mode and Litestream.
+"""Measures capture and its gate, beside stock SQLite in WAL mode and Litestream.
 
 Usage: capture.py DIRECTORY [ROW...], where DIRECTORY holds release builds of highwater and the extension.
 Sides alternate. The server shares the machine and syncs every append. Litestream has its defaults and a file replica.
-SECONDS_PER_RUN (4), RUNS (3) and MEGABYTES (5000) set the sizes.
+SECONDS_PER_RUN (4), RUNS (3), MEGABYTES (5000) and DATABASES (1000) set the sizes.
 """
 
 import json
 import os
 import shutil
+import signal
 import socket
 import sqlite3
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache, cached_property, partial
@@ -33,8 +35,11 @@ from services import free_ports, run, running, wait_for
 SECONDS = float(os.environ.get("SECONDS_PER_RUN", 4))
 RUNS = int(os.environ.get("RUNS", 3))
 MEGABYTES = int(os.environ.get("MEGABYTES", 5000))
+DATABASES = int(os.environ.get("DATABASES", 1000))
 HIGHWATER = BUILT / "highwater"
 TIMEOUT_S = 900
+# As many as `protect` restores at a time.
+RESTORES_AT_ONCE = 16
 # Fills a page, and compresses to about a quarter.
 PAGE = "CAST(randomblob(1000) || zeroblob(3000) AS BLOB)"
 Result = TypeVar("Result")
@@ -49,6 +54,8 @@ class Site:
     file: Path
     port: int
     url: str
+    # Holds everything else.
+    folder: Path
     # Of capture or Litestream.
     pid: int = 0
 
@@ -64,7 +71,7 @@ class Site:
     def wait_until_replicated(self) -> None:
         def responds() -> bool:
             if self.pid and os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-                sys.exit(f"{self.side} has ended:\n{self.file.with_name('log').read_text()}")
+                sys.exit(f"{self.side} has ended:\n{(self.folder / 'log').read_text()}")
             with self.client() as client:
                 post(client, "/sync")
             return True
@@ -96,7 +103,7 @@ class Application:
     def litestream(self) -> HTTPConnection:
         control = HTTPConnection("litestream")
         control.sock = socket.socket(socket.AF_UNIX)
-        control.sock.connect(str(self.site.file.with_name("control")))
+        control.sock.connect(str(self.site.folder / "control"))
         return control
 
     def handle(self, path: str) -> None:
@@ -128,15 +135,26 @@ def create(file: Path, megabytes: int) -> None:
         db.executescript("CREATE INDEX by_n ON t (n); PRAGMA journal_mode=WAL")
 
 
+def tenants(site: Site, count: int) -> list[Path]:
+    """The databases of a directory. The first is the application's."""
+    return [site.file, *(site.file.with_name(f"{n}.db") for n in range(1, count))]
+
+
 @contextmanager
-def start(side: str, synchronous: str = "NORMAL", megabytes: int = 0) -> Iterator[Site]:
+def start(side: str, synchronous: str = "NORMAL", megabytes: int = 0, databases: int = 0) -> Iterator[Site]:
+    """With `databases`, it replicates a directory of that many, and otherwise one file."""
     with tempfile.TemporaryDirectory() as name, ExitStack() as processes:
         folder = Path(name)
         server_port, own_port, gate_port = free_ports(3)
         server = f"127.0.0.1:{server_port}"
         port = gate_port if side == "capture" else own_port
-        site = Site(side, synchronous, folder / "app.db", port, f"http://{server}/v1/stream/bench/app")
+        data = folder / "data"
+        data.mkdir()
+        site = Site(side, synchronous, data / "app.db", port, f"http://{server}/v1/stream/bench/app", folder)
         create(site.file, megabytes)
+        for file in tenants(site, databases)[1:]:
+            with closing(sqlite3.connect(file)) as db:
+                db.executescript("PRAGMA synchronous=OFF; CREATE TABLE t AS SELECT 1 AS n; PRAGMA journal_mode=WAL")
 
         def spawn(*command: str | Path) -> int:
             return processes.enter_context(running(folder / "log", *command)).pid
@@ -146,18 +164,23 @@ def start(side: str, synchronous: str = "NORMAL", megabytes: int = 0) -> Iterato
             run(HIGHWATER, "health", "--wait=60", f"--url=http://{server}")
         if side == "capture":
             gate = f"--gate=127.0.0.1:{gate_port}=127.0.0.1:{own_port}"
-            site.pid = spawn(HIGHWATER, "db", "exec", "--capture", gate, site.url, site.file)
+            site.pid = spawn(HIGHWATER, "protect", gate, site.url, data if databases else site.file)
         if side == "litestream":
             control = {"enabled": True, "path": f"{folder}/control"}
-            replicas = [{"path": str(site.file), "replica": {"path": f"{folder}/replica"}}]
+            source = {"dir": str(data), "pattern": "*.db", "watch": True} if databases else {"path": str(site.file)}
+            replicas = [{**source, "replica": {"path": f"{folder}/replica"}}]
             (folder / "config").write_text(json.dumps({"socket": control, "dbs": replicas}))
             site.pid = spawn("litestream", "replicate", "-config", folder / "config")
-            wait_for("Litestream", (folder / "control").exists)
+            wait_for("Litestream", (folder / "control").exists, TIMEOUT_S)
         application = get_context("fork").Process(target=Application(site).serve, args=[own_port])
         application.start()
         processes.callback(application.join)
         processes.callback(application.kill)
         site.wait_until_replicated()
+        # The gate has waited for every database, and Litestream's `sync` for one.
+        if side == "litestream" and databases:
+            copies = [folder / "replica" / file.name for file in tenants(site, databases)]
+            wait_for("every replica", lambda: all(any(copy.glob("ltx/*/*.ltx")) for copy in copies), TIMEOUT_S)
         os.sync()
         yield site
 
@@ -243,14 +266,19 @@ def lock_errors(synchronous: str) -> str:
     return f"{', '.join(counts)} in {RUNS * SECONDS:g} s"
 
 
+def latency_ms(site: Site, path: str) -> float:
+    with site.client() as client:
+        seconds, end = [], time.monotonic() + SECONDS / 4
+        while (started := time.monotonic()) < end:
+            post(client, path)
+            seconds.append(time.monotonic() - started)
+    return median(seconds) * 1000
+
+
 def latencies_ms(path: str, synchronous: str, *sides: str) -> dict[str, float]:
     def measure(side: str) -> float:
-        with start(side, synchronous) as site, site.client() as client:
-            seconds, end = [], time.monotonic() + SECONDS / 4
-            while (started := time.monotonic()) < end:
-                post(client, path)
-                seconds.append(time.monotonic() - started)
-        return median(seconds) * 1000
+        with start(side, synchronous) as site:
+            return latency_ms(site, path)
 
     return {side: median(runs) for side, runs in alternate(measure, *sides).items()}
 
@@ -265,27 +293,102 @@ def gated_read(synchronous: str) -> str:
     return f"{ratios(medians, '{:.3f} ms', 'stock')}; the gate adds {medians['capture'] - medians['stock']:.3f} ms"
 
 
+def megabytes_of(site: Site, field: str) -> float:
+    return int(Path(f"/proc/{site.pid}/status").read_text().split(f"{field}:")[1].split()[0]) * 1024 / 1e6
+
+
 def memory(synchronous: str) -> str:
     def peak_megabytes(side: str) -> float:
         print(f"  replicating {MEGABYTES} MB with {side}", file=sys.stderr)
         with start(side, synchronous, MEGABYTES) as site, closing(site.connect()) as db:
             db.execute(f"UPDATE large SET page = {PAGE} WHERE rowid <= (SELECT max(rowid) / 5 FROM large)")
             site.wait_until_replicated()
-            return int(Path(f"/proc/{site.pid}/status").read_text().split("VmHWM:")[1].split()[0]) * 1024 / 1e6
+            return megabytes_of(site, "VmHWM")
 
     peaks = ratios({side: peak_megabytes(side) for side in ("capture", "litestream")}, "{:.0f} MB", "litestream")
     return f"{peaks} at the peak, with a file of {MEGABYTES} MB and a transaction of {MEGABYTES // 5} MB"
 
 
+def share_of_core(site: Site) -> float:
+    # What clock_getcpuclockid(3) returns on Linux. The ticks in /proc are too coarse.
+    clock = ~site.pid << 3 | 2
+    before = time.clock_gettime(clock)
+    time.sleep(5 * SECONDS)
+    return (time.clock_gettime(clock) - before) / (5 * SECONDS)
+
+
 def idle_cpu(synchronous: str) -> str:
     with start("capture", synchronous) as ours, start("litestream", synchronous) as theirs:
-        # What clock_getcpuclockid(3) returns on Linux. The ticks in /proc are too coarse.
-        clocks = {site.side: ~site.pid << 3 | 2 for site in (ours, theirs)}
         time.sleep(SECONDS)
-        before = {side: time.clock_gettime(clock) for side, clock in clocks.items()}
-        time.sleep(5 * SECONDS)
-        shares = {side: (time.clock_gettime(clock) - before[side]) / (5 * SECONDS) for side, clock in clocks.items()}
+        shares = {site.side: share_of_core(site) for site in (ours, theirs)}
     return ratios(shares, "{:.3%} of a core", "litestream")
+
+
+def restore_directory(site: Site) -> float:
+    """Returns the seconds until a new machine has every database, and checks them."""
+    target = site.folder / "restored"
+    target.mkdir()
+    names = [file.name for file in tenants(site, DATABASES)]
+
+    def restore_replica(name: str) -> str:
+        return run("litestream", "restore", "-o", target / name, f"file://{site.folder}/replica/{name}")
+
+    with ExitStack() as processes:
+        started = time.monotonic()
+        if site.side == "capture":
+            log = site.folder / "restore.log"
+            processes.enter_context(running(log, HIGHWATER, "protect", site.url, target))
+            wait_for("the start", lambda: "highwater: capturing" in log.read_text(), TIMEOUT_S)
+        else:
+            # Litestream has no command that restores a directory.
+            with ThreadPoolExecutor(RESTORES_AT_ONCE) as pool:
+                list(pool.map(restore_replica, names))
+        seconds = time.monotonic() - started
+    for name in names:
+        with closing(sqlite3.connect(target / name)) as db:
+            if db.execute("SELECT count(*) FROM t").fetchone()[0] == 0:
+                sys.exit(f"{site.side} has restored {name} without its rows")
+    return seconds
+
+
+@dataclass
+class DirectoryRun:
+    megabytes: float
+    share_of_core: float
+    read_ms: float
+    restore_s: float
+
+
+@cache
+def directory_run(side: str) -> DirectoryRun:
+    print(f"  replicating {DATABASES} databases with {side}", file=sys.stderr)
+    with start(side, databases=DATABASES) as site:
+        time.sleep(5 * SECONDS)
+        share = share_of_core(site)
+        megabytes = megabytes_of(site, "VmRSS")
+        read_ms = median(latency_ms(site, "/read") for _ in range(RUNS))
+        os.kill(site.pid, signal.SIGKILL)
+        return DirectoryRun(megabytes, share, read_ms, restore_directory(site))
+
+
+def directory_ratios(field: str, form: str) -> str:
+    return ratios({side: getattr(directory_run(side), field) for side in ("capture", "litestream")}, form, "litestream")
+
+
+def directory_idle(_synchronous: str) -> str:
+    figures = [directory_ratios("megabytes", "{:.0f} MB"), directory_ratios("share_of_core", "{:.2%} of a core")]
+    return f"{'; '.join(figures)}; with {DATABASES} databases"
+
+
+def directory_restore(_synchronous: str) -> str:
+    return f"{directory_ratios('restore_s', '{:.1f} s')} for {DATABASES} databases"
+
+
+def directory_read(_synchronous: str) -> str:
+    many = directory_run("capture").read_ms
+    with start("capture", databases=1) as site:
+        one = median(latency_ms(site, "/read") for _ in range(RUNS))
+    return f"{many:.3f} ms with {DATABASES} databases, and {one:.3f} ms with one; they add {many - one:.3f} ms"
 
 
 BOTH = ["NORMAL", "FULL"]
@@ -297,6 +400,9 @@ ROWS: dict[str, tuple[Callable[[str], str], list[str], str]] = {
     "gated-read": (gated_read, ["NORMAL"], "at most 0.2 ms added"),
     "idle-cpu": (idle_cpu, ["NORMAL"], "at most 0.2% of a core"),
     "memory": (memory, ["NORMAL"], "at most 100 MB"),
+    "directory-idle": (directory_idle, ["NORMAL"], "at most 200 MB and 1% of a core, and below Litestream on both"),
+    "directory-restore": (directory_restore, ["NORMAL"], "faster than Litestream"),
+    "directory-read": (directory_read, ["NORMAL"], "at most 0.1 ms added"),
 }
 
 if __name__ == "__main__":

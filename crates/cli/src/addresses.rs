@@ -128,14 +128,20 @@ fn prefix(text: &str, server: &str) -> Result<String, Swapped> {
     Ok(if text.ends_with('/') && !url.ends_with('/') { url + "/" } else { url })
 }
 
+pub fn has_database_extension(text: &str) -> bool {
+    [".db", ".sqlite", ".sqlite3"].iter().any(|extension| text.ends_with(extension))
+}
+
 fn is_file_name(text: &str) -> bool {
-    let has_extension = [".db", ".sqlite", ".sqlite3"].iter().any(|extension| text.ends_with(extension));
+    let has_extension = has_database_extension(text);
     let is_local = text.starts_with("./") || text.starts_with("../");
     is_local || Path::new(text).is_file() || (has_extension && (text.starts_with('/') || !text.contains('/')))
 }
 
 fn file(path: PathBuf) -> Result<PathBuf, Swapped> {
-    if path.starts_with("http:") || path.starts_with("https:") {
+    // Also a driver's URL, such as sqlite:///app.db, which would become a directory that no program uses.
+    let has_scheme = path.to_string_lossy().split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'));
+    if has_scheme || path.starts_with("http:") || path.starts_with("https:") {
         return Err(Swapped::UrlForFile);
     }
     Ok(path)

@@ -1,7 +1,9 @@
-//! Adds an example to each command's help, and the server's defaults to that of `queue create`.
+//! Adds an example to each command's help, and the server's defaults to that of `queue create`. Corrects the parser's
+//! guesses for common mistakes.
 
 use crate::values;
 use clap::Command;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use highwater_queue::Settings;
 
 /// One command line for each command. The first that starts with a command's name is its example.
@@ -15,6 +17,31 @@ pub fn extend(command: Command) -> Command {
         let Some(example) = example(name, &command) else { return command };
         command.after_help(format!("Example:\n  highwater {example}"))
     })
+}
+
+/// Replaces a suggestion by spelling, such as `delete` for `replicate`, with what the user is looking for.
+pub fn advise(mut error: clap::Error) -> clap::Error {
+    let command = std::env::args_os().nth(1).unwrap_or_default();
+    let word = [ContextKind::InvalidSubcommand, ContextKind::InvalidArg].into_iter().find_map(|kind| error.get(kind));
+    let word = word.map(ToString::to_string).unwrap_or_default();
+    let tip = match (error.kind(), word.as_str()) {
+        (ErrorKind::InvalidSubcommand, "replicate" | "capture" | "protect") => {
+            "to replicate a program's database, run `highwater protect URL PATH -- COMMAND`"
+        }
+        (ErrorKind::UnknownArgument, "--port" | "--host" | "--bind") if command == "serve" => {
+            "the server's address is --listen HOST:PORT"
+        }
+        (ErrorKind::UnknownArgument, word) if command == "restore" && !word.starts_with('-') => {
+            "this restores a server's backup. For a database from its stream, run `highwater db restore URL FILE`"
+        }
+        _ => return error,
+    };
+    error.remove(ContextKind::SuggestedSubcommand);
+    error.remove(ContextKind::SuggestedArg);
+    // The usage line repeats a suggested flag.
+    error.remove(ContextKind::Usage);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    error
 }
 
 /// A line that runs this command, and none of its subcommands.

@@ -48,7 +48,7 @@ fn main() -> ExitCode {
     exit::quiet_on_closed_output();
     secrets::remember_misplaced();
     highwater_client::observe_failovers(nodes::report_failover);
-    let mut matches = arguments::command().get_matches();
+    let mut matches = arguments::command().try_get_matches().unwrap_or_else(|error| help::advise(error).exit());
     let server = addresses::server(&matches);
     if let Some(server) = server.clone() {
         matches = addresses::resolve(arguments::command(), server.leak()).get_matches();

@@ -24,6 +24,27 @@ const FIRST_TURN: Duration = Duration::from_secs(10);
 
 /// The bound databases below `directory`, sorted. Symbolic links to directories are not followed.
 pub fn find(directory: &Path) -> Result<Vec<PathBuf>> {
+    walk(directory, &mut drop)
+}
+
+/// Like [`find`], and if any is captured, also the databases that have never been replicated.
+fn find_with_new(directory: &Path) -> Result<(Vec<PathBuf>, Vec<PathBuf>)> {
+    let mut others = Vec::new();
+    let files = walk(directory, &mut |file| others.push(file))?;
+    let is_protected = files.iter().any(|file| super::captured::is_captured(file));
+    let is_private = |file: &Path| {
+        file.parent()
+            .is_some_and(|parent| parent.as_os_str().as_bytes().ends_with(b"-capture") && parent.join("lock").exists())
+    };
+    others.retain(|file| {
+        is_protected && files.binary_search(file).is_err() && !is_private(file) && super::capture::is_database(file)
+    });
+    others.sort();
+    Ok((files, others))
+}
+
+/// Returns the bound databases, and passes every plain file to `visit`.
+fn walk(directory: &Path, visit: &mut dyn FnMut(PathBuf)) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let mut unread = vec![directory.canonicalize()?];
     while let Some(folder) = unread.pop() {
@@ -39,6 +60,8 @@ pub fn find(directory: &Path) -> Result<Vec<PathBuf>> {
                 files.push(highwater_sqlite::capture::source_of(&database).unwrap_or(database));
             } else if entry.file_type().with_context(cannot_list)?.is_dir() && entry.file_name() != "lost+found" {
                 unread.push(path);
+            } else if entry.file_type().is_ok_and(|kind| kind.is_file()) {
+                visit(path);
             }
         }
     }
@@ -58,9 +81,9 @@ pub fn error_json(file: &Path, error: &anyhow::Error) -> Value {
 
 /// Prints a line for each database. Without `check`, it fails only if a status cannot be read.
 pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
-    let files = find(directory)?;
+    let (files, new) = find_with_new(directory)?;
     let page = |file: &PathBuf| status::read(file).map_or_else(|error| error_json(file, &error), |read| read.page());
-    let pages = Vec::from_iter(files.iter().map(page));
+    let pages = Vec::from_iter(files.iter().map(page).chain(new.iter().filter_map(|file| page_before_upload(file))));
     let unprotected = Vec::from_iter(pages.iter().filter(|page| page["protected"] != true));
     let verdict = unprotected.first().map(|first| {
         let reason = first["unprotected_reason"].as_str().or(first["error"].as_str()).unwrap_or_default();
@@ -90,6 +113,16 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
         0 => verdict.filter(|_| check).map_or(Ok(()), |verdict| Err(exit::with(Status::Later, verdict))),
         failed => Err(exit::with(Status::Failed, format!("cannot read the status of {failed} database(s)"))),
     }
+}
+
+/// `None` unless capture is running for the file. Any other may be excluded on purpose.
+fn page_before_upload(file: &Path) -> Option<Value> {
+    let mut capture = highwater_sqlite::capture::status(file).ok().filter(|capture| capture["running"] == true)?;
+    let reason = capture["condition"].as_str().unwrap_or("its first upload has not begun").to_owned();
+    capture["condition"] = reason.as_str().into();
+    Some(
+        json!({ "path": file.display().to_string(), "protected": false, "unprotected_reason": reason, "capture": capture }),
+    )
 }
 
 /// What a status shows as unsent or wrong.
@@ -132,7 +165,14 @@ struct Turn {
 
 /// Sends what each database has pending. One that fails does not stop the others.
 pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, json: bool) -> Result<()> {
-    let files = find(directory)?;
+    let (files, new) = find_with_new(directory)?;
+    if let Some(first) = new.first() {
+        eprintln!(
+            "highwater: warning: {} database(s) have no stream and are not sent, such as {}. `highwater protect` uploads them",
+            new.len(),
+            first.display()
+        );
+    }
     let total = files.len();
     let deadline = timeout_s.and_then(|seconds| Instant::now().checked_add(Duration::from_secs(seconds)));
     let turns = Mutex::new(VecDeque::from_iter(files.into_iter().map(|file| Turn { file, is_first: true })));

@@ -11,6 +11,7 @@ use highwater_sqlite::batch::{Commit, Until};
 use highwater_sqlite::engine::{Engine, OpenError};
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
 use highwater_sqlite::{push, restore, settings, snapshot};
+use percent_encoding::percent_decode_str;
 use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
@@ -18,11 +19,23 @@ use std::time::Duration;
 /// How long `db retention` waits for the server.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// A stream that is missing may have been meant as a file.
+fn explain_file(error: anyhow::Error, url: &str) -> anyhow::Error {
+    let path = url.split_once("/v1/stream/").map(|(_, path)| percent_decode_str(path).decode_utf8_lossy());
+    let is_file = path.is_some_and(|path| [".", "/"].iter().any(|root| Path::new(root).join(&*path).is_file()));
+    if is_file && exit::is(&error, Status::NotFound) {
+        let advice = "This command takes a stream, not a file; `highwater db status FILE` shows a file's stream";
+        return exit::with(Status::NotFound, format!("{error}. {advice}"));
+    }
+    error
+}
+
 pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptions, json: bool) -> Result<()> {
     let (mut progress, until) =
         (Progress::new("reading"), until.map_or(Until::END, |time| Until { time, ..Until::END }));
     let history = restore::history(url, client, until, limit, &mut |at| progress.set(at.bytes, at.bytes_total))
-        .map_err(exit::of(StreamError::code))?;
+        .map_err(exit::of(StreamError::code))
+        .map_err(|error| explain_file(error, url))?;
     drop(progress);
     // `history.last.time` is the highest commit time so far, which is an earlier commit's if a clock was ahead.
     let last_time = history

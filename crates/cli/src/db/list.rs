@@ -32,7 +32,7 @@ pub fn connect(url: &str, nodes: Option<Nodes>) -> Result<(Server, String)> {
 pub struct Below {
     /// The URL itself is a database.
     pub is_database: bool,
-    /// Each with its path relative to the URL.
+    /// Each with the relative path of its file.
     pub databases: Vec<(String, Database)>,
 }
 
@@ -51,7 +51,7 @@ pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
         let Some(name) = database.path.strip_prefix(path).and_then(|rest| rest.strip_prefix('/')) else { continue };
         // The name becomes a file's, and must stay inside its directory.
         ensure!(name.split('/').all(|part| !["", ".", ".."].contains(&part)), "{} is no file name", database.path);
-        below.databases.push((name.to_owned(), database));
+        below.databases.push((super::names::file_name(name), database));
     }
     Ok(below)
 }

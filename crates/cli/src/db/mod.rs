@@ -16,6 +16,7 @@ mod follow;
 mod history;
 mod list;
 mod local;
+mod names;
 mod promote;
 pub mod protect;
 mod push;
@@ -114,6 +115,10 @@ fn absolute(file: &Path) -> Result<PathBuf> {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),
     };
-    let folder = folder.canonicalize().with_context(|| format!("the directory {} does not exist", folder.display()))?;
+    let folder = folder.canonicalize().with_context(|| {
+        let may_be_stream = file.is_relative() && file.extension().is_none();
+        let advice = if may_be_stream { " (this argument is the database's file, not its stream)" } else { "" };
+        format!("the directory {} does not exist{advice}", folder.display())
+    })?;
     Ok(folder.join(name))
 }

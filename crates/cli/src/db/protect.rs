@@ -1,10 +1,12 @@
 //! `highwater protect`: captures a database, or all the databases in a directory.
 
 use super::capture::{self, Target};
+use crate::addresses::has_database_extension;
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_client::Nodes;
-use highwater_sqlite::capture::Options;
+use highwater_sqlite::capture::{CaptureError, DirectoryStream, Options};
+use highwater_sqlite::engine::Layout;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -39,14 +41,38 @@ pub(super) fn is_directory(path: &Path) -> bool {
     path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/")
 }
 
+/// Whether a missing path is a directory that was lost. As a file it would restore nothing, and the program would
+/// start without its data.
+fn was_directory(url: &str, path: &Path, options: &Options) -> Result<bool> {
+    if Layout::of(&super::captured::bound(path)).meta.exists() {
+        return Ok(false);
+    }
+    match DirectoryStream::exists(url, options).map_err(exit::of(CaptureError::code)) {
+        Err(error) if exit::is(&error, Status::Later) => Err(error),
+        // The key may be limited to one stream. The start reports any other mistake.
+        Ok(false) | Err(_) => Ok(false),
+        // A database at that URL would keep the directory from starting again.
+        Ok(true) if path.exists() || has_database_extension(&path.to_string_lossy()) => {
+            let text = format!(
+                "{url} belongs to a directory, so PATH must be that directory. One database needs another URL. If the \
+                 directory is no longer used, run `highwater stream delete {}/.protect`",
+                url.trim_end_matches('/')
+            );
+            Err(exit::with(Status::Wrong, text))
+        }
+        Ok(true) => Ok(true),
+    }
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
     let Arguments { url, file, flags, exclude, command, .. } = arguments;
-    let target = if is_directory(file) { Target::Directory { excluded: exclude } } else { Target::File };
+    let timeout = Duration::from_secs(arguments.timeout_s);
+    let options = Options { nodes: arguments.nodes.clone(), adopt: arguments.adopt, timeout, ..Options::default() };
+    let is_directory = is_directory(file) || was_directory(url, file, &options)?;
+    let target = if is_directory { Target::Directory { excluded: exclude } } else { Target::File };
     if matches!(target, Target::File) && !exclude.is_empty() {
         let text = format!("--exclude needs a directory; end {} with a slash if it is one", file.display());
         return Err(exit::with(Status::Wrong, text));
     }
-    let timeout = Duration::from_secs(arguments.timeout_s);
-    let options = Options { nodes: arguments.nodes.clone(), adopt: arguments.adopt, timeout, ..Options::default() };
     capture::run(flags, target, (url, file), command, options)
 }

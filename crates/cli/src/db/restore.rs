@@ -21,8 +21,9 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
     let begun = Instant::now();
     let mut progress = Progress::new("restoring");
     let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
-    let restored =
-        restore::restore_as(&disk(), url, file, mode, client, &mut report).map_err(exit::of(StreamError::code))?;
+    let nodes = client.nodes.clone();
+    let restored = restore::restore_as(&disk(), url, file, mode, client, &mut report)
+        .map_err(|error| explain_directory(exit::of(StreamError::code)(error), url, nodes))?;
     drop(progress);
     let seconds = begun.elapsed().as_secs_f64();
     if mode != RestoreMode::Bound && file_may_have_outbox(&*disk(), file).unwrap_or(false) {
@@ -61,6 +62,16 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
     Ok(())
 }
 
+/// The URL of a protected directory has no stream, although nothing is lost.
+fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<Nodes>) -> anyhow::Error {
+    let has_databases = || super::list::below(url, nodes).is_ok_and(|it| !it.is_database && !it.databases.is_empty());
+    if exit::is(&error, Status::NotFound) && has_databases() {
+        let advice = "There are databases below it. To restore them all, end the target with a slash";
+        return exit::with(Status::NotFound, format!("{error}. {advice}"));
+    }
+    error
+}
+
 /// Restores each database as a plain file. One that fails does not stop the others.
 pub fn directory(
     url: &str,
@@ -77,7 +88,7 @@ pub fn directory(
         let client = ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
         let mut progress = Progress::new("restoring");
         let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
-        let url = crate::addresses::below(url, name);
+        let url = super::names::stream_url(url, name);
         Ok(restore::restore_as(&disk(), &url, file, mode, client, &mut report)?.lsn)
     };
     let mut results = Vec::new();

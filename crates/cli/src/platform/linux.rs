@@ -94,27 +94,37 @@ pub(crate) fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) ->
 /// Reports changed paths. The kernel queues a change before the call that makes it returns.
 pub(crate) struct Watcher {
     events: OwnedFd,
-    paths: HashMap<i32, PathBuf>,
+    directories: HashMap<i32, PathBuf>,
+    /// The paths that are reported once. Hard links share their watch.
+    awaited: HashMap<i32, BTreeSet<PathBuf>>,
 }
 
 impl Watcher {
+    /// Whether [`Self::changed`] can tell that a path has not changed.
+    pub(crate) const IS_EXACT: bool = true;
+
     pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self { events: inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?, paths: HashMap::new() })
+        let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
+        Ok(Self { events, directories: HashMap::new(), awaited: HashMap::new() })
     }
 
     /// Reports each entry that appears, disappears or is closed after writing.
     pub(crate) fn watch_directory(&mut self, path: &Path) -> io::Result<()> {
-        self.watch(path, WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::CLOSE_WRITE)
-    }
-
-    /// Reports the file's next write.
-    pub(crate) fn watch_next_write(&mut self, path: &Path) -> io::Result<()> {
-        self.watch(path, WatchFlags::MODIFY | WatchFlags::ONESHOT)
-    }
-
-    fn watch(&mut self, path: &Path, flags: WatchFlags) -> io::Result<()> {
-        self.paths.insert(inotify::add_watch(&self.events, path, flags | WatchFlags::DONT_FOLLOW)?, path.to_owned());
+        let changes = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::CLOSE_WRITE;
+        self.directories.insert(self.watch(path, changes)?, path.to_owned());
         Ok(())
+    }
+
+    /// Reports the path once: when it is written, renamed or deleted, or gets another mode or a new entry.
+    pub(crate) fn watch_next_change(&mut self, path: &Path) -> io::Result<()> {
+        let changes = WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::MOVE_SELF | WatchFlags::CREATE;
+        let watch = self.watch(path, changes | WatchFlags::ONESHOT)?;
+        self.awaited.entry(watch).or_default().insert(path.to_owned());
+        Ok(())
+    }
+
+    fn watch(&self, path: &Path, flags: WatchFlags) -> io::Result<i32> {
+        Ok(inotify::add_watch(&self.events, path, flags | WatchFlags::DONT_FOLLOW)?)
     }
 
     /// The paths that have changed since the last call. `None` if any may have.
@@ -130,9 +140,10 @@ impl Watcher {
                 event => event?,
             };
             has_overflowed |= event.events().contains(ReadFlags::QUEUE_OVERFLOW);
+            changed.extend(self.awaited.remove(&event.wd()).unwrap_or_default());
             if event.events().contains(ReadFlags::IGNORED) {
-                self.paths.remove(&event.wd());
-            } else if let Some(path) = self.paths.get(&event.wd()) {
+                self.directories.remove(&event.wd());
+            } else if let Some(path) = self.directories.get(&event.wd()) {
                 let name = event.file_name().map(|name| OsStr::from_bytes(name.to_bytes()));
                 changed.insert(name.map_or_else(|| path.clone(), |name| path.join(name)));
             }

@@ -69,6 +69,8 @@ pub(crate) fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) ->
 pub(crate) struct Watcher;
 
 impl Watcher {
+    pub(crate) const IS_EXACT: bool = false;
+
     pub(crate) fn new() -> io::Result<Self> {
         Ok(Self)
     }
@@ -77,7 +79,7 @@ impl Watcher {
         Ok(())
     }
 
-    pub(crate) fn watch_next_write(&mut self, _path: &Path) -> io::Result<()> {
+    pub(crate) fn watch_next_change(&mut self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
 

@@ -1,9 +1,9 @@
 //! Maps the files of a protected directory to streams, and finds what a start must restore.
 
 use super::Named;
-use super::tree::{self, Content, Tree};
-use crate::addresses;
+use super::tree::{self, Tree};
 use crate::db::list;
+use crate::db::names::stream_url;
 use crate::exit::{self, Status};
 use anyhow::{Context as _, Result, ensure};
 use highwater_client::Nodes;
@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Each database has its own threads and descriptors.
+/// Each database has its own descriptors, and its own threads while it starts, ends or is in use.
 const DATABASES_MAX: usize = 1_000;
 /// Enough for that many, and for the gate.
 const DESCRIPTORS_WANTED: u64 = 65_536;
@@ -25,7 +25,9 @@ pub(super) struct Directory {
     url: String,
     nodes: Option<Nodes>,
     /// The server has named its databases.
-    is_listed: bool,
+    pub is_listed: bool,
+    /// The paths that [`Self::warn_of_hidden`] has named.
+    warned_of: BTreeSet<PathBuf>,
 }
 
 impl Directory {
@@ -39,7 +41,15 @@ impl Directory {
             // A database that lacks a descriptor says so.
             _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
         }
-        Ok(Self { tree, url: url.trim_end_matches('/').to_owned(), nodes, is_listed: false })
+        // Otherwise the arenas of many threads keep the buffers of the start.
+        highwater_allocator::share_large_blocks();
+        Ok(Self {
+            tree,
+            url: url.trim_end_matches('/').to_owned(),
+            nodes,
+            is_listed: false,
+            warned_of: BTreeSet::new(),
+        })
     }
 
     pub fn url(&self) -> &str {
@@ -81,6 +91,15 @@ impl Directory {
         self.add(replicated)
     }
 
+    /// For what appears after the warning of the start.
+    pub fn warn_of_hidden(&mut self, paths: Vec<(PathBuf, &str)>) {
+        for (path, reason) in paths {
+            if self.warned_of.len() < NAMES_MAX && self.warned_of.insert(path.clone()) {
+                eprintln!("highwater: warning: {} {reason}, so no database there is replicated", path.display());
+            }
+        }
+    }
+
     /// Returns the files that were not known, with their streams.
     pub fn add(&mut self, files: impl IntoIterator<Item = PathBuf>) -> Result<Vec<Named>> {
         let mut added = Vec::new();
@@ -96,7 +115,7 @@ impl Directory {
             let name = self.tree.relative(&file).to_str();
             let name =
                 name.with_context(|| format!("the name of {} is not UTF-8; rename or exclude it", file.display()))?;
-            added.push(Named { url: addresses::below(&self.url, name), file });
+            added.push(Named { url: stream_url(&self.url, name), file });
         }
         Ok(added)
     }
@@ -119,7 +138,7 @@ pub(super) fn warn_of_neighbors(file: &Path, captured: &[Named]) {
     let is_unprotected = |path: &PathBuf| {
         captured.iter().all(|database| database.file != *path)
             && !highwater_sqlite::engine::Layout::of(&crate::db::captured::bound(path)).meta.exists()
-            && tree::content(path).is_ok_and(|content| content == Content::Database)
+            && tree::is_database(path)
     };
     let files = entries.take(NEIGHBORS_MAX).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
     let others = files.map(|entry| entry.path()).filter(is_unprotected);

@@ -60,6 +60,7 @@ pub(super) fn serve(listener: TcpListener, captures: Arc<Captures>, waits: Arc<W
 #[derive(Default)]
 struct Summary {
     databases: usize,
+    asleep: usize,
     pending_commits: u64,
     oldest_pending_s: f64,
     /// The number of databases with each condition.
@@ -70,7 +71,7 @@ struct Summary {
 impl Summary {
     fn of(captures: &Captures) -> Self {
         let list = captures.list();
-        let mut summary = Self { databases: list.len(), ..Self::default() };
+        let mut summary = Self { databases: list.len(), asleep: captures.count_asleep(), ..Self::default() };
         if let Some(failure) = captures.failure() {
             summary.add_condition(&failure, failure.clone());
         } else if list.is_empty() {
@@ -100,6 +101,7 @@ impl Summary {
         let series = [
             ("protected", "1 while every database is being replicated", f64::from(self.conditions.is_empty())),
             ("databases", "Databases that are captured", self.databases as f64),
+            ("idle_databases", "Those that sleep until one of their files changes", self.asleep as f64),
             ("pending_commits", "Captured commits that the server lacks", self.pending_commits as f64),
             ("oldest_pending_seconds", "The age of the oldest of them", self.oldest_pending_s),
             ("gate_held", "Responses that the gate holds now", count(&waits.running)),

@@ -11,6 +11,7 @@ pub mod report;
 mod tree;
 
 pub use arguments::{Arguments, require_capture};
+pub(super) use tree::is_database;
 
 use super::child::{self, STOP_GRACE, Supervisor};
 use crate::exit::{self, Status};
@@ -131,12 +132,13 @@ pub fn run(
         gate.close(!command.is_empty());
     }
     let list = captures.close();
-    if list.is_empty() {
+    if list.is_empty() && captures.failure().is_none() {
         eprintln!("highwater: {} has no database, so nothing was replicated; check its path", path.display());
     }
     let mut ending = finish(&list);
     if let Some(failure) = captures.failure() {
         ending.failure.iter().for_each(|error| eprintln!("highwater: {error:#}"));
+        ending.is_fenced |= failure.starts_with(StopCode::Fenced.as_str());
         ending.failure = Some(exit::with(Status::Failed, failure));
     }
     end(ending, status, is_required)
@@ -147,7 +149,7 @@ fn replication(captures: Arc<Captures>, waits: Arc<Waits>) -> gate::Replication 
     static WARNING: Once = Once::new();
     Arc::new(move |timeout| {
         let is_replicated = waits.count(|| captures.await_replication(timeout));
-        if !WARNING.is_completed() && captures.list().is_empty() {
+        if is_replicated && !WARNING.is_completed() && captures.is_empty() {
             let text = "database_missing: the program responds, but the directory has no database yet; check its path";
             WARNING.call_once(|| eprintln!("highwater: {text}"));
         }

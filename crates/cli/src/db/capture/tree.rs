@@ -26,7 +26,7 @@ const EXTENSION_SUFFIX: &str = "-highwater";
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Content {
+enum Content {
     Database,
     /// It is empty or still being written, and may become a database.
     Undecided,
@@ -51,6 +51,10 @@ pub(super) struct Found {
     pub captured: BTreeSet<PathBuf>,
     /// The entries of the root that hold files which are not covered.
     pub uncovered: BTreeSet<String>,
+    /// What may be or hold a database but is not examined, with the reason.
+    pub hidden: Vec<(PathBuf, &'static str)>,
+    /// The known databases whose files may have changed.
+    pub touched: BTreeSet<PathBuf>,
     /// A known database may be gone.
     pub has_removal: bool,
 }
@@ -86,7 +90,12 @@ impl Tree {
 
     /// Examines everything.
     pub fn scan(&mut self) -> Result<Found> {
-        Ok(Found { has_removal: true, ..self.examine(vec![self.root.clone()])? })
+        Ok(Found { has_removal: true, touched: self.known.clone(), ..self.examine(vec![self.root.clone()])? })
+    }
+
+    /// Makes [`Self::changes`] report the next change to any of a known database's paths. Returns whether it can.
+    pub fn watch(&mut self, paths: &[PathBuf]) -> bool {
+        Watcher::IS_EXACT && paths.iter().all(|path| self.watcher.watch_next_change(path).is_ok())
     }
 
     /// Examines what has changed since the last call. That includes every file that existed when this call began.
@@ -96,17 +105,28 @@ impl Tree {
             bail!("file_replaced: {} was deleted or replaced. The next start restores it", self.root.display());
         }
         let Some(changed) = self.watcher.changed()? else { return self.scan() };
-        let holds_known =
-            |path: &PathBuf| self.known.range(path.clone()..).next().is_some_and(|known| known.starts_with(path));
-        let has_removal = changed.iter().any(|path| holds_known(path) && (!path.exists() || path.is_dir()));
-        Ok(Found { has_removal, ..self.examine(Vec::from_iter(changed))? })
+        let mut touched = BTreeSet::new();
+        let mut has_removal = false;
+        for path in &changed {
+            let mut held = self.known.range(path.clone()..).take_while(|known| known.starts_with(path)).peekable();
+            has_removal |= held.peek().is_some() && (!path.exists() || path.is_dir());
+            touched.extend(held.chain(self.known_owner(path)).cloned());
+        }
+        Ok(Found { has_removal, touched, ..self.examine(Vec::from_iter(changed))? })
+    }
+
+    /// The known database whose journal or capture directory this is, or in whose capture directory it is.
+    fn known_owner(&self, path: &Path) -> Option<&PathBuf> {
+        let journals = SQLITE_SUFFIXES.iter().filter_map(|suffix| without_suffix(path, suffix));
+        let captures = path.ancestors().filter_map(|path| without_suffix(path, CAPTURE_SUFFIX));
+        journals.chain(captures).find_map(|file| self.known.get(&file))
     }
 
     fn examine(&mut self, mut paths: Vec<PathBuf>) -> Result<Found> {
         let mut found = Found::default();
         let mut reported_at = Instant::now();
         while let Some(path) = paths.pop() {
-            if self.known.contains(&path) || self.is_excluded(&path) {
+            if self.known.contains(&path) || self.known_owner(&path).is_some() || self.is_excluded(&path) {
                 continue;
             }
             match self.examine_one(&path, &mut paths, &mut found) {
@@ -114,6 +134,7 @@ impl Tree {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
                 Err(error) if error.kind() == ErrorKind::PermissionDenied && path != self.root => {
                     self.note_uncovered(&path, &mut found);
+                    found.hidden.push((path.clone(), "cannot be read by this user"));
                 }
                 // That is how inotify reports its limit.
                 Err(error) if error.kind() == ErrorKind::StorageFull => {
@@ -144,17 +165,20 @@ impl Tree {
             }
             return Ok(());
         }
-        if SQLITE_SUFFIXES.iter().any(|suffix| without_suffix(path, suffix).is_some_and(|file| file.exists())) {
-            return Ok(());
+        let leads_out = |target: PathBuf| !target.starts_with(&self.root) && (target.is_dir() || is_database(&target));
+        if kind.is_symlink() && path.canonicalize().is_ok_and(leads_out) {
+            found.hidden.push((path.to_owned(), "is a symbolic link that leaves the directory"));
         }
         let mut seen = if kind.is_file() { content(path)? } else { Content::Other };
         if seen == Content::Undecided {
-            self.watcher.watch_next_write(path)?;
+            self.watcher.watch_next_change(path)?;
             seen = content(path)?;
         }
+        // Only the content decides, because a database can have a name such as `trade-journal`.
+        let is_journal = |suffix: &&str| without_suffix(path, suffix).is_some_and(|file| file.is_file());
         if seen == Content::Database {
             found.databases.insert(path.to_owned());
-        } else if kind.is_symlink() || path.metadata()?.len() > 0 {
+        } else if !SQLITE_SUFFIXES.iter().any(is_journal) && (kind.is_symlink() || path.metadata()?.len() > 0) {
             self.note_uncovered(path, found);
         }
         Ok(())
@@ -162,11 +186,7 @@ impl Tree {
 
     /// The database whose private directory this is. An application's own directory can end in the same way.
     fn owner_of(&self, directory: &Path, suffix: &str, marker: &str) -> Option<PathBuf> {
-        let is_owner = |file: &PathBuf| {
-            self.known.contains(file)
-                || directory.join(marker).exists()
-                || content(file).is_ok_and(|content| content == Content::Database)
-        };
+        let is_owner = |file: &PathBuf| directory.join(marker).exists() || is_database(file);
         without_suffix(directory, suffix).filter(is_owner).filter(|_| directory != self.root)
     }
 
@@ -188,7 +208,11 @@ fn glob_matches(pattern: &[u8], text: &OsStr) -> bool {
     unsafe { libc::fnmatch(pattern.as_ptr(), text.as_ptr(), libc::FNM_PATHNAME) == 0 }
 }
 
-pub(super) fn content(path: &Path) -> io::Result<Content> {
+pub(in crate::db) fn is_database(path: &Path) -> bool {
+    content(path).is_ok_and(|content| content == Content::Database)
+}
+
+fn content(path: &Path) -> io::Result<Content> {
     // Opening a pipe must not wait for its writer.
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     if !file.metadata()?.is_file() {

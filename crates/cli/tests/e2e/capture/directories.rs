@@ -3,36 +3,37 @@
 use super::gate::{Gated, assert_silent, line, respond};
 use super::site::{CREATE, ROWS, Running, Site, insert};
 use crate::content::{SHELL, stock, stock_write};
-use crate::fixture::{ProcessOutput, highwater, text, wait_for};
+use crate::fixture::{ProcessOutput, highwater, signal, text, wait_for};
 use rusqlite::Connection;
+use rustix::process::Signal;
 use std::fs;
 use std::thread::sleep;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 /// Covers the uncertainty of commit times.
 const CLOCK_MARGIN: Duration = Duration::from_millis(1_200);
 
-fn gated(site: &Site, directory: &str) -> Gated {
+pub fn gated(site: &Site, directory: &str) -> Gated {
     Gated::of(|gate| Running::ready(&mut site.protect(directory, gate)))
 }
 
-fn prepare(site: &Site, directory: &str, options: &[&str]) -> ProcessOutput {
+pub fn prepare(site: &Site, directory: &str, options: &[&str]) -> ProcessOutput {
     ProcessOutput::of(site.protect(directory, options).args(["--", "true"]), b"")
 }
 
-fn create(site: &Site, name: &str) {
+pub fn create(site: &Site, name: &str) {
     let file = site.path(name);
     fs::create_dir_all(file.parent().expect("a parent")).expect("it can be created");
     stock_write(&file, CREATE);
 }
 
-fn rows(site: &Site, name: &str) -> String {
+pub fn rows(site: &Site, name: &str) -> String {
     assert!(site.path(name).exists(), "{name} is missing");
     stock(&site.path(name), ROWS).trim().to_owned()
 }
 
 #[track_caller]
-fn confirm(gated: &Gated) {
+pub fn confirm(gated: &Gated) {
     assert_eq!(line(&respond(gated)).expect("a response"), "saved\n");
 }
 
@@ -224,4 +225,157 @@ fn one_command_restores_a_directory_to_a_time() {
 fn url_of_one_database_is_not_taken_for_a_directory() {
     let site = Site::start();
     prepare(&site, "data/", &[]).fails(2, &["is one database"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn later_start_fences_a_directory_that_was_empty() {
+    let site = Site::empty();
+    let old = gated(&site, "old/");
+    let (client, mut response) = old.connection();
+    let idle = Running::ready(&mut site.protect("idle/", &[]));
+    create(&site, "old/a.db");
+    drop(std::io::Write::write_all(&mut response, b"saved\n"));
+    assert_ne!(line(&client), Ok("saved\n".to_owned()));
+    old.capture.ends(100, "fenced");
+
+    // It has no database and no response, and still notices.
+    prepare(&site, "new/", &[]).ok();
+    idle.ends(100, "fenced");
+}
+
+// It was taken for a file, so the program started without its databases.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn lost_directory_is_restored_without_its_final_slash() {
+    let site = Site::empty();
+    create(&site, "data/a.db");
+    prepare(&site, "data", &[]).ok();
+    fs::remove_dir_all(site.path("data")).unwrap();
+    // A database at the directory's URL would keep it from starting again.
+    prepare(&site, "app.db", &[]).fails(2, &["belongs to a directory"]);
+    highwater(["db", "restore", &site.url, text(&site.path("copy"))]).fails(3, &["end the target with a slash"]);
+    prepare(&site, "data", &[]).ok();
+    assert_eq!(rows(&site, "data/a.db"), "1");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_that_is_named_like_a_journal_or_a_part_of_a_stream_is_protected() {
+    let site = Site::empty();
+    let names =
+        ["trade/a.db", "trade-journal", "snapshot/a.db", "snapshot~", "retention/a.db", "incarnation/1/snapshot"];
+    for name in names {
+        create(&site, &format!("data/{name}"));
+    }
+    prepare(&site, "data", &[]).ok();
+    prepare(&site, "started/", &[]).ok();
+    highwater(["db", "restore", &site.url, &format!("{}/", text(&site.path("restored")))]).ok();
+    for directory in ["started", "restored"] {
+        assert_eq!(names.map(|name| rows(&site, &format!("{directory}/{name}"))), ["1"; 6]);
+    }
+}
+
+// The check passed, and the push said nothing, because they saw only databases with a stream.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_without_a_stream_shows_in_the_check_and_the_push() {
+    let mut site = Site::empty();
+    create(&site, "data/a.db");
+    let directory = site.path("data");
+    let mut capture = Running::ready(&mut site.protect("data", &[]));
+    let check = || highwater(["db", "status", text(&directory), "--check"]);
+    wait_for("protection", || (check().status == 0).then_some(()));
+    site.server.kill();
+    create(&site, "data/new.db");
+    capture.wait_for("new.db to");
+    check().fails(5, &["new.db"]);
+
+    drop(capture);
+    site.server.restart();
+    let pushed = highwater(["db", "push", text(&directory)]);
+    assert!(
+        pushed.stderr.contains("1 database(s) have no stream") && pushed.stderr.contains("new.db"),
+        "{}",
+        pushed.stderr
+    );
+}
+
+// Each database added 4 s to the time after which the server missed any of them.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn server_expects_a_directory_as_often_as_one_database_also_after_a_restart() {
+    const DATABASES: usize = 30;
+    let mut site = Site::empty();
+    for n in 0..DATABASES {
+        create(&site, &format!("data/{n}.db"));
+    }
+    let (url, server) = (site.url.clone(), format!("http://127.0.0.1:{}", site.server.port));
+    let count = |is_live: bool| {
+        let listed = highwater(["db", "list", &url, "--json"]).json();
+        let databases = listed["databases"].as_array().expect("a list");
+        databases.iter().filter(|database| database["copies"][0]["live"] == is_live).count()
+    };
+    let capture = Running::ready(&mut site.protect("data", &[]));
+    wait_for("every report", || (count(true) == DATABASES).then_some(()));
+    drop(capture);
+    // The server allows for two missed reports.
+    sleep(Duration::from_secs(20));
+    let is_reported = || String::from_utf8_lossy(&highwater(["status", &server]).stdout).contains("is not protected");
+    wait_for("the problem", || (count(false) == DATABASES && is_reported()).then_some(()));
+
+    site.server.kill();
+    site.server.restart();
+    // If the server had not stored the silence yet, it allows for those reports again.
+    let restarted = Instant::now();
+    wait_for("their time", || (count(false) == DATABASES || restarted.elapsed().as_secs() >= 20).then_some(()));
+    wait_for("the problem to return", || (count(false) == DATABASES && is_reported()).then_some(()));
+    highwater(["db", "dismiss", &url]).ok();
+    site.server.kill();
+    site.server.restart();
+    // A report makes the server read what it has stored.
+    let capture = Running::ready(&mut site.protect("data", &["--exclude", "[1-9]*"]));
+    wait_for("one report", || (count(true) > 0).then_some(()));
+    assert_eq!((count(true), count(false)), (1, 0));
+    capture.stop();
+}
+
+// Row 2 vanished from the renamed file, and the gate confirmed that.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn nothing_is_confirmed_if_a_renamed_database_goes_on_without_its_wal() {
+    // Only Linux tells where an open file has gone.
+    for stays_open in [true, false].into_iter().filter(|stays_open| *stays_open || cfg!(target_os = "linux")) {
+        let site = Site::empty();
+        create(&site, "data/a.tmp");
+        let gated = gated(&site, "data");
+        stock_write(&site.path("data/a.tmp"), &insert(2));
+        confirm(&gated);
+        let (client, mut response) = gated.connection();
+
+        // The program is faster than capture.
+        signal(&gated.capture.process, Signal::STOP);
+        fs::rename(site.path("data/a.tmp"), site.path("data/a.db")).unwrap();
+        let renamed = Connection::open(site.path("data/a.db")).unwrap();
+        renamed.execute_batch(&insert(3)).unwrap();
+        let renamed = Some(renamed).filter(|_| stays_open);
+        signal(&gated.capture.process, Signal::CONT);
+
+        drop(std::io::Write::write_all(&mut response, b"saved\n"));
+        assert_ne!(line(&client), Ok("saved\n".to_owned()));
+        gated.capture.ends(1, "file_replaced");
+        drop(renamed);
+        prepare(&site, "elsewhere/", &[]).ok();
+        assert_eq!(rows(&site, "elsewhere/a.tmp"), "1,2");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn link_that_leaves_the_directory_is_named_when_it_appears() {
+    let site = Site::empty();
+    create(&site, "outside/a.db");
+    let mut capture = Running::ready(&mut site.protect("data/", &[]));
+    std::os::unix::fs::symlink(site.path("outside"), site.path("data/tenant")).unwrap();
+    capture.wait_for("tenant is a symbolic link");
 }

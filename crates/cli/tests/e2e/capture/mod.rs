@@ -6,6 +6,8 @@ mod evidence;
 mod gate;
 mod harm;
 mod histories;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod idle;
 mod protect;
 mod rebuilds;
 mod running;

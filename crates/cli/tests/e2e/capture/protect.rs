@@ -16,7 +16,7 @@ fn get(port: u16, path: &str) -> String {
     response
 }
 
-fn metric(port: u16, name: &str) -> f64 {
+pub fn metric(port: u16, name: &str) -> f64 {
     let prefix = format!("highwater_capture_{name} ");
     get(port, "/metrics").lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap_or(0.0)
 }
@@ -177,4 +177,43 @@ fn recipes_are_valid_and_their_commands_run() {
         command.args(["--", SHELL, "-cmd", ".timeout 10000", &format!("{directory}notes.db"), sql]);
         assert_eq!(ProcessOutput::of(&mut command, b"").ok(), format!("{}\n", n + 1));
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn common_mistakes_are_named() {
+    let site = Site::start();
+    let run = |line: &str| {
+        let mut command = program(env!("CARGO_BIN_EXE_highwater"));
+        command.args(line.split(' ')).current_dir(site.folder.path());
+        ProcessOutput::of(command.env("HIGHWATER_URL", format!("http://127.0.0.1:{}", site.server.port)), b"")
+    };
+    for (line, status, advice) in [
+        ("db replicate app.db", 2, "highwater protect URL PATH"),
+        ("replicate app.db", 2, "highwater protect URL PATH"),
+        ("capture app.db", 2, "highwater protect URL PATH"),
+        ("serve --port 1", 2, "--listen HOST:PORT"),
+        ("restore apps/site x.db", 2, "highwater db restore URL FILE"),
+        ("db status apps/site", 1, "not its stream"),
+        ("db retention apps/site 7d", 1, "not its stream"),
+        ("db history app.db", 3, "takes a stream, not a file"),
+        ("protect apps/site sqlite:///app.db -- true", 2, "a file belongs here"),
+    ] {
+        let ran = run(line);
+        ran.fails(status, &[advice]);
+        assert!(!ran.stderr.contains("similar") && !ran.stderr.contains("--pds"), "{}", ran.stderr);
+    }
+}
+
+// The console showed it as protected, because only the replicator's trouble was reported.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn server_learns_why_a_running_capture_protects_nothing() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &[]);
+    assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+    wait_for("the condition", || {
+        let listed = highwater(["db", "list", &site.url, "--json"]).json();
+        (listed["databases"][0]["copies"][0]["error"] == "database_unused").then_some(())
+    });
 }

@@ -178,10 +178,14 @@ impl Publisher {
         Self { url: url.to_owned(), published: None, retry_at: Instant::now() }
     }
 
+    pub fn will_retry(&self) -> bool {
+        Instant::now() < self.retry_at
+    }
+
     /// Returns the access if it is new. A failure costs no data, so it is only reported.
     pub fn publish(&mut self, context: &Context) -> Option<Access> {
         let access = Access::at(&context.source.database)?;
-        if self.published == Some(access) || Instant::now() < self.retry_at {
+        if self.published == Some(access) || self.will_retry() {
             return None;
         }
         match AccessStream::new(context, &self.url, PUBLISH_TIMEOUT).and_then(|stream| stream.record(access)) {

@@ -9,9 +9,10 @@ use super::machine::{Input, Machine, Outcome};
 use super::mirror::Mirror;
 use super::queue::{Queue, Shared};
 use super::setup::Setup;
+use super::sleep::Thread;
 use super::start::Prepared;
 use super::start::undo::Undo;
-use super::worker::Worker;
+use super::worker::{Exit, Worker};
 use super::{access, advice, lock_thread, offline, start};
 use crate::local::bind::BindError;
 use crate::remote::replicator::errors::cause_suffix;
@@ -21,7 +22,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// How often a held response checks its timeout.
@@ -34,9 +34,9 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A database that is being captured.
 pub struct Capture {
-    context: Context,
-    shared: Arc<Shared>,
-    worker: Mutex<Option<JoinHandle<Result<()>>>>,
+    pub(super) context: Context,
+    pub(super) shared: Arc<Shared>,
+    pub(super) worker: Mutex<Thread>,
     first_lsn: u64,
     /// The last commit that the replicator was told to send without delay.
     requested_lsn: AtomicU64,
@@ -118,10 +118,9 @@ impl Capture {
                 (shared, Some(source), first_lsn)
             }
         };
-        let mut worker = Worker::new(context.clone(), url, shared.clone(), source);
+        let mut worker = Box::new(Worker::new(context.clone(), url, shared.clone(), source));
         worker.publish_access();
-        let thread = std::thread::Builder::new().name("highwater-capture".into()).spawn(move || worker.run())?;
-        let worker = Mutex::new(Some(thread));
+        let worker = Mutex::new(Thread::Running(worker.spawn()?));
         Ok(Self {
             context,
             shared,
@@ -153,6 +152,12 @@ impl Capture {
         replication.sync_point().and_then(|point| replication.wait(point, Some(timeout))).is_ok()
     }
 
+    /// Whether the file has been a database during this run.
+    #[must_use]
+    pub fn has_existed(&self) -> bool {
+        self.shared.source.get().is_some()
+    }
+
     /// Whether the file is gone, and no connection is left that could still commit to it.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
@@ -162,9 +167,17 @@ impl Capture {
 
     /// Ends the capture of a file that [was deleted](Self::is_deleted). The stream stays. Capture's directory is removed,
     /// unless it holds something that the stream lacks.
-    pub fn finish_deleted(&self) {
+    /// # Errors
+    /// It was renamed, and the application has gone on without its last commits.
+    pub fn finish_deleted(&self) -> Result<()> {
         // It reports that the file is gone.
         drop(self.finish());
+        if self.shared.source.get().is_some_and(|source| source.has_split.load(Ordering::SeqCst)) {
+            let text = "was renamed and opened at once, while its last commits were still in its -wal. The renamed file \
+                lacks them, so check or remove it. The next start restores this name from its stream. Use --exclude for \
+                the names under which the program builds a database";
+            return Err(self.context.error(Code::FileReplaced, text));
+        }
         let mirror = self.shared.mirror.get();
         if let Some(mirror) = mirror {
             mirror.owner.close();
@@ -173,6 +186,7 @@ impl Capture {
             // The application may have removed it already.
             drop(std::fs::remove_dir_all(&self.context.folder));
         }
+        Ok(())
     }
 
     /// A ticket for every commit that the application has published. Their replication starts at once.
@@ -276,8 +290,10 @@ impl Capture {
     pub fn finish(&self) -> Result<Finished> {
         lock(&self.shared.queue).step(Input::Finish);
         self.shared.work.notify_one();
-        let joined = lock(&self.worker).take().and_then(|worker| worker.join().ok());
-        let captured = joined.unwrap_or_else(|| Err(self.context.error(Code::Internal, "is no longer captured")));
+        let captured = self.wake().and_then(|()| match lock(&self.worker).join() {
+            Some(Exit::Ended(result)) => result,
+            _ => Err(self.context.error(Code::Internal, "is no longer captured")),
+        });
         let Some(mirror) = self.shared.mirror.get() else {
             return captured.map(|()| Finished { commits: 0, lsn: 0 });
         };

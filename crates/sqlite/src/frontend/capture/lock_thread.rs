@@ -5,7 +5,7 @@ use super::image::Image;
 use super::locks::{Lock, Locks, Observation};
 use super::machine::{Input, Outcome};
 use super::os::Watch;
-use super::queue::Shared;
+use super::queue::{Queue, Shared};
 use super::source::{ReadLocks, Source};
 use super::tail::Tail;
 use crate::sys::guard::lock;
@@ -28,27 +28,10 @@ const IDLE: Duration = Duration::from_secs(60);
 
 /// Queues every commit after `image`, until the queue's tail is dropped. `outcome` ends the job that took the image.
 pub(super) fn follow(shared: &Arc<Shared>, image: Image, outcome: Option<Outcome>) -> io::Result<()> {
-    let (cancelled, cancel) = io::pipe()?;
-    let tail = Tail::after(&image, cancel);
-    let Image { source, locks, .. } = image;
-    let watch = Watch::new(&source.paths, cancelled);
+    let mut tail = Tail::after(image);
     let mut queue = lock(&shared.queue);
     queue.generation += 1;
-    let mut thread = LockThread { shared: shared.clone(), source, locks, generation: queue.generation };
-    spawn("highwater-locks", move || {
-        let error = thread.run(&watch).err();
-        // The locks are still held, so no frame is read without them.
-        let mut queue = lock(&thread.shared.queue);
-        if let Some(error) = error.filter(|_| queue.generation == thread.generation) {
-            queue.fail(error);
-            thread.shared.wake_worker(&mut queue);
-        }
-        while queue.generation == thread.generation && queue.tail.is_some() {
-            drop(queue);
-            watch.wait(IDLE);
-            queue = lock(&thread.shared.queue);
-        }
-    })?;
+    start(shared, &mut tail, queue.generation)?;
     queue.tail = Some(tail);
     if let Some(outcome) = outcome {
         queue.step(Input::Done(outcome));
@@ -57,10 +40,45 @@ pub(super) fn follow(shared: &Arc<Shared>, image: Image, outcome: Option<Outcome
     Ok(())
 }
 
+/// Ends the thread. The reader locks stay as they are, so no frame is overwritten meanwhile.
+pub(super) fn suspend(queue: &mut Queue) {
+    queue.generation += 1;
+    if let Some(tail) = &mut queue.tail {
+        tail.cancel = None;
+    }
+}
+
+pub(super) fn resume(shared: &Arc<Shared>, queue: &mut Queue) -> io::Result<()> {
+    queue.tail.as_mut().map_or(Ok(()), |tail| start(shared, tail, queue.generation))
+}
+
+/// The caller holds the queue's lock.
+fn start(shared: &Arc<Shared>, tail: &mut Tail, generation: u64) -> io::Result<()> {
+    let (cancelled, cancel) = io::pipe()?;
+    let thread = LockThread { shared: shared.clone(), source: tail.source.clone(), generation };
+    let locks = tail.locks.clone();
+    spawn("highwater-locks", move || {
+        let watch = Watch::new(&thread.source.paths, cancelled);
+        let result = {
+            // This waits for a suspended thread to end.
+            let (held, machine) = &mut *lock(&locks);
+            thread.run(&watch, held, machine)
+        };
+        // Closing the watch is slow, and must not delay their release.
+        drop(locks);
+        let mut queue = lock(&thread.shared.queue);
+        if let Some(error) = result.err().filter(|_| queue.generation == generation) {
+            queue.fail(error);
+            thread.shared.wake_worker(&mut queue);
+        }
+    })?;
+    tail.cancel = Some(cancel);
+    Ok(())
+}
+
 struct LockThread {
     shared: Arc<Shared>,
     source: Arc<Source>,
-    locks: ReadLocks,
     generation: u64,
 }
 
@@ -75,8 +93,7 @@ impl LockThread {
         seen
     }
 
-    fn run(&mut self, watch: &Watch) -> io::Result<()> {
-        let mut machine = Locks::default();
+    fn run(&self, watch: &Watch, held: &mut ReadLocks, machine: &mut Locks) -> io::Result<()> {
         let mut last = Observation::default();
         let mut active_at = Instant::now();
         loop {
@@ -86,7 +103,7 @@ impl LockThread {
             seen.is_first_write = seen.frames == 0 && self.source.is_writing()?;
             let action = machine.step(seen);
             if let Some(action) = action
-                && self.locks.perform(action, &self.source)?
+                && held.perform(action, &self.source)?
             {
                 machine.done(action);
                 continue;

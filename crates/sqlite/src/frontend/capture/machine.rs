@@ -326,6 +326,14 @@ impl Machine {
         self.ending.is_some()
     }
 
+    /// Whether every commit that was seen is logged, and no job but maintenance is running or due.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.is_following()
+            && self.running.is_none()
+            && self.ending.is_none()
+            && self.logged_ticket == self.issued_ticket
+    }
+
     /// Whether frames of this size may be copied into memory.
     #[must_use]
     pub fn may_copy(&self, bytes: u64) -> bool {

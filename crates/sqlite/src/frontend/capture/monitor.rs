@@ -93,6 +93,11 @@ impl Monitor {
         self.warning = Some(warning);
     }
 
+    /// Whether it may have to warn for all databases that share its usage.
+    pub fn awaits_use(&self) -> bool {
+        self.is_reporter && !self.usage.is_used()
+    }
+
     /// A short command ends before any warning is due.
     pub fn check_use_at_end(&self, context: &Context, source: &Source) {
         if self.warning.is_none() && !self.usage.is_used() && !was_opened(source) {

@@ -54,6 +54,11 @@ impl LockFile {
         opened.map(Self).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
     }
 
+    /// Where the file is now, if the system can tell.
+    pub fn path(&self) -> Option<PathBuf> {
+        std::fs::read_link(format!("/proc/self/fd/{}", self.0.as_raw_fd())).ok()
+    }
+
     /// A failure keeps the lock that the handle had.
     pub fn try_lock(&self, access: Access, bytes: Range<u64>) -> io::Result<bool> {
         match self.fcntl(libc::F_OFD_SETLK, access, bytes) {

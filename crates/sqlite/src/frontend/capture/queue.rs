@@ -27,7 +27,7 @@ pub(super) struct Queue {
     pub machine: Machine,
     /// `None` while no reader lock is held.
     pub tail: Option<Tail>,
-    /// Counts the tails, so that the lock thread of an earlier one ends.
+    /// Counts the lock threads, so that an earlier one ends.
     pub generation: u64,
     /// When the gate first relayed a response.
     pub responded_at: Option<Instant>,
@@ -35,6 +35,10 @@ pub(super) struct Queue {
     pub condition: Option<String>,
     /// The deadline that the worker sleeps for, or 0 while it is awake.
     pub worker_wakes_at_ms: u64,
+    /// How many maintenance jobs in a row have found nothing to do or to wait for.
+    pub idle_rounds: u32,
+    /// The worker and the lock thread have ended, or must end, until the capture is woken.
+    pub is_asleep: bool,
     started: Instant,
 }
 
@@ -53,6 +57,8 @@ impl Shared {
             responded_at: None,
             condition: None,
             worker_wakes_at_ms: 0,
+            idle_rounds: 0,
+            is_asleep: false,
             started: Instant::now(),
         };
         Self {
@@ -167,6 +173,19 @@ impl Queue {
         let has_moved =
             after.frames != before.frames || self.tail.as_ref().is_some_and(|tail| tail.spans.len() > spans);
         if has_moved { Evidence::Explained } else { evidence }
+    }
+
+    /// Whether every commit is logged, and no other can appear without a further write to the application's files.
+    pub fn is_complete(&mut self) -> bool {
+        // A running transaction may have written its commit already, and publishes it without a write. Tested before
+        // the evidence, which then sees what a writer published before it unlocked.
+        let is_quiet = self.tail.as_ref().is_some_and(|tail| tail.source.is_busy().is_ok_and(|is_busy| !is_busy));
+        // A commit that its writer has abandoned comes to count when the last connection closes.
+        let has_no_leftover = |tail: &mut Tail| tail.unpublished().is_ok_and(|found| found.commits == 0);
+        is_quiet
+            && self.evidence() == Evidence::Explained
+            && self.tail.as_mut().is_some_and(has_no_leftover)
+            && self.machine.is_at_rest()
     }
 }
 

@@ -16,11 +16,13 @@ use crate::formats::wal_format::{Chain, FRAME_HEADER_BYTES, Transaction, committ
 use crate::local::bind::BindError;
 use crate::local::bind::existing::{FileGeometry, roll_back_journal};
 use crate::local::bind::install::require_regular_file;
+use crate::local::engine::Layout;
 use crate::local::engine::file_locks::PENDING_BYTE;
 use crate::local::engine::open::{is_hot, remove_if_exists};
 use crate::sys::permissions;
 use highwater_disk::{File, OpenMode};
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,6 +59,8 @@ pub(super) struct Source {
     shm_lock: LockFile,
     /// The database file was written without a checkpoint, so the `-wal` no longer belongs to it.
     pub is_overwritten: AtomicBool,
+    /// The database was renamed, and opened under its new name while commits were still in the `-wal` of the old one.
+    pub has_split: AtomicBool,
     /// A writer has ignored SQLite's locks, so they do not show whether it is gone.
     pub had_unlocked_writer: AtomicBool,
 }
@@ -149,6 +153,7 @@ impl Source {
             database_lock,
             shm_lock,
             is_overwritten: false.into(),
+            has_split: false.into(),
             had_unlocked_writer: false.into(),
         };
         Ok(source.replaced().is_none().then_some(source))
@@ -279,8 +284,14 @@ impl Source {
     /// Unlocks the database. As SQLite's last connection does, it first checkpoints and deletes the `-wal`.
     /// Returns whether it did that.
     pub fn close(&self, context: &Context) -> io::Result<bool> {
+        let is_excluded = self.try_exclude()?;
+        // Applying this `-wal` would mix two histories of the file.
+        if self.is_used_under_another_name()? && self.published()?.is_some() {
+            self.has_split.store(true, Ordering::SeqCst);
+            self.is_overwritten.store(true, Ordering::SeqCst);
+        }
         let is_overwritten = self.is_overwritten.load(Ordering::SeqCst);
-        let is_last = self.try_exclude()? && self.is_in_place(1) && (is_overwritten || self.may_delete_wal()?);
+        let is_last = is_excluded && self.is_in_place(1) && (is_overwritten || self.may_delete_wal()?);
         if is_last && is_overwritten {
             set_wal_aside(context)?;
         } else if is_last {
@@ -289,6 +300,16 @@ impl Source {
         self.shm_lock.lock(Access::Unlocked, ATTACHED)?;
         self.database_lock.lock(Access::Unlocked, EXCLUSIVE)?;
         Ok(is_last)
+    }
+
+    /// Whether the database has left its `-wal` behind, and a connection has or had another one.
+    fn is_used_under_another_name(&self) -> io::Result<bool> {
+        if self.is_in_place(0) || !self.is_in_place(1) || self.database_lock.0.metadata()?.nlink() == 0 {
+            return Ok(false);
+        }
+        let wal = self.database_lock.path().map(|path| Layout::of(&path).sidecar("-wal"));
+        let has_other_wal = wal.is_some_and(|wal| wal.metadata().is_ok_and(|wal| wal.len() > 0));
+        Ok(has_other_wal || (self.has_connections()? && !self.is_attached()?))
     }
 
     /// A checkpoint would drop the commits of a writer that ignores the locks, or delete the `-wal` under it.

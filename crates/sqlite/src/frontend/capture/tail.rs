@@ -4,12 +4,13 @@ use super::evidence::{Evidence, Unpublished};
 use super::frames::Span;
 use super::image::Image;
 use super::index::Index;
-use super::source::{Source, Stamp};
+use super::locks::Locks;
+use super::source::{ReadLocks, Source, Stamp};
 use crate::formats::wal_format::Chain;
 use std::collections::VecDeque;
 use std::io::{self, PipeWriter};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Two writes within a tick of the file system's clock leave the same modification time. No tick is longer than this.
@@ -30,8 +31,10 @@ pub(super) struct Tail {
     /// Why the evidence is [`Evidence::Failed`].
     pub error: Option<io::Error>,
     leftover: Option<Leftover>,
+    /// The tail owns them, so that they stay held while it has no lock thread.
+    pub locks: Arc<Mutex<(ReadLocks, Locks)>>,
     /// Closing it wakes the lock thread.
-    _cancel: PipeWriter,
+    pub cancel: Option<PipeWriter>,
 }
 
 /// Frames after the cursor that no running transaction explains, such as those of a rollback. They can be gigabytes,
@@ -47,17 +50,17 @@ struct Leftover {
 }
 
 impl Tail {
-    /// The image's locks must still be held.
-    pub fn after(image: &Image, cancel: PipeWriter) -> Self {
+    pub fn after(image: Image) -> Self {
         let index = image.source.index().ok();
         Self {
-            source: image.source.clone(),
+            source: image.source,
             cursor: image.end,
             checkpointed: index.map(|index| (index.backfilled, image.stamp)),
             spans: VecDeque::new(),
             error: None,
             leftover: None,
-            _cancel: cancel,
+            locks: Arc::new(Mutex::new((image.locks, Locks::default()))),
+            cancel: None,
         }
     }
 

@@ -17,6 +17,7 @@ use crate::sys::guard::lock;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// A new database that was written this recently is still being set up.
@@ -41,6 +42,13 @@ enum Done {
     Plain(Outcome),
     /// Frames are followed from this image on.
     Compared(Image),
+}
+
+/// Why the worker's thread has ended.
+pub(super) enum Exit {
+    /// It continues on another thread.
+    Asleep(Box<Worker>),
+    Ended(Result<()>),
 }
 
 pub(super) struct Worker {
@@ -96,10 +104,19 @@ impl Worker {
         }
     }
 
-    /// Returns once it was told to finish, and has closed the source.
-    pub fn run(mut self) -> Result<()> {
-        let captured = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.capture()));
-        let result = captured.unwrap_or_else(|_| Err(self.context.error(Code::Internal, "is no longer captured")));
+    /// The thread ends once it was told to sleep, or was told to finish and has closed the source.
+    pub fn spawn(mut self: Box<Self>) -> io::Result<JoinHandle<Exit>> {
+        std::thread::Builder::new().name("highwater-capture".into()).spawn(move || {
+            let captured = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.capture()));
+            let result = captured.unwrap_or_else(|_| Err(self.context.error(Code::Internal, "is no longer captured")));
+            if result.is_ok() && lock(&self.shared.queue).is_asleep {
+                return Exit::Asleep(self);
+            }
+            Exit::Ended(self.end(result))
+        })
+    }
+
+    fn end(&self, result: Result<()>) -> Result<()> {
         lock(&self.shared.queue).step(Input::Stop);
         self.shared.logged.notify_all();
         let close = || self.source.as_ref().map_or(Ok(false), |source| source.close(&self.context));
@@ -107,7 +124,7 @@ impl Worker {
         // At once, so that the old `-wal` is not applied to a file that has replaced the database. If this fails, the
         // `-wal` stays for the next connection.
         drop(close());
-        lock(&self.shared.queue).condition = Some(error.to_string());
+        self.show_condition(Some(error.to_string()));
         (self.context.options.report)(Event::Stopped);
         drop(State::update(&self.context, |state| {
             state.condition = Some(error.to_string());
@@ -119,7 +136,7 @@ impl Worker {
     }
 
     fn capture(&mut self) -> Result<()> {
-        loop {
+        while self.await_deadline() {
             let Some((job, taken)) = self.next_job()? else { continue };
             match self.perform(job, taken).and_then(|done| self.complete(done)) {
                 Ok(()) if job == Job::End => return Ok(()),
@@ -128,6 +145,7 @@ impl Worker {
             }
             self.save_condition();
         }
+        Ok(())
     }
 
     /// Ends the running job. Returns the error if the machine does not try again.
@@ -144,21 +162,27 @@ impl Worker {
         Ok(())
     }
 
-    /// Sleeps until the machine's deadline, and returns the job that is due then.
-    fn next_job(&mut self) -> Result<Option<(Job, Option<Taken>)>> {
+    /// Returns `false` if the capture is put to sleep before the machine's deadline.
+    fn await_deadline(&mut self) -> bool {
         let shared = self.shared.clone();
         let mut queue = lock(&shared.queue);
         if self.flush_ticket.take_if(|ticket| *ticket <= queue.machine.progress().logged_ticket).is_some() {
             // The requester times out if this fails.
             drop(std::fs::remove_file(self.context.flush_request()));
         }
-        while let wait_ms @ 1.. = queue.machine.deadline_ms().saturating_sub(queue.now_ms()) {
+        while !queue.is_asleep
+            && let wait_ms @ 1.. = queue.machine.deadline_ms().saturating_sub(queue.now_ms())
+        {
             queue.worker_wakes_at_ms = queue.machine.deadline_ms();
             let timeout = Duration::from_millis(wait_ms.min(SLEEP_MS_MAX));
             queue = shared.work.wait_timeout(queue, timeout).unwrap_or_else(PoisonError::into_inner).0;
         }
         queue.worker_wakes_at_ms = 0;
-        drop(queue);
+        !queue.is_asleep
+    }
+
+    fn next_job(&mut self) -> Result<Option<(Job, Option<Taken>)>> {
+        let shared = self.shared.clone();
         self.require_running()?;
         let has_room = shared.mirror.get().is_none_or(|mirror| mirror.engine.admit_write().is_ok());
         let is_flush = self.flush_ticket.is_none() && self.source.is_some() && self.context.flush_request().exists();
@@ -285,10 +309,13 @@ impl Worker {
         if progress.last_lsn > self.maintained_lsn {
             self.monitor.check_wal_size(&self.context, &source);
         }
-        self.maintained_lsn = progress.last_lsn;
+        let had_commits = std::mem::replace(&mut self.maintained_lsn, progress.last_lsn) < progress.last_lsn;
         mirror.forget_sent();
         self.monitor.check_replication(&self.context, mirror);
         self.publish_access();
+        let is_idle = !had_commits && !self.monitor.awaits_use() && !self.access.will_retry();
+        let mut queue = lock(&self.shared.queue);
+        queue.idle_rounds = if is_idle { queue.idle_rounds.saturating_add(1) } else { 0 };
         Ok(Outcome::Maintained { epoch: progress.epoch, acknowledged_lsn: progress.acknowledged_lsn })
     }
 
@@ -341,10 +368,18 @@ impl Worker {
         }
     }
 
+    fn show_condition(&self, condition: Option<String>) {
+        if let Some(mirror) = self.shared.mirror.get() {
+            // The server gets only the code, because the text names local files.
+            mirror.owner.set_condition(condition.as_deref().and_then(|text| text.split(": ").next()));
+        }
+        lock(&self.shared.queue).condition = condition;
+    }
+
     fn save_condition(&mut self) {
         let condition = self.pause.as_ref().map(ToString::to_string).or_else(|| self.monitor.warning.clone());
         let overwritten = self.is_overwritten();
-        lock(&self.shared.queue).condition.clone_from(&condition);
+        self.show_condition(condition.clone());
         if condition == self.saved_condition && overwritten == self.saved_overwritten {
             return;
         }

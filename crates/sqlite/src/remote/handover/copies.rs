@@ -56,7 +56,9 @@ pub(crate) fn report(engine: &Engine, identity: &Report) -> Report {
         offset: progress.stream_end.0,
         commit: progress.acknowledged_lsn,
         unsent: progress.epoch > 0 && progress.acknowledged < progress.confirmed_end,
-        error: Some(Trouble::load(&engine.shared).trouble()).filter(|trouble| !trouble.is_empty()),
+        error: Some(Trouble::load(&engine.shared).trouble())
+            .filter(|trouble| !trouble.is_empty())
+            .or_else(|| identity.error.clone()),
         ..identity.clone()
     }
 }

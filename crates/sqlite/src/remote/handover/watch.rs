@@ -14,7 +14,7 @@ use highwater_client::Options;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(copies::INTERVAL_MS);
@@ -38,6 +38,10 @@ pub(crate) struct OwnerWatch<C> {
     /// The stream's end, and when that last changed or was checked.
     last: Mutex<(Offset, Instant)>,
     report_at: Mutex<Instant>,
+    /// What keeps the writer from replicating, besides the replicator's own trouble.
+    condition: Mutex<Option<String>>,
+    /// Set once the database is reported together with others.
+    joint_identity: OnceLock<Report>,
 }
 
 impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
@@ -45,7 +49,21 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         DATABASES.fetch_add(1, SeqCst);
         let last = Mutex::new((engine.progress().stream_end, Instant::now()));
         let report_at = Mutex::new(Instant::now() + FIRST_REPORT);
-        Self { is_closed: Arc::default(), engine, client, last, report_at }
+        let (condition, joint_identity) = (Mutex::default(), OnceLock::new());
+        Self { is_closed: Arc::default(), engine, client, last, report_at, condition, joint_identity }
+    }
+
+    pub fn set_condition(&self, condition: Option<&str>) {
+        *lock(&self.condition) = condition.map(str::to_owned);
+    }
+
+    /// A report for a caller that sends those of many databases together, at the shortest interval. It must send none
+    /// after [`Self::close`].
+    pub fn joint_report(&self) -> Report {
+        let identity = self.joint_identity.get_or_init(|| copies::identify(&self.engine));
+        let identity =
+            Report { interval_ms: copies::INTERVAL_MS, error: lock(&self.condition).clone(), ..identity.clone() };
+        copies::report(&self.engine, &identity)
     }
 
     /// Tells the server that the writer has ended in order.
@@ -85,7 +103,9 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         }
         let identity = reports.then(|| {
             *report_at = Instant::now() + interval;
-            Report { interval_ms: interval.as_millis() as u64, ..copies::identify(&self.engine) }
+            let expected = if self.joint_identity.get().is_some() { INTERVAL_MIN } else { interval };
+            let error = lock(&self.condition).clone();
+            Report { interval_ms: expected.as_millis() as u64, error, ..copies::identify(&self.engine) }
         });
         // Its connection is closed afterwards, so that an idle database holds no socket.
         let checker = Standby::new(self.engine.clone(), Box::new(self.client.clone()));

@@ -68,3 +68,14 @@ fn end_gives_up_on_a_writer_that_never_pauses() {
     }
     assert!(machine.is_stopped());
 }
+
+#[test]
+fn machine_rests_only_while_every_frame_is_logged() {
+    let mut machine = Machine::following(1);
+    let steps = [(FRAME, false), (READY, false), (logged(2), true), (Input::Interrupted(Evidence::Failed), false)];
+    for (n, (input, is_at_rest)) in (0..).zip(steps) {
+        machine.step(n * LINGER_MS, input);
+        assert_eq!(machine.is_at_rest(), is_at_rest, "after {input:?}");
+    }
+    assert!(!Machine::unopened().is_at_rest());
+}

@@ -1,0 +1,152 @@
+//! Databases of a protected directory that sleep while they are idle.
+
+use super::directories::{confirm, create, prepare, rows};
+use super::gate::{Gated, assert_silent, line};
+use super::protect::metric;
+use super::site::{Running, Site, insert};
+use crate::content::stock_write;
+use crate::fixture::{free_port, highwater, text, wait_for};
+use rusqlite::Connection;
+use std::fs;
+use std::io::Write as _;
+
+struct Sleepy {
+    gated: Gated,
+    metrics: u16,
+}
+
+impl Sleepy {
+    /// Protects these databases in `data/`, and writes row 2 to the first.
+    fn start(site: &Site, names: &[&str]) -> Self {
+        for name in names {
+            create(site, &format!("data/{name}"));
+        }
+        let metrics = free_port();
+        let flag = format!("--metrics={metrics}");
+        let gated = Gated::of(|gate| Running::ready(&mut site.protect("data", &[gate, &[&flag]].concat())));
+        stock_write(&site.path(&format!("data/{}", names[0])), &insert(2));
+        let this = Self { gated, metrics };
+        this.await_asleep(names.len());
+        this
+    }
+
+    fn await_asleep(&self, databases: usize) {
+        wait_for("sleep", || (metric(self.metrics, "idle_databases") as usize == databases).then_some(()));
+    }
+
+    fn count_threads(&self, name: &str) -> usize {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.gated.capture.process.id())).expect("it runs");
+        let names = threads.flatten().filter_map(|thread| fs::read_to_string(thread.path().join("comm")).ok());
+        names.filter(|found| found.starts_with(name)).count()
+    }
+
+    /// `commit` runs on an open connection, so that nothing but the gate can have noticed it.
+    #[track_caller]
+    fn assert_held(&self, site: &Site, commit: impl FnOnce()) {
+        let (client, mut application) = self.gated.connection();
+        site.server.pause();
+        commit();
+        application.write_all(b"saved\n").expect("a working socket");
+        assert_silent(&client);
+        site.server.resume();
+        assert_eq!(line(&client).expect("a response"), "saved\n");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn sleeping_database_has_no_threads_and_its_next_commit_is_held() {
+    let site = Site::empty();
+    let sleepy = Sleepy::start(&site, &["a.db", "b.db", "deep/c.db"]);
+    wait_for("the threads to end", || {
+        (sleepy.count_threads("highwater-capt") + sleepy.count_threads("highwater-locks") == 0).then_some(())
+    });
+    confirm(&sleepy.gated);
+
+    let open = Connection::open(site.path("data/deep/c.db")).unwrap();
+    // The second commit follows a checkpoint, and so overwrites the -wal without making it longer.
+    for n in [2, 3] {
+        sleepy.assert_held(&site, || open.execute_batch(&insert(n)).unwrap());
+        open.execute_batch("PRAGMA wal_checkpoint").unwrap();
+        sleepy.await_asleep(3);
+    }
+    sleepy.assert_held(&site, || stock_write(&site.path("data/b.db"), &insert(4)));
+    drop(sleepy);
+    prepare(&site, "elsewhere/", &[]).ok();
+    let restored = ["a.db", "b.db", "deep/c.db"].map(|name| rows(&site, &format!("elsewhere/{name}")));
+    assert_eq!(restored, ["1,2", "1,4", "1,2,3"]);
+}
+
+// SQLite publishes a commit after its last write, so no event would wake a database that fell asleep in between.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_stays_awake_during_a_transaction() {
+    let site = Site::empty();
+    let sleepy = Sleepy::start(&site, &["a.db", "b.db"]);
+    let open = Connection::open(site.path("data/a.db")).unwrap();
+    open.execute_batch(&format!("BEGIN; {}", insert(3))).unwrap();
+    open.cache_flush().unwrap();
+    let wake_other = || {
+        stock_write(&site.path("data/b.db"), &insert(2));
+        confirm(&sleepy.gated);
+    };
+    // Once the other one sleeps again, the first has been idle for as long.
+    wake_other();
+    sleepy.await_asleep(1);
+    wait_for("both to be awake", || {
+        wake_other();
+        (metric(sleepy.metrics, "idle_databases") == 0.0).then_some(())
+    });
+    sleepy.assert_held(&site, || open.execute_batch("COMMIT").unwrap());
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn sleeping_database_is_pushed_deleted_and_closed_like_any_other() {
+    let site = Site::empty();
+    let sleepy = Sleepy::start(&site, &["a.db", "b.db", "c.db", "d.db"]);
+    highwater(["db", "status", text(&site.path("data")), "--check"]).ok();
+    highwater(["db", "push", text(&site.path("data/b.db"))]).ok();
+    fs::rename(site.path("data/a.db"), site.path("data/renamed.db")).unwrap();
+    confirm(&sleepy.gated);
+
+    // Without a response.
+    stock_write(&site.path("data/c.db"), &insert(2));
+    let url = format!("{}/c.db", site.url);
+    wait_for("the commit", || {
+        (highwater(["db", "history", &url, "--json"]).json()["last"]["commit"] == 2).then_some(())
+    });
+    sleepy.gated.capture.stop();
+    assert!(!site.path("data/d.db-wal").exists());
+    prepare(&site, "elsewhere/", &[]).ok();
+    assert_eq!(["renamed.db", "c.db"].map(|name| rows(&site, &format!("elsewhere/{name}"))), ["1,2"; 2]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn nothing_is_confirmed_after_a_sleeping_database_is_replaced() {
+    for replaces_directory in [false, true] {
+        let site = Site::empty();
+        let sleepy = Sleepy::start(&site, &["t/a.db"]);
+        create(&site, "other/a.db");
+        let (client, mut response) = sleepy.gated.connection();
+        if replaces_directory {
+            fs::rename(site.path("data/t"), site.path("gone")).unwrap();
+            fs::rename(site.path("other"), site.path("data/t")).unwrap();
+        } else {
+            fs::rename(site.path("other/a.db"), site.path("data/t/a.db")).unwrap();
+        }
+        drop(response.write_all(b"saved\n"));
+        assert_ne!(line(&client), Ok("saved\n".to_owned()));
+        sleepy.gated.capture.ends(1, "highwater: ");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn sleeping_database_notices_that_it_was_fenced() {
+    let site = Site::empty();
+    let sleepy = Sleepy::start(&site, &["a.db"]);
+    highwater(["db", "rollback", &format!("{}/a.db", site.url), "--commit", "1", "--yes"]).ok();
+    sleepy.gated.capture.ends(100, "fenced");
+}

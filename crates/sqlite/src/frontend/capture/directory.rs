@@ -1,0 +1,160 @@
+//! What the server knows of a protected directory as a whole: which start came last, and that its captures are alive.
+//!
+//! A start claims only the databases that exist, so those cannot fence a machine that goes on to create others. Each
+//! start therefore also appends a line to a small stream (`docs/formats/capture.md`).
+
+use super::context::{CaptureError, Options};
+use super::handle::Capture;
+use crate::remote::handover::copies;
+use crate::remote::replicator::ConnectOptions;
+use crate::remote::replicator::connect::{Remote, StreamInfo};
+use crate::sys::guard::lock;
+use highwater_api::copies::{Exchange, REPORTS_MAX};
+use highwater_base::{Incarnation, Offset};
+use highwater_client::{Append, Written};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+const STREAM_SUFFIX: &str = "/.protect";
+const CONTENT_TYPE: &str = "application/vnd.highwater.directory.v1";
+/// A claim is rejected if an earlier attempt, or another start, has come first.
+const CLAIMS_MAX: u32 = 3;
+/// A server that hangs delays the end of a capture by this much.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What this process knows of the stream's end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum End {
+    /// The server was down at the start.
+    Unknown,
+    Missing,
+    At(Incarnation, Offset),
+}
+
+impl End {
+    /// Whether a start has followed. Another incarnation shows only that the stream was deleted or restored.
+    fn is_overtaken_by(self, now: Self) -> bool {
+        match (self, now) {
+            (Self::At(incarnation, end), Self::At(other, later)) => incarnation == other && later > end,
+            (Self::Missing, Self::At(_, later)) => later > Offset(0),
+            _ => false,
+        }
+    }
+}
+
+/// The stream of a directory's starts.
+pub struct DirectoryStream {
+    remote: Remote,
+    reporter: Remote,
+    timeout: Duration,
+    known: Mutex<End>,
+}
+
+impl DirectoryStream {
+    /// How often [`Self::report`] must be called.
+    pub const REPORT_INTERVAL: Duration = Duration::from_millis(copies::INTERVAL_MS);
+
+    /// It makes no request.
+    /// # Errors
+    /// The URL or the client's settings are invalid.
+    pub fn new(url: &str, options: &Options) -> Result<Self, CaptureError> {
+        let url = format!("{}{STREAM_SUFFIX}", url.trim_end_matches('/'));
+        let remote = Remote::new(&url, client(options))?;
+        let mut impatient = client(options);
+        impatient.client.patience = REPORT_TIMEOUT;
+        let reporter = Remote::new(&url, impatient)?.until(Some(Instant::now()));
+        Ok(Self { remote, reporter, timeout: options.timeout, known: Mutex::new(End::Unknown) })
+    }
+
+    /// Whether a directory was protected at `url`, and no database is there.
+    /// # Errors
+    /// The server did not say.
+    pub fn exists(url: &str, options: &Options) -> Result<bool, CaptureError> {
+        let stream = Self::new(url, options)?;
+        Ok(stream.end(options.timeout)? != End::Missing && Remote::new(url, client(options))?.find()?.is_none())
+    }
+
+    /// Fences every earlier start.
+    /// # Errors
+    /// The server did not record it.
+    pub fn claim(&self) -> Result<(), CaptureError> {
+        let remote = self.remote_for(self.timeout);
+        remote.request(|| remote.stream.create(CONTENT_TYPE, None, false).1)?;
+        let line = serde_json::json!({ "host": copies::host_name() }).to_string() + "\n";
+        let mut result = Ok(());
+        for _ in 0..CLAIMS_MAX {
+            let End::At(incarnation, end) = self.end(self.timeout)? else { continue };
+            let (body, id) = (line.as_bytes(), Some(incarnation));
+            let append = Append { body, content_type: CONTENT_TYPE, incarnation: id, key: None, close: false };
+            // The server then rejects an attempt that arrives late, which would look like another start.
+            let order = format!("{:020}", end.0);
+            match remote.request(|| remote.stream.append_in_order(&append, Some(&order)).1) {
+                Ok(Written::Appended { next, .. }) => {
+                    *lock(&self.known) = End::At(incarnation, next);
+                    return Ok(());
+                }
+                other => result = other.map(drop),
+            }
+        }
+        Ok(result?)
+    }
+
+    /// Whether another start has followed this one. Without a claim, that counts from the first response on: a late
+    /// claim would fence a machine that has started since.
+    /// # Errors
+    /// The server did not respond within `timeout`.
+    pub fn is_taken_over(&self, timeout: Duration) -> Result<bool, CaptureError> {
+        let before = *lock(&self.known);
+        let now = self.end(timeout)?;
+        if before.is_overtaken_by(now) {
+            return Ok(true);
+        }
+        // A response that was delayed must not replace a later one.
+        let mut known = lock(&self.known);
+        if *known == before {
+            *known = now;
+        }
+        Ok(false)
+    }
+
+    /// Reports all these databases at once, so that the server misses them as soon as it would miss one.
+    pub fn report<'a>(&self, captures: impl Iterator<Item = &'a Capture>) {
+        let mirrors = captures.filter_map(|capture| capture.shared.mirror.get());
+        let reports = Vec::from_iter(mirrors.map(|mirror| mirror.owner.joint_report()));
+        for reports in reports.chunks(REPORTS_MAX) {
+            let exchange = Exchange { host: copies::host_name(), reports: reports.to_vec(), ..Exchange::default() };
+            // The server allows for a missed report.
+            drop(copies::exchange(&self.reporter, &exchange));
+        }
+    }
+
+    fn remote_for(&self, timeout: Duration) -> Remote {
+        self.remote.clone().until(Instant::now().checked_add(timeout))
+    }
+
+    fn end(&self, timeout: Duration) -> Result<End, CaptureError> {
+        let found = self.remote_for(timeout).find()?.filter(|found| found.head.content_type == CONTENT_TYPE);
+        Ok(found.map_or(End::Missing, |StreamInfo { head, .. }| End::At(head.incarnation, head.next)))
+    }
+}
+
+fn client(options: &Options) -> ConnectOptions {
+    ConnectOptions { client: highwater_client::Options::from_environment(), nodes: options.nodes.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use highwater_base::random::SplitMix;
+
+    #[test]
+    fn only_a_later_start_fences() {
+        let at = |seed, end| End::At(Incarnation::issue(&mut SplitMix::new(seed)), Offset(end));
+        for (before, now) in [(at(1, 10), at(1, 20)), (End::Missing, at(1, 10))] {
+            assert!(before.is_overtaken_by(now), "{before:?}, {now:?}");
+        }
+        for before in [End::Unknown, at(1, 20), at(2, 10)] {
+            assert!(!before.is_overtaken_by(at(1, 20)) && !before.is_overtaken_by(End::Missing), "{before:?}");
+        }
+    }
+}

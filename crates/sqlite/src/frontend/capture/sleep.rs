@@ -1,0 +1,116 @@
+//! Lets an idle database do without threads, timers and tickets.
+//!
+//! The caller watches [`Capture::watched_paths`], and only then calls [`Capture::try_sleep`]. Every commit that the
+//! stream lacks from then on follows a write to one of those paths, which must make the caller wake the capture.
+
+use super::context::Result;
+use super::handle::Capture;
+use super::lock_thread;
+use super::queue::Queue;
+use super::worker::{Exit, Worker};
+use crate::sys::guard::lock;
+use std::path::PathBuf;
+use std::thread::JoinHandle;
+
+/// Maintenance runs once a second. The first idle round checkpoints the mirror.
+const IDLE_ROUNDS: u32 = 3;
+
+/// The worker's thread.
+pub(super) enum Thread {
+    Running(JoinHandle<Exit>),
+    Asleep(Box<Worker>),
+    Ended,
+}
+
+impl Thread {
+    pub fn join(&mut self) -> Option<Exit> {
+        let Self::Running(thread) = std::mem::replace(self, Self::Ended) else { return None };
+        thread.join().ok()
+    }
+}
+
+impl Capture {
+    /// Whether it has had nothing to do for a few seconds. This does no I/O.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        is_idle(&lock(&self.shared.queue))
+    }
+
+    /// The database, its `-wal` and `-shm`, and the directory in which other commands leave their requests.
+    #[must_use]
+    pub fn watched_paths(&self) -> [PathBuf; 4] {
+        let source = &self.context.source;
+        [source.database.clone(), source.sidecar("-wal"), source.sidecar("-shm"), self.context.folder.clone()]
+    }
+
+    /// Ends the threads if it is idle, and the stream has every commit. Returns whether it did.
+    #[must_use]
+    pub fn try_sleep(&self) -> bool {
+        let Some(mirror) = self.shared.mirror.get() else { return false };
+        let mut thread = lock(&self.worker);
+        let mut queue = lock(&self.shared.queue);
+        // A worker that waits for its deadline ends without starting another job.
+        if !is_idle(&queue) || !self.is_settled(&mut queue) || queue.worker_wakes_at_ms == 0 {
+            self.shared.wake_worker(&mut queue);
+            return false;
+        }
+        queue.is_asleep = true;
+        lock_thread::suspend(&mut queue);
+        drop(queue);
+        self.shared.work.notify_one();
+        let Some(Exit::Asleep(worker)) = thread.join() else { unreachable!("a waiting worker falls asleep") };
+        *thread = Thread::Asleep(worker);
+        mirror.replication.watch(false);
+        true
+    }
+
+    /// Does the timed work of a sleeping database, such as snapshots. Returns `false` if it must be woken, as when it
+    /// was fenced.
+    #[must_use]
+    pub fn check_sleep(&self) -> bool {
+        if let Some(mirror) = self.shared.mirror.get() {
+            mirror.replication.watch(true);
+        }
+        self.is_settled(&mut lock(&self.shared.queue))
+    }
+
+    /// Starts the threads again, if it sleeps.
+    /// # Errors
+    /// A thread cannot be started. Capture cannot continue then.
+    pub fn wake(&self) -> Result<()> {
+        let mut thread = lock(&self.worker);
+        let worker = match std::mem::replace(&mut *thread, Thread::Ended) {
+            Thread::Asleep(worker) => worker,
+            other => {
+                *thread = other;
+                return Ok(());
+            }
+        };
+        if let Some(mirror) = self.shared.mirror.get() {
+            mirror.replication.unwatch();
+        }
+        let mut queue = lock(&self.shared.queue);
+        queue.is_asleep = false;
+        queue.idle_rounds = 0;
+        *thread = Thread::Running(worker.spawn().map_err(|error| self.context.naming_file(error.into()))?);
+        // The worker reports this, and compares later.
+        if let Err(error) = lock_thread::resume(&self.shared, &mut queue) {
+            queue.fail(error);
+        }
+        Ok(())
+    }
+
+    fn is_settled(&self, queue: &mut Queue) -> bool {
+        let Some(mirror) = self.shared.mirror.get() else { return false };
+        // Only a complete queue keeps the mirror from getting further commits, so that comes first.
+        queue.is_complete()
+            && mirror.engine.pending_bytes() == 0
+            && mirror.require_running().is_ok()
+            && mirror.replication.trouble().is_empty()
+            && !self.context.flush_request().exists()
+    }
+}
+
+fn is_idle(queue: &Queue) -> bool {
+    queue.idle_rounds >= IDLE_ROUNDS && queue.condition.is_none() && queue.machine.is_at_rest()
+}

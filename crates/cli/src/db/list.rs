@@ -41,7 +41,8 @@ pub struct Below {
 pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
     if is_bucket(url) {
         let (own, others): (Vec<_>, Vec<_>) = bucket_catalog::find(url)?.into_iter().partition(|it| it.path.is_empty());
-        let databases = others.into_iter().map(|database| (database.path.clone(), database)).collect();
+        let databases =
+            others.into_iter().map(|database| (super::names::file_name(&database.path), database)).collect();
         return Ok(Below { is_database: !own.is_empty(), databases });
     }
     let (server, path) = connect(url, nodes)?;

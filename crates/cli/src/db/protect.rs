@@ -53,9 +53,10 @@ fn was_directory(url: &str, path: &Path, options: &Options) -> Result<bool> {
         Ok(false) | Err(_) => Ok(false),
         // A database at that URL would keep the directory from starting again.
         Ok(true) if path.exists() || has_database_extension(&path.to_string_lossy()) => {
+            let group = if highwater_client::backend::is_bucket(url) { "db" } else { "stream" };
             let text = format!(
                 "{url} belongs to a directory, so PATH must be that directory. One database needs another URL. If the \
-                 directory is no longer used, run `highwater stream delete {}/.protect`",
+                 directory is no longer used, run `highwater {group} delete {}/.protect`",
                 url.trim_end_matches('/')
             );
             Err(exit::with(Status::Wrong, text))

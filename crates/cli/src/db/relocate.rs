@@ -2,13 +2,14 @@
 
 use super::capture::report;
 use super::local::disk;
+use super::names::stream_url;
 use super::{bucket, list, rollback};
 use crate::exit::{self, Status};
-use crate::{addresses, confirm, nodes, output, scratch, stream};
+use crate::{confirm, nodes, output, scratch, stream};
 use anyhow::{Context as _, Result};
 use highwater_client::{Append, Nodes, Options, Stream};
 use highwater_sqlite::batch::{CONTENT_TYPE, Until};
-use highwater_sqlite::capture::{self, Capture, CaptureError};
+use highwater_sqlite::capture::{self, Capture, CaptureError, DirectoryStream};
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
 use highwater_sqlite::restore::{self, RestoreMode, RestoreProgress};
 use highwater_sqlite::{push, settings};
@@ -55,7 +56,7 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     bucket::refuse_unused_key(from).or_else(|_| bucket::refuse_unused_key(to))?;
     bucket::check_target(from)?;
     bucket::check_target(to)?;
-    let moves = plan(from, to, &nodes)?;
+    let mut moves = plan(from, to, &nodes)?;
     let scratch = scratch::directory("highwater-move-", UNFINISHED)?;
     // No stream is closed unless all can move.
     for one in &moves {
@@ -67,6 +68,16 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         );
         let name = from.rsplit('/').next().unwrap_or(from);
         confirm::by_typing(&format!("Type {name} to move it:"), name, "nothing was moved")?;
+    }
+    if moves.iter().all(|one| one.from != from) {
+        // Closing the streams would not keep the old machine from creating further databases.
+        let options = capture::Options { nodes: Some(nodes.clone()), timeout: TIMEOUT, ..Default::default() };
+        // After an interrupted run, the application may be using the new URL already.
+        let is_new = list::below(to, Some(nodes.clone()))?.databases.is_empty();
+        for url in [Some(from), is_new.then_some(to)].into_iter().flatten() {
+            DirectoryStream::new(url, &options).and_then(|it| it.claim()).map_err(exit::of(CaptureError::code))?;
+        }
+        moves = plan(from, to, &nodes)?;
     }
     let mut moved = Vec::new();
     for one in &moves {
@@ -98,7 +109,7 @@ fn plan<'a>(from: &str, to: &str, nodes: &'a Nodes) -> Result<Vec<Move<'a>>> {
         return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {from}")));
     }
     let names = below.databases.iter().map(|(name, _)| name);
-    Ok(names.map(|name| Move { from: addresses::below(from, name), to: addresses::below(to, name), nodes }).collect())
+    Ok(names.map(|name| Move { from: stream_url(from, name), to: stream_url(to, name), nodes }).collect())
 }
 
 /// The hash of a database file without its header.

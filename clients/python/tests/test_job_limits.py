@@ -26,6 +26,25 @@ class JobLimits(Case):
         self.jobs.ack(first)
         self.assertNotEqual(self.jobs.send("third", unique_key="a"), first.id)
 
+    def test_a_dedup_key_drops_a_committed_job_only_if_the_first_is_pending_or_done(self) -> None:
+        self.jobs.create(dedup_window_seconds=600)
+        db = self.open()
+
+        def enqueue(*keys: str) -> None:
+            with db:
+                for key in keys:
+                    db.enqueue(self.name, key, key=key)
+            wait_for_jobs(db)
+
+        enqueue("acked", "dead", "purged")
+        acked, dead = self.jobs.receive(2)
+        self.jobs.ack(acked)
+        self.jobs.dead_letter(dead)
+        self.jobs.purge()
+        for _ in range(2):
+            enqueue("acked", "dead", "purged")
+        self.assertEqual([message.body for message in self.jobs.receive(10)], ["dead", "purged"])
+
     def test_a_send_can_follow_a_running_job(self):
         self.jobs.create()
         first = self.jobs.send("first", unique_key="a", follow_up=True)

@@ -103,7 +103,7 @@ impl Chunk {
         found.map_or(CommitTag::DIRECT, |at| self.commits[at].1)
     }
 
-    fn is_live(&self, index: usize) -> bool {
+    pub fn is_live(&self, index: usize) -> bool {
         self.is_plain(index) || self.delays.get(index).is_some_and(|delay| *delay != 0) || self.details.contains(index)
     }
 

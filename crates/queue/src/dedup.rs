@@ -1,4 +1,5 @@
-//! The deduplication keys and retired outbox sources of one queue, in pages that are stored and dropped as a whole.
+//! The deduplication keys, dropped messages and retired outbox sources of one queue, in pages that are stored and
+//! removed as a whole.
 
 use crate::format::{Version, since_6};
 use crate::garbage::Garbage;
@@ -58,6 +59,27 @@ pub(crate) struct RetiredSource {
     pub sequence: Sequence,
 }
 
+/// Which of 64 consecutive messages have left their queue without an ack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DroppedIds {
+    /// The first public ID, divided by 64.
+    pub block: u64,
+    pub bits: u64,
+    /// Log time of the last change.
+    pub at: u64,
+}
+
+impl DroppedIds {
+    /// The block of a public ID, and its bit there.
+    pub fn locate(id: u64) -> (u64, u64) {
+        (id / 64, 1 << (id % 64))
+    }
+
+    pub fn key_of(block: u64) -> Hash {
+        u128::from(block).to_be_bytes()
+    }
+}
+
 /// An entry of [`Pages`].
 pub(crate) trait Entry {
     fn key(&self) -> Hash;
@@ -66,6 +88,12 @@ pub(crate) trait Entry {
 impl Entry for DedupKey {
     fn key(&self) -> Hash {
         self.key
+    }
+}
+
+impl Entry for DroppedIds {
+    fn key(&self) -> Hash {
+        Self::key_of(self.block)
     }
 }
 
@@ -115,6 +143,13 @@ impl<T: Entry> Pages<T> {
     pub fn open_page(&self) -> Option<u64> {
         let (object, keys) = self.pages.last_key_value()?;
         (keys.len() < KEYS_PER_PAGE).then_some(*object)
+    }
+
+    /// A key's entry and its page, if that is the newest page.
+    pub fn in_newest_page(&mut self, key: &Hash) -> Option<(u64, &mut T)> {
+        let (object, index) = self.latest.get(key)?;
+        let (newest, page) = self.pages.iter_mut().next_back()?;
+        (newest.to_le_bytes() == *object).then(|| (*newest, &mut page[usize::from(*index)]))
     }
 
     pub fn push(&mut self, object: u64, key: T) {

@@ -1,8 +1,8 @@
 //! The versions of records, checkpoints and forwarded requests (`docs/formats/queue.md`).
 //!
 //! All use the same types. Version 2 adds enum variants at the end, and the fields marked `since_2`. [`Version1`]
-//! leaves those fields out, at any depth. Version 3 changes only how a send is applied. Versions 4 to 6 add more
-//! variants, and the fields marked `since_4`, `since_5` and `since_6`.
+//! leaves those fields out, at any depth. Version 3 changes only how a send is applied. Versions 4 to 7 add more
+//! variants, and the fields marked `since_4` to `since_7`.
 
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
@@ -27,6 +27,8 @@ pub enum Version {
     Five = 5,
     /// Needs peer protocol 9 on every node.
     Six = 6,
+    /// Needs peer protocol 9 on every node.
+    Seven = 7,
 }
 
 impl Version {
@@ -38,6 +40,7 @@ impl Version {
             4 => Ok(Self::Four),
             5 => Ok(Self::Five),
             6 => Ok(Self::Six),
+            7 => Ok(Self::Seven),
             other => Err(DecodeError::Version(other)),
         }
     }
@@ -114,8 +117,8 @@ encoded_in! {
 }
 
 encoded_in! {
-    /// A value that is encoded with the fields of version 6, for a peer of protocol 9 or later.
-    Version6, Six
+    /// A value that is encoded with the fields of version 7, for a peer of protocol 9 or later.
+    Version7, Seven
 }
 
 /// A copy of `value` whose fields of version 2 have their defaults.
@@ -150,3 +153,4 @@ since!(since_2, Two);
 since!(since_4, Four);
 since!(since_5, Five);
 since!(since_6, Six);
+since!(since_7, Seven);

@@ -9,7 +9,7 @@
 //! - [`api`]: requests and responses; [`message`]: what is sent; [`settings`]: a queue's settings
 //! - [`schedule`]: recurring messages; [`task`]: redrives and moves; [`transfer`]: the protocol of a move
 //! - [`limits`]: sizes, counts and name syntax; [`mod@format`]: format versions
-//! - `record`: log records; `chunk`: messages stored together; `dedup`: deduplication keys
+//! - `record`: log records; `chunk`: messages stored together; `dedup`: deduplication keys and dropped messages
 //! - `queue`: one queue's replicated state; `delivery`: its leases and timers; `ready`: the order of delivery
 //! - `merging`: when a send is merged into an earlier message; `hashing`: hashes of keys and names
 //! - `tenant`: who shares the workers; `shares`: each one's use of them

@@ -9,6 +9,7 @@
 mod apply;
 mod checkpoint;
 mod compact;
+mod dropped;
 mod expire;
 mod export;
 mod import;
@@ -54,11 +55,12 @@ use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first object keys of chunks, of pages of dedup keys and of pages of retired sources. Objects are loaded in key
-/// order: queues, chunks, pages.
+/// The first object keys of chunks, and of pages of dedup keys, retired sources and dropped messages. Objects are loaded
+/// in key order: queues, chunks, pages.
 const CHUNK: u64 = 1 << 60;
 const KEY_PAGE: u64 = 2 << 60;
 const RETIRED_PAGE: u64 = 3 << 60;
+const DROPPED_PAGE: u64 = 4 << 60;
 
 /// Messages that one timer pass or one step of a task covers.
 const STEP_MAX: usize = 4_096;
@@ -140,6 +142,8 @@ pub struct Machine {
     attempts_started: u64,
     schedules_held: bool,
     leases_held: bool,
+    /// Whether any election or restore of the spool may have lost writes.
+    has_lost_writes: bool,
     /// The timestamp for new records. It follows the wall clock forwards, and keeps running when that steps back.
     now: u64,
     wall: Millis,
@@ -200,6 +204,11 @@ impl Machine {
     /// their attempts.
     pub fn hold_leases(&mut self, held: bool) {
         self.leases_held = held;
+    }
+
+    /// Tells the primary whether the spool may ever have lost writes. Any stored message may then have run already.
+    pub fn set_lost_writes(&mut self, has_lost_writes: bool) {
+        self.has_lost_writes = has_lost_writes;
     }
 
     /// Lets the primary write records of a version, once every node can apply them.

@@ -6,6 +6,8 @@
 //! - It was never delivered. Otherwise its handler may have read the older data, and an inbox may hold its marker.
 //! - It is from a direct send, or from a commit of the same source that no rollback has undone. An inbox skips the jobs
 //!   of undone commits, and a later rollback that undoes an earlier commit of a source undoes this one too.
+//!
+//! A dedup key drops a committed job only if the earlier message is pending or was acked, and its commit is not undone.
 
 use crate::hashing::{hash, hash_words};
 use serde::{Deserialize, Serialize};

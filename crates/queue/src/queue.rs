@@ -4,7 +4,7 @@
 //! *move* transfers a queue between spools, which are sets of queues that share a replicated log.
 
 use crate::chunk::{Chunk, Chunks};
-use crate::dedup::{DedupKey, Pages, RetiredSource};
+use crate::dedup::{DedupKey, DroppedIds, Pages, RetiredSource};
 use crate::delivery::{DeliveryIndex, Hold};
 use crate::details::Detail;
 use crate::format::{since_2, since_4, since_6};
@@ -142,6 +142,7 @@ pub(crate) struct Queue {
     /// As `Stored::withheld_at`, which the primary logs only from time to time.
     pub unlogged_withheld_at: u64,
     pub keys: Pages<DedupKey>,
+    pub dropped: Pages<DroppedIds>,
     pub retired: Pages<RetiredSource>,
     pub delivery: DeliveryIndex,
     pub rate_limiter: RateLimiter,
@@ -201,6 +202,7 @@ impl Queue {
         self.unique.0.discard(garbage);
         self.follow_ups.discard(garbage);
         self.keys.discard(garbage);
+        self.dropped.discard(garbage);
         self.retired.discard(garbage);
         self.delivery.discard(garbage);
     }
@@ -431,13 +433,13 @@ impl Queue {
         self.delivery.leases.get(&id).map_or(0, |lease| lease.attempts).max(detail.attempts)
     }
 
-    fn in_window(&self, key: &DedupKey, now: u64) -> bool {
-        now < key.at + self.stored.settings.dedup_window_seconds * 1_000
+    fn in_window(&self, at: u64, now: u64) -> bool {
+        now < at + self.stored.settings.dedup_window_seconds * 1_000
     }
 
     /// The earlier send with this key, if it is within the dedup window.
     pub fn recent_key(&self, key: &Hash, now: u64) -> Option<&DedupKey> {
-        self.keys.get(key).filter(|key| self.in_window(key, now))
+        self.keys.get(key).filter(|key| self.in_window(key.at, now))
     }
 
     /// The highest stored sequence of a source, retired or not.
@@ -451,6 +453,17 @@ impl Queue {
     /// The oldest page of keys, if all of them have left the window.
     pub fn expired_key_page(&self, now: u64) -> Option<u64> {
         let (object, keys) = self.keys.pages.first_key_value()?;
-        keys.iter().rev().all(|key| !self.in_window(key, now)).then_some(*object)
+        keys.iter().rev().all(|key| !self.in_window(key.at, now)).then_some(*object)
+    }
+
+    /// The oldest page of dropped messages, if all of their keys have left the window.
+    pub fn expired_dropped_page(&self, now: u64) -> Option<u64> {
+        let (object, blocks) = self.dropped.pages.first_key_value()?;
+        blocks.iter().rev().all(|block| !self.in_window(block.at, now)).then_some(*object)
+    }
+
+    /// The bits of a block of [`DroppedIds`].
+    pub fn dropped_bits(&self, block: u64) -> u64 {
+        self.dropped.get(&DroppedIds::key_of(block)).map_or(0, |dropped| dropped.bits)
     }
 }

@@ -11,7 +11,7 @@ use crate::threads::Reply;
 use bytes::Bytes;
 use highwater_base::{Incarnation, wire};
 use highwater_cluster::Change;
-use highwater_queue::format::{Version1, Version4, Version5, Version6};
+use highwater_queue::format::{Version1, Version4, Version5, Version7};
 use highwater_stream::tail::Position;
 use highwater_stream::{ProducerKey, SnapshotHead};
 use serde::de::DeserializeOwned;
@@ -104,8 +104,8 @@ pub(crate) enum Request {
     Database(String, Chunk),
     /// Since version 8: as `Queue`, with the fields of queue format 5.
     QueueVersion5(u32, String, Version5<highwater_queue::Request>),
-    /// Since version 9: as `Queue`, with the fields of queue format 6.
-    QueueVersion6(u32, String, Version6<highwater_queue::Request>),
+    /// Since version 9: as `Queue`, with the fields of queue format 7.
+    QueueVersion7(u32, String, Version7<highwater_queue::Request>),
     /// Since version 9: reserves this much of the cluster's budget for large writes, until the call is cancelled.
     Reserve(u64),
 }

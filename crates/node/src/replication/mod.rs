@@ -108,6 +108,10 @@ pub(crate) trait Replication: Send {
     fn exclusive_from(&self) -> u64 {
         0
     }
+    /// Whether any election or restore may have lost committed entries.
+    fn has_lost_writes(&self) -> bool {
+        false
+    }
     /// The snapshot metadata that a checkpoint at the last applied entry stores.
     fn base(&self) -> Base;
     fn unapplied(&self) -> Vec<Entry>;

@@ -16,11 +16,12 @@ pub(crate) struct PrimaryCopy {
     order: Order,
     /// The election state as of the last report: where the log ends once it is sealed (fenced), and the successor.
     reported: (Option<(u64, u64)>, Option<ReplicaId>),
+    has_lost_writes: bool,
 }
 
 impl PrimaryCopy {
     pub fn new(id: ReplicaId, copy: SpoolCopy) -> Self {
-        Self { id, order: Order::new(copy.status()), copy, reported: (None, None) }
+        Self { id, order: Order::new(copy.status()), copy, reported: (None, None), has_lost_writes: false }
     }
 }
 
@@ -39,6 +40,7 @@ impl Replication for PrimaryCopy {
         else {
             return;
         };
+        self.has_lost_writes = spool.history.iter().any(|past| past.possible_loss);
         let yielding = cluster.yielding || peers.live(self.id, partition).is_some_and(|own| own.corrupt);
         self.copy.direct(&Directive { spool, pending_sync, partition, peers, process, lease_end, yielding, now });
     }
@@ -124,6 +126,10 @@ impl Replication for PrimaryCopy {
 
     fn exclusive_from(&self) -> u64 {
         self.copy.exclusive_from()
+    }
+
+    fn has_lost_writes(&self) -> bool {
+        self.has_lost_writes
     }
 
     fn report(&self) -> ReplicaReport {

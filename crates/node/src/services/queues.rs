@@ -158,7 +158,7 @@ impl<T> Queues<T> {
             V6..V7 => Version::Three,
             V7..V8 => Version::Four,
             V8..V9 => Version::Five,
-            V9.. => Version::Six,
+            V9.. => Version::Seven,
         };
         self.machine.set_cluster_version(version);
     }
@@ -173,6 +173,7 @@ impl<T: Token> Queues<T> {
         if serves {
             self.machine.set_time(cx.now.monotonic, cx.now.wall);
             self.machine.hold_leases(false);
+            self.machine.set_lost_writes(self.partition.replication.has_lost_writes());
         }
         serves
     }

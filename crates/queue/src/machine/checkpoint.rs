@@ -1,9 +1,9 @@
 //! Writes and loads incremental checkpoints of the queue state machine, and upgrades their format
 //! (`docs/formats/queue.md`).
 
-use super::{CHUNK, KEY_PAGE, Machine, RETIRED_PAGE};
+use super::{CHUNK, DROPPED_PAGE, KEY_PAGE, Machine, RETIRED_PAGE};
 use crate::chunk::{Chunk, Slot};
-use crate::dedup::{RetiredSource, decode_key_page, encode_key_page};
+use crate::dedup::{DroppedIds, RetiredSource, decode_key_page, encode_key_page};
 use crate::details::Failure;
 use crate::format::{Version, without_version_2_fields};
 use crate::queue::Queue;
@@ -53,7 +53,14 @@ impl Machine {
                 self.visits.touch(object);
             }
             CHUNK..KEY_PAGE => self.load_chunk(object - CHUNK, Chunk::decode(self.version, state)?)?,
-            RETIRED_PAGE.. => {
+            DROPPED_PAGE.. => {
+                let (number, blocks): (u64, Vec<DroppedIds>) = self.version.decode(state)?;
+                let queue = self.queues.get_mut(&number).ok_or(NO_SUCH_QUEUE)?;
+                for block in blocks {
+                    queue.dropped.push(object, block);
+                }
+            }
+            RETIRED_PAGE..DROPPED_PAGE => {
                 let (number, sources): (u64, Vec<RetiredSource>) = self.version.decode(state)?;
                 let queue = self.queues.get_mut(&number).ok_or(NO_SUCH_QUEUE)?;
                 for source in sources {
@@ -110,7 +117,10 @@ impl Machine {
         let bytes = match object {
             ..CHUNK => self.version.encode(&[], &self.queues.get(&object)?.stored),
             CHUNK..KEY_PAGE => self.chunks.by_key.get(&(object - CHUNK))?.encode(self.version),
-            RETIRED_PAGE.. => self.version.encode(&[], &(queue, self.queues.get(&queue)?.retired.pages.get(&object)?)),
+            DROPPED_PAGE.. => self.version.encode(&[], &(queue, self.queues.get(&queue)?.dropped.pages.get(&object)?)),
+            RETIRED_PAGE..DROPPED_PAGE => {
+                self.version.encode(&[], &(queue, self.queues.get(&queue)?.retired.pages.get(&object)?))
+            }
             KEY_PAGE..RETIRED_PAGE => {
                 encode_key_page(self.version, queue, self.queues.get(&queue)?.keys.pages.get(&object)?)
             }
@@ -145,6 +155,9 @@ impl Machine {
         let mut bytes = self.version.encode(&[], &state);
         for queue in self.queues.values().filter(|queue| queue.retired.len() > 0) {
             bytes.extend(self.version.encode(&[], &queue.retired.pages));
+        }
+        for queue in self.queues.values().filter(|queue| queue.dropped.len() > 0) {
+            bytes.extend(self.version.encode(&[], &queue.dropped.pages));
         }
         Digest(*blake3::hash(&bytes).as_bytes())
     }

@@ -138,6 +138,7 @@ impl Machine {
 
     pub(super) fn expire_messages(&mut self, number: u64, ids: Vec<u64>) {
         let now = self.meta.time;
+        let mut expired = Vec::new();
         for id in ids {
             let Some(detail) = self.detail_in(number, id) else { continue };
             let queue = &self.queues[&number];
@@ -163,7 +164,9 @@ impl Machine {
                 stored.undelivered.add(now);
             }
             self.set_state(id, new);
+            expired.push(id);
         }
+        self.note_dropped(number, &expired);
     }
 
     pub(super) fn expire(&mut self, number: u64) {
@@ -177,6 +180,11 @@ impl Machine {
             let Some(object) = self.queues[&number].expired_key_page(self.meta.time) else { break };
             self.changed.insert(object, number);
             self.volatile(number).0.keys.remove_page(object);
+        }
+        for _ in 0..EXPIRED_MAX / KEYS_PER_PAGE {
+            let Some(object) = self.queues[&number].expired_dropped_page(self.meta.time) else { break };
+            self.changed.insert(object, number);
+            self.volatile(number).0.dropped.remove_page(object);
         }
     }
 

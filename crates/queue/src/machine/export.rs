@@ -7,7 +7,7 @@
 use super::{CHUNK, Handled, Machine};
 use crate::api::Response;
 use crate::chunk::{Chunk, MESSAGES_MAX};
-use crate::dedup::{DedupKey, KeyPosition};
+use crate::dedup::{DedupKey, DroppedIds, KeyPosition};
 use crate::delivery::Hold;
 use crate::error::{Error, conflict};
 use crate::format::Version;
@@ -49,10 +49,11 @@ enum Phase {
     Switching,
 }
 
-/// For each queue, the next dedup key, retired source and lease to copy.
+/// For each queue, the next dedup key, block of dropped messages, retired source and lease to copy.
 #[derive(Debug, Clone, Default)]
 struct Cursors {
     keys: BTreeMap<u64, KeyPosition>,
+    dropped: BTreeMap<u64, KeyPosition>,
     retired: BTreeMap<u64, KeyPosition>,
     leases: BTreeMap<u64, u64>,
 }
@@ -293,6 +294,7 @@ impl Machine {
         builder.page.needs_version_4 = self.version >= Version::Four;
         builder.page.needs_version_5 = self.version >= Version::Five;
         builder.page.needs_version_6 = self.version >= Version::Six;
+        builder.page.needs_version_7 = self.version >= Version::Seven;
         let mut cursors = session.cursors.clone();
         while !builder.is_full()
             && let Some(key) = session.take_stale()
@@ -302,13 +304,17 @@ impl Machine {
         let is_frozen = session.phase != Phase::Copying;
         for queue in &session.queues {
             self.copy_keys(*queue, translation, &mut cursors, &mut builder);
+            self.copy_dropped(*queue, translation, &mut cursors, &mut builder);
             self.copy_retired(*queue, translation, &mut cursors, &mut builder);
             // Leases change too often to be worth copying earlier.
             if is_frozen {
                 self.copy_leases(*queue, translation, &mut cursors, &mut builder);
             }
         }
-        let caught_up = !builder.is_full();
+        // Only the sweep of a purge notes its messages as dropped.
+        let awaits_sweep =
+            |queue: &u64| self.chunks.purges.0.contains_key(queue) && self.remembers_drops(*queue).is_some();
+        let caught_up = !builder.is_full() && !session.queues.iter().any(awaits_sweep);
         if is_frozen && caught_up {
             builder.page.queues = self.translate_queues(&session.queues, translation);
             session.phase = Phase::Complete;
@@ -351,6 +357,19 @@ impl Machine {
             }
             // The key keeps the ID that its sender received.
             builder.page.keys.push((translation.queue(number), DedupKey { at: translation.time(key.at), ..*key }));
+            builder.bytes += KEY_BYTES;
+            *cursor = (object, index + 1);
+        }
+    }
+
+    fn copy_dropped(&self, number: u64, translation: &Translation, cursors: &mut Cursors, builder: &mut PageBuilder) {
+        let cursor = cursors.dropped.entry(number).or_default();
+        for ((object, index), block) in self.queues[&number].dropped.starting_at(*cursor) {
+            if builder.is_full() {
+                return;
+            }
+            let copy = DroppedIds { at: translation.time(block.at), ..*block };
+            builder.page.dropped.push((translation.queue(number), copy));
             builder.bytes += KEY_BYTES;
             *cursor = (object, index + 1);
         }

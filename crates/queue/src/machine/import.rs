@@ -29,6 +29,7 @@ impl Machine {
     pub(super) fn propose_import(&self, import: Import) -> Handled {
         // The source's version shows that every node can apply it, even if this node has not heard so yet.
         let needed = match &import.step {
+            ImportStep::Page(page) if page.needs_version_7 => Version::Seven,
             ImportStep::Page(page) if page.needs_version_6 => Version::Six,
             ImportStep::Page(page) if page.needs_version_5 => Version::Five,
             ImportStep::Page(page) if page.needs_version_4 => Version::Four,
@@ -119,6 +120,9 @@ impl Machine {
         }
         for (number, key) in page.keys {
             self.add_key(number, key);
+        }
+        for (number, dropped) in page.dropped {
+            self.add_dropped(number, dropped);
         }
         for (number, source) in page.retired {
             self.add_retired(number, source);

@@ -30,7 +30,9 @@ impl Machine {
                 Ok(Response::Done)
             }
             Manage::DeleteMessage(id) => {
-                let id = self.find_message(queue?, id)?;
+                let number = queue?;
+                let id = self.find_message(number, id)?;
+                self.note_dropped(number, &[id]);
                 self.replace(id, None);
                 Ok(Response::Done)
             }

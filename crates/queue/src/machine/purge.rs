@@ -25,8 +25,9 @@ impl Machine {
         queue.rate_limiter = take(&mut old.rate_limiter);
         if !clear_dedup {
             queue.keys = take(&mut old.keys);
+            queue.dropped = take(&mut old.dropped);
         }
-        self.changed.extend(old.keys.pages.keys().map(|object| (*object, number)));
+        self.changed.extend(old.keys.pages.keys().chain(old.dropped.pages.keys()).map(|object| (*object, number)));
         if old.delivery.leases.len() > STEP_MAX {
             self.tokens.forget_acks();
         } else {
@@ -55,8 +56,18 @@ impl Machine {
     }
 
     fn purge_chunk(&mut self, number: u64, key: u64) {
-        self.edit_chunk(key).retain_queues(|queue| queue != number);
+        self.remove_purged(number, key);
         self.collect_chunk(key);
+    }
+
+    fn remove_purged(&mut self, number: u64, key: u64) {
+        let remembers_drops = self.remembers_drops(number).is_some();
+        let chunk = self.edit_chunk(key);
+        let mut purged =
+            if remembers_drops { Vec::from_iter(chunk.live().map(|index| key + u64::from(index))) } else { Vec::new() };
+        chunk.retain_queues(|queue| queue != number);
+        purged.retain(|id| !chunk.is_live((id - key) as usize));
+        self.note_dropped(number, &purged);
     }
 
     pub(super) fn sweep(&mut self) {
@@ -79,7 +90,7 @@ impl Machine {
     /// Sweeps a chunk out of turn if one of its messages is about to enter a purged queue, which would hide it.
     pub(super) fn sweep_before_entry(&mut self, number: u64, key: u64) {
         if self.chunks.purges.hide(number, key) {
-            self.edit_chunk(key).retain_queues(|queue| queue != number);
+            self.remove_purged(number, key);
             self.chunks.purges.0.get_mut(&number).expect("it hides the chunk").except.insert(key);
             self.schedule_compaction(key);
         }

@@ -30,12 +30,6 @@ fn dedup_hashes(settings: &Settings, item: &Item) -> Option<(Hash, Hash)> {
     }
 }
 
-/// The earlier send with this dedup key. That of an undone commit does not count, because an inbox skips its job.
-fn earlier_send<'a>(queue: &'a Queue, key: &Hash, item: &Item, now: u64) -> Option<&'a DedupKey> {
-    let is_undone = |earlier: &DedupKey| item.merging.as_ref().is_some_and(|merging| merging.is_undone(earlier.commit));
-    queue.recent_key(key, now).filter(|earlier| !is_undone(earlier))
-}
-
 fn check_sqs_settings(settings: &Settings, item: &Item) -> Result<(), ItemError> {
     let Some(sqs) = item.sqs else { return Ok(()) };
     if let Some(limit) = settings.sqs.message_bytes_max.filter(|limit| u64::from(sqs.size) > *limit) {
@@ -87,7 +81,8 @@ impl<'a> Additions<'a> {
     }
 
     /// Whether the message's dedup key is new, or it has none.
-    fn has_new_key(&mut self, queue: &Queue, index: usize, item: &Item, now: u64) -> Result<bool, Error> {
+    fn has_new_key(&mut self, machine: &Machine, number: u64, index: usize, item: &Item) -> Result<bool, Error> {
+        let queue = &machine.queues[&number];
         let settings = &queue.stored.settings;
         let Some((key, body)) = dedup_hashes(settings, item) else { return Ok(true) };
         // An outbox cannot correct a committed message, so rejecting its key would hold up all later ones.
@@ -98,7 +93,8 @@ impl<'a> Additions<'a> {
         if settings.dedup_window_seconds == 0 {
             return Err(Error::Item(index, ItemError::NoDedupWindow));
         }
-        let earlier_body = earlier_send(queue, &key, item, now).map(|earlier| &earlier.body).or(self.keys.get(&key));
+        let earlier_body =
+            machine.earlier_send(number, &key, item).map(|earlier| &earlier.body).or(self.keys.get(&key));
         match earlier_body {
             Some(earlier) if *earlier != body && is_from_outbox => Ok(true),
             // SQS compares only the key.
@@ -140,7 +136,7 @@ impl Machine {
         for (index, item) in items.iter().enumerate() {
             check_sqs_settings(&stored.settings, item).map_err(|error| Error::Item(index, error))?;
             if !added.advances_watermark(queue, item, self.version)?
-                || !added.has_new_key(queue, index, item, self.meta.time)?
+                || !added.has_new_key(self, number, index, item)?
                 || self.merge_target(queue, item).is_some()
                 || !added.is_unique(item)
             {
@@ -160,6 +156,15 @@ impl Machine {
             }
         }
         Ok(())
+    }
+
+    /// The earlier send with this dedup key. For a committed job, one that will never do the work does not count: its
+    /// message is dropped, or its commit is undone, so that an inbox skips it.
+    fn earlier_send(&self, number: u64, key: &Hash, item: &Item) -> Option<&DedupKey> {
+        let earlier = self.queues[&number].recent_key(key, self.meta.time)?;
+        let is_undone = item.merging.as_ref().is_some_and(|merging| merging.is_undone(earlier.commit));
+        let is_dropped = item.origin.is_some() && self.is_dropped(number, earlier.id);
+        (!is_undone && !is_dropped).then_some(earlier)
     }
 
     /// Whether a queue that holds `bytes` takes this message under its `maxBytes`.
@@ -189,10 +194,18 @@ impl Machine {
         let queue = &self.queues[&number];
         let settings = &queue.stored.settings;
         let mut dedup = dedup_hashes(settings, &item).filter(|_| settings.dedup_window_seconds > 0);
+        let due = now + item.delay_ms.unwrap_or(settings.delay_seconds * 1_000);
+        let expires = item.ttl_seconds.map(|ttl| due + ttl * 1_000);
         if let Some((key, body)) = dedup
-            && let Some(earlier) = earlier_send(queue, &key, &item, now)
+            && let Some(&earlier) = self.earlier_send(number, &key, &item)
         {
             if earlier.body == body || !is_from_outbox {
+                if is_from_outbox
+                    && self.version >= Version::Seven
+                    && let Ok(pending) = self.find_message(number, earlier.id)
+                {
+                    self.extend_life(pending, expires);
+                }
                 return (earlier.id, true);
             }
             // The key stays with the earlier body.
@@ -200,12 +213,11 @@ impl Machine {
         }
         let has_key = dedup.is_some() || item.unique_key.is_some();
         let commit = if has_key && self.version >= Version::Six { item.commit() } else { CommitTag::DIRECT };
-        let due = now + item.delay_ms.unwrap_or(settings.delay_seconds * 1_000);
         let pending = self.merge_target(queue, &item);
         let id = match pending {
             Some(id) => {
                 if item.merging.is_some() {
-                    self.extend_life(id, item.ttl_seconds.map(|ttl| due + ttl * 1_000));
+                    self.extend_life(id, expires);
                 }
                 self.queues[&number].public_id(id)
             }

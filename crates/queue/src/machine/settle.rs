@@ -153,8 +153,7 @@ impl Machine {
                 self.replace(id, Some(Detail { attempts, not_before: self.meta.time + seconds * 1_000, ..detail }));
             }
             Settle::DeadLetter(reason) => {
-                let dead = self.dead_letter(Detail { attempts, reason: reason.map(Box::from), ..detail });
-                self.replace(id, Some(dead));
+                self.give_up(id, Detail { attempts, reason: reason.map(Box::from), ..detail });
             }
             Settle::Release | Settle::Extend(_) | Settle::Lapse | Settle::SetVisibility(_) => {}
         }
@@ -177,7 +176,17 @@ impl Machine {
     /// Records a failed attempt. After the last one the message is dead.
     fn fail(&mut self, id: u64, detail: Detail) {
         let is_last = detail.attempts >= self.queues[&detail.queue].stored.settings.max_attempts;
-        let new = if is_last { self.dead_letter(detail) } else { detail };
-        self.replace(id, Some(new));
+        if is_last {
+            self.give_up(id, detail);
+        } else {
+            self.replace(id, Some(detail));
+        }
+    }
+
+    /// Makes a message a dead letter.
+    fn give_up(&mut self, id: u64, detail: Detail) {
+        self.note_dropped(detail.queue, &[id]);
+        let dead = self.dead_letter(detail);
+        self.replace(id, Some(dead));
     }
 }

@@ -297,6 +297,7 @@ impl Machine {
                         id,
                         Some(Detail { queue, since: now, not_before, priority, group, ..Detail::default() }),
                     );
+                    self.note_redriven(queue, id);
                     task.moved += 1;
                 }
                 Err(reason) => {

@@ -41,7 +41,9 @@ impl Machine {
             let Some(key) = item.unique_key else { continue };
             let merging = item.merging.get_or_insert_default();
             let holder = queue.unique.ids_from(&key, 0).next().filter(|id| self.may_be_delivered(queue, *id));
-            merging.delivered_up_to = holder.unwrap_or(0);
+            // Lost acks bring back the follow-ups that ran after them too.
+            let brought_back = if self.has_lost_writes { queue.deliveries_known_from.saturating_sub(1) } else { 0 };
+            merging.delivered_up_to = holder.unwrap_or(0).max(brought_back);
         }
     }
 

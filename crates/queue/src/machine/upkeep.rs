@@ -221,6 +221,7 @@ impl Machine {
         let expired = if is_heartbeat_due { Vec::new() } else { self.expired_messages(queue) };
         let messages = attempted + expired.len();
         let mut needs_expire = queue.expired_key_page(self.now).is_some()
+            || queue.expired_dropped_page(self.now).is_some()
             || self.is_retirement_due(queue)
             || (is_heartbeat_due && records.is_empty());
         if self.write_version() == Version::One {

@@ -4,7 +4,7 @@
 //! The target builds *staged* queues, which clients cannot see until they are activated.
 
 use crate::chunk::Chunk;
-use crate::dedup::{DedupKey, RetiredSource};
+use crate::dedup::{DedupKey, DroppedIds, RetiredSource};
 use crate::format::{since_4, since_5, since_6};
 use crate::queue::Stored;
 use crate::task::Attempt;
@@ -133,6 +133,11 @@ pub(crate) struct Page {
     pub needs_version_5: bool,
     #[serde(with = "since_6")]
     pub needs_version_6: bool,
+    #[serde(with = "crate::format::since_7")]
+    pub needs_version_7: bool,
+    /// Each with its queue.
+    #[serde(with = "crate::format::since_7")]
+    pub dropped: Vec<(u64, DroppedIds)>,
 }
 
 /// The current state of a chunk. It replaces any earlier copy.
@@ -166,6 +171,7 @@ impl Page {
             .map(|chunk| chunk.queue);
         let details = chunks().flat_map(Chunk::details).map(|(_, detail)| detail.queue);
         let keys = self.keys.iter().map(|(queue, _)| *queue).chain(self.retired.iter().map(|(queue, _)| *queue));
+        let keys = keys.chain(self.dropped.iter().map(|(queue, _)| *queue));
         let leases = self.leases.iter().map(|lease| lease.queue);
         owners.chain(details).chain(keys).chain(leases).chain(self.queues.iter().map(|(queue, _)| *queue))
     }

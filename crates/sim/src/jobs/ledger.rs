@@ -16,6 +16,8 @@ pub(super) struct Job {
     arrival: Option<(u64, u64)>,
     /// Whether that message was seen to be dead, expired in a way that holds for this job too, or deleted.
     is_visibly_dropped: bool,
+    /// Whether the last message with its dedup key was neither pending nor acked when it arrived.
+    pub repeats_a_dropped_job: bool,
 }
 
 /// A handler's transaction that committed. If a rollback undoes it, the rollback reports that.
@@ -32,24 +34,39 @@ pub(super) struct Ledger {
     pub runs: Vec<Run>,
     /// The job that each message was stored for.
     stored: BTreeMap<u64, usize>,
+    pub acked: BTreeSet<u64>,
+    /// The message that the last job with each dedup key became or was merged into.
+    by_dedup_key: BTreeMap<String, u64>,
     /// When a limit last kept ready messages from a worker, as far as the primary has had time to log that.
     pub withheld_at: u64,
 }
 
 impl Ledger {
     pub fn add(&mut self, message: Message, commit: u64) -> usize {
-        self.jobs.push(Job { message, commit, arrival: None, is_visibly_dropped: false });
+        self.jobs.push(Job { message, commit, arrival: None, is_visibly_dropped: false, repeats_a_dropped_job: false });
         self.jobs.len() - 1
     }
 
-    /// The queue has applied a send of this job. A repeated row has the ID 0.
-    pub fn arrived(&mut self, job: usize, (id, is_duplicate): (u64, bool), now: u64) {
-        if id != 0 {
-            self.jobs[job].arrival = Some((id, now));
+    /// The queue has applied the first send of this job. `pending` are its messages that are not dead.
+    pub fn arrived(
+        &mut self,
+        number: usize,
+        (id, is_duplicate): (u64, bool),
+        pending: &BTreeSet<u64>,
+        now: u64,
+    ) -> Checked {
+        let is_dropped = |id: u64| !pending.contains(&id) && !self.acked.contains(&id);
+        let job = &mut self.jobs[number];
+        job.arrival = Some((id, now));
+        if let Some(key) = &job.message.content.key {
+            job.repeats_a_dropped_job = self.by_dedup_key.insert(key.clone(), id).is_some_and(is_dropped);
         }
         if !is_duplicate {
-            self.stored.insert(id, job);
+            self.stored.insert(id, number);
         }
+        hold(Invariant::JobsAreAccountedFor, !is_dropped(id), || {
+            format!("job {number} was taken for a repeat of the dropped message {id}: {job:?}")
+        })
     }
 
     fn jobs_of(&mut self, id: u64) -> impl Iterator<Item = &mut Job> {
@@ -87,19 +104,26 @@ impl Ledger {
             let is_covered = content.unique_key.is_some() && self.runs.iter().any(covers);
             // A dedup key leads to the message of the first job with it.
             let repeated = content.key.as_ref().zip(job.arrival.map(|(id, _)| id));
-            let is_repeat = repeated.is_some_and(|repeated| !accounted_keys.insert(repeated));
+            let has_run = |id| self.acked.contains(&id) || self.runs.iter().any(|run| run.id == id);
+            let is_repeat = repeated.is_some_and(|(key, id)| !accounted_keys.insert((key, id)) && has_run(id));
             let is_accounted_for = ran.contains(&number) || is_covered || is_repeat || job.is_visibly_dropped;
             hold(Invariant::JobsAreAccountedFor, is_accounted_for, || format!("job {number} was swallowed: {job:?}"))?;
         }
         Ok(())
     }
 
-    /// Checks that no job was stored within the dedup window of an earlier, kept one.
+    /// Checks that no job was stored within the dedup window of an earlier, kept one that was not dropped.
     pub fn check_repeats(&self, database: &Database, settings: &Settings) -> Checked {
         let window_ms = settings.dedup_window_seconds * 1_000;
         let mut stored_at = BTreeMap::new();
-        for job in self.stored.values().map(|job| &self.jobs[*job]).filter(|job| !database.is_undone(job.commit)) {
-            let (Some(key), Some((_, at))) = (&job.message.content.key, job.arrival) else { continue };
+        for (number, job) in self.jobs.iter().enumerate() {
+            let (Some(key), Some((id, at))) = (&job.message.content.key, job.arrival) else { continue };
+            if job.repeats_a_dropped_job {
+                stored_at.remove(key);
+            }
+            if self.stored.get(&id) != Some(&number) || database.is_undone(job.commit) {
+                continue;
+            }
             let is_repeat = stored_at.insert(key, at).is_some_and(|earlier| at + SLACK_MS < earlier + window_ms);
             hold(Invariant::JobsOnceInOrder, !is_repeat, || format!("a repeat was stored: {job:?}"))?;
         }

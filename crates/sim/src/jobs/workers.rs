@@ -57,7 +57,8 @@ impl World {
             }
         };
         let (token, _) = message.lease.expect("a received message has a lease");
-        self.request(QUEUE, Request::Settle(vec![(token, how)]), Waiter::Nobody);
+        let waiter = if how == Settle::Ack { Waiter::Ack(message.id) } else { Waiter::Nobody };
+        self.request(QUEUE, Request::Settle(vec![(token, how)]), waiter);
     }
 
     /// Runs the inbox's transaction. A handler may enqueue its own next step.

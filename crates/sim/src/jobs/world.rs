@@ -27,6 +27,8 @@ pub(super) enum Waiter {
     Nobody,
     /// An operator who deletes messages.
     Deletion,
+    /// A worker that acks this message.
+    Ack(u64),
     /// The relay with this number, for these jobs.
     Relay(u64, Vec<usize>),
 }
@@ -193,13 +195,20 @@ impl World {
         let is_deletion = matches!(waiter, Some(Waiter::Deletion));
         let removes = is_deletion || record.expires_messages_of() == Some(QUEUE);
         let before = removes.then(|| (self.spools[spool].messages(QUEUE), self.spools[spool].describe(QUEUE).expired));
+        let acks = |world: &Self| world.spools[spool].describe(QUEUE).acked;
+        let acks_before = matches!(waiter, Some(Waiter::Ack(_))).then(|| acks(self));
         let (result, waiter) = self.spools[spool].commit(record);
+        if let Some(Waiter::Ack(id)) = waiter
+            && acks_before < Some(acks(self))
+        {
+            self.ledger.acked.insert(id);
+        }
         if let Some((messages, expired)) = before {
             self.note_removals(spool, &messages, (!is_deletion).then_some(expired))?;
         }
         if let Some(Waiter::Relay(number, jobs)) = waiter {
             if let Ok(Response::Sent(sent)) = &result {
-                self.note_arrivals(&jobs, sent);
+                self.note_arrivals(spool, &jobs, sent)?;
             }
             let is_lost = self.has_faults && self.draws.chance(10);
             self.end_relay_request(number, Some(result.is_ok()).filter(|_| !is_lost));
@@ -207,12 +216,19 @@ impl World {
         Ok(Some(result))
     }
 
-    fn note_arrivals(&mut self, jobs: &[usize], sent: &[(u64, bool)]) {
+    fn note_arrivals(&mut self, spool: usize, jobs: &[usize], sent: &[(u64, bool)]) -> Checked {
+        let messages = self.spools[spool].messages(QUEUE);
+        let pending =
+            messages.iter().filter(|message| message.state != State::Dead).map(|message| message.id).collect();
         for (job, (id, is_duplicate)) in jobs.iter().zip(sent).filter(|(_, (id, _))| *id != 0) {
             self.trace.note(self.now, format_args!("job {job} is message {id}, duplicate: {is_duplicate}"));
             self.trace.count(if *is_duplicate { "a job was merged" } else { "a job was stored" });
-            self.ledger.arrived(*job, (*id, *is_duplicate), self.now);
+            self.ledger.arrived(*job, (*id, *is_duplicate), &pending, self.now)?;
+            if self.ledger.jobs[*job].repeats_a_dropped_job {
+                self.trace.count("a dropped job was repeated");
+            }
         }
+        Ok(())
     }
 
     /// Accounts for what a deletion or an expiry took away. For an expiry, `expired` is the statistic before it.

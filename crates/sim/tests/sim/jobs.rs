@@ -20,6 +20,7 @@ fn random_faults_lose_no_committed_job() {
             "a message was deleted",
             "a job was merged",
             "a job expired",
+            "a dropped job was repeated",
             "a limit withheld a job",
             "the inbox skipped a job",
             "a handler enqueued its next step",
@@ -27,11 +28,16 @@ fn random_faults_lose_no_committed_job() {
     );
 }
 
-/// Queue format 5 merges a job into any pending one, and lets retention run behind a limit.
+/// Queue format 5 merges a job into any pending one, and lets retention run behind a limit. In format 6, the dedup key
+/// of a dropped message still suppresses a job.
 #[test]
-fn the_losses_of_format_5_are_found() {
-    for symptom in ["was swallowed", "expired behind a limit"] {
-        let mut failures = (1..200).filter_map(|seed| jobs::run_in_version(seed, false, Version::Five).err());
+fn the_losses_of_earlier_formats_are_found() {
+    for (version, symptom) in [
+        (Version::Five, "was swallowed"),
+        (Version::Five, "expired behind a limit"),
+        (Version::Six, "was taken for a repeat of the dropped message"),
+    ] {
+        let mut failures = (1..200).filter_map(|seed| jobs::run_in_version(seed, false, version).err());
         let is_found = failures.any(|failure| {
             failure.violation.invariant == Invariant::JobsAreAccountedFor && failure.violation.seen.contains(symptom)
         });

@@ -21,7 +21,7 @@ use highwater_cluster::version;
 use highwater_peer::claim::{Claim, Objection, Verdict};
 use highwater_peer::generation::Generations;
 use highwater_peer::{Channel, Dismissal, Receiver, Transport, hello};
-use highwater_queue::format::{Version1, Version4, Version5, Version6};
+use highwater_queue::format::{Version1, Version4, Version5, Version7};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{TcpListener, TcpStream};
@@ -275,9 +275,9 @@ fn take_call(handle: &Arc<Handle>, network: &Arc<Network>, from: u64, frame: &By
                     |network, call, answer| network.respond(call, &queue_answer(answer).map(Version5));
                 return Some(Input::request(reply(respond), request::Queue { spool, queue, request }));
             }
-            Request::QueueVersion6(spool, queue, Version6(request)) if request.is_write() => {
+            Request::QueueVersion7(spool, queue, Version7(request)) if request.is_write() => {
                 let respond: Respond =
-                    |network, call, answer| network.respond(call, &queue_answer(answer).map(Version6));
+                    |network, call, answer| network.respond(call, &queue_answer(answer).map(Version7));
                 return Some(Input::request(reply(respond), request::Queue { spool, queue, request }));
             }
             request => {
@@ -328,8 +328,8 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         Request::QueueVersion5(spool, queue, Version5(request)) => {
             network.respond(call, &handle.queue_here(spool, &queue, &request).await.map(Version5))
         }
-        Request::QueueVersion6(spool, queue, Version6(request)) => {
-            network.respond(call, &handle.queue_here(spool, &queue, &request).await.map(Version6))
+        Request::QueueVersion7(spool, queue, Version7(request)) => {
+            network.respond(call, &handle.queue_here(spool, &queue, &request).await.map(Version7))
         }
         Request::Spent(accounts) => {
             if let Some(limiter) = handle.shared.usage.limiter.get() {

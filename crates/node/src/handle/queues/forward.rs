@@ -6,7 +6,7 @@ use crate::handle::{Handle, forward};
 use crate::network::{CallError, CallId, Network};
 use highwater_cluster::version::{V4, V7, V8, V9};
 use highwater_queue::api::Settle;
-use highwater_queue::format::{Version1, Version4, Version5, Version6};
+use highwater_queue::format::{Version1, Version4, Version5, Version7};
 use highwater_queue::{Error, Request, Response};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ async fn send(network: Arc<Network>, call: CallId, spool: u32, queue: String, re
     let (node, _) = call;
     let version = network.transport.version(node).ok_or(CallError::NotSent)?;
     if version >= V9 {
-        let request = forward::Request::QueueVersion6(spool, queue, Version6(request));
-        return Ok(network.call_as(call, &request).await?.map(|Version6(answer)| answer));
+        let request = forward::Request::QueueVersion7(spool, queue, Version7(request));
+        return Ok(network.call_as(call, &request).await?.map(|Version7(answer)| answer));
     }
     if version >= V8 && !request.needs_version_6() {
         let request = forward::Request::QueueVersion5(spool, queue, Version5(request));

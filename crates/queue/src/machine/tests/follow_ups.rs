@@ -53,6 +53,19 @@ fn one_follow_up_waits_for_a_holder_that_may_have_run() {
     }
 }
 
+/// Both may have run before the spool lost their acks, and an inbox then skips both.
+#[test]
+fn job_is_not_merged_into_a_follow_up_that_lost_writes_may_have_brought_back() {
+    let mut spool = spool();
+    spool.send(&job(1)).expect("sent");
+    spool.receive("q", 1);
+    spool.send(&job(2)).expect("sent");
+    spool.fail_over();
+    spool.primary.set_lost_writes(true);
+    assert_eq!(spool.send(&job(3)), sent(&[(3, false)]));
+    assert_eq!(spool.send(&job(4)), sent(&[(3, true)]));
+}
+
 #[test]
 fn follow_up_runs_however_its_holder_ends() {
     let ends: [fn(&mut Spool, &Delivery); 3] = [

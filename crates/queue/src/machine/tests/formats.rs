@@ -113,6 +113,27 @@ fn version_6_keeps_follow_ups_commits_withholding_and_undelivered_expiries() {
 }
 
 #[test]
+fn version_7_keeps_dropped_messages() {
+    let mut spool = Spool::in_version(Version::Six, Settings { dedup_window_seconds: 600, ..Settings::default() });
+    let job = |commit, key| committed("shop", commit, keyed(key, "body"));
+    spool.send(&[job(1, "earlier"), job(2, "deleted"), job(3, "pending")]).expect("sent");
+    spool.manage("q", Manage::DeleteMessage(1)).expect("deleted");
+    assert_eq!(spool.send(&[job(4, "earlier")]), sent(&[(1, true)]), "version 6 must replay as it did");
+    spool.version = Version::Seven;
+    spool.fail_over();
+    spool.manage("q", Manage::DeleteMessage(2)).expect("deleted");
+
+    let bytes = wire::encode(&[], &golden_of(&mut spool));
+    let golden = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/spool-7.bin");
+    if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden.exists() {
+        std::fs::write(&golden, &bytes).expect("the folder is there");
+    }
+    let file = std::fs::read(golden).expect("the fixture exists");
+    assert!(bytes == file);
+    assert_eq!(replay(&file).send(&[job(5, "deleted"), job(6, "pending")]), sent(&[(4, false), (3, true)]));
+}
+
+#[test]
 fn request_of_version_1_keeps_its_bytes() {
     let receive = Request::Receive(Receive { max: 3, wait_seconds: 20, ..Receive::default() });
     assert_eq!(wire::encode(&[], &Version1(&receive)), [1, 3, 20, 0, 0, 0]);

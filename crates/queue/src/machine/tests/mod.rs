@@ -3,6 +3,7 @@
 
 mod backlogs;
 mod compaction;
+mod dropped;
 mod expiry;
 mod fairness;
 mod follow_ups;

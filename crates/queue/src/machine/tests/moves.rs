@@ -5,7 +5,7 @@
 
 use super::random::{Workload, check_counts_and_drain, settings};
 use super::*;
-use crate::format::Version6;
+use crate::format::Version7;
 use crate::transfer::{Listing, Mover, Step};
 use highwater_base::{Random as _, wire};
 
@@ -89,7 +89,7 @@ impl World {
                 self.source.commit(handled)
             }
             Step::Target(request) => {
-                let Version6(forwarded) = wire::decode(&wire::encode(&[], &Version6(request))).expect("its own");
+                let Version7(forwarded) = wire::decode(&wire::encode(&[], &Version7(request))).expect("its own");
                 self.target.run("", forwarded)
             }
             Step::Bind(queue) => {
@@ -115,7 +115,7 @@ impl World {
         step
     }
 
-    fn step(&mut self, earlier: &mut Vec<Handled>) {
+    pub fn step(&mut self, earlier: &mut Vec<Handled>) {
         let Some(step) = self.next_step() else { return };
         let result = self.perform(step, earlier);
         if let Some(mut mover) = self.mover.take() {

@@ -1,8 +1,9 @@
-"""A TCP proxy to the test server that counts traffic and can hold back requests."""
+"""A TCP proxy to the test server that counts traffic, and can hold back requests or change responses."""
 
 import contextlib
 import socket
 import threading
+from collections.abc import Callable
 from urllib.parse import urlsplit
 
 from fixture import SERVER
@@ -15,6 +16,9 @@ class Proxy:
         self.holding = threading.Event()
         self.requests = 0
         self.response_bytes = 0
+        # What a request gets instead of reaching the server, if anything.
+        self.intercept: Callable[[bytes], bytes | None] = lambda request: None
+        self.rewrite: Callable[[bytes], bytes] = lambda response: response
         self._pattern: bytes | None = None
         self._resumed = threading.Event()
         threading.Thread(target=self._accept, daemon=True).start()
@@ -61,7 +65,10 @@ class Proxy:
                     self.holding.set()
                     self._resumed.wait()
                     break
-                target.sendall(data)
+                if may_hold and (response := self.intercept(data)):
+                    source.sendall(response)
+                    break
+                target.sendall(data if may_hold else self.rewrite(data))
         for end in (source, target):
             with contextlib.suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)

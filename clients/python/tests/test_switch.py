@@ -209,6 +209,38 @@ class Rollbacks(Machines):
         self.assertIn("the effects of 2 jobs of kept commits", result.stderr)
         self.assertEqual(json.loads(result.stdout)["undone_job_effects"], 2)
 
+    def undone_effects(self, commit: int) -> int:
+        result = highwater("db", "rollback", self.url, "--commit", str(commit), "--yes", "--json")
+        return int(json.loads(result)["undone_job_effects"])
+
+    def test_undone_effects_of_other_senders_are_counted(self) -> None:
+        queue, db = self.queue(), self.writer()
+        good = db.status()["commits"]["acknowledged"]
+        queue.send("direct")
+        other = self.open("other.db", self.url + "-other")
+        for _ in range(good + 1):
+            write(other, "earlier")
+        with gate(other):
+            other.enqueue(self.name, "of another database")
+        eventually(lambda: queue.stats()["ready"] == 2)
+        queue.work(lambda message, db: None, inbox=db, until_empty=True)
+        self.assertEqual(self.undone_effects(good), 2)
+
+    def test_undoing_a_rollback_counts_the_jobs_that_were_skipped_meanwhile(self) -> None:
+        queue, db = self.queue(), self.writer()
+        good = db.status()["commits"]["acknowledged"]
+        db.execute("BEGIN IMMEDIATE")
+        with gate(db):
+            for _ in range(3):
+                db.enqueue(self.name, "job")
+        enqueued = db.status()["commits"]["acknowledged"]
+        eventually(lambda: queue.stats()["ready"] == 3)
+        self.assertEqual(self.undone_effects(good), 0)
+        write(db, "later")
+        queue.work(lambda message, db: self.fail("its commit is undone"), inbox=db, until_empty=True)
+        self.assertEqual(queue.stats()["acked"], 3)
+        self.assertEqual(self.undone_effects(enqueued), 3)
+
     def test_writes_wait_for_a_rollback(self):
         db = self.writer()
         good = db.status()["commits"]["acknowledged"]

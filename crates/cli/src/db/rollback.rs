@@ -78,7 +78,10 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
     }
     println!("{url} has the contents of commit {target} again, as commit {}", done.commit);
     if let Some(count @ 1..) = done.undone_job_effects {
-        println!("it undid the effects of {count} jobs of kept commits; enqueue them again if you need them");
+        println!(
+            "it lacks the effects of {count} jobs that workers had finished. Enqueue those that you need again, with new \
+             dedup keys: the queue still counts the old ones as done"
+        );
     }
     println!("undo it with `highwater db rollback {url} --commit {}`", done.previous);
     Ok(())
@@ -97,7 +100,10 @@ fn explain(url: &str, rollback: &Rollback) {
         eprintln!("{JOBS}\n{}", if rollback.cancels_jobs() { JOBS_CANCELLED } else { JOBS_REMAIN });
     }
     if let Some(count @ 1..) = rollback.undone_job_effects {
-        eprintln!("warning: this undoes the effects of {count} jobs of kept commits. They do not run again.");
+        eprintln!(
+            "warning: commit {target} lacks the effects of {count} jobs of kept commits or other senders. Workers have \
+             finished them, so they do not run again."
+        );
     }
 }
 

@@ -15,6 +15,7 @@ use crate::remote::handover::standby::Standby;
 use crate::remote::repair::{self, RepairError, SCHEMA_COOKIE};
 use crate::remote::replicator::connect::Remote;
 use crate::remote::replicator::machine::Condition;
+use crate::remote::replicator::report::Report as Trouble;
 use crate::remote::replicator::{ConnectOptions, Replication, SyncedError};
 use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
 use highwater_api::copies::{Intent, Report, Role};
@@ -68,7 +69,8 @@ pub struct RolledBack {
     pub commit: u64,
     /// The last commit before the rollback. A rollback to it undoes this one.
     pub previous: u64,
-    /// The jobs of kept commits whose inbox handlers ran in undone commits. Those that were acked do not run again.
+    /// The jobs that an inbox consumed in undone commits, apart from those that undone commits enqueued. Those that were
+    /// acked do not run again.
     /// `None` if they could not be counted, as without the system's SQLite library.
     pub undone_job_effects: Option<u64>,
 }
@@ -101,7 +103,8 @@ impl Rollback {
         let is_current = have_same_contents(&*disk, &earlier, &current)?;
         let has_outbox = file_may_have_outbox(&*disk, &earlier)? || file_may_have_outbox(&*disk, &current)?;
         let retention_ms = settings::retention_ms(&*disk, &current);
-        let undone_job_effects = count_undone_effects(has_outbox, (&earlier, &current), target);
+        let remote = Remote::new(url, ConnectOptions { client: client(), nodes: nodes.clone() })?;
+        let undone_job_effects = count_undone_effects(&remote, (&earlier, &current), target);
         Ok(Self {
             target,
             last,
@@ -155,7 +158,7 @@ impl Rollback {
         self.with_engine(|_| Ok(()))?;
         let undone = self.current.with_file_name("undone.db");
         self.disk.rename(&self.current, &undone)?;
-        let undone_job_effects = count_undone_effects(self.has_outbox, (&self.earlier, &undone), self.target);
+        let undone_job_effects = count_undone_effects(remote, (&self.earlier, &undone), self.target);
         if let Some(api) = self.has_outbox.then(system_sqlite).flatten() {
             jobs::cancel(api, remote, (&self.earlier, &undone), self.target + 1..=previous)?;
         }
@@ -195,6 +198,9 @@ impl Rollback {
         if let Some(reason) = engine.stop_reason() {
             let text = "the stream changed while it was read, and nothing was rolled back; run the command again";
             return Err(RepairError::Refused(reason.code.as_str(), text.to_owned()));
+        }
+        if let Some(cause) = Trouble::load(&engine.shared).rejection() {
+            return Err(RepairError::Refused("unavailable", format!("nothing was rolled back, because of {cause}")));
         }
         let text = "cannot take the database over from its owner, and nothing was rolled back. Check that the server \
                     responds, or stop the application first";
@@ -236,8 +242,8 @@ impl Rollback {
     }
 }
 
-fn count_undone_effects(has_outbox: bool, states: (&Path, &Path), target: u64) -> Option<u64> {
-    if has_outbox { jobs::count_undone_effects(system_sqlite()?, states, target) } else { Some(0) }
+fn count_undone_effects(remote: &Remote, states: (&Path, &Path), target: u64) -> Option<u64> {
+    jobs::count_undone_effects(system_sqlite()?, remote, states, target)
 }
 
 /// Compares two database files, except for the schema cookie, which an earlier rollback has raised.

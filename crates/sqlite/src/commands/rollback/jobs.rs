@@ -25,31 +25,61 @@ pub(super) fn cancel(
     edit(&connection, undone, &writers(remote).unwrap_or_default(), &commits).map_err(|error| failed(error.text))
 }
 
-/// The inbox's markers that only the later state has, for jobs of commits up to `?1`. A marker is SOURCE/COMMIT/ROW.
-const UNDONE_EFFECTS: &str = "SELECT count(*) FROM later.highwater_inbox AS marker
-    WHERE substr(message, 33, 1) = '/' AND CAST(substr(message, 34) AS INTEGER) <= ?1";
-const NOT_IN_EARLIER: &str =
-    " AND NOT EXISTS (SELECT 1 FROM main.highwater_inbox WHERE queue = marker.queue AND message = marker.message)";
-
-/// Counts the jobs of commits up to `target` that inbox handlers ran between the two states. `None` if either state is
-/// unreadable, which may be the reason for the rollback.
-pub(super) fn count_undone_effects(api: Api, (earlier, later): (&Path, &Path), target: u64) -> Option<u64> {
+/// Counts the jobs that stay valid, and that an inbox has consumed only in the later state. Those are all but the
+/// database's own jobs of commits after `target`. `None` if either state is unreadable, which may be the reason for the
+/// rollback.
+pub(super) fn count_undone_effects(
+    api: Api,
+    remote: &Remote,
+    (earlier, later): (&Path, &Path),
+    target: u64,
+) -> Option<u64> {
     let connection = api.open(&background_uri(earlier, c"immutable"), c"unix").ok()?;
     connection.execute(&format!("ATTACH '{}' AS later", background_uri(later, c"immutable").to_string_lossy())).ok()?;
-    let count = |sql: String, parameters: &[i64]| {
+    let count = |sql: String| {
         let sql = CString::new(sql).ok()?;
         let mut query = connection.prepare(&sql).ok()?;
-        query.start(parameters, None).ok()?;
+        query.start(&[], None).ok()?;
         query.step().ok()?;
         u64::try_from(query.column(0).integer()?).ok()
     };
-    let inboxes =
-        |state| count(format!("SELECT count(*) FROM {state}.sqlite_schema WHERE name = 'highwater_inbox'"), &[]);
-    if inboxes("later")? == 0 {
+    let has = |state: &str, table: &str| {
+        count(format!("SELECT count(*) FROM {state}.sqlite_schema WHERE name = '{table}'")).map(|tables| tables > 0)
+    };
+    if !has("later", "highwater_inbox")? {
         return Some(0);
     }
-    let condition = if inboxes("main")? == 0 { "" } else { NOT_IN_EARLIER };
-    count(format!("{UNDONE_EFFECTS}{condition}"), &[i64::try_from(target).ok()?])
+
+    // The marker of an outbox job is SOURCE/COMMIT/ROW.
+    let mut is_undone = format!("substr(message, 33, 1) = '/' AND CAST(substr(message, 34) AS INTEGER) > {target}");
+    if let Some(writers) = writers(remote).filter(|writers| !writers.is_empty()) {
+        let mut sources = Vec::from_iter(writers.iter().map(|lineage| format!("SELECT '{lineage:032x}'")));
+        if has("later", "highwater_outbox")? {
+            sources.push("SELECT substr(stamp, 1, 32) FROM later.highwater_outbox".to_owned());
+        }
+        is_undone = format!("{is_undone} AND substr(message, 1, 32) IN ({})", sources.join(" UNION "));
+    }
+    let is_new = if has("main", "highwater_inbox")? {
+        "NOT EXISTS (SELECT 1 FROM main.highwater_inbox WHERE queue = marker.queue AND message = marker.message)"
+    } else {
+        "true"
+    };
+    let handled =
+        count(format!("SELECT count(*) FROM later.highwater_inbox AS marker WHERE {is_new} AND NOT ({is_undone})"))?;
+    if !has("later", "highwater_undone")? {
+        return Some(handled);
+    }
+
+    // Undoing a rollback brings back commits whose jobs the inbox has skipped and acked meanwhile.
+    let is_back = if has("main", "highwater_undone")? {
+        "(source, first_commit, last_commit) NOT IN (SELECT source, first_commit, last_commit FROM main.highwater_undone)"
+    } else {
+        "true"
+    };
+    let skipped = count(format!(
+        "SELECT coalesce(sum(skipped), 0) FROM later.highwater_undone WHERE first_commit <= {target} AND {is_back}"
+    ))?;
+    Some(handled + skipped)
 }
 
 /// The commit logs of the latest writers. The outbox names most of them too, but its sent rows are pruned.

@@ -6,6 +6,7 @@ use crate::local::shared::{Lock, origin};
 use crate::remote::branch::split_url;
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::machine::Condition;
 use crate::remote::replicator::report::Report as Trouble;
 use highwater_api::copies::{self, Exchange, Report, Update, View};
 use highwater_disk::OpenMode;
@@ -64,7 +65,13 @@ pub(crate) fn report(engine: &Engine, identity: &Report) -> Report {
 /// Returns `None` if the server, or a proxy before it, does not serve this request.
 pub(crate) fn exchange(remote: &Remote, exchange: &Exchange) -> Result<Option<Update>, StreamError> {
     let url = remote.url();
-    Ok(remote.with_retries(|| remote.stream.client().exchange_copies(split_url(&url).0, exchange))?.done())
+    let answer = remote.with_retries(|| remote.stream.client().exchange_copies(split_url(&url).0, exchange));
+    if answer.as_ref().is_err_and(|error| error.condition() == Some(Condition::Rejected))
+        && let Err(cause @ StreamError::NoServerIdentity { .. }) = remote.find()
+    {
+        return Err(cause);
+    }
+    Ok(answer?.done())
 }
 
 /// Sends one report. Returns `None` if the server does not track the database.

@@ -13,6 +13,7 @@ use crate::local::settings;
 use crate::local::shared::{Lock, Word};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::errors::ErrorKind;
+use crate::remote::replicator::machine::Condition;
 use crate::remote::replicator::report::Report as Trouble;
 use crate::sys::guard::lock;
 use highwater_api::copies::{Intent, Report, View};
@@ -141,6 +142,10 @@ impl Standby {
         let append = Append { body: &body, content_type: CONTENT_TYPE, incarnation, key, close: false };
         let stream = remote.stream.with_owner_epoch(epoch);
         let answer = remote.with_retries(|| stream.append(&append).1)?;
+        if answer.status == 413 {
+            let code = Condition::RequestTooLarge.as_str();
+            return Err(StreamError::Refused { code, url: remote.url(), found: answer.describe() }.into());
+        }
         ClaimReply::of(epoch, &answer.outcome).ok_or_else(|| remote.rejection(&answer).into())
     }
 

@@ -110,14 +110,21 @@ impl Remote {
     /// As [`Self::find`], with the server's identity even if it has no such stream.
     pub(crate) fn identify(&self) -> Result<(Identity, Option<Head>), StreamError> {
         let mut identity = None;
+        let mut anonymous_success = None;
         let answer = self.with_retries(|| {
             let (_, answer) = self.stream.head();
             identity = answer.identity;
+            let is_anonymous = identity.is_none() && (200..300).contains(&answer.answer.status);
+            anonymous_success = is_anonymous.then(|| answer.answer.describe());
             answer.answer
-        })?;
+        });
+        // Also if the deadline has ended the retries.
+        if let Some(found) = anonymous_success {
+            return Err(StreamError::NoServerIdentity { url: self.url(), found });
+        }
+        let answer = answer?;
         let missing = matches!(&answer.outcome, Outcome::Refused(rejection) if rejection.status == 404);
-        let anonymous = identity.is_none() && (200..300).contains(&answer.status);
-        if !missing && !anonymous && !matches!(answer.outcome, Outcome::Done(_)) {
+        if !missing && !matches!(answer.outcome, Outcome::Done(_)) {
             return Err(self.rejection(&answer));
         }
         let Some(identity) = identity else {

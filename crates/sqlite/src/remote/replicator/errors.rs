@@ -219,6 +219,7 @@ impl StreamError {
             Condition::Unauthorized,
             Condition::Forbidden,
             Condition::PaymentRequired,
+            Condition::RequestTooLarge,
             Condition::Redirected,
             Condition::NoServerIdentity,
             Condition::ProtocolMismatch,

@@ -2,7 +2,7 @@
 
 use super::commands::queue;
 use super::{Api, column};
-use crate::fixture::{ProcessOutput, Server, folder, highwater, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, text, wait_for};
 use crate::health::send;
 use crate::lab::Lab;
 use serde_json::json;
@@ -34,6 +34,35 @@ fn commands_set_limits_and_snooze_a_unique_job() {
     run("send q fourth --unique-key k --follow-up").ok();
     assert_eq!(api.bodies("q"), ["first", "third"]);
     assert_eq!(api.get("queues/q/stats")["blocked"], 1);
+}
+
+/// The follow-up may have run after the backup, and an inbox then skips it.
+#[test]
+fn restored_follow_up_takes_no_later_job() {
+    let folder = folder();
+    let mut server = Server::start(folder.path());
+    let send = |server: &Server, body: &str| {
+        ProcessOutput::of(&mut queue(server, &format!("send q {body} --unique-key k --follow-up")), b"").ok();
+    };
+    let api = Api::of(&server);
+    ProcessOutput::of(&mut queue(&server, "create q"), b"").ok();
+    send(&server, "holder");
+    api.retried("POST queues/q/receive", json!({})).is(200);
+    send(&server, "follow-up");
+    let backup = folder.path().join("backup");
+    highwater(["backup", &api.url, text(&backup)]).ok();
+    server.kill();
+    server.restart();
+    send(&server, "merged");
+    assert_eq!(Api::of(&server).bodies("q"), ["holder", "follow-up"]);
+
+    server.kill();
+    server.data = folder.path().join("restored");
+    highwater(["restore", text(&backup), "--data", text(&server.data)]).ok();
+    server.restart();
+    send(&server, "later");
+    send(&server, "merged");
+    assert_eq!(Api::of(&server).bodies("q"), ["holder", "follow-up", "later"]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ import pytest
 from conftest import ROOT, blocks, shell
 from moto.server import ThreadedMotoServer
 
-PAGE = "queues/from-sqs.md"
+PAGE = "queues/sqs.md"
 ATTRIBUTES = {"n": {"DataType": "Number", "StringValue": "7"}, "b": {"DataType": "Binary", "BinaryValue": b"\0\xff"}}
 
 

@@ -97,18 +97,26 @@ fn end_group(leader: u32) {
     assert!(ended.is_ok(), "kill can be run");
 }
 
-/// The pages that the summary names, below `docs`.
-fn pages(summary: &str) -> Vec<&str> {
-    summary.lines().filter_map(|line| line.split_once("](")?.1.strip_suffix(')')).collect()
+/// The pages that the manual's contents and those of the internals list, as paths from the root.
+fn pages() -> Vec<String> {
+    let mut pages = Vec::new();
+    for (folder, contents) in [("docs", "SUMMARY.md"), ("docs/internals", "README.md")] {
+        let text = fs::read_to_string(root().join(folder).join(contents)).expect("the contents page is there");
+        let entries = text.lines().filter_map(|line| line.trim_start_matches("- ").strip_prefix('['));
+        for link in entries.filter_map(|entry| entry.split_once("](")?.1.strip_suffix(')')) {
+            pages.push(
+                link.strip_prefix("../").map_or_else(|| format!("{folder}/{link}"), |path| format!("docs/{path}")),
+            );
+        }
+    }
+    pages
 }
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs Python and curl; `cargo xtask test` runs it")]
 fn every_snippet_of_the_readme_and_the_docs_runs() {
-    let summary = fs::read_to_string(root().join("docs/SUMMARY.md")).expect("the summary is there");
     let mut run = 0;
-    let docs = pages(&summary).into_iter().map(|page| format!("docs/{page}"));
-    for page in std::iter::once("README.md".to_owned()).chain(docs) {
+    for page in std::iter::once("README.md".to_owned()).chain(pages()) {
         let text = fs::read_to_string(root().join(&page)).expect("the page is there");
         if text.lines().any(|line| line == "```sh") {
             run_page(&page);
@@ -121,17 +129,16 @@ fn every_snippet_of_the_readme_and_the_docs_runs() {
 #[test]
 fn summary_lists_exactly_the_existing_pages() {
     let docs = root().join("docs");
-    let summary = fs::read_to_string(docs.join("SUMMARY.md")).expect("the summary is there");
-    let named = pages(&summary);
+    let named = pages();
     for page in &named {
-        assert!(docs.join(page).is_file(), "the summary names {page}, which is not there");
+        assert!(root().join(page).is_file(), "a contents page names {page}, which is not there");
     }
     let entries = fs::read_dir(&docs).expect("docs is readable").map(|entry| entry.expect("readable").path());
     for path in entries.filter(|path| path.is_dir()) {
         let folder = path.file_name().and_then(|name| name.to_str()).expect("a UTF-8 name");
         for entry in fs::read_dir(docs.join(folder)).expect("the folder is there") {
-            let name = format!("{folder}/{}", entry.expect("readable").file_name().to_string_lossy());
-            assert!(!name.ends_with(".md") || named.contains(&name.as_str()), "the summary does not name {name}");
+            let name = format!("docs/{folder}/{}", entry.expect("readable").file_name().to_string_lossy());
+            assert!(!name.ends_with(".md") || named.contains(&name), "no contents page names {name}");
         }
     }
 }
@@ -144,9 +151,8 @@ fn anchor(heading: &str) -> String {
 #[test]
 fn every_relative_link_points_to_an_existing_file_and_heading() {
     let read = |path: &Path| fs::read_to_string(path).expect("the page is readable");
-    let summary = read(&root().join("docs/SUMMARY.md"));
     let top = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|page| root().join(page));
-    for page in pages(&summary).into_iter().map(|page| root().join("docs").join(page)).chain(top) {
+    for page in pages().into_iter().map(|page| root().join(page)).chain(top) {
         let prose: String = read(&page).split("```").step_by(2).collect();
         let links = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         for link in links.filter(|link| !link.contains("://")) {
@@ -155,6 +161,20 @@ fn every_relative_link_points_to_an_existing_file_and_heading() {
             let has_heading = || read(&target).lines().any(|line| line.starts_with('#') && anchor(line) == heading);
             assert!(target.exists() && (heading.is_empty() || has_heading()), "{}: broken link {link}", page.display());
         }
+    }
+}
+
+/// A link such as ``[`flush`](crates/wal/src/log/mod.rs)`` names a function of that file.
+#[test]
+fn architecture_names_existing_functions() {
+    let page = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("the page is there");
+    let links = page.split("[`").filter_map(|rest| rest.split_once(')')?.0.split_once("`]("));
+    let functions =
+        Vec::from_iter(links.filter(|(_, file)| Path::new(file).extension().is_some_and(|kind| kind == "rs")));
+    assert!(functions.len() > 20, "the page follows no writes through the code");
+    for (name, file) in functions {
+        let source = fs::read_to_string(root().join(file)).expect("the file is there");
+        assert!(["(", "<"].iter().any(|next| source.contains(&format!("fn {name}{next}"))), "{file} has no {name}");
     }
 }
 

@@ -75,7 +75,7 @@ fn a_worker_extends_acks_nacks_and_stops_cleanly() {
 fn the_tutorial_runs_against_a_lab() {
     let folder = folder();
     let lab = crate::lab::Lab::start(folder.path());
-    let blocks = include_str!("../../../../../docs/queues/tutorial.md")
+    let blocks = include_str!("../../../../../docs/queues/replication.md")
         .split("```")
         .filter_map(|block| block.strip_prefix("bash"));
     let script = String::from_iter(blocks).replace("http://127.0.0.1:4437", lab.url(1));

@@ -5,7 +5,7 @@ use crate::error::Refused;
 use crate::host::Host;
 use crate::transaction::{Built, Submission, Transaction, run_transaction};
 use highwater_node::pds::PdsState;
-use highwater_pds::blob::{Blobs, Change, LIST_BYTES_MAX, TEMPORARY_MAX, media_type};
+use highwater_pds::blob::{Blobs, Change, LIST_BYTES_MAX, TEMPORARY_MAX, empty_cid, media_type};
 use highwater_pds::{AccountId, Caller, Draft, Fact, Micros};
 use highwater_repo::Cid;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +44,20 @@ impl Host {
     /// # Errors
     /// [`KeepError`].
     pub fn keep_blob_within(&self, upload: Upload, declared_type: Option<&str>, quota: u64) -> Result<Kept, KeepError> {
+        self.keep(upload, quota, |head| media_type(head, declared_type))
+    }
+
+    /// `type_of` gives the media type from the blob's first bytes.
+    pub(crate) fn keep(
+        &self,
+        upload: Upload,
+        quota: u64,
+        type_of: impl Fn(&[u8]) -> String,
+    ) -> Result<Kept, KeepError> {
         let authority = upload.authority().clone();
+        if upload.bytes() == 0 {
+            return self.keep_empty(Caller { account: upload.account(), authority }, type_of(&[]));
+        }
         let stored = self.blob_files().store(upload)?;
         let Stored { account, cid, bytes, .. } = stored;
         let logged = self.shared.log_blob_file(account, cid, bytes);
@@ -62,8 +75,7 @@ impl Host {
                 }
                 // A repeated upload must sort after every reference so far, even if revisions are ahead of the clock.
                 let after_head = open_transaction.row().head.filter(|_| known).map_or(0, |head| head.rev.micros() + 1);
-                let (at, media_type) =
-                    (open_transaction.at.max(Micros(after_head)), media_type(&stored.head, declared_type));
+                let (at, media_type) = (open_transaction.at.max(Micros(after_head)), type_of(&stored.head));
                 let draft = Draft::new(open_transaction.at)
                     .fact(Fact::Blob(account, Change::Uploaded { cid, bytes, media_type, at }));
                 Ok(Built { draft, submission: Submission::default(), output: Ok(()) })
@@ -74,8 +86,21 @@ impl Host {
         self.shared.end_upload(upload);
         row??;
         removed?;
-        let media_type = kept.unwrap_or_else(|| media_type(&stored.head, declared_type));
+        let media_type = kept.unwrap_or_else(|| type_of(&stored.head));
         Ok(Kept { cid, bytes, media_type })
+    }
+
+    /// An empty blob has a row, but no file or object.
+    fn keep_empty(&self, caller: Caller, media_type: String) -> Result<Kept, KeepError> {
+        let (account, cid) = (caller.account, empty_cid());
+        let stated = self.state(|state| {
+            let blob = state.blobs.get(&account)?.public(&cid).filter(|blob| blob.is_uploaded())?;
+            Some(blob.media_type.clone())
+        });
+        let media_type = stated.unwrap_or(media_type);
+        let change = Change::Uploaded { cid, bytes: 0, media_type: media_type.clone(), at: self.now() };
+        self.wait(self.fact(caller, Fact::Blob(account, change)))?;
+        Ok(Kept { cid, bytes: 0, media_type })
     }
 
     /// Opens a public blob and returns its reader, size and media type, or `None` if it does not exist.
@@ -114,7 +139,7 @@ impl Host {
     ) -> Result<Vec<(Cid, String)>, BlobError> {
         let public = |blobs: &highwater_pds::blob::Blobs| blobs.list(after, None).copied().collect::<BTreeSet<Cid>>();
         let mut before = self.state(|state| state.blobs.get(&account).map(public)).unwrap_or_default();
-        before.remove(&highwater_pds::blob::empty_cid());
+        before.remove(&empty_cid());
         let files = self.blob_files().names_of(account)?;
         let unstored = |machine: &PdsState, _: &highwater_store::Store| {
             Vec::from_iter(before.iter().copied().filter(|cid| machine.blob_object(account, cid).is_none()))

@@ -19,7 +19,7 @@ use highwater_repo::mst::{Step, TreeError, Walk};
 use highwater_repo::syntax::is_record_key;
 use highwater_repo::{Cid, Commit, Tid, Tree, Value, car, data};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -46,11 +46,21 @@ pub struct Import {
     purpose: Purpose,
     /// The revision of the commit block that precedes the imported blocks.
     marker: Tid,
+    revisions: Revisions,
     reader: car::Reader,
     commit: Option<Commit>,
     chunk: Vec<u8>,
     bytes: u64,
     blocks: u64,
+}
+
+/// The revisions that a replaced server stored beside a repository.
+#[derive(Debug, Clone, Default)]
+pub struct Revisions {
+    /// A commit below this one is signed again above it, because consumers ignore a revision that falls.
+    pub floor: Option<Tid>,
+    /// The revision that last wrote each record with blobs, by path.
+    pub records: BTreeMap<String, Tid>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,6 +126,7 @@ impl Host {
             base,
             purpose,
             marker: marker.commit.rev,
+            revisions: Revisions::default(),
             reader: car::Reader::new(),
             commit: None,
             // An incremental export sends what is stored after the next commit block, so a commit block must precede
@@ -128,6 +139,11 @@ impl Host {
 }
 
 impl Import {
+    /// Keeps the revisions of the replaced server.
+    pub fn inherit_revisions(&mut self, revisions: Revisions) {
+        self.revisions = revisions;
+    }
+
     /// Takes the next bytes of the CAR file.
     /// # Errors
     /// The file is invalid, too large or of another DID.
@@ -159,7 +175,8 @@ impl Import {
         if commit.did != self.row()?.did {
             return Err(invalid(format!("it belongs to {}", commit.did)));
         }
-        if commit.rev.micros() > self.host.now().0 + REV_AHEAD_MICROS_MAX {
+        // In a takeover, relays may already have that revision.
+        if self.purpose == Purpose::Move && commit.rev.micros() > self.host.now().0 + REV_AHEAD_MICROS_MAX {
             return Err(invalid(format!("its revision {} is in the future", commit.rev)));
         }
         Ok(commit)
@@ -202,7 +219,7 @@ impl Import {
             }
             open_transaction.backlinks().clear();
             let (rev, head) = self.new_head(open_transaction, &commit)?;
-            let changes = open_transaction.blobs().imported(&references, rev).map_err(invalid)?;
+            let changes = self.blob_changes(open_transaction, &references, rev)?;
             let draft = Draft::new(open_transaction.at).part(head);
             let draft = changes.into_iter().map(|change| Fact::Blob(id, change)).fold(draft, Draft::fact);
             let submission = Submission { tree: Some(tree), blocks: commit_blocks(&draft), ..Submission::default() };
@@ -211,11 +228,26 @@ impl Import {
         self.host.wait(switching)
     }
 
+    fn blob_changes(
+        &self,
+        open_transaction: &Transaction<'_>,
+        references: &BTreeSet<(Cid, String)>,
+        rev: Tid,
+    ) -> Result<Vec<blob::Change>, Refused> {
+        let mut changes = open_transaction.blobs().imported(references, rev).map_err(invalid)?;
+        for change in &mut changes {
+            if let blob::Change::Referenced(_, path, added) = change {
+                *added = self.revisions.records.get(path).copied().unwrap_or(rev);
+            }
+        }
+        Ok(changes)
+    }
+
     /// Only for an account that is still hidden. Returns whether more references are missing.
     fn store_some_references(&self, references: &BTreeSet<(Cid, String)>, rev: Tid) -> Result<bool, Refused> {
         let id = self.caller.account;
         let storing = run_transaction(&self.host.shared, &self.caller, Refused::NoAccount, |open_transaction| {
-            let mut changes = open_transaction.blobs().imported(references, rev).map_err(invalid)?;
+            let mut changes = self.blob_changes(open_transaction, references, rev)?;
             if changes.len() <= REFERENCES_MAX {
                 return Ok(Built::nothing(open_transaction, false));
             }
@@ -228,14 +260,17 @@ impl Import {
         self.host.wait(storing)
     }
 
-    /// A takeover keeps the commit if the account's key signed it. Otherwise the same tree is signed again.
+    /// A takeover keeps the commit if the account's key signed it and no revision falls. Otherwise the same tree is
+    /// signed again.
     fn new_head(&self, open_transaction: &Transaction<'_>, commit: &Commit) -> Result<(Tid, Part), Refused> {
         let row = open_transaction.row();
+        let floor = self.revisions.floor.unwrap_or(Tid::MIN);
         let is_kept = self.purpose == Purpose::Takeover
+            && commit.rev >= floor
             && commit.rev > self.marker
             && PublicKey::parse(&row.key.public).is_ok_and(|key| commit.verify(&key).is_ok());
         if !is_kept {
-            let fresh = sign_after(open_transaction, commit.rev.max(self.marker), commit.data)?;
+            let fresh = sign_after(open_transaction, commit.rev.max(self.marker).max(floor), commit.data)?;
             return Ok((fresh.commit.rev, identity::unannounced(row, &fresh)));
         }
         let (cid, block) = commit.block();

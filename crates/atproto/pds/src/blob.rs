@@ -225,10 +225,16 @@ impl Usage {
 }
 
 impl Blob {
-    /// Whether imported records refer to it and its content has not been uploaded. No upload is empty.
+    /// Whether no bytes are stored for it: imported records refer to it and it has not been uploaded, or it is empty.
     #[must_use]
     pub fn is_awaited(&self) -> bool {
         self.bytes == 0
+    }
+
+    /// Whether it was uploaded. An empty upload has only a media type.
+    #[must_use]
+    pub fn is_uploaded(&self) -> bool {
+        self.bytes > 0 || !self.media_type.is_empty()
     }
 
     /// A copy with only the references from `paths`, plus one other if there is one. The extra one keeps the blob from
@@ -318,7 +324,7 @@ impl Blobs {
                 let mut declared =
                     declared.iter().filter(|declared| declared_before.is_none_or(|before| !before.contains(declared)));
                 let Some(first) = declared.next() else { continue };
-                let blob = self.0.get(cid).filter(|blob| !blob.is_awaited());
+                let blob = self.0.get(cid).filter(|blob| blob.is_uploaded());
                 let blob = blob.ok_or_else(|| ReferenceError::Absent { path: write.path.to_owned(), cid: *cid })?;
                 std::iter::once(first)
                     .chain(declared)

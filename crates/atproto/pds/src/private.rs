@@ -26,6 +26,11 @@ impl PrivateValues {
         self.values.iter().filter_map(move |(account, values)| Some((*account, values.get(name)?)))
     }
 
+    /// An account's values, by name.
+    pub fn of(&self, account: AccountId) -> impl Iterator<Item = (&String, &Bytes)> {
+        self.values.get(&account).into_iter().flatten()
+    }
+
     pub(crate) fn set(&mut self, account: AccountId, name: &str, value: &[u8]) {
         self.changed.insert(account);
         let values = self.values.entry(account).or_default();

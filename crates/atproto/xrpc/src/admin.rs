@@ -5,7 +5,7 @@
 use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
-use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
+use crate::request::values::{DEACTIVATED_AT, EMAIL, EMAIL_CONFIRMED};
 use crate::{directory, invites, response, takedown};
 use highwater_pds::lifecycle::Change;
 use highwater_pds::{Account, AccountId, credentials};
@@ -38,6 +38,11 @@ fn info(call: &Call, account: &Account) -> Json {
         if let Some(text) = call.context.private_text(account.id, name) {
             info[field] = text.into();
         }
+    }
+    if account.standing.deactivated && !call.context.is_active_after_wait(account) {
+        // An account that is moving here has been deactivated since its creation.
+        let since = call.context.private_text(account.id, DEACTIVATED_AT);
+        info["deactivatedAt"] = since.unwrap_or_else(|| account.created.to_string()).into();
     }
     info
 }

@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use highwater_host::blobs::{BlobError, BlobReader, KeepError, Upload};
 use highwater_http::bounded::Bounded;
-use highwater_pds::blob::{Blob, empty_cid};
+use highwater_pds::blob::empty_cid;
 use highwater_pds::{Account, AccountId};
 use highwater_repo::{Cid, Tid};
 use serde_json::json;
@@ -97,7 +97,7 @@ pub async fn upload_blob(mut call: Call) -> Result {
     let declared = call.body.size_hint().exact().filter(|_| inflater.is_none());
     let may_be_imported = declared.is_none_or(|declared| declared > ordinary_max)
         && context.host.state(|state| {
-            state.blobs.get(&access.account).is_some_and(|blobs| blobs.0.values().any(Blob::is_awaited))
+            state.blobs.get(&access.account).is_some_and(|blobs| blobs.0.values().any(|blob| !blob.is_uploaded()))
         });
     let bytes_max = if may_be_imported { IMPORTED_BYTES_MAX.max(ordinary_max) } else { ordinary_max };
     if declared.is_some_and(|declared| declared > bytes_max) {
@@ -127,7 +127,7 @@ pub async fn upload_blob(mut call: Call) -> Result {
     if upload.bytes() > ordinary_max && !is_referenced(&context, account, &upload.cid()?) {
         return Err(BlobError::TooLarge(ordinary_max).into());
     }
-    if upload.cid().is_ok_and(|cid| takedown::hides_blob(&context, account, &cid)) {
+    if takedown::hides_blob(&context, account, &upload.cid().unwrap_or_else(|_| empty_cid())) {
         return Err(Error::invalid("Blob has been takendown, cannot re-upload"));
     }
     let declared_type = call.media_type();
@@ -168,17 +168,22 @@ fn readable_account(call: &Call) -> Result<Account> {
 pub async fn get_blob(call: Call) -> Result {
     let row = readable_account(&call)?;
     let cid: Cid = call.query.parsed("cid")?;
-    if cid == empty_cid() && is_referenced(&call.context, row.id, &cid) {
-        return Ok((SECURITY_HEADERS, Bytes::new()).into_response());
-    }
     let (host, id) = (call.context.host.clone(), row.id);
-    let found = call::blocking(move || host.open_blob(id, &cid)).await??;
     let not_found = || Error::new(Name::BlobNotFound, "blob not found, or no record refers to it");
-    let (reader, bytes, media_type) =
-        found.filter(|_| !takedown::hides_blob(&call.context, id, &cid) || call.is_admin()).ok_or_else(not_found)?;
-    let media_type = HeaderValue::try_from(media_type).unwrap_or(HeaderValue::from_static("application/octet-stream"));
+    if takedown::hides_blob(&call.context, id, &cid) && !call.is_admin() {
+        return Err(not_found());
+    }
+    let (mut response, bytes, media_type): (Response, _, _) = if cid == empty_cid() {
+        let media_type = host.state(|state| Some(state.blobs.get(&id)?.public(&cid)?.media_type.clone()));
+        (Bytes::new().into_response(), 0, media_type.ok_or_else(not_found)?)
+    } else {
+        let found = call::blocking(move || host.open_blob(id, &cid)).await??;
+        let (reader, bytes, media_type) = found.ok_or_else(not_found)?;
+        (streaming::body(reader, "a blob").into_response(), bytes, media_type)
+    };
+    let media_type = HeaderValue::try_from(media_type).ok().filter(|value| !value.is_empty());
+    let media_type = media_type.unwrap_or(HeaderValue::from_static("application/octet-stream"));
     let length = HeaderValue::from(bytes);
-    let mut response: Response = streaming::body(reader, "a blob").into_response();
     response.headers_mut().extend(SECURITY_HEADERS);
     response.headers_mut().insert(header::CONTENT_TYPE, media_type);
     response.headers_mut().insert(header::CONTENT_LENGTH, length);

@@ -13,7 +13,7 @@ use crate::error::{Error, Name, Result};
 use crate::findings::{Finding, Location};
 use crate::handles::{self, MISMATCH};
 use crate::plc::{self, Current, Document};
-use crate::request::values::PendingKey;
+use crate::request::values::{DEACTIVATED_AT, PendingKey};
 use crate::request::waiting::GENESIS;
 use crate::response;
 use bytes::Bytes;
@@ -231,6 +231,7 @@ pub(crate) async fn change_handle(context: &Context, caller: Caller, text: &str)
     if handle != row.handle {
         context.host.check_handle(&handle)?;
     }
+    context.identities.forget(did.as_str());
     if row.is_plc() {
         let current = editable(context, &row).await?;
         context.store_private(caller.clone(), vec![(NEXT_HANDLE, handle.to_string())]).await?;
@@ -268,6 +269,16 @@ pub(crate) async fn check_document(context: &Context, row: &Account) -> Result<(
 
 /// Changes an account's status. A `did:plc` account becomes active only if its document names this server.
 pub(crate) async fn change_status(context: &Context, caller: Caller, change: Change) -> Result<()> {
+    let (id, was_deactivated) = (caller.account, context.account(caller.account)?.standing.deactivated);
+    apply_status(context, caller, change).await?;
+    if change == Change::Deactivate && !was_deactivated {
+        // The deactivation holds even if a full disk prevents this.
+        drop(context.store_private(id.into(), vec![(DEACTIVATED_AT, context.host.now().to_string())]).await);
+    }
+    Ok(())
+}
+
+async fn apply_status(context: &Context, caller: Caller, change: Change) -> Result<()> {
     if !context.account(caller.account)?.is_plc() || ![Change::Reactivate, Change::Deactivate].contains(&change) {
         return context.change(caller, change).await;
     }

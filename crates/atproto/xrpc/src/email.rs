@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::holder::Holder;
 use crate::limits::EmailCause;
-use crate::mail::is_address;
+use crate::mail::{Content, is_address};
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::response::{self, nothing};
 use crate::scope::RequiredScope;
@@ -245,6 +245,8 @@ pub async fn send_email(mut call: Call) -> Result {
     let email = email.ok_or_else(|| Error::invalid("the account has no email address"))?;
     let mailer = call.context.services.mailer.as_ref().ok_or_else(|| Error::invalid("pds.smtp_url_file is not set"))?;
     let subject = subject.unwrap_or_else(|| "A message about your account".into()).replace(char::is_control, " ");
-    tokens::deliver(mailer, &email, &subject, &content).await?;
+    // Moderation tools send HTML. Text without any tag keeps its line breaks.
+    let content = if content.contains('<') { Content::Html(&content) } else { Content::Text(&content) };
+    tokens::deliver(mailer, &email, &subject, content).await?;
     response::json(&json!({ "sent": true }))
 }

@@ -13,7 +13,8 @@ pub fn fuzz_request(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
     match kind % 3 {
         0 => std::str::from_utf8(data).is_ok_and(|text| {
-            assert!(crate::takeover::parse_env(text).values().all(|value| text.contains(value)));
+            let is_literal = !text.contains(['$', '\\']);
+            assert!(crate::takeover::parse_env(text).values().all(|value| !is_literal || text.contains(value)));
             Permission::parse(text).is_some() | Query::parse(Some(text)).is_ok()
         }),
         1 => repo::fuzz_write(data),

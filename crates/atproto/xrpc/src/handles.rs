@@ -30,11 +30,15 @@ pub(crate) async fn parse_and_check(context: &Context, text: &str, did: Option<&
 /// As [`parse_and_check`], but allows a reserved handle.
 pub(crate) async fn parse_as_admin(context: &Context, text: &str, did: Option<&str>) -> Result<Handle> {
     let text = text.trim().trim_start_matches('@').to_ascii_lowercase();
-    if text.parse::<Handle>().is_err() {
-        return Err(Error::new(Name::InvalidHandle, "invalid handle"));
-    }
     let zone = context.host.zone();
-
+    if text.parse::<Handle>().is_err() {
+        let full = zone.offered_domains().first().map(|domain| format!("{text}.{domain}"));
+        let why = match full.filter(|full| full.parse::<Handle>().is_ok()) {
+            Some(full) => format!("it needs a domain, as in {full}"),
+            None => "it must be a domain name of letters, digits, hyphens and dots".to_owned(),
+        };
+        return Err(Error::new(Name::InvalidHandle, format!("invalid handle: {why}")));
+    }
     let (Some(handle), Some(did)) = (zone.custom_handle(&text), did) else {
         let hint = "for a handle on your own domain, change it after the account is created";
         return zone.handle(&text).map_err(|error| Error::new(Name::UnsupportedDomain, format!("{error}; {hint}")));
@@ -103,6 +107,13 @@ pub(crate) fn mismatches(context: &Context) -> Vec<(Account, String)> {
         });
         rows.collect()
     })
+}
+
+/// Whether the account has a `did:web` whose document its owner serves, so that this server cannot change it.
+pub(crate) fn has_own_document(context: &Context, row: &Account) -> bool {
+    let Some(host) = row.did.as_str().strip_prefix("did:web:") else { return false };
+    let (host, zone) = (host.replace("%3A", ":"), context.host.zone());
+    context.host.state(|state| zone.account_at(state, &host).is_none_or(|served| served.id != row.id))
 }
 
 /// Whether a handle is in the zone and free, so that taking it needs no DNS or HTTPS lookup.

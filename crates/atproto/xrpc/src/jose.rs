@@ -13,7 +13,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use proof::{ClientToken, thumbprint};
+pub(crate) use proof::{ALGORITHMS, ClientToken, has_thumbprint, thumbprint};
 pub use service::{
     SERVICE_METHOD_SECONDS_MAX, SERVICE_SECONDS_MAX, SERVICE_SKEW_SECONDS, ServiceClaims, ServiceError,
     ServiceExpected, mint_service, parse_service,

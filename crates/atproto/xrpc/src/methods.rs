@@ -163,7 +163,7 @@ methods! {
         "Refuses new invite codes for an account. Its existing codes stay valid.";
     "com.atproto.admin.enableAccountInvites" Procedure "the operator" crate::invites::enable_account_invites,
         "Permits new invite codes for an account again.";
-    "com.atproto.admin.sendEmail" Procedure "the operator" crate::email::send_email, "Sends plain text to an account's address.";
+    "com.atproto.admin.sendEmail" Procedure "the operator" crate::email::send_email, "Emails an account. Content with a tag is sent as HTML.";
     "com.atproto.admin.updateAccountEmail" Procedure "the operator" crate::email::update_account_email, "Sets an account's address.";
     "com.atproto.admin.updateAccountHandle" Procedure "the operator" crate::migration::update_account_handle,
         "Changes an account's handle.";

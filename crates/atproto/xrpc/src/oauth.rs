@@ -143,9 +143,10 @@ async fn resource_metadata(State(context): State<Arc<Context>>) -> Json<Value> {
 
 async fn server_metadata(State(context): State<Arc<Context>>) -> Json<Value> {
     let url = &context.options.public_url;
-    // The official client chose ES256K with the reference PDS, and needs it listed. It is slower, so others do not offer it.
+    // Clients need the algorithm listed that they chose with the reference PDS. The official one prefers ES256K, which
+    // is slower, so other servers do not offer it.
     let was_taken_over = context.host.state(highwater_pds::takeover::last_account).is_some();
-    let dpop_algorithms: &[&str] = if was_taken_over { &["ES256", "ES256K"] } else { &["ES256"] };
+    let algorithms: &[&str] = if was_taken_over { &crate::jose::ALGORITHMS } else { &["ES256"] };
     Json(json!({
         "issuer": url,
         "authorization_endpoint": format!("{url}/oauth/authorize"),
@@ -160,8 +161,8 @@ async fn server_metadata(State(context): State<Arc<Context>>) -> Json<Value> {
         "grant_types_supported": ["authorization_code", "refresh_token"],
         "code_challenge_methods_supported": ["S256"],
         "token_endpoint_auth_methods_supported": ["none", "private_key_jwt"],
-        "token_endpoint_auth_signing_alg_values_supported": ["ES256"],
-        "dpop_signing_alg_values_supported": dpop_algorithms,
+        "token_endpoint_auth_signing_alg_values_supported": algorithms,
+        "dpop_signing_alg_values_supported": algorithms,
         "scopes_supported": ["atproto", "transition:generic", "transition:chat.bsky", "transition:email"],
         "subject_types_supported": ["public"],
         "authorization_response_iss_parameter_supported": true,

@@ -7,6 +7,7 @@ mod accounts;
 mod identity;
 mod import;
 mod status;
+mod takeover;
 
 pub(crate) use status::back_up_leader;
 pub use status::status;
@@ -76,6 +77,10 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/reclaim", allow_only("POST", post(import::reclaim)))
         .route("/v1/pds/recover", allow_only("POST", post(import::recover)))
         .route("/v1/pds/repair", allow_only("POST", post(identity::repair)))
+        .route("/v1/pds/takeover/begin", allow_only("POST", post(takeover::begin)))
+        .route("/v1/pds/takeover/repository", allow_only("POST", post(takeover::repository)))
+        .route("/v1/pds/takeover/blob", allow_only("POST", post(takeover::blob)))
+        .route("/v1/pds/takeover/finish", allow_only("POST", post(takeover::finish)))
         .route("/v1/pds/status", allow_only("GET", get(status::status_page)))
         .route("/v1/pds/announce", allow_only("POST", post(status::announce)))
         .route("/v1/pds/backup", allow_only("POST", post(status::backup)))
@@ -199,7 +204,11 @@ pub(crate) fn json_response(value: &impl Serialize) -> Response {
 
 /// Reads a JSON body. Unknown fields are rejected.
 pub(crate) async fn read<T: DeserializeOwned>(body: Body) -> Outcome<T> {
-    let bytes = to_bytes(body, BODY_BYTES_MAX).await;
+    read_up_to(body, BODY_BYTES_MAX).await
+}
+
+async fn read_up_to<T: DeserializeOwned>(body: Body, bytes_max: usize) -> Outcome<T> {
+    let bytes = to_bytes(body, bytes_max).await;
     let bytes =
         bytes.map_err(|error| Failure::new(Code::InvalidRequest, format!("cannot read the request body: {error}")))?;
     let json: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };

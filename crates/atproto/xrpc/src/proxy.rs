@@ -158,7 +158,9 @@ pub(crate) async fn forward(mut call: Call, nsid: &str) -> Result {
     // Checked again, because the account may have been locked during a lookup.
     let row = call.row(&call.access_for(RequiredScope::Session)?)?;
     if nsid != appeal::REPORT || !appeal::is_possible(&row) {
-        context.may_act(row.id)?;
+        // A deactivated account may still read, and export its chats.
+        context.check_not_waiting(row.id)?;
+        row.may_have_sessions()?;
     }
     let expires = context.clock.wall().0 / 1_000 + SERVICE_SECONDS_MAX;
     let token = service_token(&call, &row, &audience, Some(method), expires)?;

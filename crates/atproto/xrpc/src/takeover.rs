@@ -1,35 +1,31 @@
 //! Converts what the reference PDS keeps about an account to the form in which this crate stores it.
 
+pub mod env;
+pub mod transfer;
+
 use crate::admin::TAKEDOWN_REF;
 use crate::bsky::{GENERAL_STORE, PERSONAL_STORE, PERSONAL_TYPE};
 use crate::holder::{Holder, session_to_evict};
 use crate::jose::inherited::{ISSUER, Issuer};
 use crate::passwords::inherited::{self, short_digest};
 use crate::request::oauth::{ClientKey, Consent};
-use crate::request::values::{self, EMAIL, EMAIL_CONFIRMED};
-use crate::{invites, takedown};
+use crate::request::values::{self, DEACTIVATED_AT, EMAIL, EMAIL_CONFIRMED};
+use crate::{invites, jose, takedown, tokens};
 use bytes::Bytes;
 use highwater_host::Host;
-use highwater_pds::Micros;
 use highwater_pds::credentials::{AppPassword, Change, Credentials, Grant, REFRESH_SECONDS, SessionId};
 use highwater_pds::values::ServerValue;
+use highwater_pds::{Account, Micros};
 use highwater_repo::Cid;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Reads `pds.env`. Quotes and comments are removed as Docker Compose does, and an empty value is unset.
+/// The variables of `pds.env` that are not empty and depend on nothing outside it. [`env::read`] also reports errors.
 #[must_use]
 pub fn parse_env(text: &str) -> BTreeMap<String, String> {
-    let mut env = BTreeMap::new();
-    for (name, value) in
-        text.lines().map(str::trim).filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='))
-    {
-        let quoted = ['"', '\''].into_iter().find_map(|quote| value.trim().strip_prefix(quote)?.split_once(quote));
-        let value = quoted.map_or_else(|| value.split(" #").next().unwrap_or_default().trim(), |(inside, _)| inside);
-        env.insert(name.trim_start_matches("export ").trim().to_owned(), value.to_owned());
-    }
-    env.retain(|_, value| !value.is_empty());
-    env
+    let variables = env::read(text, &|_| None).unwrap_or_default().into_iter();
+    let certain = variables.filter(|(_, variable)| variable.doubt.is_none() && !variable.value.is_empty());
+    certain.map(|(name, variable)| (name, variable.value)).collect()
 }
 
 /// An account password's hash, from the reference's `salt:hash`.
@@ -60,7 +56,9 @@ pub fn oauth_grant(client_id: &str, auth: &Value, parameters: &Value, permission
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let client_key = match auth["method"].as_str()? {
         "none" => None,
-        _ if auth["alg"] == "ES256" => Some(ClientKey { kid: text(&auth["kid"])?, thumbprint: text(&auth["jkt"])? }),
+        _ if jose::ALGORITHMS.contains(&auth["alg"].as_str()?) => {
+            Some(ClientKey { kid: text(&auth["kid"])?, thumbprint: text(&auth["jkt"])? })
+        }
         _ => return None,
     };
     let scope = text(&parameters["scope"])?;
@@ -72,9 +70,32 @@ pub fn oauth_grant(client_id: &str, auth: &Value, parameters: &Value, permission
             dpop_key: text(&parameters["dpop_jkt"])?,
             scope,
             permissions,
+            inherited_token: None,
         }
         .grant(),
     )
+}
+
+/// Adds the ID of the access token that the client holds to an OAuth grant.
+#[must_use]
+pub fn with_access_token(grant: Grant, token_id: &str) -> Grant {
+    let Grant::OAuth(details) = &grant else { return grant };
+    let Ok(consent) = serde_json::from_slice::<Consent>(details) else { return grant };
+    Consent { inherited_token: Some(jose::digest(token_id)), ..consent }.grant()
+}
+
+/// An emailed code that was issued at `at`, for an account with this address. `None` if its purpose is unknown.
+#[must_use]
+pub fn email_token(account: &Account, email: &str, purpose: &str, token: &str, at: Micros) -> Option<ServerValue> {
+    let purpose = serde_json::from_value(purpose.replace('_', "-").into()).ok()?;
+    let password_hash = account.credentials.password.as_deref().unwrap_or_default();
+    Some(tokens::inherited(account.id, purpose, token, (&email.to_lowercase(), password_hash), at))
+}
+
+/// The private value with the time of an account's deactivation.
+#[must_use]
+pub fn deactivated_at(time: String) -> (String, Bytes) {
+    (DEACTIVATED_AT.to_owned(), time.into())
 }
 
 /// The value that lets the replaced server's session tokens work until they expire.

@@ -4,10 +4,11 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::jose;
 use crate::limits::EmailCause;
+use crate::mail::{Content, Mailer};
 use crate::passwords::app_password;
 use crate::request::values::{self, EMAIL};
 use highwater_pds::values::{SINGLE_USE, ServerValue};
-use highwater_pds::{AccountId, Caller, Fact};
+use highwater_pds::{AccountId, Caller, Fact, Micros};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,10 +53,21 @@ impl Purpose {
 
 /// The stored form of a token. It covers the address and the password, so a change of either voids the token.
 fn digest(context: &Context, id: AccountId, token: &str) -> String {
-    let token: String = token.chars().filter(char::is_ascii_alphanumeric).collect();
     let email = context.private_text(id, EMAIL).unwrap_or_default();
     let password = context.host.state(|state| state.accounts.get(&id)?.credentials.password.clone());
-    jose::digest(&format!("{} {email} {}", token.to_ascii_uppercase(), password.unwrap_or_default()))
+    digest_with(token, &email, &password.unwrap_or_default())
+}
+
+fn digest_with(token: &str, email: &str, password_hash: &str) -> String {
+    let token: String = token.chars().filter(char::is_ascii_alphanumeric).collect();
+    jose::digest(&format!("{} {email} {password_hash}", token.to_ascii_uppercase()))
+}
+
+/// The stored form of a token that the replaced server issued, for the account's address and password hash.
+pub(crate) fn inherited(id: AccountId, purpose: Purpose, token: &str, login: (&str, &str), at: Micros) -> ServerValue {
+    let (email, password_hash) = login;
+    let expires = at.plus_seconds(TOKEN_MINUTES * 60);
+    values::stored(purpose.name(id), &digest_with(token, email, password_hash), Some(expires))
 }
 
 /// The account's valid tokens for a purpose, as stored.
@@ -110,7 +122,7 @@ pub(crate) async fn send(context: &Arc<Context>, caller: Caller, purpose: Purpos
         purpose.action()
     );
     let subject = format!("Your code for @{}", row.handle);
-    let mut outcome = deliver(mailer, &email, &subject, &text).await;
+    let mut outcome = deliver(mailer, &email, &subject, Content::Text(&text)).await;
     if outcome.is_err() && cause == EmailCause::Login {
         context.limits.refund_login_email(row.id, context.clock.wall());
     }
@@ -127,13 +139,13 @@ pub(crate) async fn send(context: &Arc<Context>, caller: Caller, purpose: Purpos
             () = tokio::time::sleep(Duration::from_secs(seconds)) => {}
         }
         check(context, row.id, purpose, &token)?;
-        outcome = deliver(mailer, &email, &subject, &text).await;
+        outcome = deliver(mailer, &email, &subject, Content::Text(&text)).await;
     }
     outcome
 }
 
-pub(crate) async fn deliver(mailer: &crate::mail::Mailer, to: &str, subject: &str, text: &str) -> Result<()> {
-    mailer.send(to, subject, text).await.map_err(|error| {
+pub(crate) async fn deliver(mailer: &Mailer, to: &str, subject: &str, content: Content<'_>) -> Result<()> {
+    mailer.send(to, subject, content).await.map_err(|error| {
         tracing::error!(
             event = "email_failed",
             error = error.to_string(),

@@ -36,8 +36,18 @@ pub struct Server {
 
 impl Server {
     pub fn new(target: &Target) -> Result<Self> {
-        setup::check_url(&target.url)?;
+        Self::with_options(target, Options::from_environment())
+    }
+
+    /// For requests that the server works on for a long time before it responds.
+    pub fn with_timeout(target: &Target, timeout: Duration) -> Result<Self> {
         let mut options = Options::from_environment();
+        options.patience = timeout;
+        Self::with_options(target, options)
+    }
+
+    fn with_options(target: &Target, mut options: Options) -> Result<Self> {
+        setup::check_url(&target.url)?;
         if let Some(key) = &target.key {
             options.token = TokenSource::fixed(key);
         }
@@ -59,11 +69,15 @@ impl Server {
 
     /// Sends a request. Returns the response, or an error with the cause and advice.
     pub fn request(&self, verb: Verb, path: &str, request_id: Option<&str>, body: Option<&Value>) -> Result<Value> {
+        self.send(verb, path, request_id, body.map(Value::to_string).as_deref().map(str::as_bytes))
+    }
+
+    /// As [`Self::request`], with any bytes as the body.
+    pub fn send(&self, verb: Verb, path: &str, request_id: Option<&str>, body: Option<&[u8]>) -> Result<Value> {
         let url = format!("{}{path}", self.url);
-        let text = body.map(Value::to_string);
         let begun = Instant::now();
         let answer = loop {
-            let answer = self.client.manage(verb, &url, request_id, text.as_deref().map(str::as_bytes));
+            let answer = self.client.manage(verb, &url, request_id, body);
             // Nothing was sent, so a retry is safe.
             let waits = matches!(&answer, Err(Unanswered { why: Why::Refused, .. }));
             if !waits || self.client.mistake().is_some() || begun.elapsed() > STARTUP_GRACE {

@@ -2,7 +2,7 @@
 
 use super::account_api::{account_path, path, position};
 use super::arguments::{AccountArguments, PdsAccountCommand};
-use super::{identity, import, repair};
+use super::{identity, import, repair, takeover};
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, text};
@@ -21,6 +21,7 @@ pub fn run(command: PdsAccountCommand) -> Result<()> {
             create(handle, password, !inactive, &target)
         }
         PdsAccountCommand::Import(arguments) => import::run(&arguments, &read_password()?),
+        PdsAccountCommand::Takeover(arguments) => takeover::add_account(&arguments),
         PdsAccountCommand::Recover(arguments) => repair::recover(&arguments),
         PdsAccountCommand::SetHandle { one, handle } => identity::set_handle(&one, &handle),
         PdsAccountCommand::RotateKey(one) => identity::rotate_key(&one),

@@ -208,6 +208,11 @@ pub enum PdsAccountCommand {
         /// The new handle, or its first label
         handle: String,
     },
+    /// Copy an account that `pds takeover` skipped from the stopped reference PDS to this server
+    ///
+    /// It is verified in a temporary directory first. Run the command again if it is interrupted. Exit status: as for
+    /// `pds takeover`.
+    Takeover(AccountTakeoverArguments),
     /// Give a did:plc account a new signing key, and publish it
     RotateKey(AccountArguments),
     /// Print a token that the account's owner would otherwise get by email; it lasts 15 minutes
@@ -348,10 +353,40 @@ pub struct TakeoverArguments {
     /// Leave out an account; can be repeated
     #[arg(long, value_name = "DID")]
     pub skip_account: Vec<String>,
-    /// Continue without blobs that the reference has lost
-    #[arg(long)]
-    pub skip_missing_blobs: bool,
+    /// What else may be left out.
+    #[command(flatten)]
+    pub skip: SkipArguments,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
+}
+
+/// The arguments of `highwater pds account takeover`.
+#[derive(Debug, Args)]
+pub struct AccountTakeoverArguments {
+    /// The reference's data directory, such as /pds
+    #[arg(value_name = "REFERENCE_DIR")]
+    pub reference: PathBuf,
+    /// The account's DID
+    pub did: String,
+    /// The reference's settings; defaults to pds.env in its directory
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Option<PathBuf>,
+    /// What may be left out.
+    #[command(flatten)]
+    pub skip: SkipArguments,
+    /// Which server.
+    #[command(flatten)]
+    pub target: Target,
+}
+
+/// The losses that a takeover may accept.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct SkipArguments {
+    /// Continue without blobs that the reference has lost
+    #[arg(long)]
+    pub skip_missing_blobs: bool,
+    /// Continue without records, preferences and events that are lost or unreadable; each is named
+    #[arg(long)]
+    pub skip_bad_records: bool,
 }

@@ -3,8 +3,12 @@
 mod accounts;
 mod blob_store;
 mod events;
+mod later;
+mod mail;
 mod report;
 mod repository;
+mod revisions;
+mod salvage;
 mod settings;
 mod source;
 mod sqlite;
@@ -25,7 +29,7 @@ use highwater_host::{Dependencies, Host, Options, Refused};
 use highwater_pds::Micros;
 use highwater_repo::key::{Curve, SigningKey};
 use highwater_store::ColdError;
-use report::{Progress, Report};
+use report::{NewServer, Progress, Report};
 use repository::Copier;
 use settings::Translated;
 use source::Source;
@@ -33,11 +37,14 @@ use staging::Staging;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use later::add_account;
+
 const VALUES_PER_TRANSACTION: usize = 500;
-const SKIP_ADVICE: &str = "repair the reference, or leave an account out with --skip-account DID";
+const SKIP_ADVICE: &str = "see the lines above, or leave an account out with --skip-account DID";
 
 pub fn run(arguments: &TakeoverArguments) -> Result<()> {
     let source = Source::open(&arguments.reference, arguments.env_file.as_deref()).map_err(exit::usage_error)?;
+    let doubts = settings::check_resolved(&source).map_err(exit::usage_error)?;
     let blobs = BlobStore::open(&source).map_err(exit::usage_error)?;
     let token_secret = source.require("PDS_JWT_SECRET")?;
     let (data, config) = destinations(arguments, &source).map_err(exit::usage_error)?;
@@ -54,13 +61,16 @@ pub fn run(arguments: &TakeoverArguments) -> Result<()> {
     let mut report = Report {
         dry_run: arguments.dry_run,
         invites: values.len() as u64,
-        config: config.join(settings::FILE),
         dropped_settings: translated.dropped,
+        warnings: [doubts, translated.warnings].concat(),
         ..Report::default()
     };
+    for did in source.stored_dids().into_iter().filter(|did| !actors.contains_key(did)) {
+        report.warnings.push(format!("{did:?} has a repository but is not in account.sqlite, so it is left out"));
+    }
     for did in &arguments.skip_account {
         actors.remove(did).ok_or_else(|| exit::with(Status::Wrong, format!("the reference has no account {did}")))?;
-        report.warnings.push(format!("{did} is left out"));
+        report.warnings.push(format!("{did} is left out; `highwater pds account takeover` can add it later"));
     }
     let fingerprint = source.fingerprint(actors.keys().map(String::as_str));
     staging.resume(&fingerprint)?;
@@ -71,13 +81,17 @@ pub fn run(arguments: &TakeoverArguments) -> Result<()> {
             host.store_values(chunk.to_vec())?;
         }
         for_each_account("creating accounts", &mut actors, |actor| create(host, &source, actor))?;
-        events::copy(&source.sequencer(&scratch)?, host, &arguments.skip_account)?;
-        let copier = Copier { host, blobs: &blobs, arguments };
+        host.store_values(accounts::email_tokens(&database, host, &actors)?)?;
+        let sequencer = source.sequencer(&scratch)?;
+        events::copy(&sequencer, host, arguments, &mut report)?;
+        let (skip, dry_run) = (arguments.skip, arguments.dry_run);
+        let copier = Copier { host, blobs: &blobs, accounts: &database, sequencer: &sequencer, skip, dry_run };
         for_each_account("copying repositories", &mut actors, |actor| {
             let store = source.store(actor.did.as_str(), &scratch)?;
             copier.copy(actor, &store, &mut report)
         })?;
-        report.seq = host.state(|state| state.sequence.ceiling());
+        let seq = host.state(|state| state.sequence.ceiling());
+        report.server = Some(NewServer { seq, config: config.join(settings::FILE) });
         Ok(())
     })?;
 
@@ -93,19 +107,25 @@ pub fn run(arguments: &TakeoverArguments) -> Result<()> {
             .with_context(|| format!("cannot write the settings to {}", config.display()))?;
         staging.finish()?;
     }
+    conclude(report, &actors, arguments.skip_account.len(), arguments.json)
+}
+
+/// Prints the report, and fails if something was left out.
+fn conclude(mut report: Report, actors: &Actors, skipped_accounts: usize, json: bool) -> Result<()> {
     for Actor { did, handle, warnings, .. } in actors.values() {
         report.warnings.extend(warnings.iter().map(|warning| format!("{handle} ({did}): {warning}")));
     }
-    if arguments.json {
+    if json {
         output::json(&serde_json::to_value(&report)?)?;
     } else {
         report.print();
     }
-    match (arguments.skip_account.len(), report.missing_blobs) {
-        (0, 0) => Ok(()),
-        (accounts, blobs) => {
-            Err(exit::with(Status::Partly, format!("{accounts} accounts and {blobs} blobs were left out")))
-        }
+    match (skipped_accounts, report.bad_records, report.missing_blobs) {
+        (0, 0, 0) => Ok(()),
+        (accounts, records, blobs) => Err(exit::with(
+            Status::Partly,
+            format!("{accounts} accounts, {records} records and {blobs} blobs were left out"),
+        )),
     }
 }
 
@@ -146,7 +166,10 @@ fn for_each_account(
     eprintln!("{what}");
     let mut progress = Progress::new(what, actors.len() as u64);
     let mut failures = 0;
-    for (done, actor) in actors.values_mut().enumerate() {
+    // `listRepos` lists accounts in the order of their creation.
+    let mut oldest_first = Vec::from_iter(actors.values_mut());
+    oldest_first.sort_by_key(|actor| actor.created);
+    for (done, actor) in oldest_first.into_iter().enumerate() {
         progress.show(done as u64);
         let Err(error) = work(actor) else { continue };
         let is_storage_failure = error.is::<ColdError>()

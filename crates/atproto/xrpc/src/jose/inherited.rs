@@ -2,10 +2,12 @@
 
 use super::session::{ACCESS_SECONDS, SessionClaims, TokenError, TokenScope};
 use super::{decode, decode_json, split};
-use crate::passwords::inherited::short_digest;
+use crate::appeal;
+use crate::passwords::inherited::{PREFIX, short_digest};
 use highwater_host::Host;
 use highwater_pds::credentials::SessionId;
 use hmac::{Hmac, KeyInit as _, Mac as _};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
@@ -32,15 +34,28 @@ struct Payload {
     jti: Option<String>,
 }
 
+/// The claims of an OAuth access token.
+#[derive(Deserialize)]
+pub(crate) struct OAuthClaims {
+    pub sub: String,
+    pub jti: String,
+    pub exp: u64,
+}
+
 impl Issuer {
-    /// Verifies a token, and finds the session that was created for it. The header is ignored: the algorithm is HS256.
-    pub fn verify(&self, host: &Host, token: &str, now: u64) -> Result<SessionClaims, TokenError> {
+    /// Verifies a token's signature. The header is ignored: the algorithm is HS256.
+    pub fn claims<T: DeserializeOwned>(&self, host: &Host, token: &str) -> Result<T, TokenError> {
         let parts = split(token).ok_or(TokenError::Form)?;
         let secret = host.unseal(self.sealed, &self.secret).ok_or(TokenError::Signature)?;
         let mac = Hmac::<Sha256>::new_from_slice(&secret).expect("HMAC takes keys of any length");
         let signature = decode(parts.signature).ok_or(TokenError::Form)?;
         mac.chain_update(parts.signed).verify_slice(&signature).map_err(|_| TokenError::Signature)?;
-        let payload: Payload = decode_json(parts.payload).ok_or(TokenError::Form)?;
+        decode_json(parts.payload).ok_or(TokenError::Form)
+    }
+
+    /// Verifies a password session's token, and finds the session that was created for it.
+    pub fn verify(&self, host: &Host, token: &str, now: u64) -> Result<SessionClaims, TokenError> {
+        let payload: Payload = self.claims(host, token)?;
         if payload.aud != self.audience {
             return Err(TokenError::Audience);
         }
@@ -48,6 +63,7 @@ impl Issuer {
             _ if now >= payload.exp || payload.iat > self.until => None,
             TokenScope::Refresh => payload.jti.as_deref().map(|id| SessionId(short_digest(id))),
             _ if now >= payload.iat + ACCESS_SECONDS => None,
+            TokenScope::TakenDown => appeal_id(host, &payload.sub),
             _ => self.session_of_access_token(host, &payload),
         };
         let session = session.ok_or(TokenError::Expired)?;
@@ -66,4 +82,12 @@ impl Issuer {
             found.map(|(id, _)| *id)
         })
     }
+}
+
+/// A taken-down account's token has no session. It lasts while the password is the inherited one.
+fn appeal_id(host: &Host, did: &str) -> Option<SessionId> {
+    host.state(|state| {
+        let row = state.by_did(did)?;
+        row.credentials.password.as_ref()?.starts_with(PREFIX).then(|| appeal::password_id(row, None))
+    })
 }

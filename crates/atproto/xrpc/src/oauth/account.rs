@@ -11,7 +11,7 @@ use crate::limits::Points;
 use crate::query::Query;
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::tokens::Purpose;
-use crate::{directory, response, server, sync, two_factor};
+use crate::{directory, handles, response, server, sync, two_factor};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use highwater_pds::credentials::Change;
@@ -136,7 +136,12 @@ async fn act(call: &Received, caller: Caller, action: &str, form: &Query) -> Res
             charge(context, &caller)?;
             let _permit = context.lookups.take(call.party, 1)?;
             directory::change_handle(context, caller, form.required("handle")?).await?;
-            "The handle is changed.".into()
+            let row = context.account(id)?;
+            if handles::has_own_document(context, &row) {
+                format!("The handle is changed. It is valid once your DID document names at://{}.", row.handle)
+            } else {
+                "The handle is changed.".into()
+            }
         }
         "reactivate" => {
             charge(context, &caller)?;

@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::passwords::inherited::short_digest;
 use crate::query::Query;
-use crate::request::oauth::{ACCESS_SECONDS, ACCESS_TOKEN, Consent, Handle};
+use crate::request::oauth::{ACCESS_SECONDS, ACCESS_TOKEN, ClientKey, Consent, Handle};
 use crate::request::values;
 use crate::{holder, jose};
 use axum::http::StatusCode;
@@ -113,7 +113,7 @@ async fn redeem(call: &Received, form: &Query, dpop_key: String) -> Outcome {
     }
     let Expanded { permissions, sets } = sets::expand(call, &request.scope).await?;
     let Pushed { client_id, client_key, scope, may_refresh, .. } = request;
-    let consent = Consent { client_id, client_key, dpop_key, scope, permissions };
+    let consent = Consent { client_id, client_key, dpop_key, scope, permissions, inherited_token: None };
     let grant = consent.grant();
     let opening = context.exclusively(move |context| {
         if context.value::<Code>(&code_name(&handle)).is_none() {
@@ -171,15 +171,14 @@ async fn refresh(call: &Received, form: &Query, dpop_key: &str) -> Outcome {
     if let Some(bound) = &consent.client_key {
         let client = Client::load(call, &consent.client_id).await?;
         let keys = client.keys(call).await?;
-        if !keys
-            .iter()
-            .flatten()
-            .any(|key| key["kid"] == bound.kid && jose::thumbprint(key).as_ref() == Some(&bound.thumbprint))
-        {
+        let published =
+            keys.iter().flatten().find(|key| key["kid"] == bound.kid && jose::has_thumbprint(key, &bound.thumbprint));
+        let Some(thumbprint) = published.and_then(jose::thumbprint) else {
             end_session(call, handle).await?;
             return Err(invalid_grant("the client no longer publishes the key of this session, which has ended"));
-        }
-        if client.authenticate(call, form, keys.as_deref(), Endpoint::Token).await?.as_ref() != Some(bound) {
+        };
+        let expected = ClientKey { kid: bound.kid.clone(), thumbprint };
+        if client.authenticate(call, form, keys.as_deref(), Endpoint::Token).await? != Some(expected) {
             return Err(invalid_grant("the refresh token is bound to another key of the client"));
         }
         expires = context.seconds() + REFRESH_SECONDS;
@@ -242,7 +241,7 @@ pub(super) async fn revoke(mut call: Call) -> Outcome {
     let form = call.form().await?;
     let call = call.received();
     let token = form.required("token")?;
-    if let Some(handle) = call.context.verified(ACCESS_TOKEN, token).or_else(|| refresh_handle(&call.context, token)) {
+    if let Some(handle) = call.context.access_handle(token).or_else(|| refresh_handle(&call.context, token)) {
         end_session(&call, handle).await?;
     }
     Ok(json_response(StatusCode::OK, &json!({})))

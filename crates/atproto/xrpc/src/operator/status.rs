@@ -56,7 +56,7 @@ fn describe(context: &Context, announcer: &dyn Announcer) -> api::Status {
         serving: status.ended.is_none(),
         failed: status.ended,
         warnings,
-        email_error: context.services.mailer.as_ref().and_then(crate::mail::Mailer::outage),
+        email_error: context.services.mailer.as_ref().and_then(crate::mail::Mailer::problem),
         zone: host.zone().to_string(),
         public_url: context.options.public_url.clone(),
         accounts: api::Accounts {

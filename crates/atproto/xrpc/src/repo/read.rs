@@ -2,11 +2,13 @@
 
 use crate::app_texts::NO_RECORD;
 use crate::call::{self, Call};
+use crate::context::Context;
 use crate::error::{Error, Name, Result};
-use crate::names;
+use crate::quota::Party;
 use crate::response;
 use crate::response_budget;
 use crate::takedown::hides_record;
+use crate::{handles, identity, names};
 use axum::http::HeaderValue;
 use bytes::Bytes;
 use highwater_host::{Host, List};
@@ -15,7 +17,7 @@ use highwater_repo::Cid;
 use highwater_repo::data::Encoded;
 use highwater_repo::syntax::{Did, is_nsid, is_record_key};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The maximum and default page sizes.
 const LIMIT_MAX: u64 = 100;
@@ -131,16 +133,34 @@ pub async fn describe_repo(call: Call) -> Result {
     let id = account.id;
     let collections = call::reading(&call.context, move || Ok(host.collections(id, COLLECTIONS_MAX)?)).await?;
     let handle = account.handle.as_str();
-    let correct = call.context.host.zone().contains(handle)
+    let mut correct = call.context.host.zone().contains(handle)
         || names::resolve_remote(&call.context, call.party(), handle)
             .await?
             .is_ok_and(|did| did == account.did.as_str());
+    let mut document = names::document(&account, &call.context.options);
+    if handles::has_own_document(&call.context, &account) {
+        let published = published_document(&call.context, call.party(), account.did.as_str()).await?;
+        correct &= published.as_ref().and_then(named_handle).is_some_and(|named| named.eq_ignore_ascii_case(handle));
+        document = published.unwrap_or(document);
+    }
     let body = json!({
         "handle": account.handle.as_str(),
         "did": account.did.as_str(),
-        "didDoc": names::document(&account, &call.context.options),
+        "didDoc": document,
         "collections": collections,
         "handleIsCorrect": correct,
     });
     response_budget::respond(&call, JSON, to_json(&body)?)
+}
+
+/// A DID's document, through the cache. `None` if it cannot be fetched.
+async fn published_document(context: &Context, caller: Party, did: &str) -> Result<Option<Value>> {
+    let _permit = context.lookups.take(caller, 1)?;
+    let lookup = async { identity::document(&context.services, did).await.map(|document| document.to_string()) };
+    let text = context.identities.get(did, context.clock.monotonic(), lookup).await;
+    Ok(text.ok().and_then(|text| serde_json::from_str(&text).ok()))
+}
+
+fn named_handle(document: &Value) -> Option<&str> {
+    document["alsoKnownAs"].as_array()?.iter().find_map(|name| name.as_str()?.strip_prefix("at://"))
 }

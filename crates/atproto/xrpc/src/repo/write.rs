@@ -59,7 +59,7 @@ pub async fn put_record(mut call: Call) -> Result {
     let parse = move |mut input: PutRecord, lexicons: &Catalog| {
         input.upgrade_legacy_blobs(|cid| {
             host.state(|state| {
-                let blob = state.blobs.get(&account)?.0.get(cid).filter(|blob| !blob.is_awaited())?;
+                let blob = state.blobs.get(&account)?.0.get(cid).filter(|blob| blob.is_uploaded())?;
                 Some((blob.bytes, blob.media_type.clone()))
             })
         });

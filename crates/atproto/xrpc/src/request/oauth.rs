@@ -8,6 +8,7 @@ use crate::call::Call;
 use crate::context::Context;
 use crate::dpop::{ProofError, SKEW_SECONDS};
 use crate::error::{Error, Name, Result};
+use crate::jose::{self, inherited};
 use crate::quota::Party;
 use crate::response;
 use crate::scope::{self, RequiredScope};
@@ -39,6 +40,9 @@ pub(crate) struct Consent {
     pub scope: String,
     /// The scopes with permission sets resolved, as of the newest token.
     pub permissions: String,
+    /// The digest of the `jti` of the access token that the client held at a takeover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited_token: Option<String>,
 }
 
 impl Consent {
@@ -83,6 +87,24 @@ impl Context {
 
     pub(crate) fn verified<T: DeserializeOwned>(&self, purpose: &str, text: &str) -> Option<T> {
         self.auth().ok()?.key.verified_value(&self.signing_purpose(purpose), text)
+    }
+
+    /// Reads an access token. One from before a takeover belongs to the first generation of its session.
+    pub(crate) fn access_handle(&self, token: &str) -> Option<Handle> {
+        if let Some(handle) = self.verified(ACCESS_TOKEN, token) {
+            return Some(handle);
+        }
+        let issuer: inherited::Issuer = self.value(inherited::ISSUER)?;
+        let claims: inherited::OAuthClaims = issuer.claims(&self.host, token).ok()?;
+        let wanted = Some(jose::digest(&claims.jti));
+        // The reference's tokens last longer than ours, which must not count as a clock that was set back.
+        let expires = claims.exp.min(self.seconds() + ACCESS_SECONDS);
+        self.host.state(|state| {
+            let row = state.by_did(&claims.sub)?;
+            let holds = |session: &Session| Consent::of(session).is_some_and(|one| one.inherited_token == wanted);
+            let (id, _) = row.credentials.sessions.iter().find(|(_, session)| holds(session))?;
+            Some(Handle { account: row.id.0, session: id.0, generation: 1, expires })
+        })
     }
 
     pub(crate) fn seconds(&self) -> u64 {
@@ -131,7 +153,7 @@ impl Call {
         }
         let (context, token) = (&self.context, authorization(&self.head, "DPoP")?);
         let expired = || challenge(Name::InvalidOauthToken, "the token has expired, or was replaced or revoked");
-        let handle: Handle = context.verified(ACCESS_TOKEN, token).ok_or_else(expired)?;
+        let handle = context.access_handle(token).ok_or_else(expired)?;
         let is_newest = |session: &Session| session.newest().generation == handle.generation;
         let session =
             context.session(&handle).filter(is_newest).filter(|_| context.is_unexpired(handle.expires, ACCESS_SECONDS));

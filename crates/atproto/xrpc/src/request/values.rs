@@ -20,6 +20,8 @@ use tokio::sync::MutexGuard;
 pub(crate) const EMAIL: &str = "email";
 /// The private value with the time at which that address was confirmed.
 pub(crate) const EMAIL_CONFIRMED: &str = "email.confirmed";
+/// The private value with the time of an account's latest deactivation.
+pub(crate) const DEACTIVATED_AT: &str = "deactivated.at";
 
 /// A k256 signing key that no account uses yet.
 #[derive(Serialize, Deserialize)]

@@ -62,7 +62,9 @@ pub(crate) async fn add_app_password(
 /// `com.atproto.server.listAppPasswords`
 pub async fn list_app_passwords(call: Call) -> Result {
     let row = call.row(&call.owner()?)?;
-    let passwords = row.credentials.app_passwords.iter().map(
+    let mut newest_first = Vec::from_iter(&row.credentials.app_passwords);
+    newest_first.sort_by_key(|(_, kept)| std::cmp::Reverse(kept.created));
+    let passwords = newest_first.into_iter().map(
         |(name, kept)| json!({ "name": name, "createdAt": kept.created.to_string(), "privileged": kept.privileged }),
     );
     response::json(&json!({ "passwords": passwords.collect::<Vec<_>>() }))

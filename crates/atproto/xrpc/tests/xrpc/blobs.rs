@@ -155,6 +155,23 @@ fn list_blobs_supports_paging_and_since() {
 }
 
 #[test]
+fn empty_blob_behaves_like_any_other() {
+    let uploader = Uploader::new(AuthServer::new());
+    let blob = uploader.upload("text/plain", b"");
+    assert_eq!((&blob["size"], &blob["mimeType"]), (&json!(0), &json!("text/plain")));
+    assert_eq!(uploader.get(&blob).error_code(), error_code(400, "BlobNotFound"));
+    uploader.put("one", &[&blob]).ok();
+    assert_eq!(uploader.upload("text/csv", b""), blob);
+    let served = uploader.get(&blob);
+    assert_eq!((served.status, served.header("content-type"), served.body.len()), (200, Some("text/plain"), 0));
+    let missing = uploader.home.call("com.atproto.repo.listMissingBlobs", &uploader.token, None).ok();
+    assert_eq!(missing["blobs"], json!([]));
+    uploader.delete("one");
+    assert_eq!(uploader.get(&blob).error_code(), error_code(400, "BlobNotFound"));
+    assert_eq!(uploader.put("two", &[&blob]).status, 400);
+}
+
+#[test]
 fn oversized_upload_is_rejected_and_removed() {
     let uploader = Uploader::new(AuthServer::with(|options| options.blob_bytes_max = 300_000, CHEAP));
     let large = vec![7; 300_000];
@@ -162,7 +179,6 @@ fn oversized_upload_is_rejected_and_removed() {
     uploader.put("one", &[&blob]).ok();
     assert_eq!(uploader.get(&blob).body, large);
     assert_eq!(uploader.send("text/plain", &vec![7; 300_001]).error_code(), error_code(413, "BlobTooLarge"));
-    assert_eq!(uploader.send("text/plain", b"").error_code(), error_code(400, "InvalidRequest"));
     let authorization = format!("Bearer {}", uploader.token);
     // Without a declared length, the limit is enforced while streaming.
     let mut body = b"61a80\r\n".to_vec();

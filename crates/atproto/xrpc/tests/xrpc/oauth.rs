@@ -336,6 +336,35 @@ fn confidential_session_is_bound_to_its_key() {
     assert_eq!(client.session(&tokens).status, 401);
 }
 
+// The reference PDS stores a SHA-512 thumbprint, which matched no published key, and so the first refresh ended the session.
+#[test]
+fn inherited_confidential_session_is_refreshed() {
+    use base64::Engine as _;
+    use highwater_pds::credentials::Credentials;
+    use highwater_xrpc::takeover;
+    use sha2::Digest as _;
+    let (network, document) = (Network::start(), Arc::new(Mutex::new(confidential(3))));
+    let home = with_client_site(&network, &document);
+    let client = Client { secret: Some(key(3)), ..web_client(&home) };
+    let members = |key: Value| format!(r#"{{"crv":"P-256","kty":"EC","x":{},"y":{}}}"#, key["x"], key["y"]);
+    let jkt = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(sha2::Sha512::digest(members(jwk(&key(3)))));
+    let auth = json!({ "method": "private_key_jwt", "alg": "ES256", "kid": "one", "jkt": jkt });
+    let parameters = json!({ "scope": "atproto", "dpop_jkt": digest(&members(jwk(&client.dpop))) });
+    let (host, mut credentials) = (&home.server.host, Credentials::default());
+    let grant = takeover::oauth_grant(&client.id, &auth, &parameters, None).expect("a grant");
+    takeover::add_session(&mut credentials, "ref-1", grant, host.now());
+    let flags = highwater_pds::StatusFlags { activated: true, ..Default::default() };
+    let (did, handle) = ("did:web:bob.test".parse().expect("a DID"), "bob.test".parse().expect("a handle"));
+    let bob = highwater_host::takeover::Inherited { did, handle, key: None, created: host.now(), flags, credentials };
+    host.reveal(host.inherit_account(bob).expect("created"), flags, Vec::new()).expect("revealed");
+
+    let old = json!({ "refresh_token": "ref-1" });
+    let impostor = Client { secret: Some(key(4)), ..client.clone() };
+    assert_eq!(error(&impostor.refresh(&old)), error_code(400, "invalid_client"));
+    let tokens = client.refresh(&client.refresh(&old).ok()).ok();
+    assert_eq!(client.session(&tokens).ok()["did"], "did:web:bob.test");
+}
+
 #[test]
 fn lock_and_takedown_delay_token_requests_and_spend_nothing() {
     let (_network, home, alice) = home();

@@ -41,7 +41,8 @@ fn respond(stream: impl Read + Write, heads: &mpsc::Sender<String>) -> io::Resul
     let host = field(&head, "host: ");
     let response = match head.split([' ', '?']).nth(1).unwrap_or_default().trim_start_matches("/xrpc/com.example.") {
         "/.well-known/did.json" => {
-            full("200 OK", &json!({ "id": "did:web:service.test", "service": [service, push] }).to_string())
+            let (id, names) = ("did:web:service.test", ["at://wendy.pds.test"]);
+            full("200 OK", &json!({ "id": id, "alsoKnownAs": names, "service": [service, push] }).to_string())
         }
         "/.well-known/atproto-did" if host == "moved.test" => moved("/old/did"),
         "/old/did" => moved("https://service.test/.well-known/atproto-did"),
@@ -202,6 +203,40 @@ fn nothing_is_proxied_without_permission() {
     fixture.home.change(&fixture.account, Change::Lock);
     assert_eq!(fixture.call(SERVICE, "com.example.echo", None).error_code(), error_code(401, "AccountTakedown"));
     assert_eq!(fixture.heads.try_iter().count(), 0);
+}
+
+#[test]
+fn deactivated_account_can_export_its_chats() {
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    fixture.home.change(&fixture.account, Change::Deactivate);
+    fixture.call(SERVICE, "chat.bsky.actor.exportAccountData", None);
+    assert!(fixture.heads.try_iter().any(|head| head.contains("exportAccountData") && head.contains("Bearer ")));
+}
+
+#[test]
+fn handle_of_a_foreign_did_web_is_correct_only_if_its_document_names_it() {
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    let (host, did) = (&fixture.home.server.host, "did:web:service.test");
+    let flags = highwater_pds::StatusFlags { activated: true, ..Default::default() };
+    let account = highwater_host::takeover::Inherited {
+        did: did.parse().expect("a DID"),
+        handle: "wendy.pds.test".parse().expect("a handle"),
+        key: None,
+        created: host.now(),
+        flags,
+        credentials: Default::default(),
+    };
+    host.reveal(host.inherit_account(account).expect("created"), flags, Vec::new()).expect("revealed");
+    let describe = || fixture.home.server.query("com.atproto.repo.describeRepo", &format!("repo={did}")).ok();
+    let rename = |handle: &str| {
+        fixture.home.admin("com.atproto.admin.updateAccountHandle", Some(json!({ "did": did, "handle": handle })))
+    };
+    assert_eq!(describe()["handleIsCorrect"], true);
+    let bare = rename("wanda").json();
+    assert_eq!(bare["message"], "invalid handle: it needs a domain, as in wanda.pds.test");
+    rename("wanda.pds.test").ok_empty();
+    assert_eq!(describe()["handleIsCorrect"], false);
+    assert_eq!(describe()["didDoc"]["alsoKnownAs"], json!(["at://wendy.pds.test"]));
 }
 
 #[test]

@@ -274,6 +274,7 @@ fn deactivated_account_can_only_log_in_and_reactivate() {
     let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
+    home.clock.advance_seconds(5);
     assert_eq!(home.call("com.atproto.server.deactivateAccount", &session.access, Some(json!({}))).status, 200);
     let output = home.try_login(account.handle.as_str(), PASSWORD).ok();
     assert_eq!((&output["active"], &output["status"]), (&json!(false), &json!("deactivated")));
@@ -288,7 +289,12 @@ fn deactivated_account_can_only_log_in_and_reactivate() {
     assert_eq!(home.call(service, &session.access, None).error_code(), deactivated);
     let status = home.call("com.atproto.server.checkAccountStatus", &session.access, None).ok();
     assert_eq!(status["activated"], false);
+    let info = format!("com.atproto.admin.getAccountInfo?did={}", account.did.as_str().replace('%', "%25"));
+    let since = home.server.host.now().to_string();
+    home.clock.advance_seconds(5);
+    assert_eq!(home.admin(&info, None).ok()["deactivatedAt"], since);
     assert_eq!(home.call("com.atproto.server.activateAccount", &session.access, Some(json!({}))).status, 200);
+    assert!(home.admin(&info, None).ok()["deactivatedAt"].is_null());
     assert_eq!(home.post(&account, &session.access).status, 200);
     let status = home.call("com.atproto.server.checkAccountStatus", &session.access, None).ok();
     assert_eq!((&status["activated"], &status["indexedRecords"]), (&json!(true), &json!(1)));

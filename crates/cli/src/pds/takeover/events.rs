@@ -1,9 +1,10 @@
 //! Copies the recent firehose events with their sequence numbers, so that a relay that lags misses nothing.
 
 use super::accounts::placeholder_handle;
-use super::report::Progress;
+use super::report::{Progress, Report};
 use super::sqlite::Database;
-use anyhow::{Result, bail};
+use crate::pds::arguments::TakeoverArguments;
+use anyhow::Result;
 use bytes::Bytes;
 use highwater_host::Host;
 use highwater_host::takeover::Inherited;
@@ -14,7 +15,12 @@ use highwater_repo::{Value, data};
 
 const BATCH_BYTES: usize = 512 << 10;
 
-pub(super) fn copy(sequencer: &Database, host: &Host, skipped: &[String]) -> Result<()> {
+pub(super) fn copy(
+    sequencer: &Database,
+    host: &Host,
+    arguments: &TakeoverArguments,
+    report: &mut Report,
+) -> Result<()> {
     let last = sequencer.number("SELECT seq FROM sqlite_sequence WHERE name = 'repo_seq'")?;
     let oldest = Micros(host.now().0.saturating_sub(host.options().retention_seconds * 1_000_000));
     // One older event is included, because on a quiet server the relays' cursors point to it.
@@ -29,9 +35,9 @@ pub(super) fn copy(sequencer: &Database, host: &Host, skipped: &[String]) -> Res
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
     let mut progress = Progress::new("copying events", last);
     sequencer.rows(&sql, |row| {
-        let (seq, did, at) = (row.number(0)?, row.text(1), row.time(4)?);
+        let (seq, did) = (row.number(0)?, row.text(1));
         let kind = match row.text(2).as_str() {
-            _ if skipped.contains(&did) => return Ok(()),
+            _ if arguments.skip_account.contains(&did) => return Ok(()),
             "append" => Kind::Commit,
             "sync" => Kind::Sync,
             "identity" => Kind::Identity,
@@ -39,8 +45,11 @@ pub(super) fn copy(sequencer: &Database, host: &Host, skipped: &[String]) -> Res
             // The reference no longer sends its older types either.
             _ => return Ok(()),
         };
-        let Ok(Value::Map(fields)) = data::decode(Bytes::copy_from_slice(row.bytes(3))) else {
-            bail!("event {seq} of {did} in the sequencer is corrupt")
+        let (Ok(Value::Map(fields)), Ok(at)) = (data::decode(Bytes::copy_from_slice(row.bytes(3))), row.time(4)) else {
+            let defect = format!("event {seq} of {did:?} in the sequencer is corrupt");
+            let warnings = report.accept(vec![defect], arguments.skip)?;
+            report.warnings.extend(warnings);
+            return Ok(());
         };
         let account = match host.state(|state| Some(state.by_did(&did)?.id)) {
             Some(id) => id,

@@ -132,6 +132,10 @@ impl Database {
         }
     }
 
+    pub fn has_column(&self, table: &str, column: &str) -> Result<bool> {
+        Ok(self.number(&format!("SELECT count(*) FROM pragma_table_info('{table}') WHERE name = '{column}'"))? > 0)
+    }
+
     /// The result of a query for one number. No row, or null, is 0.
     pub fn number(&self, sql: &str) -> Result<u64> {
         Ok(self.rows(sql, |row| row.number(0))?.pop().unwrap_or(0))

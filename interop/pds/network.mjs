@@ -24,15 +24,16 @@ async function serve(handle) {
   return `http://127.0.0.1:${server.address().port}`
 }
 
-/** Responds with the TXT record in `records`, or with none. */
-async function nameServer(records) {
+/** Responds with the TXT record in `records`, with the loopback address for one of `hosts`, or with no record. */
+async function nameServer(records, hosts) {
   const socket = createSocket("udp4", (query, { port, address }) => {
     const labels = []
     let at = 12
     for (; query[at] > 0; at += query[at] + 1) labels.push(query.toString("ascii", at + 1, at + 1 + query[at]))
     const value = records.get(labels.join("."))
-    const record = value ? [0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 0, 0, value.length + 1, value.length, ...Buffer.from(value)] : []
-    const head = [query[0], query[1], 0x81, 0x80, 0, 1, 0, value ? 1 : 0, 0, 0, 0, 0]
+    const address4 = query[at + 2] === 1 && hosts.has(labels.join(".")) ? [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4, 127, 0, 0, 1] : []
+    const record = value ? [0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 0, 0, value.length + 1, value.length, ...Buffer.from(value)] : address4
+    const head = [query[0], query[1], 0x81, 0x80, 0, 1, 0, record.length > 0 ? 1 : 0, 0, 0, 0, 0]
     socket.send(Buffer.from([...head, ...query.subarray(12, at + 5), ...record]), port, address)
   })
   await once(socket.bind(0, "127.0.0.1").unref(), "listening")
@@ -49,6 +50,7 @@ export class Network {
   /** The URL of the PDS under test. */
   pds = ""
   txt = new Map([[`_atproto.${FRIEND.handle}`, `did=${FRIEND.did}`]])
+  hosts = new Set()
   documents = new Map()
   /** The claims of every service token that passed verification. */
   verified = []
@@ -60,7 +62,7 @@ export class Network {
     network.appview = await serve((...request) => network.#service(APPVIEW, ...request))
     network.plc = await serve((...request) => network.#directory(...request))
     network.relay = await serve((url) => network.#crawler(url))
-    network.dns = await nameServer(network.txt)
+    network.dns = await nameServer(network.txt, network.hosts)
     const endpoint = await serve((...request) => network.#service(CHAT, ...request))
     network.documents.set(CHAT, plcDocument(CHAT, { services: { bsky_chat: { type: "BskyChatService", endpoint } } }))
     return network

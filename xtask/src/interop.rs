@@ -80,9 +80,9 @@ pub fn pds_identity(arguments: &[&str]) -> Result<()> {
     test_with_reference("*.test.mjs", arguments)
 }
 
-/// Replaces a running `@atproto/pds`, grows to three nodes and kills the first.
+/// Replaces a running `@atproto/pds`, compares what the two serve, grows to three nodes and kills the first.
 pub fn pds_takeover(arguments: &[&str]) -> Result<()> {
-    test_with_reference("takeover.test.mjs", arguments)
+    test_with_reference("takeover*.test.mjs", arguments)
 }
 
 fn test_with_reference(pattern: &str, arguments: &[&str]) -> Result<()> {

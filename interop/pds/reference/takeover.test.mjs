@@ -8,37 +8,16 @@ import { pipeline } from "node:stream"
 import { buffer } from "node:stream/consumers"
 import { after, test } from "node:test"
 import { AtpAgent } from "@atproto/api"
-import { Secp256k1Keypair } from "@atproto/crypto"
-import { NodeOAuthClient, buildAtprotoLoopbackClientMetadata, requestLocalLock } from "@atproto/oauth-client-node"
 import { Firehose } from "@atproto/sync"
-import { createServiceJwt } from "@atproto/xrpc-server"
 import Database from "better-sqlite3"
-import { chromium } from "playwright-core"
 import WebSocket from "ws"
-import { PNG } from "../network.mjs"
-import { ADMIN, Installation, eventually, listen, stop, unusedPort } from "./installation.mjs"
-import { Account, PASSWORD, World } from "./world.mjs"
+import { publicApp } from "./apps.mjs"
+import { Installation, eventually, listen, stop, unusedPort } from "./installation.mjs"
+import { NOTE, admin, signUp, signUpWithOwnDid, takeDown, upload, write } from "./people.mjs"
+import { Account, World } from "./world.mjs"
 
-const NOTE = "com.example.note"
 const world = await World.start()
 await world.server.finish()
-
-async function admin({ url }, method, input) {
-  const post = input && { method: "POST", body: JSON.stringify(input) }
-  const response = await fetch(`${url}/xrpc/com.atproto.${method}`, { ...post, headers: { ...ADMIN, "content-type": "application/json" } })
-  assert.equal(response.status, 200, `${method}: ${await response.clone().text()}`)
-  return response.json().catch(() => null)
-}
-
-const takeDown = (site, subject) => admin(site, "admin.updateSubjectStatus", { subject, takedown: { applied: true, ref: "case 7" } })
-const write = async (agent, record = {}) => (await agent.com.atproto.repo.createRecord({ repo: agent.did, collection: NOTE, record })).data
-const upload = async (agent, bytes) => (await agent.uploadBlob(Buffer.concat([PNG, randomBytes(bytes)]), { encoding: "image/png" })).data.blob
-
-async function signUp({ url }, handle, input = {}, options = {}) {
-  const agent = new AtpAgent({ service: url })
-  await agent.createAccount({ handle, email: `${handle}@example.com`, password: PASSWORD, ...input }, options)
-  return agent
-}
 
 /** Stores a public, a taken-down and an unreferenced blob. */
 async function addBlobs(site, agent) {
@@ -54,45 +33,6 @@ async function addBlobs(site, agent) {
     await write(agent, { unused })
   }
   return { cid: `${shown.ref}`, check }
-}
-
-/** An account whose did:web document is on its owner's server. */
-async function signUpWithOwnDid(site, keys, inviteCode) {
-  const home = await listen((_, response) => {
-    const verificationMethod = [{ id: `${did}#atproto`, type: "Multikey", controller: did, publicKeyMultibase: keys.get(did).slice(8) }]
-    const service = [{ id: "#atproto_pds", type: "AtprotoPersonalDataServer", serviceEndpoint: site.url }]
-    response.setHeader("content-type", "application/json").end(JSON.stringify({ id: did, alsoKnownAs: ["at://wendy.test"], verificationMethod, service }))
-  })
-  const [did, keypair] = [`did:web:localhost%3A${home.port}`, await Secp256k1Keypair.create()]
-  keys.set(did, keypair.did())
-  const token = await createServiceJwt({ iss: did, aud: "did:web:localhost", lxm: "com.atproto.server.createAccount", keypair })
-  const agent = await signUp(site, "wendy.test", { did, inviteCode }, { headers: { authorization: `Bearer ${token}` } })
-  keys.set(did, (await agent.com.atproto.identity.getRecommendedDidCredentials()).data.verificationMethods.atproto)
-  await agent.com.atproto.server.activateAccount()
-  return agent
-}
-
-/** Logs in on the reference's own pages. */
-async function oauthSession(site, handle) {
-  const app = await listen((_, response) => response.end("done"))
-  const store = (map = new Map()) => ({ get: async (key) => map.get(key), set: async (key, value) => void map.set(key, value), del: async (key) => void map.delete(key) })
-  const clientMetadata = buildAtprotoLoopbackClientMetadata({ scope: `atproto repo:${NOTE}`, redirect_uris: [`http://127.0.0.1:${app.port}/callback`] })
-  const resolvers = { allowHttp: true, plcDirectoryUrl: world.network.plc, handleResolver: site.url }
-  const client = new NodeOAuthClient({ clientMetadata, stateStore: store(), sessionStore: store(), requestLock: requestLocalLock, ...resolvers })
-  const args = ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"]
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args })
-  try {
-    const page = await browser.newPage({ locale: "en-US" })
-    page.setDefaultTimeout(120_000)
-    await page.goto(String(await client.authorize(handle)))
-    await page.fill("[name=password]", PASSWORD)
-    await page.press("[name=password]", "Enter")
-    await page.getByRole("button", { name: "Authorize" }).click()
-    await page.waitForURL(/\/callback\?/)
-    return (await client.callback(new URL(page.url()).searchParams)).session
-  } finally {
-    await browser.close()
-  }
 }
 
 /** Verifies every commit, and reconnects with its cursor. */
@@ -150,7 +90,7 @@ test("clients and a consumer continue through a takeover, growth and a failover"
   const { password: appPassword } = (await alice.com.atproto.server.createAppPassword({ name: "bot" })).data
   const bot = new AtpAgent({ service: site.url })
   await bot.login({ identifier: "alice.test", password: appPassword })
-  const oauth = await oauthSession(site, "alice.test")
+  const oauth = await publicApp(site, "alice.test")
   const oauthWrite = (collection) => {
     const body = JSON.stringify({ repo: alice.did, collection, record: {} })
     return oauth.fetchHandler("/xrpc/com.atproto.repo.createRecord", { method: "POST", headers: { "content-type": "application/json" }, body })

@@ -186,7 +186,7 @@ const INTEROP: &[Command] = &[
     Command {
         name: "pds-takeover",
         arguments: "[--from DIRECTORY]",
-        summary: "replace a running @atproto/pds, grow to three nodes and kill the first",
+        summary: "replace a running @atproto/pds, compare every read, and grow to three nodes",
         tools: &[],
         run: interop::pds_takeover,
     },

@@ -34,7 +34,9 @@ export const KNOWN = {
   "File name": (one) => isHeader(one, ["content-disposition"]) && one.after === "attachment",
   "Error messages": ({ path, after }) => path === "body.message" && typeof after === "string",
   "Error names": (one) =>
-    (one.path === "body.error" && ERRORS[one.before]?.includes(one.after)) || (one.role === "admin" && isStatus(one, 400, 401) && one.highwater.body.error === "AuthMissing"),
+    (one.path === "body.error" && ERRORS[one.before]?.includes(one.after)) ||
+    (one.role === "admin" && isStatus(one, 400, 401) && one.highwater.body.error === "AuthMissing") ||
+    (one.detail === "unused" && isStatus(one, 500, 400) && one.highwater.body.error === "BlobNotFound"),
   Cursors: ({ path, method, detail, after }) => path === "body.cursor" && ((after === undefined && detail !== "page") || ["sync.listRepos", "sync.listBlobs"].includes(method)),
   Order: ({ path, method, detail, reference, highwater }) =>
     path.startsWith("body.") &&

@@ -145,7 +145,9 @@ export async function populate(site, world) {
   await addRecords(site, writer)
   await addUploads(site, uploader)
   for (const who of [writer, deactivated]) await addPrivateData(site, who)
-  for (const who of [renamed, deactivated, banned, deleted, web]) await put(who, { file: await upload(who, "png") })
+  for (const who of [renamed, deactivated, banned, deleted]) await put(who, { file: await upload(who, "png") })
+  // In S3, the reference cannot store a blob of a DID with a percent sign.
+  await put(web, {})
   await writer.client.post("server.requestEmailConfirmation")
   const email = "writer+tag@example.com"
   await writer.client.post("server.confirmEmail", { email, token: await world.code(email) })

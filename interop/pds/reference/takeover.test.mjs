@@ -64,6 +64,23 @@ async function replay({ url }, cursor, uri) {
   return frames
 }
 
+/**
+ * Starts three nodes. The site's address leads to the first one of the returned list.
+ * @param {Installation} site
+ */
+async function growToThree(site) {
+  writeFileSync(`${site.folder}/secret`, randomBytes(32), { mode: 0o600 })
+  const peers = await Promise.all([0, 1, 2].map(async () => `127.0.0.1:${await unusedPort()}`))
+  const shared = ["--peers", peers.join(), "--cluster-secret-file", `${site.folder}/secret`]
+  const nodes = await Promise.all(peers.map(async (peer, index) => site.serve({ data: site.data + (index || ""), port: await unusedPort(), flags: [...shared, "--peer-address", peer] })))
+  createServer((socket) => pipeline(socket, connect(nodes[0].port, "127.0.0.1"), socket, () => {})).listen(site.port, "127.0.0.1").unref()
+  await eventually("three replicas", async () => {
+    const { pds } = (await site.cli(["cluster", "status", "--url", nodes[0].admin])).json
+    return pds.healthy && pds.voters.length === 3
+  })
+  return nodes
+}
+
 test("clients and a consumer continue through a takeover, growth and a failover", async (t) => {
   const mail = { EMAIL_SMTP_URL: world.smtp, EMAIL_FROM_ADDRESS: "PDS <pds@owner.test>" }
   const site = await Installation.create(world.network, { ...mail, SERVICE_HANDLE_DOMAINS: ".test,.second.example.com", INVITE_REQUIRED: true, PRIMARY_COLOR: '"#102030"' })
@@ -162,15 +179,7 @@ test("clients and a consumer continue through a takeover, growth and a failover"
 
   await t.test("three nodes survive the loss of the first", async () => {
     await stop(single)
-    writeFileSync(`${site.folder}/secret`, randomBytes(32), { mode: 0o600 })
-    const peers = await Promise.all([0, 1, 2].map(async () => `127.0.0.1:${await unusedPort()}`))
-    const shared = ["--peers", peers.join(), "--cluster-secret-file", `${site.folder}/secret`]
-    const nodes = await Promise.all(peers.map(async (peer, index) => site.serve({ data: site.data + (index || ""), port: await unusedPort(), flags: [...shared, "--peer-address", peer] })))
-    createServer((socket) => pipeline(socket, connect(nodes[0].port, "127.0.0.1"), socket, () => {})).listen(site.port, "127.0.0.1").unref()
-    await eventually("three replicas", async () => {
-      const { pds } = (await site.cli(["cluster", "status", "--url", nodes[0].admin])).json
-      return pds.healthy && pds.voters.length === 3
-    })
+    const nodes = await growToThree(site)
     await postWithEachClient()
     await stop(nodes.shift(), "SIGKILL")
     await eventually("a new leader", () => owner.get("server.getSession"))
@@ -238,4 +247,28 @@ test("blobs come from S3, and a corrupt record is found", async () => {
   const corrupt = await site.cli(["pds", "takeover", site.directory, "--data", `${site.folder}/other`, "--dry-run"])
   assert.equal(corrupt.status, 4)
   assert.match(corrupt.stderr, /alice.test.*bafyrei/)
+})
+
+test("a skipped account is added through a follower of an encrypted cluster", async () => {
+  const site = await Installation.create(world.network)
+  const reference = await site.startReference()
+  const [, late] = [await signUp(site, "alice.test"), await signUp(site, "later.test")]
+  const file = await upload(late, 3 << 20)
+  await write(late, { file })
+  await late.setAdultContentEnabled(true)
+  const observe = (client) => Promise.all([client.get("sync.getBlob", { did: late.did, cid: `${file.ref}` }), client.get("sync.getLatestCommit", { did: late.did }), client.get("app.bsky.actor.getPreferences")])
+  const before = await observe(new Account(site.url, late.session))
+  await stop(reference)
+  await site.cli(["pds", "new-key", `${site.folder}/key`])
+  assert.equal((await site.takeOver(["--skip-account", late.did, "--encryption-file", `${site.folder}/key`])).status, 6)
+  await stop(await site.serve())
+  const nodes = await growToThree(site)
+  const added = await site.cli(["pds", "account", "takeover", site.directory, late.did, "--url", nodes[2].admin])
+  assert.equal(added.status, 0, added.stderr)
+  await stop(nodes.shift(), "SIGKILL")
+  const owner = new Account(site.url, late.session)
+  await eventually("a new leader", () => owner.get("server.getSession"))
+  assert.deepEqual(await observe(owner), before)
+  await write(late, { file })
+  await Promise.all(site.children.map((child) => stop(child, "SIGKILL")))
 })

@@ -6,8 +6,8 @@
 use crate::details::{Detail, Details};
 use crate::format::{Version, since_2, since_5, since_6};
 use crate::group_names::Interner;
-use crate::hashing::Hash;
 use crate::merging::CommitTag;
+use crate::unique_keys::UniqueKeys;
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ pub(crate) struct Chunk {
     delays: Vec<u32>,
     /// The hashed unique keys of those messages that are still pending in `queue`, by index.
     #[serde(with = "since_5")]
-    pub unique_keys: BTreeMap<u16, Hash>,
+    pub unique_keys: UniqueKeys,
     /// Where its contents begin in the object. A compaction appends them again, because backups rely on an offset always
     /// holding the same bytes.
     #[serde(with = "since_5")]
@@ -93,6 +93,7 @@ impl Chunk {
     /// Frees the memory that was kept for further messages.
     pub fn shrink(&mut self, interner: &mut Interner) {
         self.starts.shrink_to_fit();
+        self.unique_keys.shrink();
         self.commits.shrink_to_fit();
         self.details.shrink(interner);
     }
@@ -162,7 +163,8 @@ impl Chunk {
     pub fn is_valid(&self) -> bool {
         let states_fit = self.plain.len() == self.len().div_ceil(64)
             && self.next_plain(self.len()).is_none()
-            && self.unique_keys.keys().all(|index| self.is_live(usize::from(*index)))
+            && self.unique_keys.is_sorted()
+            && self.unique_keys.iter().all(|(index, _)| self.is_live(index))
             && self.delays.len() <= self.len()
             && self.details().all(|(index, _)| index < self.len());
         let offsets_fit =
@@ -281,7 +283,7 @@ impl Chunk {
         if !keep(self.queue) {
             self.plain.fill(0);
             self.delays.clear();
-            self.unique_keys.clear();
+            self.unique_keys = UniqueKeys::default();
         }
         self.details.retain_queues(keep);
     }

@@ -13,7 +13,7 @@
 //! - `queue`: one queue's replicated state; `delivery`: its leases and timers; `ready`: the order of delivery
 //! - `merging`: when a send is merged into an earlier message; `hashing`: hashes of keys and names
 //! - `tenant`: who shares the workers; `shares`: each one's use of them
-//! - `details`, `group_names`, `packed_set`: compact states and indexes; `garbage`: frees them in steps
+//! - `details`, `group_names`, `packed_set`, `unique_keys`: compact states and indexes; `garbage`: frees them in steps
 //! - `rate`: the delivery rate; `timers`: due times; [`cost`]: counts work
 //! - `machine`: the operations on all of these, and checkpoints
 //!
@@ -56,6 +56,7 @@ pub mod task;
 mod tenant;
 mod timers;
 pub mod transfer;
+mod unique_keys;
 
 pub use api::{Request, Response};
 pub use error::{Error, ItemError, check_name};

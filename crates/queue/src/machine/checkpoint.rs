@@ -93,8 +93,8 @@ impl Machine {
 
     fn index_chunk(&mut self, key: u64, chunk: &Chunk) -> Result<(), DecodeError> {
         // First, because a follow-up is indexed as blocked.
-        for (index, unique_key) in &chunk.unique_keys {
-            self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.add_unique(unique_key, key + u64::from(*index));
+        for (index, unique_key) in chunk.unique_keys.iter() {
+            self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.add_unique(unique_key, key + index as u64);
         }
         if chunk.has_plain() {
             self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.plain_chunks.insert(key);

@@ -163,7 +163,7 @@ impl Machine {
         let now = self.now;
         let messages = self.chunks.by_key.get(&key).map_or(0, |chunk| chunk.len());
         for index in 0..messages {
-            self.set_unique_key(key, index, new.as_ref().and_then(|new| new.unique_keys.get(&(index as u16)).copied()));
+            self.set_unique_key(key, index, new.as_ref().and_then(|new| new.unique_keys.get(index)));
             let slot = new.as_ref().and_then(|new| new.slot(index));
             if slot == self.chunks.by_key[&key].slot(index) {
                 continue;

@@ -82,18 +82,18 @@ impl Machine {
         let id = key + index as u64;
         let chunk = &self.chunks.by_key[&key];
         let number = chunk.queue;
-        let old = chunk.unique_keys.get(&(index as u16)).copied();
+        let old = chunk.unique_keys.get(index);
         if old == new {
             return None;
         }
         let mut released = None;
         if let Some(old) = old {
-            self.edit_chunk(key).unique_keys.remove(&(index as u16));
+            self.edit_chunk(key).unique_keys.set(index, None);
             released = self.volatile(number).0.remove_unique(&old, id);
             self.reindex_unique(number, released);
         }
         if let Some(new) = new {
-            self.edit_chunk(key).unique_keys.insert(index as u16, new);
+            self.edit_chunk(key).unique_keys.set(index, Some(new));
             let follow_up = self.volatile(number).0.add_unique(&new, id);
             self.reindex_unique(number, follow_up);
         }

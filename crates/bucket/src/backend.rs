@@ -118,7 +118,9 @@ fn answer<T>(result: Result<T>) -> Answer<T> {
         Error::Retained(retained) => Rejection { next: Some(Offset(*retained)), ..rejection(410) },
         Error::BeyondEnd(end) => Rejection { next: Some(Offset(*end)), ..rejection(416) },
         Error::Closed | Error::Fenced(_) | Error::OtherType(_) | Error::SnapshotChanged => rejection(409),
-        Error::RootMissing | Error::Version(_) | Error::Unsafe { .. } | Error::Setup(_) => rejection(400),
+        Error::RootMissing | Error::RootCorrupt | Error::Version(_) | Error::Unsafe { .. } | Error::Setup(_) => {
+            rejection(400)
+        }
         Error::Request(_) | Error::KeyNeeded | Error::WrongKey | Error::NotEncrypted => rejection(403),
     };
     refuse(rejection, &error)

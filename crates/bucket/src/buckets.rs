@@ -158,6 +158,10 @@ impl backend::Buckets for Buckets {
         Arc::new(Handle { stream: self.stream(url), patience })
     }
 
+    fn needs_repair(&self, url: &str) -> bool {
+        self.stream(url).is_ok_and(|stream| stream.needs_repair())
+    }
+
     fn interval(&self) -> Duration {
         self.settings.interval
     }

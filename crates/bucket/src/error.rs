@@ -55,7 +55,10 @@ pub enum Error {
     #[error("other requests keep changing the stream")]
     Contended,
     /// The root is older than one that was read before.
-    #[error("the bucket has gone back to an earlier state: its object root is older than before")]
+    #[error(
+        "the bucket has gone back to an earlier state, and may lack confirmed writes. Keep the local files, which have \
+         them, and start again"
+    )]
     WentBack,
     /// The root is missing, but the stream's other objects are there.
     #[error(
@@ -63,6 +66,11 @@ pub enum Error {
          remove the whole prefix to start a new database"
     )]
     RootMissing,
+    /// The root fails its checksum.
+    #[error(
+        "the object root is corrupt. Restore it at the provider, or protect the local file under a new URL with --adopt"
+    )]
+    RootCorrupt,
     /// An object that the stream needs does not exist.
     #[error("the object {0} is missing")]
     Missing(String),

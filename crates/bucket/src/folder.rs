@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Held while a file in its directory is compared and replaced.
-const LOCK_FILE: &str = ".lock";
+/// Held while a file in its directory is compared and replaced. No URL can have this name, and no incarnation.
+const LOCK_FILE: &str = "_0000000000000000";
 const LOCK_RETRY: Duration = Duration::from_millis(2);
 
 /// The whole file system. An object's name is its absolute path without the first slash.

@@ -12,6 +12,9 @@ const VERSION: u32 = 1;
 
 pub(crate) const ROOT: &str = "root";
 
+/// Begins the name of an incarnation's folder.
+const RESERVED: char = '_';
+
 /// The folders of an incarnation.
 pub(crate) const SLOTS: &str = "log";
 pub(crate) const PACKS: &str = "pack";
@@ -93,7 +96,7 @@ impl Root {
         struct Versioned {
             version: u32,
         }
-        let corrupt = || Error::Corrupt(ROOT.to_owned());
+        let corrupt = || Error::RootCorrupt;
         let Versioned { version } = serde_json::from_slice(bytes).map_err(|_| corrupt())?;
         if version != VERSION {
             return Err(Error::Version(version));
@@ -105,6 +108,21 @@ impl Root {
         serde_json::from_slice(bytes).ok().filter(has_valid_snapshot).ok_or_else(corrupt)
     }
 
+    /// Whether this can be `earlier`, or a later version of it. A bucket that was rolled back gives one that cannot.
+    pub fn follows(&self, earlier: &Self) -> bool {
+        let has_same_owner = self.epoch == earlier.epoch && self.claim == earlier.claim;
+        let has_grown = self.counter > earlier.counter
+            && self.packed >= earlier.packed
+            && self.end >= earlier.end
+            && self.generation >= earlier.generation;
+        self == earlier || (has_grown && (has_same_owner || self.epoch > earlier.epoch))
+    }
+
+    /// Whether a restore can start at or after `offset`.
+    pub fn has_snapshot_from(&self, offset: u64) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.offset >= offset)
+    }
+
     /// The digest of the snapshot's manifest.
     pub fn snapshot_digest(&self) -> Option<Digest> {
         Digest::parse(&self.snapshot.as_ref()?.digest)
@@ -112,12 +130,12 @@ impl Root {
 
     /// The name of one of this incarnation's folders.
     pub fn folder(&self, folder: &str) -> String {
-        format!("{}/{folder}", self.incarnation)
+        format!("{RESERVED}{}/{folder}", self.incarnation)
     }
 
     /// The name of an object in one of them.
     pub fn object(&self, folder: &str, name: &str) -> String {
-        format!("{}/{folder}/{name}", self.incarnation)
+        format!("{}/{name}", self.folder(folder))
     }
 
     pub fn slot(&self, start: u64) -> String {
@@ -159,9 +177,24 @@ impl Snapshot {
     }
 }
 
+/// Whether a name has the form of an incarnation's folder, or of an escaped one.
+fn is_reserved(name: &str) -> bool {
+    let digits = name.trim_start_matches(RESERVED);
+    name.starts_with(RESERVED) && digits.len() == NUMBER_DIGITS && digits.bytes().all(|digit| digit.is_ascii_digit())
+}
+
 /// Whether a folder beside a root holds an incarnation's objects.
 pub(crate) fn is_incarnation(folder: &str) -> bool {
-    folder.len() == NUMBER_DIGITS && Incarnation::parse(folder).is_some()
+    is_reserved(folder) && folder.len() == 1 + NUMBER_DIGITS
+}
+
+/// The folder for one part of a URL's path. A user's name must never pass for an incarnation's.
+pub(crate) fn escape(segment: &str) -> String {
+    if is_reserved(segment) { format!("{RESERVED}{segment}") } else { segment.to_owned() }
+}
+
+pub(crate) fn unescape(folder: &str) -> &str {
+    folder.strip_prefix(RESERVED).filter(|segment| is_reserved(segment)).unwrap_or(folder)
 }
 
 fn parse_number(text: &str) -> Option<u64> {

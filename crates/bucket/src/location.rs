@@ -1,6 +1,7 @@
 //! Splits a stream's URL into its bucket and the prefix of its objects.
 
 use crate::error::{Error, Result};
+use crate::format::escape;
 use percent_encoding::percent_decode_str;
 
 /// The bucket of all `file://` URLs. Its prefixes are absolute paths without their first slash.
@@ -38,7 +39,7 @@ impl Location {
             if matches!(&*segment, "" | "." | "..") || segment.contains('/') || segment.contains(char::is_control) {
                 return Err(wrong("has an empty part, a dot, a control character or an encoded slash in its path"));
             }
-            segments.push(segment);
+            segments.push(escape(&segment));
         }
         Ok(Self { bucket: format!("{scheme}://{name}"), prefix: segments.join("/") })
     }

@@ -122,7 +122,7 @@ impl Stream {
                 schedule.record_at = None;
                 schedule.recorded_at = Some(now);
                 // The replicator reports an outage, and the next interval repeats this.
-                drop(self.record_end(patience));
+                drop(self.check_slots(patience).and_then(|()| self.record_end(patience)));
             }
         }
         let epoch = lock(&self.memory).pack_due(PACK_LIMITS);
@@ -139,6 +139,15 @@ impl Stream {
 
     fn packed(&self) -> u64 {
         lock(&self.memory).root.as_ref().map_or(0, |root| root.packed)
+    }
+
+    fn check_slots(&self, patience: Duration) -> Result<()> {
+        let Some(written) = lock(&self.memory).unrecorded_end() else { return Ok(()) };
+        self.run(patience, self.incarnation(), async |log| log.check_slots(written).await)
+    }
+
+    pub fn needs_repair(&self) -> bool {
+        lock(&self.memory).needs_repair()
     }
 
     pub fn record_end(&self, patience: Duration) -> Result<()> {

@@ -21,6 +21,8 @@ static BUCKETS: OnceLock<&'static dyn Buckets> = OnceLock::new();
 pub trait Buckets: Send + Sync {
     /// Sends no request. `patience` is the timeout without progress.
     fn open(&self, url: &str, patience: Duration) -> std::sync::Arc<dyn Backend>;
+    /// Whether this process has found that a restore would stop at a missing or corrupt batch. It makes no request.
+    fn needs_repair(&self, url: &str) -> bool;
     /// The least time between two appends to a stream while a caller waits for them.
     fn interval(&self) -> Duration;
     /// The file of the key that encrypts the objects.

@@ -2,7 +2,7 @@
 
 use super::{ATTEMPTS_MAX, CONCURRENT_REQUESTS, Log, Stored};
 use crate::error::{Error, Result};
-use crate::format::{FOLDERS, Root, State, is_incarnation};
+use crate::format::{FOLDERS, Root, State, is_incarnation, unescape};
 use crate::location::join;
 use crate::objects::Condition;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -71,7 +71,6 @@ impl Log<'_> {
         // Invariant 6: the root stops referring to the objects before they go.
         let mark = |root: &mut Root| {
             root.state = State::Deleted;
-            root.claim.clear();
             root.snapshot = None;
             Ok(())
         };
@@ -136,11 +135,12 @@ impl Log<'_> {
             Ok(Some(Stored { root, .. })) => (root.state != State::Deleted).then_some(Ok(root.content_type)),
             Ok(None) => has_objects.then_some(Err(Error::RootMissing)),
             // One damaged database does not hide the others. Without objects beside it, the file is not ours.
-            Err(error) if error.is_damage() => has_objects.then_some(Err(error)),
+            Err(Error::RootCorrupt) => has_objects.then_some(Err(Error::RootCorrupt)),
             Err(error) => return Err(error),
         };
         subfolders.retain(|folder| !is_incarnation(folder));
         let subfolders = subfolders.iter().map(|folder| join(&path, folder)).collect();
+        let path = Vec::from_iter(path.split('/').map(unescape)).join("/");
         Ok(Searched { stream: content_type.map(|content_type| Found { path, content_type }), subfolders })
     }
 }

@@ -45,6 +45,8 @@ pub(crate) struct Memory {
     seen: Option<End>,
     /// The end of this process's last confirmed batch.
     pub written: Option<End>,
+    /// The end of the latest range of slots that was found missing or corrupt.
+    damage_end: Option<u64>,
     /// About how many slots are not packed.
     pub slots: usize,
     /// A snapshot object, with its name.
@@ -135,10 +137,10 @@ impl Log<'_> {
 
     /// Reads the root, which may be that of a deleted stream.
     async fn fetch_root(&self) -> Result<Option<Stored>> {
-        let earlier = self.memory().root.as_ref().map(|known| (known.incarnation, known.counter));
+        let earlier = self.memory().root.clone();
         let Some(object) = self.objects.get(&join(self.prefix, ROOT)).await? else { return Ok(None) };
         let root = self.open_root(&object.bytes)?;
-        if earlier.is_some_and(|(incarnation, counter)| root.incarnation == incarnation && root.counter < counter) {
+        if earlier.is_some_and(|earlier| root.incarnation == earlier.incarnation && !root.follows(&earlier)) {
             return Err(Error::WentBack);
         }
         self.remember_root(&root);
@@ -156,7 +158,7 @@ impl Log<'_> {
             Err(FrameError::KeyNeeded) => Err(Error::KeyNeeded),
             Err(FrameError::WrongKey) => Err(Error::WrongKey),
             Err(FrameError::Version(version)) => Err(Error::Version(version.into())),
-            Err(_) => Err(Error::Corrupt(ROOT.to_owned())),
+            Err(_) => Err(Error::RootCorrupt),
         }
     }
 

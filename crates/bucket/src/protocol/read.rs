@@ -41,9 +41,11 @@ impl Log<'_> {
         let listed = self.list(&known.folder(SLOTS), after.as_deref(), usize::MAX).await?;
         // Invariant 2: slots below `packed` may be missing, or be a paused writer's.
         let root = self.reload(known).await?;
-        let mut slots = Vec::new();
+        let mut slots: Vec<Range<u64>> = Vec::new();
         for object in listed {
-            if let Some(start) = parse_slot(&object.name).filter(|start| *start >= root.packed) {
+            // A slot that begins inside another is from the writer of a history that the bucket has lost.
+            let free_from = slots.last().map_or(root.packed, |last| last.end);
+            if let Some(start) = parse_slot(&object.name).filter(|start| *start >= free_from) {
                 // An object that was cut short still counts, so that reading it fails.
                 slots.push(start..start.saturating_add(object.bytes.saturating_sub(self.sealer.overhead()).max(1)));
             }

@@ -111,6 +111,7 @@ impl Log<'_> {
             // Invariant 2. Only a later owner can have packed this offset.
             let root = self.reload(&known).await?;
             require_owner(&root, epoch)?;
+            self.find_gap(&tail, start).await?;
             self.remember_end(&root, start + body.len() as u64);
             return Ok(Appended { incarnation: root.incarnation, start, is_repeat: slot == Slot::Same });
         }

@@ -193,3 +193,43 @@ fn objects_of_format_version_1_decode() {
         (vec![([1; 16], 0), ([2; 16], 1)], &b"manifest"[..])
     );
 }
+
+#[test]
+fn owner_confirms_nothing_in_a_bucket_that_was_rolled_back_and_claimed_again() {
+    let (provider, _) = filled(None);
+    let (earlier, owner) = (provider.objects.borrow().clone(), Mutex::default());
+    let start = finish(provider.run(&owner, async |log| log.claim(2, b"one").await)).unwrap().start;
+    provider.objects.replace(earlier);
+    run(&provider, async |log| log.claim(2, b"other").await).unwrap();
+    assert_eq!(
+        finish(provider.run(&owner, async |log| log.append(2, start + 3, b"late").await)).unwrap_err(),
+        Error::WentBack
+    );
+    assert_eq!(run(&provider, read_all).unwrap(), [&RECORDS.concat()[..], b"other"].concat());
+}
+
+#[test]
+fn owner_finds_a_lost_slot_and_packs_past_it_once_a_snapshot_covers_it() {
+    const LIMITS: PackLimits = PackLimits { slots: 10, bytes: 100 };
+    let (provider, owner) = filled(None);
+    let lost = RECORDS.concat().len() as u64;
+    let repair = async |log: &Log<'_>| {
+        let needs_repair = || log.memory.lock().unwrap().needs_repair();
+        log.append(1, lost, b"lost").await?;
+        log.append(1, lost + 4, b"kept").await?;
+        provider.objects.borrow_mut().retain(|name, _| !name.ends_with(&format!("log/{lost:016x}")));
+        let written = log.memory.lock().unwrap().unrecorded_end().unwrap();
+        log.check_slots(written).await?;
+        assert!(needs_repair());
+        log.pack(1, LIMITS).await?;
+        assert!(matches!(log.pack(1, LIMITS).await, Err(Error::Missing(_))));
+        let replaces = log.head().await?.0.snapshot_digest();
+        log.publish(1, &Manifest { offset: written.offset, replaces, chunks: &[], bytes: b"later" }).await?;
+        assert!(!needs_repair());
+        log.pack(1, LIMITS).await?;
+        log.pack(1, LIMITS).await?;
+        log.read(lost + 4, 100).await
+    };
+    assert_eq!(finish(provider.run(&owner, repair)).unwrap().bytes, b"kept");
+    assert!(names(&provider).iter().all(|name| !name.contains("/log/")));
+}

@@ -134,6 +134,7 @@ impl World {
                 let appended = self.retry(&process, async |log| log.append(epoch, end, &data).await).await;
                 let is_fenced_by_own_epoch = appended.as_ref().err() == Some(&Error::Fenced(epoch));
                 self.require(self.has_twins || !is_fenced_by_own_epoch, Violation::FencedItself);
+                self.require(!process.lock().unwrap().needs_repair(), Violation::Unreadable);
                 appended?;
                 self.require(!was_replaced, Violation::ConfirmedAfterTakeover);
                 end = self.confirm(epoch, end, &data);
@@ -146,6 +147,7 @@ impl World {
                 }
                 let written = process.lock().unwrap().unrecorded_end();
                 if let Some(written) = written.filter(|_| self.chance(10)) {
+                    self.retry(&process, async |log| log.check_slots(written).await).await?;
                     self.retry(&process, async |log| log.record_end(written).await).await?;
                 }
             }

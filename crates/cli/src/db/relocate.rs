@@ -91,8 +91,8 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         return output::json(&json!({ "databases": moved }));
     }
     println!(
-        "Start the application with the new URL. On the machine that wrote last, add --adopt once; on any other, remove \
-         its database files first. The old URL keeps the history until you run `highwater db delete`"
+        "Start the application with the new URL, without its database files. If the machine that wrote last is the first to \
+         start, it can keep them and add --adopt once. Each old stream keeps its history until `highwater db delete`"
     );
     Ok(())
 }

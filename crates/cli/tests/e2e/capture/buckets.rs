@@ -232,7 +232,7 @@ fn large_writes_are_packed_in_the_background() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn directory_of_databases_is_restored_from_a_bucket() {
     let machine = Machine::with_directory();
-    let names = ["main.db", "tenants/a b.db", "root"];
+    let names = ["main.db", "tenants/a b.db", "root", ".lock", "4503599627370497", "_4503599627370497"];
     let script = format!("mkdir -p data/tenants; for name; do {SHELL} \"data/$name\" '{CREATE}'; done");
     machine.run(&[&["protect", "URL", "data/", "--", "sh", "-c", &script, "sh"], &names[..]].concat()).ok();
     fs::remove_dir_all(machine.path("data")).unwrap();
@@ -288,4 +288,18 @@ fn database_in_a_bucket_of_format_1_opens_whole() {
     assert_eq!(machine.restored(&["--commit", "2"]), "1,2");
     machine.sql("app.db", &insert(301)).ok();
     assert_eq!(machine.restored(&[]), rows(301));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn owner_replaces_a_lost_object_with_a_snapshot() {
+    let machine = Machine::with_directory();
+    machine.sql("app.db", CREATE).ok();
+    machine.sql("app.db", &insert(2)).ok();
+    fs::remove_file(machine.objects("log").pop().unwrap()).unwrap();
+    let gated = machine.gated("app.db");
+    machine.confirm(&gated, "app.db", 3);
+    wait_for("a snapshot", || machine.objects("snap").pop());
+    wait_for("protection", || (machine.run(&["db", "status", "app.db", "--check"]).status == 0).then_some(()));
+    assert_eq!(machine.restored(&[]), rows(3));
 }

@@ -233,6 +233,8 @@ impl Remote {
         reports_max: u32,
         attempt: impl Fn() -> Answer<T>,
     ) -> Result<Option<T>, StreamError> {
+        // A bucket has no other replica that a retry could reach.
+        let reports_max = if self.is_bucket() { 1 } else { reports_max };
         let mut reports = 0;
         self.request(|| {
             let mut answer = attempt().map(Some);

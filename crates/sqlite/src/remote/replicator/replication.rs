@@ -25,6 +25,11 @@ use std::time::{Duration, Instant};
 /// How often a waiting caller retries starting a sender thread.
 const THREAD_RETRY: Duration = Duration::from_millis(100);
 
+/// The condition while a restore from a bucket would stop at damage.
+const DAMAGED: &str = "damaged";
+const DAMAGE_TEXT: &str = "the bucket has lost an earlier commit, so later ones cannot be restored until the snapshot that \
+    is now taken has replaced it. Keep the local files";
+
 /// Replicates one open database until it is stopped or dropped.
 pub struct Replication {
     driver: Arc<Driver>,
@@ -156,8 +161,15 @@ impl Replication {
         self.driver.has_sent.load(SeqCst)
     }
 
+    fn needs_repair(&self) -> bool {
+        self.buckets.is_some_and(|buckets| buckets.needs_repair(&self.driver.engine.binding().url))
+    }
+
     /// Why commits are not getting through; empty if they are.
     pub(crate) fn trouble(&self) -> String {
+        if self.needs_repair() {
+            return format!("{DAMAGED}: {DAMAGE_TEXT}");
+        }
         let shared = &self.driver.engine.shared;
         let version = shared.version(Text::Replication);
         if self.healthy_version.load(SeqCst) == version {
@@ -322,6 +334,10 @@ impl Replication {
         }
         let engine = &self.driver.engine;
         let mut parts = Report::load(&engine.shared).parts(engine.stop_reason().is_some(), self.waiting.load(SeqCst));
+        if self.needs_repair() {
+            parts.replication["condition"] = DAMAGED.into();
+            parts.replication["last_error"] = DAMAGE_TEXT.into();
+        }
         if let Some((all, put_or_list)) = self.buckets.map(Buckets::recent_requests) {
             parts.replication["bucket_requests_per_minute"] =
                 serde_json::json!({ "all": all, "put_or_list": put_or_list });

@@ -357,7 +357,8 @@ impl<'a> Source<'a> {
             Ok(reader.is_done())
         })?;
         if let Some(Offset(at)) = corrupt_at.filter(|_| !reader.is_done()) {
-            return Err(corrupt(&self.remote.url(), reader, format!("the server has lost the bytes at offset {at}")));
+            let holder = if self.remote.is_bucket() { "bucket" } else { "server" };
+            return Err(corrupt(&self.remote.url(), reader, format!("the {holder} has lost the bytes at offset {at}")));
         }
         if !reader.is_done() && !has_more && reader.next() != reader.offset() {
             return Err(corrupt(&self.remote.url(), reader, "it ends inside a batch"));

@@ -14,7 +14,7 @@ use crate::sys::json_file::read_json;
 use crate::sys::spawn::spawn;
 use highwater_base::Offset;
 use highwater_base::planted::{Bug, active};
-use highwater_client::backend::is_bucket;
+use highwater_client::backend::{buckets_for, is_bucket};
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -67,7 +67,8 @@ impl Scheduler {
         let idle = self.idle_polls.fetch_add(1, SeqCst);
         // A process that has just started leaves the server alone unless a snapshot is needed.
         let settled = self.polls.fetch_add(1, SeqCst) >= IDLE_POLLS;
-        if (idle == 0 || idle % IDLE_POLLS == 2) && !self.is_paced() && self.is_due(idle > 0, settled) {
+        let is_turn = (idle == 0 || idle % IDLE_POLLS == 2) && !self.is_paced();
+        if (is_turn || needs_repair(&self.engine)) && self.is_due(idle > 0, settled) {
             self.start(if idle > 0 { Trigger::Idle } else { Trigger::Busy });
         }
     }
@@ -205,9 +206,16 @@ fn is_last_writer(engine: &Engine, stream_end: Offset) -> bool {
     stream_end.0 <= progress.stream_end.0 + in_flight_bytes
 }
 
+/// A server repairs damage from its other replicas. In a bucket, only the owner's files can.
+fn needs_repair(engine: &Engine) -> bool {
+    let url = engine.meta().binding.url.clone();
+    buckets_for(&url).is_some_and(|buckets| buckets.needs_repair(&url))
+}
+
 fn state(engine: &Engine) -> State {
-    serde_json::from_value(read_json(engine.disk(), &engine.layout().snapshot_state()).unwrap_or_default())
-        .unwrap_or_default()
+    let stored = read_json(engine.disk(), &engine.layout().snapshot_state()).unwrap_or_default();
+    let state: State = serde_json::from_value(stored).unwrap_or_default();
+    State { corrupt_attempts: state.corrupt_attempts.max(needs_repair(engine).into()), ..state }
 }
 
 fn input(engine: &Engine, stream_end: u64) -> PolicyInput {

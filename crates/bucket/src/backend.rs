@@ -64,7 +64,6 @@ impl Handle {
     fn append_keyed(&self, append: &Append<'_>, key: &Key, end: Option<Offset>) -> Answer<Written> {
         let Key { epoch, seq, .. } = *key;
         let result = match end {
-            _ if append.close || append.body.is_empty() => return backend::needs_server(),
             _ if seq == 0 => self.write(append.incarnation, async |log| log.claim(epoch, append.body).await),
             Some(end) => self.write(append.incarnation, async |log| log.append(epoch, end.0, append.body).await),
             None => return backend::needs_server(),
@@ -179,8 +178,8 @@ impl Backend for Handle {
 
     fn append(&self, append: &Append<'_>, end: Option<Offset>) -> Answer<Written> {
         let next = match (&append.key, append.close, append.body) {
-            (Some(key), ..) => return self.append_keyed(append, key, end),
-            (None, true, []) => self.write(append.incarnation, async |log| log.close().await),
+            (_, true, []) => self.write(append.incarnation, async |log| log.close().await),
+            (Some(key), false, [_, ..]) => return self.append_keyed(append, key, end),
             (None, false, [_, ..]) => self.write(append.incarnation, async |log| log.append_unowned(append.body).await),
             _ => return backend::needs_server(),
         };

@@ -7,7 +7,7 @@ use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
 use crate::{nodes, output, response, values};
 use anyhow::{Result, ensure};
-use highwater_api::databases::{Contents, Database, DatabasePage, Point};
+use highwater_api::databases::{Database, DatabasePage, Point};
 use highwater_client::Nodes;
 use highwater_client::backend::is_bucket;
 use percent_encoding::percent_decode_str;
@@ -97,11 +97,11 @@ fn described(url: &str, nodes: Option<Nodes>) -> Result<Vec<Database>> {
     Ok(databases)
 }
 
-/// What the database at `url` holds, unless it is damaged.
-pub(super) fn contents(url: &str, nodes: &Nodes) -> Result<Option<Contents>> {
+/// The point-in-time window of the database at `url`. `None` keeps all history.
+pub(super) fn retention_ms(url: &str, nodes: &Nodes) -> Result<Option<u64>> {
     // Its path is a prefix of all the others.
     let own = described(url, Some(nodes.clone()))?.into_iter().next();
-    Ok(own.and_then(|database| database.contents))
+    Ok(own.and_then(|database| database.contents?.retention_ms))
 }
 
 pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {

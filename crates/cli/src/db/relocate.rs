@@ -7,8 +7,8 @@ use super::{bucket, list, rollback};
 use crate::exit::{self, Status};
 use crate::{confirm, nodes, output, scratch, stream};
 use anyhow::{Context as _, Result};
-use highwater_client::{Append, Nodes, Options, Stream};
-use highwater_sqlite::batch::{CONTENT_TYPE, Until};
+use highwater_client::{Append, Key, Nodes, Options, Stream};
+use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID, Until};
 use highwater_sqlite::capture::{self, Capture, CaptureError, DirectoryStream};
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
 use highwater_sqlite::restore::{self, RestoreMode, RestoreProgress};
@@ -24,6 +24,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// SQLite's header, which capture may change when it takes a file over.
 const HEADER_BYTES: u64 = 100;
+/// Above the epoch of any owner.
+const LAST_EPOCH: u64 = 1 << 48;
 const UNFINISHED: &str = "the old stream may be closed already, and keeps its data; run the command again";
 
 #[derive(Debug, clap::Args)]
@@ -177,12 +179,11 @@ impl Move<'_> {
             None
         };
         let incarnation = Some(before.incarnation);
-        let close = Append { body: &[], content_type: CONTENT_TYPE, incarnation, key: None, close: true };
+        // A server lets only an owner close a database's stream, so the request is also a claim.
+        let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch: LAST_EPOCH, seq: 0 });
+        let close = Append { body: &[], content_type: CONTENT_TYPE, incarnation, key, close: true };
         if !before.closed {
-            // A server lets only the owner's epoch close a database's stream.
-            let epoch = list::contents(&self.from, self.nodes)?.map(|contents| contents.epoch).filter(|it| *it > 0);
-            let owner = epoch.map_or_else(|| old.clone(), |epoch| old.with_owner_epoch(epoch));
-            stream::into_result(&old, owner.append(&close).1)?;
+            stream::into_result(&old, old.append(&close).1)?;
         }
         // The old owner may have confirmed more writes until now.
         if stream::fetch_head(&old)?.next != before.next && self.has_commit(&self.from)? {
@@ -204,7 +205,7 @@ impl Move<'_> {
         let options = capture::Options { report: std::sync::Arc::new(only_progress), ..options };
         let sent = Capture::start(&self.to, file, options.clone()).and_then(|capture| capture.finish());
         sent.and_then(|_| capture::copy_access(&self.from, &self.to, options)).map_err(exit::of(CaptureError::code))?;
-        let window = list::contents(&self.from, self.nodes)?.and_then(|contents| contents.retention_ms);
+        let window = list::retention_ms(&self.from, self.nodes)?;
         if window != Some(settings::RETENTION_MS_DEFAULT) {
             let mirror = super::captured::bound(file);
             settings::set_retention_ms(&*disk(), &mirror, window)?;

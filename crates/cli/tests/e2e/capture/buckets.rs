@@ -8,6 +8,7 @@ use crate::strict_bucket::StrictBucket;
 use rustix::process::Signal;
 use serde_json::json;
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -260,11 +261,14 @@ fn database_moves_between_a_server_and_a_bucket_and_the_old_owner_confirms_nothi
         for _ in 0..2 {
             machine.run(&["db", "move", "URL", to, "--yes"]).ok();
         }
+        let (client, mut application) = gated.connection();
         stock_write(&machine.path("app.db"), "CREATE TABLE IF NOT EXISTS late (n); INSERT INTO late VALUES (1)");
-        let client = respond(&gated);
-        let is_closed = || machine.run(&["db", "status", "app.db"]).ok().contains("closed to writes");
-        wait_for("the old owner to notice", || is_closed().then_some(()));
-        assert_silent(&client);
+        // The gate may have ended already.
+        drop(application.write_all(b"saved\n"));
+        let has_noticed = |status: String| status.contains("closed to writes") || status.contains("fenced");
+        wait_for("the old owner", || has_noticed(machine.run(&["db", "status", "app.db"]).ok()).then_some(()));
+        drop(gated);
+        assert_eq!(line(&client).unwrap_or_default(), "");
         machine.url.clone_from(to);
         assert_eq!(machine.restored(&[]), rows(row));
         let listed = machine.run(&["db", "list", "URL", "--json"]).json();

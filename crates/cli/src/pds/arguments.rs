@@ -210,8 +210,8 @@ pub enum PdsAccountCommand {
     },
     /// Copy an account that `pds takeover` skipped from the stopped reference PDS to this server
     ///
-    /// It is verified in a temporary directory first. Run the command again if it is interrupted. Exit status: as for
-    /// `pds takeover`.
+    /// It is verified in a temporary directory first. Run the command again if it is interrupted. Exit status: 0 if
+    /// the account was copied, 6 if something was skipped on request, and another if it was not copied.
     Takeover(AccountTakeoverArguments),
     /// Give a did:plc account a new signing key, and publish it
     RotateKey(AccountArguments),

@@ -296,14 +296,13 @@ fn database_in_a_bucket_of_format_1_opens_whole() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn owner_replaces_a_lost_object_with_a_snapshot() {
+fn owner_replaces_a_lost_object_with_a_snapshot_before_it_confirms_a_write() {
     let machine = Machine::with_directory();
     machine.sql("app.db", CREATE).ok();
     machine.sql("app.db", &insert(2)).ok();
     fs::remove_file(machine.objects("log").pop().unwrap()).unwrap();
     let gated = machine.gated("app.db");
     machine.confirm(&gated, "app.db", 3);
-    wait_for("a snapshot", || machine.objects("snap").pop());
-    wait_for("protection", || (machine.run(&["db", "status", "app.db", "--check"]).status == 0).then_some(()));
+    drop(gated);
     assert_eq!(machine.restored(&[]), rows(3));
 }

@@ -225,7 +225,10 @@ impl Capture {
         loop {
             let mut queue = lock(&self.shared.queue);
             match hold.step(started.elapsed().as_millis() as u64, self.progress(&queue)) {
-                Decision::Release => return true,
+                Decision::Release => {
+                    drop(queue);
+                    return self.await_repair(timeout);
+                }
                 Decision::Reset => {
                     // The worker may not have noticed yet that the mirror has stopped.
                     queue.step(Input::Check);
@@ -242,6 +245,21 @@ impl Capture {
                 self.report_hold();
             }
         }
+    }
+
+    /// A commit that follows a lost one cannot be restored, and so is not confirmed, until a snapshot covers the loss.
+    fn await_repair(&self, timeout: Duration) -> bool {
+        let Some(mirror) = self.shared.mirror.get().filter(|mirror| mirror.replication.needs_repair()) else {
+            return true;
+        };
+        let started = Instant::now();
+        while mirror.replication.needs_repair() {
+            if started.elapsed() >= timeout {
+                return false;
+            }
+            std::thread::sleep(HOLD_POLL);
+        }
+        true
     }
 
     fn report_hold(&self) {
@@ -298,7 +316,7 @@ impl Capture {
             return captured.map(|()| Finished { commits: 0, lsn: 0 });
         };
         let sent = self.send_pending(mirror);
-        if sent.is_ok() && mirror.replication.has_sent() {
+        if sent.is_ok() && (mirror.replication.has_sent() || mirror.replication.needs_repair()) {
             mirror.snapshots.finish(SNAPSHOT_TIMEOUT);
         }
         // After a failure the application may go on without protection, which the server must report.

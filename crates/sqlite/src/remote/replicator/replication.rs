@@ -161,7 +161,8 @@ impl Replication {
         self.driver.has_sent.load(SeqCst)
     }
 
-    fn needs_repair(&self) -> bool {
+    /// Whether a restore would stop at damage in the bucket, until the next snapshot.
+    pub(crate) fn needs_repair(&self) -> bool {
         self.buckets.is_some_and(|buckets| buckets.needs_repair(&self.driver.engine.binding().url))
     }
 

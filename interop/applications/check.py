@@ -24,16 +24,17 @@ sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("d
 
 from machines import Link, Processes, reserve_port
 from programs import PROGRAMS, Program
-from services import run, running, wait_for
+from services import Seaweed, run, running, wait_for
 
 STREAM = "/v1/stream/apps/app"
 CLIENTS = 3
 # Keeps the clients from taking all the CPU time.
 CLIENT_PAUSE_S = 0.01
+BUCKETS = count()
 
 
 class Trial:
-    """One program in one scenario, with servers of its own."""
+    """One program in one scenario, with servers or a bucket of its own."""
 
     def __init__(self, program: Program, options: argparse.Namespace, folder: Path, cleanup: ExitStack) -> None:
         self.program = program
@@ -42,11 +43,26 @@ class Trial:
         self.cleanup = cleanup
         self.highwater: Path = options.built.resolve() / "highwater"
         self.nodes: list[str] = []
+        self.store: Seaweed | None = options.store
+        self.bucket = f"trial-{next(BUCKETS)}"
         self.numbers = count()
         self.confirmed: list[str] = []
         self.missing: set[str] = set()
 
+    def connection(self, link: Link | None = None) -> tuple[str, dict[str, str]]:
+        """The database's URL, and the environment that reaches it."""
+        nodes = [link.url] if link else self.nodes
+        if self.store is None:
+            return nodes[0] + STREAM, {"HIGHWATER_NODES": ",".join(nodes)}
+        settings = {name: value for name, value in os.environ.items() if name.startswith("AWS_")}
+        return f"s3://{self.bucket}/app", settings | {"AWS_ENDPOINT_URL": nodes[0]}
+
     def start_server(self) -> int:
+        """Starts a server, or creates the bucket. Returns its port."""
+        if self.store is not None:
+            self.store.create(self.bucket)
+            self.nodes = [self.store.url]
+            return int(self.store.url.rsplit(":", 1)[1])
         port = reserve_port()
         serve = ["serve", f"--data={self.folder}/server", f"--listen=127.0.0.1:{port}"]
         self.cleanup.enter_context(running(self.folder / "server.log", self.highwater, *serve))
@@ -89,8 +105,8 @@ class Trial:
         restored = self.folder / "restored"
         restored.mkdir()
         target = self.program.protected(restored / "app.db")
-        nodes = ",".join(self.nodes)
-        run(self.highwater, "db", "restore", "--detached", self.nodes[0] + STREAM, target, f"--nodes={nodes}")
+        url, settings = self.connection()
+        run(self.highwater, "db", "restore", "--detached", url, target, **settings)
         for copy in restored.rglob("*.db"):
             with closing(sqlite3.connect(copy)) as db:
                 if (found := db.execute("PRAGMA integrity_check").fetchall()) != [("ok",)]:
@@ -106,11 +122,11 @@ class Instance(Processes):
         self.disk.mkdir(exist_ok=True)
         self.confirmed: list[str] = []
         self.errors: list[Exception] = []
-        nodes = [link.url] if link else trial.nodes
-        environment = {"PATH": os.environ["PATH"], "HOME": str(self.disk), "HIGHWATER_NODES": ",".join(nodes)}
+        url, settings = trial.connection(link)
+        environment = {"PATH": os.environ["PATH"], "HOME": str(self.disk), **settings}
         super().__init__(trial.folder / f"{name}.log", environment)
         trial.cleanup.callback(self.kill)
-        self.start(nodes[0] + STREAM)
+        self.start(url)
 
     def start(self, url: str) -> None:
         trial, program, file = self.trial, self.trial.program, self.disk / "app.db"
@@ -264,6 +280,7 @@ def main() -> int:
     parser.add_argument("--wipes", type=int, default=3, help="machines that the scenario `wipe` destroys")
     parser.add_argument("--writes", type=int, default=50, help="confirmed writes before each fault")
     parser.add_argument("--without-gate", action="store_true", help="use the program's own port, which loses writes")
+    parser.add_argument("--bucket", action="store_true", help="replicate to SeaweedFS instead of a server")
     options = parser.parse_intermixed_args()
     if unknown := set(options.names) - {*PROGRAMS, *SCENARIOS}:
         parser.error(f"{', '.join(unknown)}: choose from {', '.join([*PROGRAMS, *SCENARIOS])}")
@@ -273,9 +290,12 @@ def main() -> int:
         del os.environ[name]
     programs = [name for name in PROGRAMS if name in options.names] or list(PROGRAMS)
     scenarios = [name for name in SCENARIOS if name in options.names] or list(SCENARIOS)
-    results = [passes(program, scenario, options) for program, scenario in product(programs, scenarios)]
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as services:
+        options.store = Seaweed(Path(folder), services) if options.bucket else None
+        scenarios = [name for name in scenarios if name != "cluster" or not options.bucket]
+        results = [passes(program, scenario, options) for program, scenario in product(programs, scenarios)]
     print(f"{sum(results)} of {len(results)} passed")
-    return 0 if all(results) else 1
+    return 0 if results and all(results) else 1
 
 
 if __name__ == "__main__":

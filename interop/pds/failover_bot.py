@@ -1,4 +1,4 @@
-"""A bot on PyPI's atproto. Posts once for each line of its standard input, and prints the URI, or why the post failed."""
+"""A bot on PyPI's atproto. Posts once for each line of its standard input, and prints the URI or the failure."""
 
 import sys
 

@@ -62,7 +62,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             if protect::is_directory(&file) && commit.is_none() {
                 match list::below(&url, client.nodes.clone()) {
                     Ok(mut below) if !below.is_database && !below.databases.is_empty() => {
-                        if is_bucket(&url) && at.is_some() {
+                        if is_bucket(&url) {
                             bucket_catalog::describe(&url, below.databases.iter_mut().map(|(_, database)| database));
                         }
                         return restore::directory(&url, below, &file, at, client.nodes.as_ref(), json);

@@ -43,9 +43,6 @@ pub trait Receiver: Send + Sync + 'static {
         Ok(())
     }
 
-    /// This node has dialed `address` for a node, and the machine there has nothing listening.
-    fn refused(&self, _node: u64, _address: &str) {}
-
     /// Decides on an authenticated process that has connected. Called repeatedly while it is not reached.
     /// # Errors
     /// Why its connection is closed.

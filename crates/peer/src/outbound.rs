@@ -268,7 +268,6 @@ impl Link {
                 failures.push(format!("at {address}: {error}"));
                 Vec::new().into_iter()
             });
-            let (count, mut refusals) = (sockets.len(), 0);
             for socket in sockets {
                 match self.attempt(&address, socket, identity, receiver) {
                     Ok(session) => return Ok(session),
@@ -276,13 +275,9 @@ impl Link {
                         if failures.is_empty() {
                             self.state().is_mismatch = error.get_ref().is_some_and(|inner| inner.is::<Mismatch>());
                         }
-                        refusals += usize::from(error.kind() == io::ErrorKind::ConnectionRefused);
                         failures.push(format!("at {address}: {error}"));
                     }
                 }
-            }
-            if count > 0 && refusals == count {
-                receiver.refused(self.node, &address);
             }
         }
         failures.dedup();

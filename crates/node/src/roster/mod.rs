@@ -105,8 +105,6 @@ pub(crate) struct Roster {
     progress: BTreeMap<u64, (u64, Progress)>,
     /// The WAL position with which this process opened each of its replicas, by partition and replica ID.
     opened: BTreeMap<(u32, u64), u64>,
-    /// When each member's address last refused a connection.
-    refused_at: BTreeMap<u64, u64>,
     /// When it last had a control leader, or else its first review.
     current_at: Option<u64>,
 }
@@ -159,13 +157,6 @@ impl Roster {
         self.claimants.remove(&key);
         self.reached.insert(node, Reached { process: claim.process, address: address.to_owned(), has_reported: false });
         Ok(())
-    }
-
-    /// Notes that nothing listens at an address that this node has dialed for a member.
-    pub fn note_refusal(&mut self, node: u64, address: &str, now: u64) {
-        if self.addresses.get(&node).is_some_and(|known| known == address) {
-            self.refused_at.insert(node, now);
-        }
     }
 
     /// Decides on a process that connects as a member.
@@ -308,6 +299,14 @@ impl Roster {
 
         let claimant = self.claimants.get_mut(&key)?;
         claimant.has_overlapped |= overlaps;
+        if is_followed && !is_new && !claimant.is_followed {
+            tracing::warn!(
+                event = "move_accepted_alone",
+                node,
+                address = claimant.address,
+                "a member's new address is accepted without a majority; if its old machine still runs, stop one of them"
+            );
+        }
         claimant.is_followed = is_followed;
         let recorded = recorded.filter(|_| proposes)?;
         claimant.proposed_at = Some(view.now);
@@ -326,11 +325,10 @@ impl Roster {
     fn may_follow_alone(&self, node: u64, view: &View<'_>) -> bool {
         let lacks_leader = self.current_at.is_some_and(|at| view.now >= at + LONE_MOVE_MS);
         let has_shut_down = view.peers.get(node).and_then(|peer| peer.health()).is_some_and(|health| health.leaving);
-        // Without `peers`, the claimant's address comes from `set-address`, and so from an operator.
-        let is_gone =
-            self.listed.is_empty() && self.refused_at.get(&node).is_some_and(|at| view.now < at + CLAIMANT_SILENCE_MS);
-        // There must be a sign that the member is not running on the other side of a partition.
-        lacks_leader && (has_shut_down || is_gone || self.addresses.len() <= 2 || is_heard(node, view.peers))
+        // With `peers` there must be a sign that the member is not running on the other side of a partition. Without,
+        // the claimant's address comes from `set-address`, which has always been enough.
+        let is_confirmed = has_shut_down || self.addresses.len() <= 2 || is_heard(node, view.peers);
+        lacks_leader && (self.listed.is_empty() || is_confirmed)
     }
 
     /// A stored address that `peers` lacks may be the original's, in a copy. It is dialed only if the member connects

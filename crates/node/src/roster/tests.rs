@@ -28,8 +28,6 @@ struct Member {
     has_majority: bool,
     /// The last report of node 1, if that runs.
     original: Option<Health>,
-    /// Whether the address of node 1 refuses connections.
-    is_refused: bool,
     now: u64,
 }
 
@@ -43,7 +41,7 @@ impl Member {
         roster.reach(1, "a:1", &claim(ORIGINAL, ["a", "b", "c"])).expect("the first process");
         let original = Some(Health::default());
         let peers = Peers::default();
-        let mut member = Self { roster, topology, peers, has_majority: true, original, is_refused: false, now: 0 };
+        let mut member = Self { roster, topology, peers, has_majority: true, original, now: 0 };
         member.review();
         member
     }
@@ -54,9 +52,6 @@ impl Member {
             let mut report = NodeReport::default();
             report.v3.health = Some(health.clone());
             self.peers.admit(1, ORIGINAL, Some(report), self.now);
-        }
-        if self.is_refused {
-            self.roster.note_refusal(1, "a:1", self.now);
         }
         self.peers.expire(self.now);
         let Self { topology, peers, has_majority, now, .. } = self;
@@ -123,21 +118,15 @@ fn claimant_that_knows_other_machines_has_not_moved() {
 }
 
 #[test]
-fn without_a_majority_a_move_needs_a_sign_that_the_member_has_stopped() {
-    let declared = &["a", "b", "c"][..];
-    for (listed, leaving, is_refused, follows) in [
-        (declared, false, false, false),
-        (declared, false, true, false),
-        (declared, true, false, true),
-        (&[], false, false, false),
-        (&[], false, true, true),
-        (&[], true, false, true),
-    ] {
+fn without_a_majority_a_declared_node_follows_only_a_member_that_has_shut_down() {
+    for (listed, leaving, follows) in
+        [(&["a", "b", "c"][..], false, false), (&["a", "b", "c"], true, true), (&[], false, true)]
+    {
         let mut member = Member::new(listed);
         member.original = Some(Health { leaving, ..Health::default() });
         member.review();
-        (member.original, member.has_majority, member.is_refused) = (None, false, is_refused);
-        assert_eq!(member.hear(&claim(OTHER, ["x", "b", "c"])).2, follows, "{listed:?}, {leaving}, {is_refused}");
+        (member.original, member.has_majority) = (None, false);
+        assert_eq!(member.hear(&claim(OTHER, ["x", "b", "c"])).2, follows, "{listed:?}, {leaving}");
     }
 }
 

@@ -225,12 +225,6 @@ impl Receiver for Inbox {
         Ok(())
     }
 
-    fn refused(&self, node: u64, address: &str) {
-        if let Some(handle) = self.0.upgrade() {
-            handle.shared.roster().note_refusal(node, address, handle.shared.clock.monotonic());
-        }
-    }
-
     fn judge(&self, node: u64, claim: &Claim) -> Verdict {
         let handle = self.0.upgrade().ok_or_else(|| Objection::NotReached(String::new()))?;
         let verdict = handle.shared.roster().judge(node, claim, handle.shared.clock.monotonic());

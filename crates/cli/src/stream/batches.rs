@@ -90,10 +90,12 @@ struct ValueLimit<'a, R> {
 
 impl<R: Read> Read for ValueLimit<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.count.get() > VALUE_BYTES_MAX + CHUNK_BYTES {
+        // One byte past the limit would double the parser's buffer.
+        let length = buffer.len().min(VALUE_BYTES_MAX - self.count.get());
+        if length == 0 {
             return Err(io::Error::other("a JSON value exceeds the limit of 32 MiB; write one message per line"));
         }
-        let count = self.input.read(buffer)?;
+        let count = self.input.read(&mut buffer[..length])?;
         self.count.set(self.count.get() + count);
         Ok(count)
     }

@@ -33,6 +33,7 @@ mod secrets;
 mod setup;
 mod status;
 mod stream;
+mod stream_requests;
 mod subscription;
 mod values;
 

@@ -1,7 +1,8 @@
 //! Lists and describes the databases in a bucket, as a server does for its own.
 
 use super::bucket::{buckets, failure};
-use crate::{addresses, stream};
+use crate::addresses;
+use crate::stream_requests::{fetch_head, into_result, open};
 use anyhow::Result;
 use highwater_api::databases::{Contents, Database};
 use highwater_client::snapshot::Snapshots;
@@ -59,16 +60,16 @@ pub(super) fn describe<'a>(url: &str, databases: impl Iterator<Item = &'a mut Da
 }
 
 fn contents(url: &str) -> Result<Contents> {
-    let stream = stream::open(url, &Nodes::default())?;
-    let incarnation = stream::fetch_head(&stream)?.incarnation;
+    let stream = open(url, &Nodes::default())?;
+    let incarnation = fetch_head(&stream)?.incarnation;
     let snapshots = Snapshots::new(&stream, incarnation);
-    let state = stream::into_result(&stream, snapshots.head())?;
+    let state = into_result(&stream, snapshots.head())?;
     // Without its snapshot, a stream can still be described if it has its whole history.
     let manifest = state.offset.and_then(|_| snapshots.manifest().done());
     let read = |at, bytes_max| {
         let (from, bytes_max, incarnation) = (From::At(at), Some(bytes_max), Some(incarnation));
         let answer = stream.read(&Read { from, bytes_max, leader: true, incarnation, wait_ms: None }).1;
-        stream::into_result(&stream, answer).map(|response| response.body).map_err(io::Error::other)
+        into_result(&stream, answer).map(|response| response.body).map_err(io::Error::other)
     };
     let manifest = manifest.as_ref().map(|(_, bytes)| &bytes[..]);
     let stored = Stored { retained: state.head.retained, next: state.head.next, manifest, read: &read };

@@ -5,7 +5,8 @@ use super::local::disk;
 use super::names::stream_url;
 use super::{bucket, list, rollback};
 use crate::exit::{self, Status};
-use crate::{confirm, nodes, output, scratch, stream};
+use crate::stream_requests::{fetch_head, into_result, open};
+use crate::{confirm, nodes, output, scratch};
 use anyhow::{Context as _, Result};
 use highwater_client::{Append, Key, Nodes, Options, Stream};
 use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID, Until};
@@ -127,7 +128,7 @@ impl Move<'_> {
     }
 
     fn old_stream(&self) -> Result<Stream> {
-        stream::open(&self.from, self.nodes)
+        open(&self.from, self.nodes)
     }
 
     /// Restores into a new directory, which is removed with the result.
@@ -153,7 +154,7 @@ impl Move<'_> {
         if !self.has_commit(&self.to)? {
             return Ok(());
         }
-        if stream::fetch_head(&self.old_stream()?)?.closed {
+        if fetch_head(&self.old_stream()?)?.closed {
             let last = self.restore(&self.from, RestoreMode::Detached, scratch)?;
             let first = self.restore(&self.to, RestoreMode::Commit(NonZeroU64::MIN), scratch);
             if first.is_ok_and(|first| {
@@ -168,7 +169,7 @@ impl Move<'_> {
 
     fn perform(&self, scratch: &Path) -> Result<()> {
         let old = self.old_stream()?;
-        let before = stream::fetch_head(&old)?;
+        let before = fetch_head(&old)?;
         if before.closed && self.has_commit(&self.to)? {
             return Ok(());
         }
@@ -183,10 +184,10 @@ impl Move<'_> {
         let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch: LAST_EPOCH, seq: 0 });
         let close = Append { body: &[], content_type: CONTENT_TYPE, incarnation, key, close: true };
         if !before.closed {
-            stream::into_result(&old, old.append(&close).1)?;
+            into_result(&old, old.append(&close).1)?;
         }
         // The old owner may have confirmed more writes until now.
-        if stream::fetch_head(&old)?.next != before.next && self.has_commit(&self.from)? {
+        if fetch_head(&old)?.next != before.next && self.has_commit(&self.from)? {
             drop(copy.take());
             copy = Some(self.restore(&self.from, RestoreMode::Detached, scratch)?);
         }

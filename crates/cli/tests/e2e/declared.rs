@@ -340,7 +340,7 @@ fn copy_that_reaches_the_original_is_rejected_until_it_is_marked() {
     site.await_data(3, "kept more");
 }
 
-/// Nobody hears the two side by side, so the copy used to be taken for a member that had moved.
+/// No node hears both machines, so the copy looks like a member that has moved.
 #[test]
 fn older_copy_does_not_take_the_place_of_a_member_that_is_down() {
     let mut site = Site::formed();

@@ -7,7 +7,7 @@
 use super::Handle;
 use crate::api::{ReadRequest, Unavailable};
 use crate::shard::{ShardCore, request};
-use crate::threads::Reply;
+use crate::threads::{Reply, StoredCaptures};
 use bytes::Bytes;
 use highwater_api::copies::{Exchange, Intent, Update, is_captured};
 use highwater_base::{GroupId, limits};
@@ -18,17 +18,6 @@ use std::time::Duration;
 const CONTENT_TYPE: &str = "application/vnd.highwater.captures.v1";
 /// A group that commits nothing must not hold up the others.
 const TIMEOUT: Duration = Duration::from_secs(2);
-
-/// What this node has read or written of one group's streams.
-#[derive(Default)]
-pub(crate) struct StoredCaptures {
-    /// The term in which it has repeated the reports.
-    term: Option<u64>,
-    /// Which of the two streams has the reports.
-    current: usize,
-    /// Empty if neither exists, and `None` after a write that was interrupted.
-    content: Option<Bytes>,
-}
 
 impl Handle {
     /// Brings the stored captures of the groups that this node leads up to date. Call it every few seconds.

@@ -1,6 +1,6 @@
 //! The front ends' interface to a node.
 
-pub(crate) mod captures;
+mod captures;
 mod chunks;
 pub mod cluster;
 mod databases;

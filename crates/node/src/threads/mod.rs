@@ -101,7 +101,7 @@ pub(crate) struct Shared {
     /// Serves the database queries that other nodes forward.
     pub database_peer: Mutex<Option<PeerHandler>>,
     /// One for each stream group.
-    pub stored_captures: Vec<tokio::sync::Mutex<crate::handle::captures::StoredCaptures>>,
+    pub stored_captures: Vec<tokio::sync::Mutex<StoredCaptures>>,
     pub problem_history: Mutex<ProblemHistory>,
     pub opened_ms: u64,
     pub random: Mutex<Box<dyn Random>>,
@@ -278,4 +278,15 @@ impl Shared {
             health: self.health.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         }
     }
+}
+
+/// What this node has read or written of the streams that store one group's captures.
+#[derive(Default)]
+pub(crate) struct StoredCaptures {
+    /// The term in which it has repeated the reports.
+    pub term: Option<u64>,
+    /// Which of the two streams has the reports.
+    pub current: usize,
+    /// Empty if neither exists, and `None` after a write that was interrupted.
+    pub content: Option<Bytes>,
 }

@@ -208,7 +208,7 @@ fn glob_matches(pattern: &[u8], text: &OsStr) -> bool {
     unsafe { libc::fnmatch(pattern.as_ptr(), text.as_ptr(), libc::FNM_PATHNAME) == 0 }
 }
 
-pub(in crate::db) fn is_database(path: &Path) -> bool {
+pub fn is_database(path: &Path) -> bool {
     content(path).is_ok_and(|content| content == Content::Database)
 }
 

@@ -38,6 +38,7 @@ fn commands_set_limits_and_snooze_a_unique_job() {
 
 /// The follow-up may have run after the backup, and an inbox then skips it.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restored_follow_up_takes_no_later_job() {
     let folder = folder();
     let mut server = Server::start(folder.path());

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// Opens `s3://bucket`, without sending a request.
-pub(in crate::object_store) fn open_for_databases(url: &str) -> anyhow::Result<Arc<dyn Store>> {
+pub(crate) fn open_for_databases(url: &str) -> anyhow::Result<Arc<dyn Store>> {
     Ok(Arc::new(connect(url, "HIGHWATER_BUCKET_", true)?))
 }
 

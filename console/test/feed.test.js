@@ -40,7 +40,7 @@ async function write(method, path, body, headers) {
 
 async function startNginx() {
   const port = await freePort();
-  const config = block("caching", "nginx")
+  const config = block("browser", "nginx")
     .replace(/upstream highwater \{.*?\}/s, `upstream highwater { ${status().nodes.map((node) => `server ${node.url.slice(7)};`).join(" ")} }`)
     .replace("listen 8000", `listen 127.0.0.1:${port}`)
     .replaceAll(/\/var\/(cache|log)\/nginx/g, dir);

@@ -66,7 +66,10 @@ pub fn run(arguments: &TakeoverArguments) -> Result<()> {
         ..Report::default()
     };
     for did in source.stored_dids().into_iter().filter(|did| !actors.contains_key(did)) {
-        report.warnings.push(format!("{did:?} has a repository but is not in account.sqlite, so it is left out"));
+        report.warnings.push(format!(
+            "{did:?} has a repository but is not in account.sqlite, so it is left out; \
+             if this is a copy, take it again with the -wal files"
+        ));
     }
     for did in &arguments.skip_account {
         actors.remove(did).ok_or_else(|| exit::with(Status::Wrong, format!("the reference has no account {did}")))?;
@@ -85,7 +88,15 @@ pub fn run(arguments: &TakeoverArguments) -> Result<()> {
         let sequencer = source.sequencer(&scratch)?;
         events::copy(&sequencer, host, arguments, &mut report)?;
         let (skip, dry_run) = (arguments.skip, arguments.dry_run);
-        let copier = Copier { host, blobs: &blobs, accounts: &database, sequencer: &sequencer, skip, dry_run };
+        let copier = Copier {
+            host,
+            staging: Some(&staging),
+            blobs: &blobs,
+            accounts: &database,
+            sequencer: &sequencer,
+            skip,
+            dry_run,
+        };
         for_each_account("copying repositories", &mut actors, |actor| {
             let store = source.store(actor.did.as_str(), &scratch)?;
             copier.copy(actor, &store, &mut report)

@@ -39,7 +39,15 @@ pub fn add_account(arguments: &AccountTakeoverArguments) -> Result<()> {
     let mut report = Report { warnings, ..Report::default() };
     with_host(&scratch.join("pds"), ZONE, None, |host| {
         let skip = arguments.skip;
-        let copier = Copier { host, blobs: &blobs, accounts: &database, sequencer: &sequencer, skip, dry_run: false };
+        let copier = Copier {
+            host,
+            staging: None,
+            blobs: &blobs,
+            accounts: &database,
+            sequencer: &sequencer,
+            skip,
+            dry_run: false,
+        };
         create(host, &source, &mut actor)?;
         copier.copy(&mut actor, &source.store(did, scratch)?, &mut report)?;
         send(host, did, &server)

@@ -6,6 +6,7 @@ use super::report::{Progress, Report};
 use super::revisions::{self, Known};
 use super::salvage::{Stored, salvage};
 use super::sqlite::Database;
+use super::staging::Staging;
 use crate::exit::{self, Status};
 use crate::pds::arguments::SkipArguments;
 use anyhow::{Context as _, Result, ensure};
@@ -22,6 +23,8 @@ const UPLOAD_SECONDS_MAX: u64 = 6 * 3_600;
 
 pub(super) struct Copier<'a> {
     pub host: &'a Host,
+    /// `None` if no later attempt can resume this one.
+    pub staging: Option<&'a Staging>,
     pub blobs: &'a BlobStore,
     pub accounts: &'a Database,
     pub sequencer: &'a Database,
@@ -231,6 +234,10 @@ impl Copier<'_> {
                     Status::Differs,
                     format!("{message}; --skip-missing-blobs continues without them"),
                 ));
+            }
+            // The blobs may be back at the next attempt, and a complete account takes no more.
+            if let Some(staging) = self.staging {
+                staging.forbid_resume()?;
             }
             warnings.extend(lost.iter().map(|cid| format!("the blob {cid} is missing or corrupt")));
         }

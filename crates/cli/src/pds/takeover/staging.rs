@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 const NAME: &str = "pds.takeover-unfinished";
 /// An entry in it which says that `pds` in the data directory is this takeover's.
 const FINISHING: &str = "finishing";
+/// A file in it with the fingerprint of what the last attempt read.
+const SOURCE: &str = "source";
 
 pub(super) struct Staging {
     data: PathBuf,
@@ -76,19 +78,26 @@ impl Staging {
 
     /// Keeps the work of an earlier attempt only if it read the same data.
     pub fn resume(&self, fingerprint: &str) -> Result<()> {
-        let path = self.data.join(NAME).join("source");
+        let path = self.data.join(NAME).join(SOURCE);
         match fs::read(&path) {
             Ok(earlier) if earlier == fingerprint.as_bytes() => {
                 eprintln!("resuming the earlier takeover");
                 return Ok(());
             }
-            Ok(_) => eprintln!("the reference or the choice of accounts has changed; starting again"),
+            Ok(_) => {
+                eprintln!("the reference or the choice of accounts has changed, or blobs were left out; starting again")
+            }
             Err(_) => {}
         }
         let disk = OsDisk::private();
         highwater_host::files::replace(&disk, &path, b"")?;
         remove(&self.pds())?;
         Ok(highwater_host::files::replace(&disk, &path, fingerprint.as_bytes())?)
+    }
+
+    /// Makes the next attempt start again.
+    pub fn forbid_resume(&self) -> Result<()> {
+        Ok(highwater_host::files::replace(&OsDisk::private(), &self.data.join(NAME).join(SOURCE), b"")?)
     }
 
     pub fn finish(self) -> Result<()> {

@@ -140,6 +140,26 @@ fn takeover_names_what_it_cannot_copy() {
     take_over(&["--skip-account", DID]).fails(6, &["starting again", "1 accounts"]);
 }
 
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn blob_that_an_unfinished_takeover_left_out_is_copied_once_it_is_back() {
+    let (reference, home) = (folder(), folder());
+    install(reference.path(), 1);
+    let blob = reference.path().join(format!("blocks/{DID}/{}", Cid::of(Codec::Raw, BLOB)));
+    fs::remove_file(&blob).expect("a blob");
+    // The first attempt fails at its last step, when it writes the settings.
+    let dangling = home.path().join("dangling");
+    std::os::unix::fs::symlink(home.path().join("missing/settings"), &dangling).expect("a link");
+    let mut server = Server::new(home.path());
+    let words = ["pds", "takeover", text(reference.path()), "--data", text(&server.data)];
+    highwater([&words[..], &["--skip-missing-blobs", "--config-dir", text(&dangling)]].concat())
+        .fails(1, &["cannot write the settings"]);
+    fs::write(&blob, BLOB).expect("a blob");
+    highwater(words).ok();
+    server.restart();
+    assert_served(&server, true);
+}
+
 /// Checks the account's notes, blob and password, and that it can write.
 #[track_caller]
 fn assert_served(server: &Server, has_second_note: bool) {

@@ -31,7 +31,7 @@ pub fn add_account(arguments: &AccountTakeoverArguments) -> Result<()> {
     let blobs = BlobStore::open(&source).map_err(exit::usage_error)?;
     let server = Server::with_timeout(&arguments.target, RESPONSE_TIMEOUT)?;
     source.check_stopped()?;
-    let temporary = tempfile::tempdir()?;
+    let temporary = crate::scratch::directory("highwater-takeover-", "run the command again")?;
     let (scratch, did) = (temporary.path(), arguments.did.as_str());
     let (database, sequencer) = (source.accounts(scratch)?, source.sequencer(scratch)?);
     let actor = accounts::read(&database, Micros(SystemClock::new().wall().0 * 1_000))?.remove(did);

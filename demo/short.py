@@ -58,7 +58,7 @@ def demonstrate(trial: Trial) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("built", type=Path, help="the directory of the highwater executable")
-    parser.set_defaults(writes=WRITES, without_gate=False)
+    parser.set_defaults(writes=WRITES, without_gate=False, store=None)
     options = parser.parse_args()
     # The user's settings could point the demo at a real server.
     for name in [name for name in os.environ if name.startswith("HIGHWATER_")]:

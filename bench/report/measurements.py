@@ -11,7 +11,8 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PEERS = ["durable-streams-server", "litestream", "nats-server", "rabbitmq-server", "redis-server", "weed"]
+BROKERS = ["nats-server", "rabbitmq-server", "redis-server"]
+PEERS = [*BROKERS, "durable-streams-server", "haproxy", "litestream", "ursula", "weed", "wrk"]
 
 # A script's path, or arguments of highwater-bench, and how often it runs.
 RUNS = {
@@ -24,6 +25,7 @@ RUNS = {
     "pds": ("cluster --only PDS --seconds 2", 1),
     "latency": ("cluster --only latency --seconds 1", 3),
     "throughput": ("cluster --only throughput --seconds 2", 3),
+    "ursula": ("cluster --only 'fsync = always' --seconds 1", 3),
     "sends": ("queues --only sends --seconds 1.5", 3),
     "replicated": ("queues --only replicated --seconds 1.5", 3),
     "batches": ("queues --only batches --seconds 1", 3),
@@ -33,9 +35,15 @@ RUNS = {
     "databases": ("bench/peers/databases.py commits-normal commits-full four-writers commit-synced-p50", 1),
     "requests": ("bench/peers/databases.py open-insert-close", 1),
     "capture": ("bench/peers/capture.py commit-rate gated-write idle-cpu", 1),
+    "gate": ("bench/peers/gate.py", 1),
+    "bucket": ("interop/s3/protect_bench.py kill ungated restore", 1),
     "loss": ("interop/s3/offsite_bench.py loss", 1),
     "recovery": ("interop/s3/recovery_bench.py", 1),
 }
+
+# The length of each load of a script.
+SECONDS_PER_RUN = {"bucket": "15", "gate": "2"}
+DEFAULT_SECONDS_PER_RUN = "1.5"
 
 
 class Measurements:
@@ -50,11 +58,11 @@ class Measurements:
     def run(self) -> None:
         if missing := [name for name in PEERS if not shutil.which(name)]:
             sys.exit(f"not on PATH: {', '.join(missing)}. bench/README.md says where to get them")
-        environment = {**os.environ, "SECONDS_PER_RUN": "1.5"}
         for number, (name, (line, times)) in enumerate(RUNS.items(), 1):
             if (self.folder / name).exists():
                 continue
             print(f"== {number} of {len(RUNS)}: {line}", flush=True)
+            environment = {**os.environ, "SECONDS_PER_RUN": SECONDS_PER_RUN.get(name, DEFAULT_SECONDS_PER_RUN)}
             first, *rest = shlex.split(line)
             if first.endswith(".py"):
                 command = [sys.executable, first, str(self.built), *rest]

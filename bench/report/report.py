@@ -20,8 +20,8 @@ def rounded(value: float, unit: str = "") -> str:
 def markdown(rows: list[Row]) -> str:
     lines = [["Measure", "Highwater", "Peer", "Ratio"], ["---"] * 4]
     for row in rows:
-        peer = [f"{row.peer}: {rounded(row.theirs, row.unit)}", rounded(row.ratio())] if row.peer else ["", ""]
-        lines.append([row.name, rounded(row.ours, row.unit), *peer])
+        peer = f"{row.peer}: {rounded(row.theirs, row.unit)}" if row.peer else ""
+        lines.append([row.name, rounded(row.ours, row.unit), peer, rounded(row.ratio()) if row.has_ratio() else ""])
     columns = 4 if any(row.peer for row in rows) else 2
     return "".join(f"| {' | '.join(line[:columns])} |\n" for line in lines)
 
@@ -59,7 +59,7 @@ def main() -> None:
         page, count = re.subn(marker + r"(\|.*\n)+", marker + markdown(rows), page)
         if count != 1:
             sys.exit(f"{PAGE} needs one table after {marker.strip()}")
-        compared += [row for row in rows if row.peer]
+        compared += [row for row in rows if row.has_ratio()]
     PAGE.write_text(page)
     PAGE.with_suffix(".svg").write_text(chart(compared))
     print(f"Wrote {PAGE}. Check its method and the README's headlines. The full output is in {measurements.folder}")

@@ -10,6 +10,8 @@ BROKERS = {
     "Redis": "appendfsync always",
 }
 
+SIDES = ["highwater", "litestream"]
+
 
 @dataclass
 class Row:
@@ -19,9 +21,50 @@ class Row:
     peer: str = ""
     theirs: float = 0
 
+    def has_ratio(self) -> bool:
+        return self.ours > 0 and self.theirs > 0
+
     def ratio(self) -> float:
         """Above 1 if Highwater is better. Only for a rate is more better."""
         return self.ours / self.theirs if self.unit == "/s" else self.theirs / self.ours
+
+
+def bucket(m: Measurements) -> list[Row]:
+    def beside_litestream(name: str, unit: str, *labels: str) -> Row:
+        ours, theirs = (m.figures("bucket", f"{side}: {labels[0]}", *labels[1:])[0] for side in SIDES)
+        return Row(name, unit, ours, "Litestream", theirs)
+
+    return [
+        # The blanks lead past the number of writes, to the column of figures.
+        beside_litestream("Confirmed writes lost with the machine", "", "confirmed writes lost", "  "),
+        Row("Wait of a write, at 2 a second", " ms", m.median("bucket", "at 2 a second, median ms")),
+        Row("Wait of a write, at 100 a second", " ms", m.median("bucket", "at 100 a second, median ms")),
+        Row("PUTs a minute with the gate", "", m.median("bucket", "a second, gated")),
+        beside_litestream("PUTs a minute without it", "", "PUTs a minute at 100 a second, no gate"),
+        beside_litestream("Restore of 100 MB", " s", "restore of", "in seconds"),
+    ]
+
+
+def gate(m: Measurements) -> list[Row]:
+    def row(name: str, unit: str, *labels: str, peer: str = "HAProxy", side: str = "haproxy") -> Row:
+        return Row(name, unit, m.median("gate", *labels, "gate"), peer, m.median("gate", *labels, side))
+
+    return [
+        row("Reads, 1 connection", "/s", "reads (", "1 at once"),
+        row("Reads, 64 connections", "/s", "reads (", "64 at once"),
+        row("Reads, 900 connections", "/s", "reads (", "900 at once"),
+        row("Reads, a new connection for each", "/s", "a new connection for each"),
+        row("Peak memory in those rows", " MiB", "peak memory"),
+        row("Memory for each idle connection", " B", "idle (", "each"),
+        row("Reads beside 100 writes a second", "/s", "64 readers"),
+        row("Gated writes, 1 writer", "/s", "writes (", "1 at once", peer="No gate", side=" ungated"),
+        row("Gated writes, 64 writers", "/s", "writes (", "64 at once", peer="No gate", side=" ungated"),
+    ]
+
+
+def beside_ursula(m: Measurements, name: str, unit: str, label: str) -> Row:
+    ours, theirs = (m.median("ursula", f"| {side}, {label}") for side in ["highwater", "Ursula"])
+    return Row(name, unit, ours, "Ursula", theirs)
 
 
 def loss_window(m: Measurements) -> list[Row]:
@@ -43,6 +86,7 @@ def loss_window(m: Measurements) -> list[Row]:
 def failover_gap(m: Measurements) -> list[Row]:
     return [
         Row("Streams, a node is killed", " s", m.worst("failover", "killed: longest gap of 64 writers, s")),
+        beside_ursula(m, "The same under full load, median", " s", "longest gap after a kill"),
         Row("Streams, a node goes silent", " s", m.worst("failover", "paused: longest gap of 64 writers")),
         Row("Queues, the primary is killed", " s", m.worst("spool-failover", "next 201, s")),
         Row("Queues, a planned handover of 2 million messages", " s", m.worst("backlogs", "of the sender, s")),
@@ -117,9 +161,11 @@ def streams(m: Measurements) -> list[Row]:
         rows.append(Row(f"Appends, {load}", "/s", ours, "durable-streams", theirs))
     return [
         *rows,
-        Row(
-            "Three nodes, 64 writers at their leaders", "/s", m.median("throughput", "nodes, each writer at its leader")
-        ),
+        beside_ursula(m, "Three nodes, 1 writer", "/s", "1 writer"),
+        beside_ursula(m, "Three nodes, 64 writers", "/s", "64 writers"),
+        beside_ursula(m, "Three nodes, 256 writers", "/s", "256 writers"),
+        beside_ursula(m, "Three nodes, 64 writers on one stream", "/s", "one stream, 64 writers"),
+        beside_ursula(m, "Peak memory of a node in those rows", " MiB", "highest peak of a node"),
         Row("Three nodes, 64 writers spread over them", "/s", m.median("throughput", "spread over all nodes")),
         Row("PDS posts, 64 clients", "/s", m.median("pds", "| one node")),
         Row("PDS posts on three nodes", "/s", m.median("pds", "spread over all nodes")),
@@ -137,4 +183,4 @@ def footprint(m: Measurements) -> list[Row]:
     ]
 
 
-TABLES = [loss_window, failover_gap, latency, idle_cost, databases, queues, streams, footprint]
+TABLES = [bucket, gate, loss_window, failover_gap, latency, idle_cost, databases, queues, streams, footprint]

@@ -1,12 +1,12 @@
 //! Benchmarks streams, databases and the PDS on three nodes, compared with one node and with Ursula, another stream server.
 
+mod beside_ursula;
 mod footprint;
 
 use crate::cell::Row;
 use crate::daemon::{block_on, retry};
 use crate::load::{self, Repeat, Report, Until};
 use crate::nodes::{Nodes, PREFIX, Retry, Setup, Workload};
-use crate::peers::ursula;
 use crate::process::{Usage, peak_mib};
 use crate::repositories::replicated;
 use crate::subject::{Subject, request};
@@ -17,9 +17,11 @@ use std::time::Instant;
 
 const SYNCED: &str = "fdatasync on two of three nodes, or on the single node, before every response";
 
-pub const TABLE: [Workload; 12] = [
+pub const TABLE: [Workload; 14] = [
     ("latency: one writer, 256 B", SYNCED, latency),
     ("throughput: 64 writers, 256 B", SYNCED, throughput),
+    ("Ursula with fsync = always: 256 B", SYNCED, beside_ursula::synced),
+    ("Ursula with fsync = never: 256 B", SYNCED, beside_ursula::unsynced),
     ("failover: leader killed", SYNCED, failover),
     ("databases: 128, one 256 B row per commit, synchronous = NORMAL, synced() after each", SYNCED, databases),
     ("catch-up: a follower down during 2 GB of 64 KiB appends", SYNCED, catch_up),
@@ -80,24 +82,6 @@ fn throughput(setup: Setup) -> Result<Vec<Row>> {
     for (route, rate) in [("each writer at its leader", direct), ("writers spread over all nodes", spread)] {
         rows.push(Row::measured(format!("three nodes, {route}"), rate, "/s"));
         rows.push(Row::at_least("that / one node", rate / one, 0.35, "≥ 0.35"));
-    }
-    for (fsync, least, target) in [("always", 3.0, "≥ 3"), ("never", 1.0, "≥ 1")] {
-        let rate = ursula::start(setup.directory, fsync).and_then(|(nodes, subject)| {
-            // A run fails if a leader moves, as they do after the start.
-            retry(|| {
-                let leader = |number| block_on(ursula::create(&nodes, &subject, &format!("s{number}")));
-                let leaders = (0..64).map(leader).collect::<Result<Vec<_>>>()?;
-                Ok(load::drive(&leaders, requests(&subject, 64, 256).into_iter().map(Repeat).collect(), setup.timed())?
-                    .per_second)
-            })
-        });
-        rows.extend(Row::against(
-            &format!("Ursula, each writer at its leader, fsync = {fsync}"),
-            direct,
-            rate,
-            least,
-            target,
-        ));
     }
     Ok(rows)
 }

@@ -30,6 +30,7 @@ mod server;
 mod streams;
 mod subject;
 mod train;
+mod web;
 mod wire;
 
 use anyhow::{Context as _, Result, ensure};
@@ -164,6 +165,14 @@ enum Command {
         /// The prefix of their streams; stock databases without it
         url: Option<String>,
     },
+    /// Serve a web application on a database; the benchmark of the gate runs it as a child process
+    #[command(hide = true)]
+    WebChild {
+        /// The database
+        file: PathBuf,
+        /// Where it listens
+        address: std::net::SocketAddr,
+    },
     /// Restore a database and print the peak memory; the restore benchmark runs it as a child process
     #[command(hide = true)]
     RestoreChild {
@@ -219,6 +228,7 @@ fn main() -> Result<()> {
         Command::TenantsChild { directory, count, seconds, url } => {
             database::tenants::child(&directory, count, seconds, url.as_deref())
         }
+        Command::WebChild { file, address } => web::serve(&file, address),
         Command::RestoreChild { url, target } => database::restore_child(&url, &target),
         Command::Calibrate => {
             let folder = tempfile::tempdir()?;

@@ -11,6 +11,7 @@ usage: cargo xtask bench NAME
   install: the libraries that the job benchmarks of `queues` need
   databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
   capture [--from DIRECTORY] [ROW...]: db exec --capture and --gate beside stock SQLite and Litestream
+  gate [--from DIRECTORY] [ROW...]: the gate under many connections, beside HAProxy
   replicas [--from DIRECTORY]: lag, takeover and read rate, beside stock SQLite and Litestream
   offsite [--from DIRECTORY]: the off-site backup beside Litestream, on SeaweedFS
   bucket [--from DIRECTORY] [ROW...]: protect with only a bucket, beside Litestream, on SeaweedFS
@@ -30,6 +31,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
         ["offsite", rest @ ..] => script_without_options("interop/s3/offsite_bench.py", rest),
         ["bucket", rest @ ..] => script("interop/s3/protect_bench.py", rest.to_vec()),
         ["capture", rest @ ..] => script("bench/peers/capture.py", rest.to_vec()),
+        ["gate", rest @ ..] => gate(rest.to_vec()),
         ["recovery", rest @ ..] => script("interop/s3/recovery_bench.py", rest.to_vec()),
         ["upload", rest @ ..] => script("interop/s3/upload_bench.py", rest.to_vec()),
         ["takeover", rest @ ..] => takeover(rest.to_vec()),
@@ -45,6 +47,13 @@ fn takeover(mut arguments: Vec<&str>) -> Result<()> {
     let built = process::take_from(&mut arguments)?.map_or_else(|| dist::artifacts(&[]), Ok)?;
     arguments.insert(0, "interop/pds/reference/measure-takeover.mjs");
     interop::run_with_reference(&built, &arguments)
+}
+
+/// Its application is a part of `highwater-bench`, so it uses the build of the report.
+fn gate(mut arguments: Vec<&str>) -> Result<()> {
+    let built = process::take_from(&mut arguments)?.map_or_else(dist::release_with_bench, Ok)?;
+    let script = ["bench/peers/gate.py", &*built.to_string_lossy()];
+    process::run(&process::python()?, &[&script[..], &arguments].concat())
 }
 
 fn script(path: &str, mut arguments: Vec<&str>) -> Result<()> {

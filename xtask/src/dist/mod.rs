@@ -67,14 +67,15 @@ pub fn bench(arguments: &[&str]) -> Result<()> {
 /// Rewrites the performance page from a `release` build, which is what a source install gives.
 pub fn report(arguments: &[&str]) -> Result<()> {
     install_job_benchmarks()?;
-    let built = if arguments.is_empty() {
-        let build = [&["build", "--release", "--package=highwater-bench"], &compile::SELECTION[..]].concat();
-        crate::process::run("cargo", &build)?;
-        compile::target_directory().join("release")
-    } else {
-        artifacts(arguments)?
-    };
+    let built = if arguments.is_empty() { release_with_bench()? } else { artifacts(arguments)? };
     crate::process::run(&crate::process::python()?, &["bench/report/report.py", &built.to_string_lossy()])
+}
+
+/// Makes a `release` build that includes `highwater-bench`, and returns its directory.
+pub fn release_with_bench() -> Result<PathBuf> {
+    let build = [&["build", "--release", "--package=highwater-bench"], &compile::SELECTION[..]].concat();
+    crate::process::run("cargo", &build)?;
+    Ok(compile::target_directory().join("release"))
 }
 
 /// Installs RQ, `BullMQ` and what our own clients need to run from the checkout.

@@ -127,6 +127,11 @@ impl Watcher {
         Ok(inotify::add_watch(&self.events, path, flags | WatchFlags::DONT_FOLLOW)?)
     }
 
+    /// Whether no event waits for [`Self::changed`].
+    pub(crate) fn is_quiet(&self) -> bool {
+        rustix::io::ioctl_fionread(&self.events) == Ok(0)
+    }
+
     /// The paths that have changed since the last call. `None` if any may have.
     pub(crate) fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
         let mut buffer = [MaybeUninit::uninit(); 8 << 10];

@@ -83,6 +83,10 @@ impl Watcher {
         Ok(())
     }
 
+    pub(crate) fn is_quiet(&self) -> bool {
+        false
+    }
+
     pub(crate) fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
         Ok(None)
     }

@@ -22,9 +22,9 @@ pub struct Arguments {
     /// Seconds without progress in replication after which the gate resets a connection that it holds
     #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "gate", value_parser = clap::value_parser!(u32).range(1..))]
     pub gate_timeout_s: u32,
-    /// Connections that each gate relays at a time; further ones wait
-    #[arg(long, value_name = "N", default_value_t = 1_000, requires = "gate", value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    pub gate_connections: u16,
+    /// Connections that each gate relays at a time; further ones wait [default: 1,000 to 50,000, by the hard limit on open files]
+    #[arg(long, value_name = "N", requires = "gate", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub gate_connections: Option<u32>,
     /// Serve /metrics and /healthz at this address, or at a port of 127.0.0.1
     #[arg(long, value_name = "HOST:PORT", value_parser = listen_address)]
     pub metrics: Option<SocketAddr>,

@@ -346,6 +346,23 @@ impl Captures {
         Ok(())
     }
 
+    /// Whether [`Self::await_replication`] would return `true` at once. This never waits, and is `false` if in doubt.
+    pub fn has_nothing_pending(&self) -> bool {
+        self.current_list().is_some_and(|list| list.iter().all(|database| database.capture.has_nothing_pending()))
+    }
+
+    /// The databases that are awake, unless the lists need an update or a new database needs its confirmation.
+    fn current_list(&self) -> Option<List> {
+        let Some(directory) = &self.directory else { return Some(self.awake()) };
+        // Held until the list is read. Another thread may have read an event that it has yet to act on.
+        let directory = directory.try_lock().ok()?;
+        let is_current = !self.is_closed.load(Ordering::SeqCst)
+            && self.failure().is_none()
+            && directory.tree.is_unchanged()
+            && self.confirmed.load(Ordering::SeqCst) >= self.created.load(Ordering::SeqCst);
+        is_current.then(|| self.awake())
+    }
+
     /// Waits until the streams have every commit so far. `false` after `timeout` without progress, or a stop.
     pub fn await_replication(&self, timeout: Duration) -> bool {
         let mut created = 0;

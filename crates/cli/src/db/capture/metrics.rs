@@ -21,16 +21,26 @@ pub(super) struct Waits {
     microseconds: AtomicU64,
 }
 
+/// One hold, which is counted when it is dropped.
+pub(super) struct Wait<'a> {
+    waits: &'a Waits,
+    started: Instant,
+    pub is_reset: bool,
+}
+
 impl Waits {
-    pub fn count(&self, wait: impl FnOnce() -> bool) -> bool {
-        let started = Instant::now();
+    pub fn begin(&self) -> Wait<'_> {
         self.running.fetch_add(1, Relaxed);
-        let is_released = wait();
-        self.running.fetch_sub(1, Relaxed);
-        self.ended.fetch_add(1, Relaxed);
-        self.failed.fetch_add(u64::from(!is_released), Relaxed);
-        self.microseconds.fetch_add(started.elapsed().as_micros() as u64, Relaxed);
-        is_released
+        Wait { waits: self, started: Instant::now(), is_reset: false }
+    }
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        self.waits.running.fetch_sub(1, Relaxed);
+        self.waits.ended.fetch_add(1, Relaxed);
+        self.waits.failed.fetch_add(u64::from(self.is_reset), Relaxed);
+        self.waits.microseconds.fetch_add(self.started.elapsed().as_micros() as u64, Relaxed);
     }
 }
 

@@ -6,7 +6,6 @@ mod captures;
 mod directory;
 mod gate;
 mod metrics;
-mod relay;
 pub mod report;
 mod tree;
 
@@ -19,14 +18,14 @@ use crate::exit::{self, Status};
 use anyhow::Result;
 use captures::Captures;
 use directory::Directory;
-use gate::Gate;
+use gate::Gates;
 use highwater_sqlite::capture::{CaptureError, Options, Setup, Usage};
 use highwater_sqlite::engine::{Layout, StopCode};
 use metrics::Waits;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 const STOP_POLL: Duration = Duration::from_millis(20);
@@ -89,7 +88,7 @@ pub fn run(
         Target::Exec | Target::File => (None, Some((url, path))),
     };
     let named = named(arguments, first)?;
-    let gates = Gate::bind_all(arguments)?;
+    let gates = Gates::bind(arguments)?;
     let monitoring = arguments.metrics.map(metrics::bind).transpose()?;
 
     if let Target::File = target {
@@ -118,9 +117,7 @@ pub fn run(
         supervisor.on_stop_signal(Box::new(finished.clone()));
     }
     let waits = Arc::new(Waits::default());
-    for gate in &gates {
-        gate.open(replication(captures.clone(), waits.clone()))?;
-    }
+    gates.open(captures.clone(), waits.clone())?;
     if let Some(listener) = monitoring {
         metrics::serve(listener, captures.clone(), waits)?;
     }
@@ -133,9 +130,7 @@ pub fn run(
     } else {
         run_command(&supervisor, command, ended, finished)
     };
-    for gate in &gates {
-        gate.close(!command.is_empty());
-    }
+    gates.close(!command.is_empty());
     let list = captures.close();
     if list.is_empty() && captures.failure().is_none() {
         eprintln!("highwater: {} has no database, so nothing was replicated; check its path", path.display());
@@ -148,19 +143,6 @@ pub fn run(
     }
     bucket::finish();
     end(ending, status, is_required)
-}
-
-/// What a gate waits for.
-fn replication(captures: Arc<Captures>, waits: Arc<Waits>) -> gate::Replication {
-    static WARNING: Once = Once::new();
-    Arc::new(move |timeout| {
-        let is_replicated = waits.count(|| captures.await_replication(timeout));
-        if is_replicated && !WARNING.is_completed() && captures.is_empty() {
-            let text = "database_missing: the program responds, but the directory has no database yet; check its path";
-            WARNING.call_once(|| eprintln!("highwater: {text}"));
-        }
-        is_replicated
-    })
 }
 
 fn end(ending: Ending, status: i32, is_required: bool) -> Result<()> {

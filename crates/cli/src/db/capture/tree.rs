@@ -100,8 +100,7 @@ impl Tree {
 
     /// Examines what has changed since the last call. That includes every file that existed when this call began.
     pub fn changes(&mut self) -> Result<Found> {
-        // No event shows a directory that has taken the root's place.
-        if !self.root.metadata().is_ok_and(|root| (root.dev(), root.ino()) == self.identity) {
+        if !self.is_in_place() {
             bail!("file_replaced: {} was deleted or replaced. The next start restores it", self.root.display());
         }
         let Some(changed) = self.watcher.changed()? else { return self.scan() };
@@ -113,6 +112,16 @@ impl Tree {
             touched.extend(held.chain(self.known_owner(path)).cloned());
         }
         Ok(Found { has_removal, touched, ..self.examine(Vec::from_iter(changed))? })
+    }
+
+    /// Whether [`Self::changes`] is certain to find nothing.
+    pub fn is_unchanged(&self) -> bool {
+        self.is_in_place() && self.watcher.is_quiet()
+    }
+
+    /// No event shows a directory that has taken the root's place.
+    fn is_in_place(&self) -> bool {
+        self.root.metadata().is_ok_and(|root| (root.dev(), root.ino()) == self.identity)
     }
 
     /// The known database whose journal or capture directory this is, or in whose capture directory it is.

@@ -5,7 +5,7 @@ use crate::content::stock_write;
 use crate::fixture::{ProcessOutput, WAIT_TIMEOUT, free_port, program, signal, text, wait_for};
 use crate::tcp_proxy::{self, Verdict};
 use rusqlite::Connection;
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
@@ -190,6 +190,93 @@ fn connection_beyond_the_limit_waits() {
     drop(first);
     wait_for("the third connection", || gated.listener.accept().ok()).0.write_all(b"served").unwrap();
     assert_eq!(line(&third).unwrap(), "served");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn held_responses_share_threads() {
+    const CONNECTIONS: usize = 1_100;
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    let site = Site::start();
+    let gated = Gated::start(&site, &["--gate-connections", "50000", "--gate-timeout-s", "600"]);
+    site.server.pause();
+    execute(&site.file, &insert(2));
+    let clients = Vec::from_iter((0..CONNECTIONS).map(|_| respond(&gated)));
+    assert_silent(&clients[0]);
+    assert_silent(&clients[CONNECTIONS - 1]);
+    let threads = std::fs::read_dir(format!("/proc/{}/task", gated.capture.process.id())).unwrap().count();
+    assert!(threads < 64, "{threads} threads");
+    site.server.resume();
+    for client in &clients {
+        assert_eq!(line(client).unwrap(), "saved\n");
+    }
+    drop(gated);
+    assert_eq!(site.restored(ROWS), "1,2");
+}
+
+/// The server gets each commit late, so that responses arrive while earlier ones are held.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn response_is_not_released_with_earlier_ones() {
+    let mut site = Site::empty();
+    let delay = |(): &mut (), _: &mut [u8]| {
+        thread::sleep(Duration::from_millis(50));
+        Verdict::Pass
+    };
+    let port = tcp_proxy::start(site.server.port, delay, |_, _| Verdict::Pass);
+    site.url = format!("http://127.0.0.1:{port}/v1/stream/apps/site");
+    stock_write(&site.file, CREATE);
+    let gated = Gated::start(&site, &[]);
+    assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+    let (database, mut clients) = (site.connect(), Vec::new());
+    let is_released = |(_, client): &(u64, TcpStream)| client.peek(&mut [0]).is_ok();
+    for n in 2.. {
+        database.execute_batch(&insert(n)).unwrap();
+        let client = respond(&gated);
+        client.set_nonblocking(true).unwrap();
+        clients.push((n, client));
+        thread::sleep(Duration::from_millis(5));
+        if clients.get(20).is_some_and(is_released) {
+            break;
+        }
+    }
+    drop(gated);
+    let confirmed = clients.iter().rfind(|client| is_released(client)).unwrap().0;
+    let restored: u64 = site.restored("SELECT max(n) FROM t").parse().unwrap();
+    assert!(restored >= confirmed, "row {confirmed} was confirmed, and the stream ends at {restored}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn each_response_gets_the_whole_timeout() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &["--gate-timeout-s", "2"]);
+    site.server.pause();
+    execute(&site.file, &insert(2));
+    let first = respond(&gated);
+    assert_silent(&first);
+    let started = Instant::now();
+    let second = respond(&gated);
+    assert_eq!(line(&second), Err(ErrorKind::ConnectionReset));
+    assert!(started.elapsed() >= Duration::from_secs(2));
+    assert_eq!(line(&first), Err(ErrorKind::ConnectionReset));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn reset_passes_in_both_directions() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &[]);
+    for is_clients in [true, false] {
+        let (mut client, application) = gated.connection();
+        client.write_all(b"request\n").unwrap();
+        assert_eq!(line(&application).unwrap(), "request\n");
+        let (failing, other) = if is_clients { (client, application) } else { (application, client) };
+        socket2::SockRef::from(&failing).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(failing);
+        assert_eq!(line(&other), Err(ErrorKind::ConnectionReset));
+    }
 }
 
 #[test]

@@ -193,14 +193,9 @@ impl Capture {
     #[must_use]
     pub fn ticket(&self) -> u64 {
         let mut queue = lock(&self.shared.queue);
-        queue.responded_at.get_or_insert_with(Instant::now);
-        let mirror = self.shared.mirror.get();
-        if mirror.is_none() && self.context.is_source_empty() {
-            return 0;
-        }
-        let ticket = queue.ticket();
+        let ticket = self.issue_ticket(&mut queue);
         if ticket > queue.machine.progress().logged_ticket
-            && let Some(mirror) = mirror
+            && let Some(mirror) = self.shared.mirror.get()
             && let Some((_, Some(taken))) =
                 queue.start_job(Input::Offer { has_room: mirror.engine.admit_write().is_ok() })
         {
@@ -214,6 +209,23 @@ impl Capture {
         }
         self.shared.wake_worker(&mut queue);
         ticket
+    }
+
+    /// Whether the stream has every commit that the application has published. It waits for no sync, no request and
+    /// no other thread, and is `false` if in doubt. The caller then takes a [ticket](Self::ticket).
+    #[must_use]
+    pub fn has_nothing_pending(&self) -> bool {
+        let Ok(mut queue) = self.shared.queue.try_lock() else { return false };
+        let mut hold = Hold::new(self.issue_ticket(&mut queue), 0);
+        let is_released = hold.step(0, self.progress(&queue)) == Decision::Release;
+        drop(queue);
+        is_released && !self.shared.mirror.get().is_some_and(|mirror| mirror.replication.needs_repair())
+    }
+
+    fn issue_ticket(&self, queue: &mut Queue) -> u64 {
+        queue.responded_at.get_or_insert_with(Instant::now);
+        let has_no_database = self.shared.mirror.get().is_none() && self.context.is_source_empty();
+        if has_no_database { 0 } else { queue.ticket() }
     }
 
     /// Waits until the stream has the ticket's commits. Returns `false` after `timeout` without progress, or if

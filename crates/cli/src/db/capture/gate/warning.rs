@@ -1,0 +1,24 @@
+//! Keeps a condition that affects every connection from flooding the log.
+
+use std::fmt::Display;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// One kind of warning.
+#[derive(Default)]
+pub(super) struct Warning {
+    printed_at: Mutex<Option<Instant>>,
+}
+
+impl Warning {
+    /// Prints "the gate" and the text, at most once in [`INTERVAL`].
+    pub fn print(&self, text: impl Display) {
+        let mut printed_at = self.printed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if printed_at.is_none_or(|at| at.elapsed() >= INTERVAL) {
+            *printed_at = Some(Instant::now());
+            eprintln!("highwater: the gate {text}");
+        }
+    }
+}

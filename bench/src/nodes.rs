@@ -85,6 +85,12 @@ impl<'a> Nodes<'a> {
 
     /// Starts a node and waits until it is ready.
     pub fn serve(&mut self, node: usize) -> Result<()> {
+        self.spawn(node)?;
+        self.await_ready(node)
+    }
+
+    /// Starts a node and waits until it listens.
+    pub fn spawn(&mut self, node: usize) -> Result<()> {
         let (mut command, daemon) = (self.setup.command(), &mut self.all[node]);
         if let Some((program, arguments)) = self.launcher.split_first() {
             command = Command::new(program);
@@ -92,7 +98,10 @@ impl<'a> Nodes<'a> {
             command.args(arguments).arg(self.setup.binary);
         }
         command.args(["serve", "--listen", &daemon.address.to_string(), "--data"]).arg(daemon.path("data"));
-        daemon.start(command.args(self.flags))?;
+        daemon.start(command.args(self.flags))
+    }
+
+    pub fn await_ready(&self, node: usize) -> Result<()> {
         retry(|| block_on(load::get(&self.subject(node), "/readyz"))).map(drop)
     }
 

@@ -111,9 +111,14 @@ fn memory(setup: Setup, count: usize, groups: usize, (most, target): (f64, &'sta
         Row::measured("peak memory", peak_mib(nodes.all[0].pid())?, "MiB"),
     ];
     rows.extend(longest_step(&nodes, "longest step while sending")?);
+    let stream = format!("{PREFIX}/log");
+    execute(&nodes, request("PUT", &stream, TEXT, b""))?;
     nodes.all[0].kill();
     let began = Instant::now();
-    nodes.serve(0)?;
+    nodes.spawn(0)?;
+    execute(&nodes, request("POST", &stream, TEXT, b"x"))?;
+    rows.push(Row::at_most("first stream append after a kill, s", began.elapsed().as_secs_f64(), 3.0, "≤ 3"));
+    nodes.await_ready(0)?;
     let stats = get(&nodes, &format!("{QUEUE}/stats"))?;
     rows.push(Row::measured("restart after a kill", began.elapsed().as_secs_f64(), "s"));
     ensure!(stats["ready"] == count, "expected {count} messages after the restart: {stats}");

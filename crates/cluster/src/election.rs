@@ -33,6 +33,9 @@ const STRAGGLER_MS: u64 = 500;
 /// sealed log holds. A handover is abandoned if another replica is elected.
 const SUCCESSOR_MS: u64 = 3_000;
 
+/// How long it waits for a replica to seal after that has loaded.
+const LOADED_MS: u64 = 3_000;
+
 /// How soon after one election an impaired primary may be deposed. It can win again, if no other replica has its
 /// writes.
 const DEPOSE_PAUSE_MS: u64 = 5_000;
@@ -52,6 +55,8 @@ struct Timers {
     elected_epoch: u64,
     /// Until when that primary delivers no messages, because its predecessor's lease may still run.
     hold_end: u64,
+    /// Until when this epoch's election waits for replicas that are loading, if it has begun to.
+    loads_end: Option<u64>,
 }
 
 impl Timers {
@@ -62,6 +67,7 @@ impl Timers {
             self.epoch = spool.epoch;
             self.epoch_at = now;
             self.lease_end = 0;
+            self.loads_end = None;
             if let Some(election) = last_election {
                 let heard_at = peers.get(election.primary.node()).map_or(leading_since, |peer| peer.heard_at);
                 // If the primary's node also led the control group, the election of this leader counts as waiting.
@@ -76,6 +82,16 @@ impl Timers {
         {
             self.elected_epoch = election.epoch;
             self.hold_end = now + election.hold_ms;
+        }
+    }
+
+    /// Begins to wait when a follower is loading, and goes on while any replica is. A previous primary that restarted
+    /// alone counts as down, so that its failover takes no longer.
+    fn observe_loads(&mut self, spool: &Spool, partition: u32, peers: &Peers, now: u64) {
+        let previous_primary = spool.history.last().map(|last| last.primary);
+        let mut loading = spool.copies.iter().filter(|id| peers.is_loading(id.node(), partition));
+        if loading.any(|id| self.loads_end.is_some() || Some(*id) != previous_primary) {
+            self.loads_end = Some(now + LOADED_MS);
         }
     }
 }
@@ -111,6 +127,7 @@ impl Elections {
             timers.observe(spool, peers, self.since, now);
             let is_growing = topology.pending_sync(number).is_some();
             let partition = PartitionId::Spool(number).number(groups);
+            timers.observe_loads(spool, partition, peers, now);
             let view = SpoolView { spool, is_growing, partition, peers, timers: *timers, now };
             if let Some(decision) = view.decide(wall) {
                 changes.push(SpoolChange::Decide(number, spool.epoch, decision));
@@ -187,7 +204,7 @@ impl SpoolView<'_> {
         let live = Vec::from_iter(counted.iter().filter_map(|id| self.live(*id)));
         let has_sealed = |copy: &&ReplicaReport| copy.term == spool.epoch && copy.sealed.is_some();
         let sealed = Vec::from_iter(live.iter().copied().filter(has_sealed));
-        if self.awaits_stragglers(&live, &sealed) {
+        if self.awaits_stragglers(&live, &sealed) || self.awaits_loads(&sealed) {
             return None;
         }
         let lost = spool.copies.iter().filter(|id| self.is_lost(**id)).count();
@@ -239,7 +256,25 @@ impl SpoolView<'_> {
 
     /// Whether a replica cannot come back: its node runs without it, or is no longer one of the spool's.
     fn is_lost(&self, id: ReplicaId) -> bool {
-        self.live(id).is_none() && (self.peers.is_up(id.node()) || !self.spool.nodes.contains(&id.node()))
+        let runs_without = self.peers.is_up(id.node()) && !self.peers.is_loading(id.node(), self.partition);
+        self.live(id).is_none() && (runs_without || !self.spool.nodes.contains(&id.node()))
+    }
+
+    /// Whether the election still waits for replicas that are loading. After an outage the first to load would otherwise
+    /// win alone, although it may be a follower that lags, or a primary whose disk was rolled back.
+    fn awaits_loads(&self, sealed: &[&ReplicaReport]) -> bool {
+        let Self { spool, peers, timers, now, .. } = *self;
+        if spool.forced || timers.loads_end.is_none_or(|end| now >= end) {
+            return false;
+        }
+        // A primary that has not restarted has every acknowledged write.
+        let is_primary_intact = spool.history.last().is_some_and(|last| {
+            let is_same_process = peers.get(last.primary.node()).is_some_and(|peer| peer.process == last.process);
+            is_same_process && sealed.iter().any(|copy| copy.id == last.primary)
+        });
+        // With fewer, the election lacks a quorum, or its winner could not commit a write yet.
+        let seals_wanted = spool.seals_needed().max(spool.sync + 1);
+        !is_primary_intact && sealed.len() < seals_wanted
     }
 
     /// Whether the election still waits for replicas that are up and have not sealed.

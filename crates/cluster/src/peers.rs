@@ -190,6 +190,12 @@ impl Peers {
         self.last_known(node, partition).filter(|_| self.is_up(node))
     }
 
+    /// Whether a node is up and is loading its replica of a partition, which its report lacks until then.
+    #[must_use]
+    pub fn is_loading(&self, node: u64, partition: u32) -> bool {
+        self.is_up(node) && self.get(node).is_some_and(|peer| peer.report.loading.contains(&partition))
+    }
+
     /// The report of exactly this replica, if it is open on a node that is up.
     #[must_use]
     pub fn live(&self, id: ReplicaId, partition: u32) -> Option<&ReplicaReport> {

@@ -145,7 +145,9 @@ impl Watch {
                 return Progress::Done;
             }
         }
-        if leader.is_some_and(|leader| can_catch_up(id, own, leader)) && !(view.needs_operator)(number) {
+        let is_catching_up =
+            leader.is_some_and(|leader| can_catch_up(id, own, leader)) && !(view.needs_operator)(number);
+        if is_catching_up || view.peers.is_loading(view.node, number) {
             self.blocked_since = None;
             return Progress::Behind;
         }

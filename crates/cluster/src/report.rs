@@ -8,7 +8,7 @@ use crate::history::Point;
 use highwater_base::codec::DecodeError;
 use highwater_base::{Millis, wire};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies one replica of one partition: the node in the low 16 bits, random bits above.
 ///
@@ -118,6 +118,9 @@ pub struct NodeReport {
     /// Since protocol version 7: its problems that the rest of the report does not show.
     #[serde(skip)]
     pub problems: Vec<ReportedProblem>,
+    /// Since protocol version 9: the partitions whose replicas it has on disk and is still loading after its start.
+    #[serde(skip)]
+    pub loading: BTreeSet<u32>,
 }
 
 /// A problem that only the affected node can see.
@@ -152,6 +155,7 @@ impl NodeReport {
             Some((health, report.v3.version, report.yielding, report.last_revocation, report.grants.index))
         };
         self.replicas == earlier.replicas
+            && self.loading == earlier.loading
             && self.peer_address == earlier.peer_address
             && self.rolled_back == earlier.rolled_back
             && timeless(self) == timeless(earlier)
@@ -193,16 +197,28 @@ impl NodeReport {
             let replica = self.replicas.get_mut(&partition).ok_or(DecodeError::Invalid("partition"))?;
             replica.hosts = Some(hosts);
         }
-        if !rest.is_empty() {
-            (self.last_revocation, self.problems) = wire::decode(rest)?;
-        }
-        Ok(())
+        if rest.is_empty() { Ok(()) } else { self.decode_v7(rest) }
     }
 
     /// Encodes the fields of version 7 after `prefix`, which ends with those of version 6.
     #[must_use]
     pub fn encode_v7(&self, prefix: &[u8]) -> Vec<u8> {
         wire::encode(prefix, &(self.last_revocation, &self.problems))
+    }
+
+    fn decode_v7(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
+        let (fields, rest) = wire::decode_prefix(bytes)?;
+        (self.last_revocation, self.problems) = fields;
+        if !rest.is_empty() {
+            self.loading = wire::decode(rest)?;
+        }
+        Ok(())
+    }
+
+    /// Encodes the field of version 9, unless it is empty, after `prefix`, which ends with those of version 7.
+    #[must_use]
+    pub fn encode_v9(&self, prefix: Vec<u8>) -> Vec<u8> {
+        if self.loading.is_empty() { prefix } else { wire::encode(&prefix, &self.loading) }
     }
 
     /// Reads what [`Self::encode_v3`] wrote, and the fields of later versions if they follow.

@@ -24,7 +24,8 @@ pub const V7: u16 = 7;
 /// Adds fragments, compressed frames and staged payloads.
 pub const V8: u16 = 8;
 
-/// Adds version 6 of queue records, claims in the handshake, and corrections of a spool's elections.
+/// Adds version 6 of queue records, claims in the handshake, corrections of a spool's elections, and reports of loading
+/// replicas.
 pub const V9: u16 = 9;
 
 /// The newest version that this release supports.

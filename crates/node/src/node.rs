@@ -39,7 +39,7 @@ pub struct Node {
 struct Running {
     shard: JoinHandle<()>,
     checkpointer: JoinHandle<()>,
-    /// The threads for index lookups, and those that fetch, install and remove replicas.
+    /// The threads for index lookups, and those that load, fetch, install and remove replicas.
     pool_threads: Vec<JoinHandle<()>>,
     scrubber: Scrubber,
     offloader: Option<Offloader>,
@@ -122,6 +122,7 @@ impl Node {
             log_full: AtomicBool::new(false),
             wal_free_bytes: AtomicU64::new(u64::MAX),
             partitions_behind: Default::default(),
+            spools_loading: core.spools_loading().into(),
             ready: AtomicBool::new(false),
             closing: AtomicBool::new(false),
             failed: watch::Sender::new(None),
@@ -156,7 +157,7 @@ impl Node {
         let shard = Shard::new(core, Arc::clone(&shared), (work, loads, jobs), started);
         let checkpointer = checkpointer(log_reader, queue, Arc::clone(&shard)).map_err(spawn_failed)?;
         let mut pool_threads = loaders(load_queue, &shard).map_err(spawn_failed)?;
-        // Up to two snapshots are fetched at a time, which can take long. The third thread stays free for other jobs.
+        // Up to two long jobs load a spool or fetch a snapshot. The third thread stays free for other jobs.
         let rebuilders = pool("rebuilder", 3, job_queue, &shard, |shared, job| vec![peering::run_job(shared, job)])
             .map_err(spawn_failed)?;
         pool_threads.extend(rebuilders);

@@ -169,8 +169,14 @@ pub fn open<T: shard::Token>(
     }
     let addresses = member.as_ref().map(|member| member.addresses.clone()).unwrap_or_default();
     let jump = ClockJump::read(disk.as_ref(), data).map_err(io(&data.join(clock_jump::NAME)))?;
-    let (mut core, readers) =
-        ShardCore::recover_member(shard_options(config), &recovery, addresses, &log.reader(), random);
+    let (mut core, readers) = ShardCore::recover_member(
+        shard_options(config),
+        &recovery,
+        addresses,
+        config.spool_preload_bytes_max,
+        &log.reader(),
+        random,
+    );
     core.set_health_inputs(jump, config.spool_copies_max);
     renew_pds_run(&core, &stores, random);
     if member.is_some() && disk.exists(&stores.pds_directory().join(pds_run::NAME_REPLACE)).unwrap_or(false) {

@@ -145,6 +145,7 @@ impl<T: Token> ThreadlessNode<T> {
             is_member: core.is_member(),
             is_unready: !core.ready(),
             partitions_behind: core.partitions_behind(),
+            spools_loading: core.spools_loading(),
             failed: self.failed.clone(),
             dismissal: self.dismissal,
             identity: self.roster.as_ref().map(Roster::faults).unwrap_or_default(),

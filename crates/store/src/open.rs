@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use thiserror::Error;
 
 /// The contents of a store's last checkpoint.
@@ -144,9 +145,16 @@ pub struct Opening {
     listing: Listing,
     index: PathBuf,
     opened: Opened,
+    interrupt: Option<Arc<AtomicBool>>,
 }
 
 impl Opening {
+    /// Makes [`Self::load`] fail with an I/O error as soon as `flag` is set.
+    #[must_use]
+    pub fn interrupted_by(self, flag: Arc<AtomicBool>) -> Self {
+        Self { interrupt: Some(flag), ..self }
+    }
+
     /// The position that the last checkpoint covers; the log is replayed from the next one on.
     #[must_use]
     pub fn applied(&self) -> u64 {
@@ -165,11 +173,14 @@ impl Opening {
     /// A corrupt index, a missing data file, an I/O error, or `Refused` with the error of `visit`. No file has changed,
     /// unless removing the leftovers failed.
     pub fn load(self, visit: &mut dyn FnMut(Visited) -> Result<Keep, String>) -> Result<Store, OpenError> {
-        let Self { disk, directory, owner, options, listing, index, opened } = self;
+        let Self { disk, directory, owner, options, listing, index, opened, interrupt } = self;
         let head = opened.head.clone();
         let mut residents = Residents::default();
         let mut survey = FileSurvey::default();
         let loaded = opened.read(&mut |key, entry| {
+            if interrupt.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+                return Err(ScanError::Io(io::ErrorKind::Interrupted.into()));
+            }
             for extent in entry.extents.iter() {
                 survey.add(extent);
             }
@@ -227,7 +238,16 @@ impl Store {
         let file = disk.open(&index, OpenMode::Write).map_err(io_error(&index))?;
         let opened = index::open(file, index.clone(), owner, generation);
         let opened = opened.map_err(|error| scan_error(index.clone(), error))?;
-        Ok(Opening { disk, directory: directory.into(), owner, options, listing, index, opened })
+        Ok(Opening { disk, directory: directory.into(), owner, options, listing, index, opened, interrupt: None })
+    }
+
+    /// The size of the index in `directory`, on which the time to open its store depends. Reads no file.
+    /// # Errors
+    /// An I/O error.
+    pub fn index_file_bytes(disk: &dyn Disk, directory: &Path) -> Result<u64, OpenError> {
+        let Some(generation) = Listing::of(disk, directory)?.generations.pop_last() else { return Ok(0) };
+        let index = index::path(directory, generation);
+        disk.open(&index, OpenMode::Read).and_then(|file| file.length()).map_err(io_error(&index))
     }
 
     /// Opens a store with every object resident.

@@ -40,7 +40,7 @@ pub mod writer;
 
 pub use log::Log;
 pub use reader::LogReader;
-pub use recovered::{LastRun, OwnerRecovery, Recovered, ReplayError, ReplayedFrame, Verdict};
+pub use recovered::{LastRun, OwnerRecovery, Recovered, ReplayError, ReplayedFrame, Survivor, Verdict};
 pub use types::{
     AppendError, Frame, Location, OpenError, Options, Poisoned, ReadError, ReleaseError, Released, Rollback,
 };

@@ -65,11 +65,26 @@ pub enum ReplayError<E> {
 
 /// A surviving frame without its payload.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Survivor {
+#[non_exhaustive]
+pub struct Survivor {
+    /// Its owner.
     pub owner: OwnerId,
+    /// Its type, as the owner defines it.
     pub kind: u8,
+    /// Its position in the owner's log.
     pub position: u64,
+    /// The location of its payload.
     pub location: Location,
+}
+
+impl Survivor {
+    /// Reads its payload. Once the log is in use, that is certain to work only if its owner has not released it.
+    /// # Errors
+    /// As [`LogReader::read`].
+    pub fn read(self, reader: &LogReader) -> Result<ReplayedFrame, ReadError> {
+        let Self { owner, kind, position, location } = self;
+        Ok(ReplayedFrame { owner, kind, position, location, payload: reader.read(location)? })
+    }
 }
 
 /// The result of recovery.
@@ -107,6 +122,12 @@ impl Recovered {
         self.cut
     }
 
+    /// The surviving frames of all owners, in log order.
+    #[must_use]
+    pub fn survivors(&self) -> &[Survivor] {
+        &self.survivors
+    }
+
     /// The positions of an owner's surviving frames, in log order.
     pub fn positions(&self, owner: OwnerId) -> impl Iterator<Item = u64> {
         self.survivors.iter().filter(move |survivor| survivor.owner == owner).map(|survivor| survivor.position)
@@ -123,9 +144,8 @@ impl Recovered {
         mut each: impl FnMut(ReplayedFrame) -> Result<(), E>,
     ) -> Result<(), ReplayError<E>> {
         for survivor in self.survivors.iter().filter(|survivor| wanted(survivor.owner)) {
-            let Survivor { owner, kind, position, location } = *survivor;
-            let payload = self.reader.read(location).map_err(ReplayError::Read)?;
-            each(ReplayedFrame { owner, kind, position, location, payload }).map_err(ReplayError::Given)?;
+            let frame = survivor.read(&self.reader).map_err(ReplayError::Read)?;
+            each(frame).map_err(ReplayError::Given)?;
         }
         Ok(())
     }

@@ -315,3 +315,62 @@ fn a_replica_retires_only_after_its_replacement_counts() {
         assert_eq!(cluster.decide(0), Some(Decision::Drop(ReplicaId(2))));
     }
 }
+
+impl Cluster {
+    /// The election of epoch 2 after a restart of all nodes. Each is loading, or has sealed at this LSN of epoch 1.
+    fn restarted(sync: usize, lsns: &[Option<u64>]) -> Self {
+        let mut cluster = Self::electing(sync, lsns);
+        cluster.spool.history[0].process = 7;
+        for node in std::mem::take(&mut cluster.down) {
+            cluster.reports.insert(node, NodeReport { loading: [partition()].into(), ..NodeReport::default() });
+        }
+        cluster
+    }
+
+    fn finish_loading(&mut self, node: u64, lsn: u64) {
+        self.reports.remove(&node);
+        self.seal(node, (1, lsn));
+    }
+}
+
+#[test]
+fn forced_election_does_not_reset_a_spool_that_is_loading() {
+    let mut cluster = Cluster::restarted(1, &[None, None, None]);
+    cluster.spool.forced = true;
+    assert_eq!(cluster.next(), None);
+    cluster.finish_loading(2, 5);
+    assert_eq!(cluster.outcome().1, 2, "the operator does not wait for the others");
+}
+
+#[test]
+fn asynchronous_spool_waits_for_a_primary_that_loads_last() {
+    let mut cluster = Cluster::restarted(0, &[None, None]);
+    assert_eq!(cluster.next(), None);
+    cluster.finish_loading(2, 5);
+    assert_eq!(cluster.decide(60_000), None);
+    cluster.reports.remove(&1);
+    cluster.copy(1).term = 1;
+    assert_eq!(cluster.decide(60_100), None, "it has loaded, and has yet to seal");
+    cluster.seal(1, (1, 9));
+    let Some(Decision::Elect(elected, _)) = cluster.decide(60_200) else { panic!("no election") };
+    assert_eq!((elected.primary.node(), elected.possible_loss), (1, false));
+}
+
+#[test]
+fn rolled_back_primary_does_not_win_by_loading_first() {
+    let mut cluster = Cluster::restarted(1, &[Some(5), None, None]);
+    assert_eq!(cluster.next(), None);
+    cluster.finish_loading(2, 24);
+    assert_eq!(cluster.outcome().1, 2);
+}
+
+#[test]
+fn one_loading_replica_delays_no_failover_or_handover() {
+    let with_primary_down = Cluster::electing(0, &[None, Some(5)]).outcome();
+    assert_eq!(Cluster::restarted(0, &[None, Some(5)]).outcome(), with_primary_down);
+    assert_eq!(Cluster::restarted(1, &[Some(5), Some(5), None]).outcome(), (0, 1, false));
+    let mut handover = Cluster::restarted(0, &[Some(5), Some(5), None]);
+    handover.spool.history[0].process = 1;
+    handover.copy(1).successor = Some(ReplicaId(2));
+    assert_eq!(handover.outcome(), (0, 2, false));
+}

@@ -70,6 +70,9 @@ pub struct Config {
     pub cold_reads_max: usize,
     /// How many spool replicas the open-file limit allows; `None` if it allows as many as a cluster may have.
     pub spool_copies_max: Option<u32>,
+    /// Bytes of spool indexes that are loaded before the node opens, the smallest first. The other spools load while it
+    /// serves, and it is ready after that. `None` loads all before it opens.
+    pub spool_preload_bytes_max: Option<u64>,
 }
 
 impl Config {
@@ -97,6 +100,7 @@ impl Config {
             cold: None,
             cold_reads_max: 14,
             spool_copies_max: None,
+            spool_preload_bytes_max: None,
         }
     }
 }

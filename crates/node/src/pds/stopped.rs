@@ -3,6 +3,7 @@
 use super::error::LoadError;
 use crate::data_dir::pds_run;
 use crate::runtime::meta::Meta;
+use crate::runtime::replay::check_no_wal_gap;
 use crate::runtime::stores::Stores;
 use crate::services::pds::machine::PdsState;
 use crate::shard::{Recovery, replay};
@@ -104,7 +105,7 @@ impl Stopped {
         let owner = PartitionId::Pds.owner();
         let released = recovered.owners().get(&owner).map_or(0, |found| found.first_needed);
         let meta = opener.pds_meta(&path).map_err(LoadError::recovery)?;
-        crate::shard::check_no_wal_gap(meta.position, released).map_err(LoadError::recovery)?;
+        check_no_wal_gap(meta.position, released).map_err(LoadError::recovery)?;
         let mut replays = [(owner, opener.open(PartitionId::Pds.number(0), path, None, false).map(Some))].into();
         replay(recovered, &mut replays);
         let mut replayed = replays

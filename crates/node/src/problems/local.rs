@@ -22,6 +22,8 @@ pub struct NodeFacts {
     pub is_unready: bool,
     /// In how many of its partitions a member does not count yet, if only that keeps it from being ready.
     pub partitions_behind: u32,
+    /// The spools that it has yet to load after its start.
+    pub(crate) spools_loading: u32,
     /// The entries of its `peers` setting that have not joined.
     pub unjoined_peers: Vec<String>,
     /// Why it has stopped.
@@ -151,6 +153,7 @@ impl NodeFacts {
             is_member,
             is_unready: !status.ready,
             partitions_behind: 0,
+            spools_loading: 0,
             unjoined_peers: Vec::new(),
             failed: status.failed.clone(),
             dismissal: None,
@@ -209,6 +212,13 @@ pub(super) fn add_node_problems(node: &NodeFacts, has_majority: bool, list: &mut
             GroupState::Stopped(reason) => (kind::GROUP_STOPPED, format!("has stopped: {reason}")),
         };
         list.add(&kind, format!("group {id} on {scope}"), format!("group {id} {what}"));
+    }
+    if let count @ 1.. = node.spools_loading {
+        list.add(
+            &kind::GROUP_STARTING,
+            format!("spools on {scope}"),
+            format!("this node is loading {count} of its spools"),
+        );
     }
     if let count @ 1.. = node.overdue_streams {
         let message = format!(
@@ -285,8 +295,9 @@ pub(super) fn add_leaderless_groups(node: &NodeFacts, list: &mut List) {
 
 /// Comes last, because it only covers for a cause that has no other problem.
 pub(super) fn add_unreadiness(node: &NodeFacts, list: &mut List) {
-    // A single node is not ready exactly while a group is not.
-    let has_group_problem = !node.is_member && node.groups.iter().any(|(_, state)| *state != GroupState::Serving);
+    // A single node is not ready exactly while a group is not, or a spool is loading.
+    let is_starting = node.spools_loading > 0 || node.groups.iter().any(|(_, state)| *state != GroupState::Serving);
+    let has_group_problem = !node.is_member && is_starting;
     if !node.is_unready || has_group_problem || list.has_outage() {
         return;
     }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use highwater_base::{GroupId, Incarnation, Millis, OwnerId};
-use highwater_cluster::version::{V3, V4, V6, V7};
+use highwater_cluster::version::{V3, V4, V6, V7, V9};
 use highwater_cluster::{Lineage, NodeReport, ReplicaId, Topology};
 use highwater_peer::SendQueue;
 use highwater_store::{Checkpoint, CheckpointDone, CheckpointError, Found, LookupError, Reclaim, StoreReader};
@@ -68,8 +68,10 @@ impl Packet {
     pub fn encode(&self, version: impl FnOnce() -> Option<u16>) -> Vec<u8> {
         let bytes = wire::encode_exact(self);
         let Some(report) = &self.report else { return bytes };
+        let up_to_v7 = || report.encode_v7(&report.encode_v6(&report.encode_v4(&report.encode_v3(&bytes))));
         match version() {
-            Some(V7..) => report.encode_v7(&report.encode_v6(&report.encode_v4(&report.encode_v3(&bytes)))),
+            Some(V9..) => report.encode_v9(up_to_v7()),
+            Some(V7..) => up_to_v7(),
             Some(V6) => report.encode_v6(&report.encode_v4(&report.encode_v3(&bytes))),
             Some(V4..) => report.encode_v4(&report.encode_v3(&bytes)),
             Some(V3) => report.encode_v3(&bytes),

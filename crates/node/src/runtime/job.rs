@@ -1,5 +1,5 @@
-//! Background jobs that fetch, install and remove replicas, so that this disk work does not block the shard's event
-//! loop.
+//! Background jobs that load, fetch, install and remove replicas, so that this disk work does not block the shard's
+//! event loop.
 //!
 //! Before a job replaces or removes a replica that may hold writes which exist nowhere else, it saves a copy for the
 //! operator (see `Keep`).
@@ -10,6 +10,7 @@ use super::fetch::{self, Transfer};
 use super::meta::Meta;
 use super::replay::{Opener, Replay};
 use super::stores::divergent_name;
+use super::unloaded::UnloadedSpool;
 use crate::data_dir::pds_run;
 use highwater_base::{GroupId, NodeId, OwnerId};
 use highwater_cluster::{Lineage, PartitionId, ReplicaId, Spool};
@@ -23,6 +24,8 @@ pub type OpenExport<'a> = &'a mut dyn FnMut(u64, GroupId) -> io::Result<Box<dyn 
 
 #[derive(Debug, Clone)]
 pub(crate) enum Task {
+    /// Load a spool that this node had at its start.
+    Load(Arc<UnloadedSpool>),
     /// Copy a node's checkpoint into a new directory.
     Fetch {
         from: u64,
@@ -104,6 +107,10 @@ impl Job {
             || forget(stores.owner(number)).then_some(()).ok_or_else(|| io::Error::other("cannot write the WAL state"));
         let remove_stale_generations = || stores.remove_others(number, stores.current(number)?.as_deref());
         match &self.task {
+            Task::Load(spool) => {
+                let replay = spool.load(&self.opener).map_err(io::Error::other)?;
+                return Ok(Outcome::Installed(Box::new(replay)));
+            }
             Task::Fetch { from, generation } => {
                 let fetched = fetch::fetch(&self.opener, number, *generation, &mut || export(*from, GroupId(number)));
                 if fetched.is_err() {

@@ -21,3 +21,4 @@ pub(crate) mod service;
 pub(crate) mod stores;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unloaded;

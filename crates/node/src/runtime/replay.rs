@@ -16,6 +16,7 @@ use highwater_wal::{Location, LogReader, ReplayedFrame};
 use std::any::Any;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// A machine's own bytes, and the objects that changed since its last checkpoint (`None` if deleted).
 pub(crate) type Changes = (Bytes, Vec<(u64, Option<Bytes>)>);
@@ -52,6 +53,8 @@ pub(crate) struct Opener {
     pub hot_bytes_max: u64,
     pub load: LoadMachine,
     pub offloading: Option<Offloading>,
+    /// Set at shutdown, so that it does not wait for a job that loads a large checkpoint.
+    pub is_closing: Arc<AtomicBool>,
 }
 
 /// How a replica that is being fetched moves its data files to the object store.
@@ -108,7 +111,8 @@ impl Opener {
     ) -> Result<Replay, PartitionError> {
         let owner = self.stores.owner(number);
         let opening = Store::opening(Arc::clone(&self.stores.disk), &directory, owner, self.options(number))
-            .map_err(PartitionError::OpenStore)?;
+            .map_err(PartitionError::OpenStore)?
+            .interrupted_by(Arc::clone(&self.is_closing));
         let stored = if opening.meta().is_empty() {
             None
         } else if self.stores.id(number) == PartitionId::Pds {
@@ -151,7 +155,21 @@ impl Opener {
     }
 }
 
+/// Checks that there is no gap between a checkpoint and the WAL. The WAL releases only what a checkpoint covered, so a
+/// gap means that a later checkpoint was lost.
+pub(crate) fn check_no_wal_gap(start: u64, released: u64) -> Result<(), PartitionError> {
+    if released > start {
+        return Err(PartitionError::WalGap { checkpointed: start - 1, released });
+    }
+    Ok(())
+}
+
 impl Replay {
+    /// Checks that the WAL, which has released the positions below `released`, continues this checkpoint.
+    pub fn check_continued(&self, released: u64) -> Result<(), PartitionError> {
+        check_no_wal_gap(if self.begun { self.start } else { 1 }, released)
+    }
+
     /// Takes the next frame, in the order of the WAL.
     pub fn take(&mut self, frame: ReplayedFrame) -> Result<(), PartitionError> {
         if self.journal.retains && frame.position <= self.start {
@@ -206,6 +224,17 @@ impl Replay {
             self.machine.replay(entry, self.journal.location(entry)?, &mut self.store)?;
         }
         self.journal.applied(entry);
+        Ok(())
+    }
+
+    /// Rejects a replica that has no records, or that is a cluster member's and belongs to another node.
+    pub fn check_origin(&self, node: NodeId, is_member: bool) -> Result<(), PartitionError> {
+        if !self.begun {
+            return Err(PartitionError::MissingFiles);
+        }
+        if is_member && self.replica.node() != node.0 {
+            return Err(PartitionError::OtherNode(self.replica.node()));
+        }
         Ok(())
     }
 

@@ -50,6 +50,7 @@ impl Follower {
             node: NodeId(1),
             hot_bytes_max: 0,
             offloading: None,
+            is_closing: Arc::default(),
             load: |_, _, opening, _| {
                 Ok((Box::new(Stateless), opening.load(&mut |_| Ok(Keep::Resident)).expect("loads")))
             },

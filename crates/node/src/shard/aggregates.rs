@@ -96,13 +96,24 @@ impl<T: Token> ShardCore<T> {
         if self.aggregates.stale { self.find_deadline() } else { self.aggregates.deadline }
     }
 
-    /// Whether every group that can serve does. In a cluster: whether this node reaches a majority and has caught up.
+    /// Whether every group that can serve does, and every spool has loaded. In a cluster: whether this node reaches a
+    /// majority and has caught up.
     #[must_use]
     pub fn ready(&self) -> bool {
+        self.readiness() == readiness::State::Ready && self.failed.is_none() && !self.is_out_of_service()
+    }
+
+    /// A single node is behind in the spools that it is loading.
+    pub(super) fn readiness(&self) -> readiness::State {
+        if self.is_member() {
+            return self.cluster.readiness.state();
+        }
         let starting = if self.aggregates.stale { self.count_starting() } else { self.aggregates.starting };
-        let serves =
-            if self.is_member() { self.cluster.readiness.state() == readiness::State::Ready } else { starting == 0 };
-        serves && self.failed.is_none() && !self.is_out_of_service()
+        match (starting, self.spools_loading()) {
+            (0, 0) => readiness::State::Ready,
+            (0, loading) => readiness::State::Behind(loading),
+            _ => readiness::State::NoContact,
+        }
     }
 
     /// The oldest segment that holds something that is still needed.
@@ -126,6 +137,7 @@ impl<T: Token> ShardCore<T> {
 
     fn find_segment_oldest(&self) -> Option<u64> {
         // Stopped groups do not count: the WAL sets their segments aside when it needs the space.
-        self.running_partitions().filter_map(|group| group.checkpoint.segment_oldest()).min()
+        let running = self.running_partitions().filter_map(|group| group.checkpoint.segment_oldest());
+        running.chain(self.unloaded.values().filter_map(|spool| spool.segment_oldest())).min()
     }
 }

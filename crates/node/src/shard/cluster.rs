@@ -361,6 +361,7 @@ impl<T: Token> ShardCore<T> {
             grants,
             last_revocation: self.last_revocation(),
             problems: self.cluster.problems.clone(),
+            loading: self.unloaded.keys().copied().collect(),
             clock: now.monotonic,
             peer_address: self.cluster.address.clone().unwrap_or_default(),
             yielding: self.is_yielding(),

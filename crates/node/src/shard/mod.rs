@@ -42,7 +42,7 @@ pub use crate::runtime::request;
 
 pub(crate) use invariants::CheckedUpTo;
 pub use recover::{Recovery, bootstrap};
-pub(crate) use recover::{begin_group, check_no_wal_gap, open_group, replay};
+pub(crate) use recover::{begin_group, open_group, replay};
 pub(crate) use salvage::{checkpoint_spools, salvage_spools};
 pub(crate) use status::awaits_snapshot;
 
@@ -53,12 +53,14 @@ use crate::runtime::error::PartitionError;
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::Opener;
 use crate::runtime::service::{Context, Pending};
+use crate::runtime::unloaded::UnloadedSpool;
 use crate::services::Slot;
 use aggregates::Aggregates;
 use highwater_base::limits;
 use highwater_cluster::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Bytes of the largest record that a service proposes by itself: a path, and numbers.
 const INTERNAL_RECORD_BYTES_MAX: u64 = limits::PATH_BYTES_MAX as u64 + 128;
@@ -96,6 +98,8 @@ pub struct ShardCore<T> {
     slots: BTreeMap<u32, Slot<T>>,
     cluster: cluster::Cluster,
     rebuilds: rebuild::Rebuilds,
+    /// The spools that jobs have yet to load after the start. Their slots are closed meanwhile.
+    unloaded: BTreeMap<u32, Arc<UnloadedSpool>>,
     health_state: health::HealthState,
     pds: pds::LocalPds,
     staged: StagedWrites<staging::Write<T>>,
@@ -146,7 +150,8 @@ impl<T: Token> ShardCore<T> {
     pub fn start(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         self.start_clock(now);
         for (number, slot) in &self.slots {
-            if slot.running().is_none() {
+            // A full WAL drops the frames of an abandoned owner, and a spool that is loading needs them.
+            if slot.running().is_none() && !self.unloaded.contains_key(number) {
                 out.push(Output::Abandon(self.id_of(*number).owner()));
             }
             self.dirty.insert(*number);
@@ -415,8 +420,9 @@ impl<T: Token> ShardCore<T> {
         self.opener.stores.groups
     }
 
-    /// Fails all pending requests at shutdown.
+    /// Fails all pending requests at shutdown, and interrupts the jobs that load a checkpoint.
     pub fn close(&mut self, out: &mut Vec<Output<T>>) {
+        self.opener.is_closing.store(true, Ordering::Relaxed);
         self.abandon_all(&Unavailable::GroupRestarting, out);
     }
 }

@@ -21,7 +21,7 @@ impl<T: Token> ShardCore<T> {
 
     /// In how many of its partitions this node does not count yet, if only that keeps it from being ready.
     pub(crate) fn partitions_behind(&self) -> u32 {
-        match self.cluster.readiness.state() {
+        match self.readiness() {
             State::Behind(count) if self.failed.is_none() && !self.is_out_of_service() => count,
             _ => 0,
         }

@@ -1,12 +1,13 @@
-//! Decides which replicas this node fetches, installs and removes.
+//! Decides which replicas this node loads, fetches, installs and removes.
 //!
 //! A replica that only lags keeps its ID and its vote. One that is new, corrupt or rolled back gets a new ID, which the
 //! leader adds as a learner. Old files are deleted only after a verified snapshot has replaced them.
 
 use super::{Job, JobDone, Now, Output, Partition, ShardCore, Slot, Token};
-use crate::api::{Retirement, Unavailable};
+use crate::api::{GroupState, Retirement, Unavailable};
 use crate::runtime::job::{Keep, Outcome, Task};
 use crate::runtime::meta::Meta;
+use crate::runtime::replay::Replay;
 use crate::services::pds::machine::PdsState;
 use highwater_base::random::SplitMix;
 use highwater_base::{Backoff, GroupId, NodeId, Random as _};
@@ -15,8 +16,8 @@ use highwater_consensus::{Base, HardState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Snapshots fetched at a time.
-const FETCHES_MAX: usize = 2;
+/// Spools loaded and snapshots fetched at a time. That leaves a thread for the short jobs.
+const LONG_JOBS_MAX: usize = 2;
 
 /// Milliseconds for which corruption is reported before a rebuild, so that two corrupt replicas take turns.
 const CORRUPT_MS_MIN: u64 = 2_000;
@@ -54,9 +55,20 @@ impl Rebuilds {
         self.queued.contains_key(&number) || self.running.contains_key(&number)
     }
 
+    fn may_begin_long_job(&self) -> bool {
+        self.running.values().filter(|task| matches!(task, Task::Load(_) | Task::Fetch { .. })).count() < LONG_JOBS_MAX
+    }
+
     fn pause(&mut self, number: u32, pause_ms: u64, now: Now) {
         self.backoff.insert(number, Pause { until: now.monotonic + pause_ms, pause_ms });
     }
+}
+
+/// Logs that these groups did not open, and what follows from it.
+pub(super) fn log_damaged(groups: &str, reason: &str, is_member: bool) {
+    let next =
+        if is_member { "are rebuilt from other nodes" } else { "reject requests. See docs/operations/corruption.md" };
+    tracing::error!(event = "group_damaged", group = %groups, reason, "these groups failed recovery checks and {next}");
 }
 
 impl<T: Token> ShardCore<T> {
@@ -101,27 +113,56 @@ impl<T: Token> ShardCore<T> {
     /// Plans each partition's next task, and starts those that can run. `current` says whether the topology can be
     /// relied on.
     pub(super) fn plan_rebuilds(&mut self, current: bool, now: Now, out: &mut Vec<Output<T>>) {
+        self.begin_loads(out);
         let listed = self.cluster.routes.topology.partitions(self.groups()).map(|id| self.number_of(id));
         let numbers: BTreeSet<u32> = listed.chain(self.slots.keys().copied()).collect();
         for number in numbers {
             let paused = self.rebuilds.backoff.get(&number).is_some_and(|backoff| now.monotonic < backoff.until);
-            if paused || self.rebuilds.running.contains_key(&number) {
+            // A spool that has yet to load looks like a missing one, and must be neither replaced nor removed.
+            if paused || self.rebuilds.running.contains_key(&number) || self.unloaded.contains_key(&number) {
                 continue;
             }
             if !self.rebuilds.queued.contains_key(&number) {
                 self.plan_rebuild(number, current, now, out);
             }
             let Some(task) = self.rebuilds.queued.get(&number).cloned() else { continue };
-            let mut submitted = self.in_flight.iter().chain([&self.next]).flat_map(|batch| &batch.submitted);
-            let in_use = self.checkpoint_running == Some(number)
-                || self.loading.contains(&number)
-                || submitted.any(|(of, _)| *of == number);
-            if !in_use || !matches!(task, Task::Install { .. } | Task::Adopt { .. } | Task::Remove { .. }) {
+            if !self.is_in_use(number)
+                || !matches!(task, Task::Install { .. } | Task::Adopt { .. } | Task::Remove { .. })
+            {
                 self.rebuilds.queued.remove(&number);
-                self.rebuilds.running.insert(number, task.clone());
-                out.push(Output::Job(Job { opener: Arc::clone(&self.opener), number, task }));
+                self.begin_job(number, task, out);
             }
         }
+    }
+
+    /// Whether a checkpoint, a lookup or a WAL batch of a partition is unfinished.
+    fn is_in_use(&self, number: u32) -> bool {
+        let mut submitted = self.in_flight.iter().chain([&self.next]).flat_map(|batch| &batch.submitted);
+        self.checkpoint_running == Some(number)
+            || self.loading.contains(&number)
+            || submitted.any(|(of, _)| *of == number)
+    }
+
+    fn begin_job(&mut self, number: u32, task: Task, out: &mut Vec<Output<T>>) {
+        self.rebuilds.running.insert(number, task.clone());
+        out.push(Output::Job(Job { opener: Arc::clone(&self.opener), number, task }));
+    }
+
+    /// Begins to load the spools that recovery has left, the smallest first.
+    fn begin_loads(&mut self, out: &mut Vec<Output<T>>) {
+        while self.rebuilds.may_begin_long_job() {
+            let waiting = self.unloaded.values().filter(|spool| !self.rebuilds.running.contains_key(&spool.number));
+            let Some(spool) = waiting.min_by_key(|spool| spool.index_bytes).cloned() else { return };
+            let owner = self.opener.stores.owner(spool.number);
+            tracing::info!(event = "spool_loading", group = %owner, index_bytes = spool.index_bytes, "loading a spool");
+            self.begin_job(spool.number, Task::Load(spool), out);
+        }
+    }
+
+    /// How many spools have yet to load after the start.
+    #[must_use]
+    pub fn spools_loading(&self) -> u32 {
+        self.unloaded.len() as u32
     }
 
     /// Whether this node must not fetch a partition, although it may be assigned to it.
@@ -167,7 +208,7 @@ impl<T: Token> ShardCore<T> {
             None => placed && leader.serves && (current || id == PartitionId::Control),
         };
         let rebuilds = &mut self.rebuilds;
-        if wanted && rebuilds.running.values().filter(|task| matches!(task, Task::Fetch { .. })).count() < FETCHES_MAX {
+        if wanted && rebuilds.may_begin_long_job() {
             rebuilds.generation += 1;
             rebuilds.queued.insert(number, Task::Fetch { from: leader.id.node(), generation: rebuilds.generation });
         }
@@ -238,7 +279,7 @@ impl<T: Token> ShardCore<T> {
 
     pub(super) fn job_done(&mut self, JobDone { number, result }: JobDone, now: Now, out: &mut Vec<Output<T>>) {
         let Some(task) = self.rebuilds.running.remove(&number) else { return };
-        let id = GroupId(number);
+        self.unloaded.remove(&number);
         let owner = self.opener.stores.owner(number);
         let backoff = self.rebuilds.backoff.remove(&number);
         self.cluster.changed();
@@ -248,17 +289,23 @@ impl<T: Token> ShardCore<T> {
                 self.fetched(number, generation, *meta, now, out)
             }
             (Task::Adopt { .. }, Err(error)) => self.pds.adoption_error = Some(error.to_string()),
-            (_, Ok(Outcome::Installed(mut replay))) => {
+            (Task::Load(_), Ok(Outcome::Installed(replay))) => {
+                tracing::info!(event = "spool_loaded", group = %owner, index = replay.log.last(), "loaded a spool");
+                self.start_replica(number, *replay, out);
+            }
+            (Task::Load(_), Err(error)) => {
+                let reason = error.to_string();
+                log_damaged(&owner.to_string(), &reason, self.is_member());
+                self.slots.insert(number, Slot::Down(GroupState::Damaged(reason), None));
+                out.push(Output::Abandon(owner));
+            }
+            (_, Ok(Outcome::Installed(replay))) => {
                 if number == self.pds_number() {
                     self.pds.replaces = false;
                     self.pds.adoption_error = None;
                 }
-                replay.journal.retains = self.is_member();
                 tracing::info!(event = "replica_installed", group = %owner, index = replay.log.last(), "installed a replica");
-                out.push(Output::Reader(id, Some(replay.store.reader(self.opener.log.clone()))));
-                let slot = Slot::start(number, self.id_of(number), *replay, None, &mut self.rebuilds.random);
-                self.slots.insert(number, slot.unwrap_or_else(|error| Slot::failed(&error)));
-                self.dirty.insert(number);
+                self.start_replica(number, *replay, out);
             }
             (Task::Remove { .. }, Ok(_)) => {
                 self.slots.remove(&number);
@@ -273,6 +320,15 @@ impl<T: Token> ShardCore<T> {
                 }
             }
         }
+    }
+
+    /// Starts a replica that a job has opened.
+    fn start_replica(&mut self, number: u32, mut replay: Replay, out: &mut Vec<Output<T>>) {
+        replay.journal.retains = self.is_member();
+        out.push(Output::Reader(GroupId(number), Some(replay.store.reader(self.opener.log.clone()))));
+        let slot = Slot::start(number, self.id_of(number), replay, None, &mut self.rebuilds.random);
+        self.slots.insert(number, slot.unwrap_or_else(|error| Slot::failed(&error)));
+        self.dirty.insert(number);
     }
 
     /// Decides under which identity a fetched snapshot is installed, if at all: the replica kept running meanwhile.

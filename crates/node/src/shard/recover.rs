@@ -1,24 +1,26 @@
 //! Recovers each group from its checkpoint and the WAL after it, and validates both.
 
 use super::cluster::Cluster;
-use super::rebuild::Rebuilds;
+use super::rebuild::{Rebuilds, log_damaged};
 use super::{Pending, ShardCore, ShardOptions, Slot};
 use crate::api::Retirement;
 use crate::data_dir::restore_marker::Mark;
 use crate::replication::staging::StagedWrites;
 use crate::runtime::error::PartitionError;
 use crate::runtime::journal::FRAME_BASE;
-use crate::runtime::replay::{Offloading, Opener, Replay};
+use crate::runtime::replay::{Offloading, Opener, Replay, check_no_wal_gap};
 use crate::runtime::stores::Stores;
+use crate::runtime::unloaded::UnloadedSpool;
 use highwater_base::{NodeId, OwnerId, Random};
 use highwater_cluster::PartitionId;
+use highwater_cluster::version::V9;
 use highwater_consensus::Base;
 use highwater_disk::Disk;
-use highwater_store::StoreReader;
+use highwater_store::{Store, StoreReader};
 use highwater_wal::{AppendError, Frame, LogReader, Poisoned, Recovered, ReplayError, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The inputs to recovery.
@@ -55,7 +57,13 @@ impl Recovery<'_> {
             hot_bytes_max: self.hot_bytes_max(),
             load: crate::services::load,
             offloading: self.offloading,
+            is_closing: Arc::default(),
         }
+    }
+
+    /// The position below which an owner has released the WAL.
+    fn released(&self, owner: OwnerId) -> u64 {
+        self.recovered.owners().get(&owner).map_or(0, |found| found.first_needed)
     }
 
     /// One group's part of the metadata cache budget.
@@ -106,14 +114,16 @@ impl<T> ShardCore<T> {
         log: &LogReader,
         random: &mut dyn Random,
     ) -> (Self, Vec<Option<StoreReader>>) {
-        Self::recover_member(options, recovery, BTreeMap::new(), log, random)
+        Self::recover_member(options, recovery, BTreeMap::new(), None, log, random)
     }
 
-    /// As [`Self::recover`], with the peer addresses of a cluster member, or none.
+    /// As [`Self::recover`], with the peer addresses of a cluster member, or none. The spools that exceed
+    /// `spool_bytes_max` are left for jobs to load.
     pub(crate) fn recover_member(
         options: ShardOptions,
         recovery: &Recovery<'_>,
         addresses: BTreeMap<u64, String>,
+        spool_bytes_max: Option<u64>,
         log: &LogReader,
         random: &mut dyn Random,
     ) -> (Self, Vec<Option<StoreReader>>) {
@@ -129,7 +139,11 @@ impl<T> ShardCore<T> {
         let mut numbers = BTreeSet::from_iter(required.chain(logged).map(|id| id.number(groups)));
         numbers.extend(stored.iter().map(|(number, _)| *number));
         let open = |number: &u32| (opener.stores.owner(*number), open_group(recovery, &opener, *number, member));
-        let mut replays: BTreeMap<_, _> = numbers.iter().map(open).collect();
+        let mut unloaded = spool_bytes_max
+            .map(|bytes_max| find_large_spools(recovery, &opener, &numbers, member, bytes_max))
+            .unwrap_or_default();
+        let small = numbers.iter().filter(|number| !unloaded.contains_key(number));
+        let mut replays: BTreeMap<_, _> = small.map(open).collect();
         let segment_newest = replay(recovery.recovered, &mut replays);
 
         let mut slots = BTreeMap::new();
@@ -137,11 +151,15 @@ impl<T> ShardCore<T> {
         let mut failures = BTreeMap::<_, Vec<_>>::new();
         for number in numbers {
             let id = opener.stores.id(number);
-            let Some(replay) = replays.remove(&id.owner()) else { continue };
-            let started = replay.and_then(|replay| {
-                let Some(mut replay) = replay else { return Ok((Slot::closed(None), None)) };
-                check_replayed(recovery, &opener, &mut replay, member)?;
-                replay.retain_earlier_entries();
+            let recovered = if let Some(replay) = replays.remove(&id.owner()) {
+                replay.and_then(|replay| replay.map(|replay| finish(recovery, &opener, replay, member)).transpose())
+            } else if member && !all_know_loading(slots.get(&PartitionId::Control.number(groups))) {
+                unloaded.remove(&number).map(|spool| spool.load(&opener)).transpose()
+            } else {
+                Ok(None)
+            };
+            let started = recovered.and_then(|replay| {
+                let Some(replay) = replay else { return Ok((Slot::closed(None), None)) };
                 let reader = replay.store.reader(log.clone());
                 Ok((Slot::start(number, id, replay, recovery.mark, random)?, Some(reader)))
             });
@@ -155,10 +173,8 @@ impl<T> ShardCore<T> {
                 readers.push(reader);
             }
         }
-        let next =
-            if member { "are rebuilt from other nodes" } else { "reject requests. See docs/operations/corruption.md" };
         for (reason, groups) in failures {
-            tracing::error!(event = "group_damaged", group = %groups.join(","), reason, "these groups failed recovery checks and {next}");
+            log_damaged(&groups.join(","), &reason, member);
         }
         let generation = stored.iter().map(|(_, generation)| *generation).max().unwrap_or(0);
         let process = random.next_u64();
@@ -171,6 +187,7 @@ impl<T> ShardCore<T> {
             stored_payloads: Default::default(),
             large_entries: Default::default(),
             rebuilds: Rebuilds::new(generation, random.next_u64()),
+            unloaded: unloaded.into_iter().map(|(number, spool)| (number, Arc::new(spool))).collect(),
             loading: BTreeSet::new(),
             dirty: BTreeSet::new(),
             next: Pending::default(),
@@ -200,13 +217,58 @@ impl<T> ShardCore<T> {
     }
 }
 
-/// Opens a partition's store. `None` if this node has none, and is to get one from a peer.
-pub(crate) fn open_group(
+/// Whether every member understands a report of a loading replica. An older control leader takes that for a lost one.
+fn all_know_loading<T>(control: Option<&Slot<T>>) -> bool {
+    matches!(control, Some(Slot::Control(control)) if control.state.topology.supports(V9))
+}
+
+/// The spools that remain when the smallest are taken, up to `bytes_max` of index in total.
+fn find_large_spools(
+    recovery: &Recovery<'_>,
+    opener: &Opener,
+    numbers: &BTreeSet<u32>,
+    is_member: bool,
+    bytes_max: u64,
+) -> BTreeMap<u32, UnloadedSpool> {
+    // A restore rewrites each spool, which must be done before the restore marker is removed.
+    if recovery.mark.is_some() || recovery.first_start {
+        return BTreeMap::new();
+    }
+    let stores = &opener.stores;
+    // A spool that fails here is opened at once, which reports the error.
+    let measure = |number: u32| {
+        let directory = locate_group(recovery, opener, number, is_member).ok()??;
+        let index_bytes = Store::index_file_bytes(&*stores.disk, &directory).ok()?;
+        let released = recovery.released(stores.owner(number));
+        Some(UnloadedSpool { number, directory, index_bytes, released, frames: Vec::new(), is_member })
+    };
+    let spools = numbers.iter().copied().filter(|number| stores.id(*number).is_spool());
+    let mut spools = Vec::from_iter(spools.filter_map(measure));
+    spools.sort_by_key(|spool| spool.index_bytes);
+
+    let mut large = BTreeMap::new();
+    let mut total_bytes = 0;
+    for spool in spools {
+        total_bytes += spool.index_bytes;
+        if total_bytes > bytes_max {
+            large.insert(stores.owner(spool.number), spool);
+        }
+    }
+    for frame in recovery.recovered.survivors() {
+        if let Some(spool) = large.get_mut(&frame.owner).filter(|spool| frame.position >= spool.released) {
+            spool.frames.push(*frame);
+        }
+    }
+    large.into_values().map(|spool| (spool.number, spool)).collect()
+}
+
+/// The directory of a partition's store, if its WAL is intact. `None` if this node has none.
+fn locate_group(
     recovery: &Recovery<'_>,
     opener: &Opener,
     number: u32,
     member: bool,
-) -> Result<Option<Replay>, PartitionError> {
+) -> Result<Option<PathBuf>, PartitionError> {
     let stores = &opener.stores;
     let owner = opener.stores.owner(number);
     match recovery.recovered.verdict(owner) {
@@ -227,36 +289,37 @@ pub(crate) fn open_group(
     if recovery.mark.is_none() && stores.is_retired(&directory).map_err(unreadable)? {
         return Err(PartitionError::Retired(Retirement::RolledBack));
     }
-    let released = recovery.recovered.owners().get(&owner).map_or(0, |found| found.first_needed);
-    if is_pds {
+    Ok(Some(directory))
+}
+
+/// Opens a partition's store. `None` if this node has none, and is to get one from a peer.
+pub(crate) fn open_group(
+    recovery: &Recovery<'_>,
+    opener: &Opener,
+    number: u32,
+    member: bool,
+) -> Result<Option<Replay>, PartitionError> {
+    let Some(directory) = locate_group(recovery, opener, number, member)? else { return Ok(None) };
+    let released = recovery.released(opener.stores.owner(number));
+    if opener.stores.id(number) == PartitionId::Pds {
         // Opening deletes the files that only an unreadable checkpoint uses, and an operator may still want them.
         check_no_wal_gap(opener.pds_meta(&directory)?.position, released)?;
     }
     let mut replay = opener.open(number, directory, None, member)?;
     replay.begun |= recovery.first_start;
-    check_no_wal_gap(if replay.begun { replay.start } else { 1 }, released)?;
+    replay.check_continued(released)?;
     Ok(Some(replay))
 }
 
-/// Checks that there is no gap between a checkpoint and the WAL. The WAL releases only what a checkpoint covered, so a
-/// gap means that a later checkpoint was lost.
-pub(crate) fn check_no_wal_gap(start: u64, released: u64) -> Result<(), PartitionError> {
-    if released > start {
-        return Err(PartitionError::WalGap { checkpointed: start - 1, released });
-    }
-    Ok(())
-}
-
-/// Reads every surviving frame once, in the log's order; returns the newest segment.
+/// Reads every surviving frame of these partitions once, in the log's order; returns the log's newest segment.
 pub(crate) fn replay(
     recovered: &Recovered,
     replays: &mut BTreeMap<OwnerId, Result<Option<Replay>, PartitionError>>,
 ) -> u64 {
-    let mut newest = 0;
+    let owners = BTreeSet::from_iter(replays.keys().copied());
     let read = recovered.replay(
-        |_| true,
+        |owner| owners.contains(&owner),
         |frame| -> Result<(), Infallible> {
-            newest = newest.max(frame.location.segment);
             if let Some(slot) = replays.get_mut(&frame.owner)
                 && let Ok(Some(replay)) = slot
                 && let Err(reason) = replay.take(frame)
@@ -273,23 +336,25 @@ pub(crate) fn replay(
             *slot = Err(PartitionError::ReadWal(Arc::clone(&error)));
         }
     }
-    newest
+    recovered.survivors().last().map_or(0, |frame| frame.location.segment)
 }
 
 /// Rejects a replica that must not start, and makes one that was restored from a cluster a single node's.
-fn check_replayed(
+fn finish(
     recovery: &Recovery<'_>,
     opener: &Opener,
-    replay: &mut Replay,
+    mut replay: Replay,
     member: bool,
-) -> Result<(), PartitionError> {
-    if !replay.begun {
-        return Err(PartitionError::MissingFiles);
+) -> Result<Replay, PartitionError> {
+    replay.check_origin(recovery.node, member)?;
+    if !member {
+        detach_if_restored(recovery, opener, &mut replay)?;
     }
-    if member {
-        let node = replay.replica.node();
-        return if node == recovery.node.0 { Ok(()) } else { Err(PartitionError::OtherNode(node)) };
-    }
+    replay.retain_earlier_entries();
+    Ok(replay)
+}
+
+fn detach_if_restored(recovery: &Recovery<'_>, opener: &Opener, replay: &mut Replay) -> Result<(), PartitionError> {
     if replay.is_shared(recovery.node) || recovery.mark.is_some() && replay.machine.stores_replica_ids() {
         recovery.mark.ok_or(PartitionError::MemberFileMissing)?;
         replay.detach(recovery.node, &opener.log)?;

@@ -118,7 +118,7 @@ impl<T: Token> ShardCore<T> {
             Request::Queue { request, .. } => {
                 let pressure = self.queue_pressure(request);
                 match self.slots.get(&number) {
-                    // The replica is about to be created.
+                    // The replica is about to be created, or is loading.
                     None | Some(Slot::Down(GroupState::Starting, _)) => Some(Unavailable::NoLeader { group: number }),
                     Some(_) => rejection.or(pressure),
                 }

@@ -103,6 +103,12 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
+    /// Whether a spool has no primary, and a node is loading a replica of it.
+    pub(crate) fn awaits_load(&self, partition: u32) -> bool {
+        let is_loading = |node: &u64| self.peers().is_loading(*node, partition);
+        !self.routes().leaders.contains_key(&partition) && self.routes().up.iter().any(is_loading)
+    }
+
     /// Whether a node is up, and neither cut off nor stalled.
     pub(crate) fn is_working(&self, node: u64) -> bool {
         self.peers().is_up(node) && !self.peers().health(node).is_some_and(Health::is_unable)

@@ -133,8 +133,10 @@ pub(crate) struct Shared {
     pub log_full: AtomicBool,
     /// The size of the largest write that fits in the WAL.
     pub wal_free_bytes: AtomicU64,
-    /// Above 0 if the node serves, and is unready only because that many replicas are catching up.
+    /// Above 0 if the node serves, and is unready only because that many replicas are loading or catching up.
     pub partitions_behind: AtomicU32,
+    /// The spools that have yet to load after the start.
+    pub spools_loading: AtomicU32,
     pub ready: AtomicBool,
     pub closing: AtomicBool,
     pub failed: watch::Sender<Option<String>>,
@@ -247,6 +249,10 @@ impl Shared {
 
     pub fn partitions_behind(&self) -> u32 {
         self.partitions_behind.load(Ordering::Relaxed)
+    }
+
+    pub fn spools_loading(&self) -> u32 {
+        self.spools_loading.load(Ordering::Relaxed)
     }
 
     pub fn status(&self) -> Status {

@@ -57,6 +57,10 @@ impl Scrub {
     fn run(mut self) {
         let mut wait_ms = START_MS.min(self.options.interval_ms);
         while self.options.bytes_per_second > 0 && self.sleep(Duration::from_millis(wait_ms)) {
+            // A pass would leave out a spool that is loading, and the next one comes a day later.
+            if self.shared.spools_loading() > 0 {
+                continue;
+            }
             let began = self.shared.clock.monotonic();
             if !self.pass() {
                 return;

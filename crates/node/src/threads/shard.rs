@@ -423,10 +423,14 @@ impl Shard {
         let log_full = core.log_full();
         shared.log_full.store(log_full, Ordering::Relaxed);
         let failed = shared.failed.borrow().clone();
-        shared.partitions_behind.store(core.partitions_behind(), Ordering::Relaxed);
+        let behind = core.partitions_behind();
+        // A single node opens while it is behind in the spools that it loads.
+        let has_behind_changed = behind != shared.partitions_behind();
+        shared.partitions_behind.store(behind, Ordering::Relaxed);
+        shared.spools_loading.store(core.spools_loading(), Ordering::Relaxed);
         let ready = core.ready();
         // On a full disk the groups cannot elect a leader yet. The node opens anyway, to report that and to free space.
-        if ready != shared.ready.load(Ordering::Relaxed) || failed.is_some() || log_full {
+        if ready != shared.ready.load(Ordering::Relaxed) || has_behind_changed || failed.is_some() || log_full {
             shared.ready.store(ready, Ordering::Relaxed);
             let sent = engine.started.send(failed.map_or(Ok(()), Err));
             // The receiver is gone once the node has opened.

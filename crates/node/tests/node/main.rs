@@ -11,6 +11,7 @@ mod faults;
 mod harness;
 mod history;
 mod hot;
+mod loading;
 mod random;
 mod reads;
 mod reports;

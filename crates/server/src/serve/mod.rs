@@ -109,6 +109,7 @@ async fn serve(settings: &Settings) -> Result<()> {
         );
     }
     let mut config = config(settings).map_err(exit::usage_error)?;
+    config.spool_preload_bytes_max = Some(SPOOL_PRELOAD_BYTES_MAX);
     let mut options =
         HttpOptions { requests_logged: settings.log_requests().map_err(exit::usage_error)?, ..HttpOptions::default() };
     options.answer_bytes_held_max = settings.memory()?.scale(options.answer_bytes_held_max);
@@ -291,6 +292,9 @@ async fn keys_configured(handle: &Handle) -> bool {
 /// How long background tasks may run after the server has stopped.
 const BACKGROUND_SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
+/// Bytes of spool indexes that load before the server serves: about 35,000 messages that each have their own group.
+const SPOOL_PRELOAD_BYTES_MAX: u64 = 2 << 20;
+
 /// How long to wait for the control group's keys.
 const KEYS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
@@ -313,7 +317,7 @@ fn announce_ready(listeners: &[highwater_http::Listener], data: &Path, handle: &
             stderr::write_line(format!("highwater: console at {console}\n").as_bytes());
         }
     }
-    supervisor::ready(&format!("serving {urls}"));
+    supervisor::ready_once_loaded(handle, format!("serving {urls}"));
     Ok(())
 }
 

@@ -4,9 +4,20 @@ use highwater_node::Handle;
 use sd_notify::NotifyState;
 use std::time::Duration;
 
-/// Reports that the server is ready.
-pub fn ready(status: &str) {
-    send_notification(&[NotifyState::Ready, NotifyState::Status(status)]);
+/// Reports that the server is ready, as soon as its spools have loaded: the units that start after it may use any queue.
+pub fn ready_once_loaded(handle: &Handle, status: String) {
+    let report = move || send_notification(&[NotifyState::Ready, NotifyState::Status(&status)]);
+    if handle.spools_loading() == 0 {
+        return report();
+    }
+    send_notification(&[NotifyState::Status("loading spools")]);
+    let handle = handle.clone();
+    tokio::spawn(async move {
+        while handle.spools_loading() > 0 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        report();
+    });
 }
 
 /// Reports why the node waits for its cluster, and extends the start timeout meanwhile. Never returns.

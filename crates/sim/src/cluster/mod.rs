@@ -144,6 +144,26 @@ pub fn run_backlog(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<recovery::NoClients>(seed, print, backlog::large_backlog, "backlog")
 }
 
+/// Runs one seed in which every spool loads after its node has started. Odd seeds have random faults, and even ones an
+/// outage from which one copy returns with an older disk.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_loading(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    let replay = replay(seed, "cluster::spools_load");
+    if seed.is_multiple_of(2) {
+        let scenario = |cluster: &mut Cluster, sender: &mut spool_rollback::Sender| {
+            cluster.config.spool_preload_bytes_max = Some(0);
+            spool_rollback::older_disk_after_outage(cluster, sender)
+        };
+        return run_workload(seed, print, scenario, replay);
+    }
+    let scenario = |cluster: &mut Cluster, queues: &mut Queues| {
+        cluster.config.spool_preload_bytes_max = Some(0);
+        random_faults(cluster, queues)
+    };
+    run_workload(seed, print, scenario, replay)
+}
+
 /// Runs one seed of random faults on queues with delivery limits, snoozes and unique jobs.
 /// # Errors
 /// The first invariant that broke.

@@ -39,6 +39,9 @@ pub(super) const DATA: &str = "/data";
 /// A step takes time for the messages that it reads and writes, usually at 500 MB/s.
 const STEP_BYTES_PER_MS: usize = 500_000;
 
+/// The chance at each tick that a spool's load gets its turn, which makes it take three seconds on average.
+const LOAD_PERCENT: u64 = 3;
+
 /// The true time at which a run begins. Far from zero, so that a clock can be days behind.
 pub(super) const EPOCH: Millis = Millis(1_700_000_000_000);
 
@@ -274,6 +277,9 @@ impl Cluster {
     /// Kills a node's process, or cuts its power if `power`, and starts it again after `down_ms`.
     pub(super) fn crash(&mut self, node: u64, power: bool, down_ms: u64) {
         self.note(if power { "power cut" } else { "process killed" }, node);
+        if self.is_loading(node) {
+            self.trace.count("crash during a load");
+        }
         let disk = self.disks[&node].clone();
         // First, so that dropping the process writes nothing.
         disk.stop_at(disk.operations());
@@ -420,8 +426,16 @@ impl Cluster {
         self.deliver_output(node, workload)
     }
 
+    fn is_loading(&self, node: u64) -> bool {
+        self.up.get(&node).is_some_and(|process| process.threadless.core().spools_loading() > 0)
+    }
+
     /// Runs a job at once and reports it later, so that the cluster moves on in between.
     fn run_job(&mut self, node: u64) {
+        // A load runs late instead, so that it reads a WAL that the other partitions have written and released.
+        if self.is_loading(node) && !self.chance(LOAD_PERCENT) {
+            return;
+        }
         let Some(mut process) = self.up.remove(&node) else { return };
         let (corrupt, reported) = std::sync::mpsc::channel();
         let mut transfer_ms = 0;

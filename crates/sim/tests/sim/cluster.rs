@@ -108,6 +108,11 @@ fn backlog_makes_no_step_long() {
 }
 
 #[test]
+fn spools_load_in_the_background_under_faults() {
+    explore(LOADING, &["crash during a load", "outage without a rollback"]);
+}
+
+#[test]
 fn job_limits_hold_under_faults() {
     explore(
         JOB_LIMITS,

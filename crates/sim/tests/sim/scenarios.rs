@@ -80,6 +80,7 @@ scenarios! {
     ROTATION: cluster::run_rotation, cluster_seeds(5);
     GROWTH: cluster::run_growth, cluster_seeds(8);
     BACKLOG: cluster::run_backlog, cluster_seeds(2);
+    LOADING: cluster::run_loading, cluster_seeds(8);
     JOB_LIMITS: cluster::run_job_limits, cluster_seeds(4);
     JOBS: highwater_sim::jobs::run, cluster_seeds(40);
     FAIRNESS: highwater_sim::jobs::run_fairness, cluster_seeds(12);

@@ -93,16 +93,25 @@ impl Handle {
         if self.routes().topology.supports(highwater_cluster::version::V3) { Ok(()) } else { conflict(UPGRADE_FIRST) }
     }
 
+    /// Asks the spool itself, because the directory does not list a queue that is arriving or has yet to be recovered.
+    async fn check_spool_empty(&self, spool: u32) -> Result<(), ClusterError> {
+        let group = self.number_of(PartitionId::Spool(spool));
+        if self.query_core(move |core| core.awaits_load(group)).await? {
+            return Err(Unavailable::NoLeader { group }.into());
+        }
+        if self.holds_messages(spool).await {
+            return Err(Rejection::SpoolNotEmpty.into());
+        }
+        Ok(())
+    }
+
     /// Changes a spool or a queue's assignment to one. Returns the spool's number once every running node has the
     /// change.
     /// # Errors
     /// [`ClusterError`].
     pub async fn change_spool(&self, change: SpoolChange) -> Result<u32, ClusterError> {
-        if let SpoolChange::Delete(spool) = change
-            && self.holds_messages(spool).await
-        {
-            // The directory does not list a queue that is arriving, or that has yet to be recovered.
-            return Err(Rejection::SpoolNotEmpty.into());
+        if let SpoolChange::Delete(spool) = change {
+            self.check_spool_empty(spool).await?;
         }
         let change = match self.check_account_limit(&change)? {
             Some(limit) if self.supports_account_limits() => Change::SpoolWithin(change, limit),

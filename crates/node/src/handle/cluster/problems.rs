@@ -20,6 +20,7 @@ impl Handle {
         NodeFacts {
             dismissal: self.shared.dismissal.get().copied(),
             partitions_behind: self.shared.partitions_behind(),
+            spools_loading: self.shared.spools_loading(),
             identity,
             needs_recovery: self.shared.needs_recovery.load(Ordering::Relaxed),
             unjoined_peers: self.unjoined_peers(),

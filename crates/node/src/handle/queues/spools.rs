@@ -51,7 +51,7 @@ pub struct CopyStatus {
 pub enum CopyState {
     /// It confirms writes.
     Active,
-    /// It is being copied from the primary, and does not count yet.
+    /// It is being copied from the primary or loaded after a restart, and does not count yet.
     Rebuilding,
     /// Corruption was found in its files.
     Corrupt,

@@ -36,6 +36,12 @@ impl Handle {
         self.query_core(|core| core.spool_copy_statuses()).await
     }
 
+    /// How many spools this node has yet to load after its start.
+    #[must_use]
+    pub fn spools_loading(&self) -> u32 {
+        self.shared.spools_loading()
+    }
+
     /// The bytes in an account's queues a moment ago; 0 unless its plan limits storage.
     #[must_use]
     pub fn queue_bytes(&self, account: &str) -> u64 {

@@ -33,7 +33,6 @@
 
 pub mod clients;
 pub mod cluster;
-mod compat;
 pub mod database;
 pub mod detection;
 pub mod exchange;
@@ -57,5 +56,3 @@ pub mod world;
 pub use invariants::{Invariant, Violation};
 pub use run::{Failure, Report, run};
 pub use trace::COVERAGE_EVENTS;
-#[doc(hidden)]
-pub use trace::MEETINGS;

@@ -92,11 +92,6 @@ impl ClientRequest {
         }
     }
 
-    #[doc(hidden)]
-    pub fn is_told(&self) -> bool {
-        self.has_text_reply()
-    }
-
     /// Bytes of the request's body.
     #[must_use]
     pub fn body_bytes(&self) -> u64 {
@@ -204,7 +199,3 @@ impl Reply {
         (200..300).contains(&status)
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::ClientRequest as Ask;

@@ -96,10 +96,3 @@ impl Network {
         (!lost).then_some(delay_ms)
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::TIMEOUT_MS as PATIENCE_MS;
-
-#[doc(hidden)]
-pub use self::ReplyDelivery as Return;

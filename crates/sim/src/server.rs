@@ -337,7 +337,3 @@ impl Server {
         Some(fetched)
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::CrashKind as Death;

@@ -136,7 +136,3 @@ impl Trace {
         self.lines.iter().cloned().collect()
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::COVERAGE_EVENTS as MEETINGS;

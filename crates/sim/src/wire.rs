@@ -268,7 +268,3 @@ fn unavailable_response(unavailable: &Unavailable) -> HttpResponse {
         Unavailable::Internal(_) => HttpResponse::rejection(500, "INTERNAL"),
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::read_response as piece;

@@ -55,7 +55,3 @@ impl Client {
         }
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::KeylessClient as Visitor;

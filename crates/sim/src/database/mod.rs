@@ -356,11 +356,6 @@ impl Database {
         true
     }
 
-    #[doc(hidden)]
-    pub fn put_back(&mut self, oracle: &mut Oracle) -> bool {
-        self.restore_backup(oracle)
-    }
-
     /// Whether the engine and the replicator have no pending commits and no waiters.
     #[must_use]
     pub fn is_drained(&self) -> bool {

@@ -17,9 +17,3 @@ pub use batches::Batches;
 pub use history::History;
 pub use paths::{Oracle, SavedState};
 pub use register::{Key, Register, WriteRecord};
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::WriteRecord as Fact;
-#[doc(hidden)]
-pub use paths::Memory;

@@ -462,7 +462,3 @@ impl Oracle {
         self.history(path)?.batches()
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::SavedState as Memory;

@@ -282,13 +282,3 @@ pub fn body_head(bytes: &[u8]) -> Option<(WriteId, usize)> {
     length.copy_from_slice(&head[8..]);
     Some((WriteId(usize::try_from(u64::from_le_bytes(id)).ok()?), u32::from_le_bytes(length) as usize))
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::WriteIntent as Deed;
-
-#[doc(hidden)]
-pub use self::WriteLocation as Place;
-
-#[doc(hidden)]
-pub use self::WriteRecord as Fact;

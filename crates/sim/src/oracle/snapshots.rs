@@ -257,7 +257,3 @@ impl Snapshots {
         Ok(true)
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::StreamRef as Place;

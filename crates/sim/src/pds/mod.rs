@@ -16,7 +16,6 @@ pub(crate) mod backups;
 mod blob_model;
 mod blobs;
 pub(crate) mod clients;
-mod compat;
 pub(crate) mod convergence;
 pub mod faults;
 pub mod model;
@@ -30,8 +29,6 @@ pub mod startup;
 pub mod swarm;
 pub mod world;
 
-#[doc(hidden)]
-pub use compat::*;
 pub use phases::run;
 
 /// The coverage points that runs should reach. A status change without its event is not one, because the WAL reserve

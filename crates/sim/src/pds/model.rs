@@ -354,22 +354,3 @@ impl AccountModel {
         }
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::PendingRequest as Asked;
-
-#[doc(hidden)]
-pub use self::AccountState as Shape;
-
-#[doc(hidden)]
-pub use self::AccountModel as Known;
-
-#[doc(hidden)]
-pub use self::ModelWrite as Wanted;
-
-#[doc(hidden)]
-pub use self::RequestOutcome as Answer;
-
-#[doc(hidden)]
-pub use self::PendingResult as Waiting;

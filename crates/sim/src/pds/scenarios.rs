@@ -205,10 +205,3 @@ fn lost_run(world: &mut World) -> Checked {
     settle(world)?;
     write_to_all_accounts(world)
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::mixed_workload as life;
-
-#[doc(hidden)]
-pub use self::compaction as crowded;

@@ -228,10 +228,3 @@ fn read(message: Bytes) -> Checked<(u64, SeenEvent)> {
     };
     Ok((seq, SeenEvent { bytes: message, did, kind, time }))
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::SeenEvent as Shown;
-
-#[doc(hidden)]
-pub use self::Retention as Keeping;

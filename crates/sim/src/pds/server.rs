@@ -36,19 +36,9 @@ impl Clocks {
         self.clock_lag_ms.store(ms, Ordering::Relaxed);
     }
 
-    #[doc(hidden)]
-    pub fn set_behind(&self, ms: u64) {
-        self.set_clock_lag(ms)
-    }
-
     /// The wall clock's lag.
     pub fn clock_lag_ms(&self) -> u64 {
         self.clock_lag_ms.load(Ordering::Relaxed)
-    }
-
-    #[doc(hidden)]
-    pub fn behind_ms(&self) -> u64 {
-        self.clock_lag_ms()
     }
 }
 
@@ -187,11 +177,6 @@ impl Server {
         self.disk = restore_volume(&self.disk, copy.fork(self.random.next_u64()), &self.options)?;
         Ok(())
     }
-
-    #[doc(hidden)]
-    pub fn put_back(&mut self, copy: &SimDisk) -> io::Result<()> {
-        self.restore_backup(copy)
-    }
 }
 
 /// Copies the external witness (the high-water-mark file that survives a restore) from the lost disk to the restored
@@ -216,7 +201,3 @@ pub fn take_result<T>(pending: &mut Option<Pending<T>>) -> Option<T> {
     }
     result
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::take_result as taken;

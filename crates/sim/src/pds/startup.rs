@@ -330,13 +330,3 @@ impl Clients {
         })
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::StateSummary as Before;
-
-#[doc(hidden)]
-pub use self::events_after as all_behind;
-
-#[doc(hidden)]
-pub use self::consumer_position as told;

@@ -7,12 +7,8 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 /// The variables that lengthen the tests. One that is already set keeps its value.
-const LONG_RUN_VARIABLES: [(&str, &str); 4] = [
-    ("HIGHWATER_SIM_SECONDS", "120"),
-    ("HIGHWATER_SIM_CLUSTER_SEEDS", "300"),
-    ("HIGHWATER_SEEDS", "32"),
-    ("HIGHWATER_STRESS_SECONDS", "120"),
-];
+const LONG_RUN_VARIABLES: [(&str, &str); 3] =
+    [("HIGHWATER_SIM_CLUSTER_SEEDS", "300"), ("HIGHWATER_SEEDS", "32"), ("HIGHWATER_STRESS_SECONDS", "120")];
 
 /// The test binaries that read those variables, each with its test filters.
 const TEST_BINARIES: [(&str, &[&str]); 6] = [

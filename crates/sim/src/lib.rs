@@ -1,24 +1,22 @@
 //! A deterministic simulator: one seed, one thread, virtual time.
 //!
 //! # Purpose
-//! Runs a server (node, log, store) and databases (engine, replicator) on simulated disks and a simulated network. It
-//! injects faults chosen by the seed, and checks invariants. It runs the production code; only threads, clocks,
-//! entropy, sockets and files are replaced.
+//! Runs nodes, the PDS and databases (engine, replicator) on simulated disks and a simulated network. It injects
+//! faults chosen by the seed, and checks invariants. It runs the production code; only threads, clocks, entropy,
+//! sockets and files are replaced.
 //!
 //! A run has three phases. The safety phase injects faults and checks the invariants after every step. In the liveness
 //! phase the faults stop and everything must converge. The durability scan cuts the power everywhere and checks that
 //! all acknowledged data survives.
 //!
 //! # Modules
-//! - [`mod@run`]: a run and its phases; [`world`]: state and event loop; [`schedule`]: virtual time
-//! - [`swarm`]: the random configuration of a run; [`faults`]: fault injection
-//! - [`server`], [`database`], [`clients`]: the participants; [`ops`]: the clients' random requests
-//! - [`network`], [`message`], [`wire`], [`exchange`], [`objects`]: their communication
-//! - [`oracle`]: a model of the expected state; [`invariants`]: the properties that are checked
-//! - [`trace`]: what happened, and its hash
-//! - [`cluster`]: a separate simulation of one to nine nodes, which also runs the PDS, and databases with their outboxes
-//! - [`jobs`]: a separate simulation of committed jobs with random queue options
-//! - [`pds`]: the PDS workload, its firehose consumers and its oracles
+//! - [`cluster`]: the driver, which runs one to nine nodes, and every scenario on it; [`schedule`]: virtual time
+//! - [`clients`], [`database`]: a single server's clients; [`ops`]: their random requests; [`message`], [`wire`]: their
+//!   communication; [`swarm`]: the random configuration of such a run
+//! - [`oracle`]: a model of a single server's expected state; [`probe`]: its direct reads of the server
+//! - [`pds`]: the PDS's clients, its firehose consumers and its oracles
+//! - [`jobs`]: committed jobs with random options, on the queue state machine without a node
+//! - [`invariants`]: the properties that are checked; [`trace`]: what happened, and its hash; [`report`]: a run's result
 //!
 //! # Invariants
 //! One seed gives one run: nothing here, and nothing that runs here, reads a clock, draws entropy of its own or depends on
@@ -33,26 +31,22 @@
 
 pub mod clients;
 pub mod cluster;
+pub mod crash;
 pub mod database;
 pub mod detection;
-pub mod exchange;
-pub mod faults;
 pub mod invariants;
 pub mod jobs;
 pub mod message;
-pub mod network;
-pub mod objects;
 pub mod ops;
 pub mod oracle;
 pub mod pds;
-pub mod run;
+pub mod probe;
+pub mod report;
 pub mod schedule;
-pub mod server;
 pub mod swarm;
 pub mod trace;
 pub mod wire;
-pub mod world;
 
 pub use invariants::{Invariant, Violation};
-pub use run::{Failure, Report, run};
+pub use report::{Failure, Report};
 pub use trace::COVERAGE_EVENTS;

@@ -7,14 +7,14 @@ use std::fmt;
 /// Lines kept for the report of a failure.
 const LINES_MAX: usize = 400;
 
-/// Coverage events. Runs that never reach one prove nothing about it.
+/// The coverage events of the single-server scenario. Runs that never reach one prove nothing about it.
 pub const COVERAGE_EVENTS: [&str; 44] = [
-    "the server died in the middle of a write",
-    "the server's machine lost power",
-    "the server's log failed",
-    "the server did not start at once",
+    "crash in a disk operation",
+    "power cut",
+    "WAL failed",
+    "start interrupted",
     "the server's log had no space",
-    "a checkpoint moved payload",
+    "checkpoint",
     "a read's bytes had moved",
     "a write was repeated",
     "a write was answered early",

@@ -188,6 +188,7 @@ pub(super) fn end_faults(cluster: &mut Cluster) {
     cluster.fault_percent = 0;
     cluster.blocked_links = Default::default();
     cluster.impairments.misses_control = None;
+    cluster.full_disks.clear();
     for (node, disk) in cluster.disks.clone() {
         if disk.stopped() || cluster.failing.contains(&node) {
             cluster.crash(node, true, 1);

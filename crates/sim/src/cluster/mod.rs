@@ -1,7 +1,8 @@
 //! Simulates a cluster of production nodes under network, process, disk and membership faults.
 //!
 //! A run begins with one node, grows to three or five, and then alternates between faults and recovery while a
-//! [`Workload`] runs. At the end the power fails everywhere, and the workload checks its acknowledged writes.
+//! [`Workload`] runs. At the end the power fails everywhere, and the workload checks its acknowledged writes. Some
+//! scenarios keep the single node.
 
 mod backlog;
 mod capture;
@@ -45,6 +46,7 @@ mod retention;
 mod rotation;
 mod routed_calls;
 mod routing;
+mod single_server;
 mod snapshot;
 mod spool_rollback;
 mod streams;
@@ -61,7 +63,7 @@ pub use streams::Streams;
 pub use world::{Cluster, Workload};
 
 use crate::invariants::Checked;
-use crate::run::{Failure, Report};
+use crate::report::{Failure, Report};
 
 /// Rounds of faults in one run.
 const FAULT_ROUNDS: u32 = 4;
@@ -277,11 +279,18 @@ pub fn run_identity(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_workload(seed, print, identity::interrupt_every_step, replay(seed, "pds::identity"))
 }
 
+/// Runs one seed of a single server with stream clients, administrators and databases that replicate to it.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_single_server(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_workload(seed, print, single_server::random_faults, replay(seed, "single_node::streams"))
+}
+
 /// Runs one seed of a PDS on a single node.
-pub(crate) fn run_single_pds(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    let replay =
-        format!("replay: HIGHWATER_SIM_PDS_SEED={seed} cargo test -p highwater-sim --test sim random -- --nocapture");
-    run_workload(seed, print, pds_scenarios::single_node, replay)
+/// # Errors
+/// The first invariant that broke.
+pub fn run_single_pds(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_workload(seed, print, pds_scenarios::single_node, replay(seed, "single_node::pds"))
 }
 
 fn replay(seed: u64, tests: &str) -> String {
@@ -325,15 +334,7 @@ fn run_workload<W: Workload + Default>(
     }
     let (trace, elapsed_ms) = (&cluster.trace, cluster.now());
     result.map_err(|violation| Box::new(Failure { seed, violation, lines: trace.lines(), replay }))?;
-    Ok(Report {
-        seed,
-        hash: trace.hash(),
-        events: trace.events(),
-        elapsed_ms,
-        commits: 0,
-        met: trace.coverage().clone(),
-        verified_bytes: 0,
-    })
+    Ok(Report { seed, hash: trace.hash(), events: trace.events(), elapsed_ms, met: trace.coverage().clone() })
 }
 
 /// The default scenario: grows the cluster, injects rounds of random faults, and cuts all power.

@@ -18,6 +18,8 @@ pub(super) enum Local {
     /// A long step has ended.
     Continue,
     Input(Box<Input<u64>>),
+    /// Inputs that the shard takes in one turn.
+    Batch(Vec<Input<u64>>),
     /// Ends the wait of the PDS thread that has this token, with a response or without.
     Resume(u64, Option<Box<Answer>>),
 }
@@ -37,6 +39,12 @@ pub(super) struct Process {
 }
 
 impl Process {
+    /// Brings the node's clocks up to the true time `now`.
+    pub(super) fn advance_to(&mut self, now: u64) {
+        let reading = now * self.clock.0 / 1_000;
+        self.threadless.advance(reading - std::mem::replace(&mut self.clock.1, reading));
+    }
+
     /// Runs work of the shard thread, and charges it to the current step.
     pub(super) fn on_shard<R>(&mut self, work: impl FnOnce(&mut ThreadlessNode<u64>) -> R) {
         let before = highwater_queue::cost::units();

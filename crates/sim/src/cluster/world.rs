@@ -85,6 +85,20 @@ pub trait Workload {
         Ok(())
     }
 
+    /// Called after a node has started or taken a step, and all its responses are delivered. It may have crashed.
+    /// # Errors
+    /// A broken invariant.
+    fn after_step(&mut self, _cluster: &mut Cluster) -> Checked {
+        Ok(())
+    }
+
+    /// Called when a timer that the workload has set is due.
+    /// # Errors
+    /// A broken invariant.
+    fn timer(&mut self, _cluster: &mut Cluster, _token: u64) -> Checked {
+        Ok(())
+    }
+
     /// Whether the workload's service is available. Recovery waits for this as well as for healthy partitions.
     fn is_served(&self) -> bool {
         true
@@ -99,6 +113,8 @@ pub trait Workload {
 #[derive(Debug)]
 pub(super) enum Event {
     Client,
+    /// A timer of the workload, with its token.
+    Timer(u64),
     Start(u64),
     /// A packet, delivered to whichever process runs on the node when it arrives.
     Packet {
@@ -135,6 +151,10 @@ pub struct Cluster {
     pub(super) tampered: BTreeSet<u64>,
     /// Nodes whose disks may have returned an error since their process started.
     pub(super) failing: BTreeSet<u64>,
+    /// Nodes whose disks stay full when they start. Any other start finds free space.
+    pub(super) full_disks: BTreeSet<u64>,
+    /// Whether clocks have no error but that of an impairment, for a workload that checks expiry to the millisecond.
+    pub(super) has_exact_clocks: bool,
     /// Whether a disk that stops at a scheduled operation means a power cut, or else a killed process.
     pub(super) disk_stop_is_power_loss: bool,
     pub(super) impairments: Impairments,
@@ -169,6 +189,8 @@ impl Cluster {
             disks,
             pds: PdsServers::default(),
             failing: BTreeSet::new(),
+            full_disks: BTreeSet::new(),
+            has_exact_clocks: false,
             disk_stop_is_power_loss: true,
             up,
             links: LinkOptions::default(),
@@ -297,20 +319,26 @@ impl Cluster {
 
     fn start(&mut self, node: u64) -> Checked {
         let Some(disk) = self.disks.get(&node).filter(|_| !self.up.contains_key(&node)) else { return Ok(()) };
-        disk.set_capacity(None);
+        let is_full = self.full_disks.contains(&node);
+        if !is_full {
+            disk.set_capacity(None);
+        }
         let disk = Arc::new(disk.clone()) as Arc<dyn Disk>;
-        let wall = EPOCH.plus(self.now() + self.random.below(5_000));
+        let skew_ms = if self.has_exact_clocks { 0 } else { self.random.below(5_000) };
+        let wall = EPOCH.plus(self.now() + skew_ms);
         let wall = Millis(wall.0.saturating_add_signed(self.impairments.clock_error(node)));
         let threadless = match ThreadlessNode::open_at(&self.config, &disk, &mut self.random, wall) {
             Ok(threadless) => threadless,
-            Err(_) if self.disks[&node].stopped() || self.failing.contains(&node) => {
+            Err(_) if self.disks[&node].stopped() || self.failing.contains(&node) || is_full => {
                 self.note("start interrupted", node);
-                self.crash(node, self.disk_stop_is_power_loss && self.disks[&node].stopped(), 10);
+                let down_ms = if is_full { 100 } else { 10 };
+                self.crash(node, self.disk_stop_is_power_loss && self.disks[&node].stopped(), down_ms);
                 return Ok(());
             }
             Err(error) => return Err(Invariant::RestartAgrees.violation(format!("node {node}: {error}"))),
         };
-        let (id, rate) = (self.random.next_u64(), 990 + self.random.below(21));
+        let id = self.random.next_u64();
+        let rate = if self.has_exact_clocks { 1_000 } else { 990 + self.random.below(21) };
         let clock = (rate, self.now() * rate / 1_000);
         self.up.insert(
             node,
@@ -334,27 +362,31 @@ impl Cluster {
 
     pub(super) fn run_for(&mut self, milliseconds: u64, workload: &mut dyn Workload) -> Checked {
         let end = self.now() + milliseconds;
-        while self.now() < end
-            && !matches!(self.awaited, Some((_, Some(_))))
-            && let Some(event) = self.schedule.take()
-        {
-            match event {
-                Event::Client => {
-                    self.schedule.after(1 + self.random.below(80), Event::Client);
-                    workload.act(self)?;
-                }
-                Event::Start(node) => self.start(node)?,
-                Event::Packet { from, to, bytes } => {
-                    let packet = Packet::decode(&bytes).expect("a packet that a node encoded");
-                    self.step(to, Local::Input(Box::new(Input::Peer(from, packet))), workload)?;
-                }
-                Event::Local(node, id, event) if self.up.get(&node).is_some_and(|process| process.id == id) => {
-                    self.step(node, event, workload)?
-                }
-                Event::Local(..) => {}
-            }
+        while self.now() < end && !matches!(self.awaited, Some((_, Some(_)))) {
+            self.run_event(workload)?;
         }
         Ok(())
+    }
+
+    /// Advances the time to the next event, and runs it.
+    pub(super) fn run_event(&mut self, workload: &mut dyn Workload) -> Checked {
+        match self.schedule.take().expect("the clients' next action is always scheduled") {
+            Event::Client => {
+                self.schedule.after(1 + self.random.below(80), Event::Client);
+                return workload.act(self);
+            }
+            Event::Timer(token) => return workload.timer(self, token),
+            Event::Start(node) => self.start(node)?,
+            Event::Packet { from, to, bytes } => {
+                let packet = Packet::decode(&bytes).expect("a packet that a node encoded");
+                self.step(to, Local::Input(Box::new(Input::Peer(from, packet))), workload)?;
+            }
+            Event::Local(node, id, event) if self.up.get(&node).is_some_and(|process| process.id == id) => {
+                self.step(node, event, workload)?
+            }
+            Event::Local(..) => return Ok(()),
+        }
+        workload.after_step(self)
     }
 
     fn step(&mut self, node: u64, event: Local, workload: &mut dyn Workload) -> Checked {
@@ -372,8 +404,7 @@ impl Cluster {
             backlog.push_back(event);
             return Ok(());
         }
-        let reading = now * process.clock.0 / 1_000;
-        process.threadless.advance(reading - std::mem::replace(&mut process.clock.1, reading));
+        process.advance_to(now);
         let stalled = self.impairments.stalled.contains(&node);
         match event {
             Local::Transmit => {
@@ -391,6 +422,7 @@ impl Cluster {
                 }
                 process.on_shard(|node| node.turn([*input]));
             }
+            Local::Batch(inputs) => process.on_shard(|node| node.turn(inputs)),
             Local::Resume(token, response) => {
                 self.resume(node, token, response);
                 workload.poll(self)?;
@@ -408,7 +440,9 @@ impl Cluster {
                 if !stalled {
                     process.threadless.measure_disk();
                     process.threadless.make_spare();
-                    process.threadless.checkpoint();
+                    if process.threadless.checkpoint() > 0 {
+                        self.trace.count("checkpoint");
+                    }
                     process.threadless.offload();
                     self.run_job(node);
                 }
@@ -456,21 +490,24 @@ impl Cluster {
         1 + self.random.below(limit)
     }
 
-    /// Sends the packets and responses of a node's last step, or crashes the node if its disk or WAL has failed.
-    fn deliver_output(&mut self, node: u64, workload: &mut dyn Workload) -> Checked {
-        let Some(process) = self.up.get_mut(&node) else { return Ok(()) };
+    /// Crashes a node if its disk has stopped, or if a disk error has made its WAL fail.
+    pub(super) fn crash_if_failed(&mut self, node: u64) {
+        let Some(process) = self.up.get(&node) else { return };
         if self.disks[&node].stopped() {
             self.trace.count("crash in a disk operation");
             // A single node's runs are short.
             let down_ms = self.between(1..if self.size == 1 { 20 } else { 600 });
             self.crash(node, self.disk_stop_is_power_loss, down_ms);
-            return Ok(());
-        }
-        if self.failing.contains(&node) && process.threadless.failed().is_some() {
+        } else if self.failing.contains(&node) && process.threadless.failed().is_some() {
             self.note("WAL failed", node);
             self.crash(node, false, 10);
-            return Ok(());
         }
+    }
+
+    /// Sends the packets and responses of a node's last step, unless it has crashed in that step.
+    fn deliver_output(&mut self, node: u64, workload: &mut dyn Workload) -> Checked {
+        self.crash_if_failed(node);
+        let Some(process) = self.up.get_mut(&node) else { return Ok(()) };
         hold(Invariant::Heals, process.threadless.failed().is_none(), || {
             format!("node {node}: {:?}", process.threadless.failed())
         })?;

@@ -61,7 +61,7 @@ impl Database {
         if chance(&mut self.random, 10) {
             // The process dies between the record and its confirmation.
             context.trace.note(context.now_ms, format_args!("{} stops before it confirms {lsn}", self.name()));
-            self.crash(crate::server::CrashKind::Process);
+            self.crash(crate::crash::CrashKind::Process);
             return;
         }
         engine.confirm();

@@ -15,11 +15,11 @@ pub mod retention;
 mod roles;
 pub mod standby;
 
+use crate::crash::CrashKind;
 use crate::invariants::{Checked, Invariant, hold};
 use crate::message::ClientRequest;
 use crate::oracle::Oracle;
 use crate::oracle::batches::Lineage;
-use crate::server::CrashKind;
 use crate::trace::Trace;
 use highwater_base::random::SplitMix;
 use highwater_base::{Incarnation, Millis, Random};

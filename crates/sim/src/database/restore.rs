@@ -4,7 +4,7 @@
 use super::model::{Model, difference};
 use super::{Context, Database, FILE, RestoredFrom, create_directory, lineage, read_image};
 use crate::invariants::{Checked, Invariant, hold, violated};
-use crate::server::Server;
+use crate::probe::Probe;
 use highwater_base::random::SplitMix;
 use highwater_base::{Incarnation, Offset};
 use highwater_disk::Disk;
@@ -33,14 +33,13 @@ impl Sink for Target {
 }
 
 impl Database {
-    /// Restores a stream's database on a new machine. Returns nothing if the server is unreadable or the stream has no
-    /// complete commit.
+    /// Restores a database on a new machine from its stream's `bytes`. Returns nothing if they have no complete commit.
     /// # Errors
     /// `RestoreEqualsDatabase` if the restore fails, or differs from what the owners committed.
     pub fn restored(
         (index, page_size, seed): (usize, u32, u64),
         stream: &BoundStream,
-        server: &mut Server,
+        bytes: &[u8],
         context: &mut Context<'_>,
     ) -> Checked<Option<Self>> {
         let path = stream.url.clone();
@@ -48,11 +47,10 @@ impl Database {
             Some(batches) if batches.lsn() > 0 => (batches.lsn(), batches.claims().len()),
             _ => return Ok(None),
         };
-        let Some(bytes) = download(&path, stream.incarnation, server) else { return Ok(None) };
         let mut this = Self::new(index, &path, page_size, seed);
         this.restored_from = RestoredFrom { claims, end: bytes.len() as u64 };
         let broken = |what: String| violated(Invariant::RestoreEqualsDatabase, format!("{path}: {what}"));
-        match install(this.handle(), &bytes, stream, &mut this.random) {
+        match install(this.handle(), bytes, stream, &mut this.random) {
             Ok(restored) if restored == lsn => {}
             Ok(restored) => return broken(format!("{restored} commits were restored, the stream has {lsn}")),
             Err(what) => return broken(what),
@@ -101,7 +99,7 @@ pub(crate) fn install(
 }
 
 /// All bytes of a stream, as the server has them.
-pub fn download(path: &str, incarnation: Incarnation, server: &mut Server) -> Option<Vec<u8>> {
+pub fn download(path: &str, incarnation: Incarnation, server: &mut Probe<'_>) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     loop {
         let answer = server.probe_read(path, incarnation, Offset(bytes.len() as u64))?.ok()?;

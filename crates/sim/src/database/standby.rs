@@ -2,10 +2,10 @@
 //! fenced database (one that lost the stream to another writer) can return as a standby.
 
 use super::{Context, Database, FILE, RestoredFrom};
+use crate::crash::CrashKind;
 use crate::database::model::difference;
 use crate::invariants::{Checked, Invariant, hold};
 use crate::oracle::Oracle;
-use crate::server::CrashKind;
 use crate::swarm::chance;
 use highwater_base::{Offset, Random};
 use highwater_sqlite::batch::StreamFault;

@@ -12,7 +12,7 @@ mod workers;
 mod world;
 
 use crate::invariants::Checked;
-use crate::run::{Failure, Report};
+use crate::report::{Failure, Report};
 use crate::trace::Trace;
 use highwater_queue::format::Version;
 
@@ -47,5 +47,5 @@ fn report(seed: u64, result: Checked, trace: &Trace, elapsed_ms: u64, tests: &st
     );
     result.map_err(|violation| Box::new(Failure { seed, violation, lines: trace.lines(), replay }))?;
     let met = trace.coverage().clone();
-    Ok(Report { seed, hash: trace.hash(), events: trace.events(), elapsed_ms, commits: 0, met, verified_bytes: 0 })
+    Ok(Report { seed, hash: trace.hash(), events: trace.events(), elapsed_ms, met })
 }

@@ -12,7 +12,7 @@ use super::register::{Register, WriteIntent};
 use super::snapshots::StreamRef;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::WriteId;
-use crate::server::Server;
+use crate::probe::Probe;
 use highwater_base::{Incarnation, Millis, Offset};
 use highwater_node::{ReadAnswer, Unavailable, WriteAnswer};
 use highwater_store::ReadError;
@@ -262,16 +262,16 @@ impl Oracle {
     /// Inspects every stream. Does nothing while the server is unavailable.
     /// # Errors
     /// Any invariant violation.
-    pub fn observe(&mut self, server: &mut Server, now_ms: u64) -> Checked {
+    pub fn observe(&mut self, server: &mut Probe<'_>) -> Checked {
         for path in self.paths() {
-            self.observe_path(&path, server, now_ms)?;
+            self.observe_path(&path, server)?;
         }
-        self.control.observe(server.view(), server.wall(now_ms))
+        self.control.observe(server.view(), server.wall)
     }
 
-    fn observe_path(&mut self, path: &str, server: &mut Server, now_ms: u64) -> Checked {
-        let wall = server.wall(now_ms);
-        let Some(head) = server.probe_head(path, now_ms) else { return Ok(()) };
+    fn observe_path(&mut self, path: &str, server: &mut Probe<'_>) -> Checked {
+        let wall = server.wall;
+        let Some(head) = server.probe_head(path) else { return Ok(()) };
         let (restores, state) = (self.restores, self.paths.entry(path.to_owned()).or_default());
         let head = match head {
             Ok(head) => head,
@@ -329,8 +329,8 @@ impl Oracle {
     /// Rereads all observed data. Returns `false` if the server is unavailable.
     /// # Errors
     /// `AcknowledgedIsThere`.
-    pub fn verify(&mut self, server: &mut Server, now_ms: u64) -> Checked<bool> {
-        self.observe(server, now_ms)?;
+    pub fn verify(&mut self, server: &mut Probe<'_>) -> Checked<bool> {
+        self.observe(server)?;
         for (path, state) in &mut self.paths {
             let (Some(history), Some(incarnation)) = (&mut state.current, state.incarnation) else { continue };
             let stream = StreamRef { path, token: incarnation };

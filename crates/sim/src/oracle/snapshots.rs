@@ -5,7 +5,7 @@
 
 use super::register::{Register, WriteIntent, WriteRecord};
 use crate::invariants::{Checked, Invariant, hold, violated};
-use crate::server::Server;
+use crate::probe::Probe;
 use bytes::Bytes;
 use highwater_base::{Incarnation, Offset};
 use highwater_node::SnapshotHasher;
@@ -108,7 +108,13 @@ impl Snapshots {
     /// Checks the stream's metadata against the known state, and records the changes.
     /// # Errors
     /// `RetainedNeverGoesBack`, `SnapshotIsWhole`, `NothingUnwritten`.
-    pub fn observe(&mut self, stream: StreamRef<'_>, head: &Head, register: &Register, server: &mut Server) -> Checked {
+    pub fn observe(
+        &mut self,
+        stream: StreamRef<'_>,
+        head: &Head,
+        register: &Register,
+        server: &mut Probe<'_>,
+    ) -> Checked {
         let path = stream.path;
         if head.retained != self.retained {
             hold(Invariant::RetainedNeverGoesBack, head.retained > self.retained, || {
@@ -139,7 +145,7 @@ impl Snapshots {
         before: Option<SnapshotHead>,
         now: Option<SnapshotHead>,
         register: &Register,
-        server: &mut Server,
+        server: &mut Probe<'_>,
     ) -> Checked {
         let path = stream.path;
         let Some(snapshot_head) = now else {
@@ -168,7 +174,7 @@ impl Snapshots {
     pub fn verify_latest(
         &self,
         StreamRef { path, token: incarnation }: StreamRef<'_>,
-        server: &mut Server,
+        server: &mut Probe<'_>,
     ) -> Checked<bool> {
         let Some((snapshot_head, _)) = &self.latest else { return Ok(true) };
         let about = SnapshotQueryKind::Latest(snapshot_head.offset);
@@ -219,7 +225,12 @@ impl Snapshots {
     /// Checks every part, including those staged with an unknown outcome. Returns `false` if the server is unavailable.
     /// # Errors
     /// `SnapshotIsWhole` if a part is missing or differs.
-    pub fn verify_parts(&mut self, stream: StreamRef<'_>, register: &Register, server: &mut Server) -> Checked<bool> {
+    pub fn verify_parts(
+        &mut self,
+        stream: StreamRef<'_>,
+        register: &Register,
+        server: &mut Probe<'_>,
+    ) -> Checked<bool> {
         let undecided = register.of_path(stream.path).filter_map(|record| match record.deed {
             WriteIntent::Stage(part_id) if record.undecided > 0 => {
                 Some((part_id.get(), Part { bytes: record.body.clone(), maybe_removed: true, maybe_expired: true }))

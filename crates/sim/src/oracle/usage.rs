@@ -8,7 +8,7 @@ use super::register::{WriteIntent, WriteRecord};
 use super::snapshots::Part;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::WriteId;
-use crate::server::Server;
+use crate::probe::Probe;
 use highwater_base::Incarnation;
 use highwater_stream::usage::bucket_of;
 use highwater_stream::{Outcome, SnapshotScope, StreamRejection};
@@ -100,7 +100,7 @@ impl Oracle {
     /// Checks that no expiring stream and no staged part remains after all deadlines have passed.
     /// # Errors
     /// `TimeIsKept`, `UsageIsWhatIsStored`.
-    pub fn check_all_expired(&self, server: &Server) -> Checked {
+    pub fn check_all_expired(&self, server: &Probe<'_>) -> Checked {
         let mut buckets: BTreeMap<&str, u64> = BTreeMap::new();
         for (path, known) in &self.paths {
             let bytes = buckets.entry(bucket_of(path)).or_default();
@@ -122,7 +122,7 @@ impl Oracle {
     /// Checks each bucket's reported usage. Call it after all replies are processed.
     /// # Errors
     /// `UsageIsWhatIsStored`.
-    pub fn check_usage(&self, server: &Server) -> Checked {
+    pub fn check_usage(&self, server: &Probe<'_>) -> Checked {
         if !server.serves() || server.has_deferred_replies() || !self.has_seen_all_restores() {
             return Ok(());
         }

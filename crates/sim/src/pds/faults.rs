@@ -3,8 +3,8 @@
 use super::clients::Clients;
 use super::convergence::Driver as _;
 use super::world::World;
+use crate::crash::CrashKind;
 use crate::invariants::{Checked, Invariant, violated};
-use crate::server::CrashKind;
 
 impl World {
     /// Ends the process if its disk has stopped or its WAL has failed.

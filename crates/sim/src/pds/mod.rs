@@ -7,7 +7,7 @@
 //! Modules:
 //! - `clients`, `blobs`, [`observer`]: requests and firehose consumers; [`swarm`]: a run's random configuration
 //! - [`model`], [`seen`], [`startup`], `convergence`: the checks of accounts, the firehose, new sessions and the final state
-//! - `backups`: what a restore must return to; [`phases`]: the entry point for a random run on one node
+//! - `backups`: what a restore must return to
 //! - [`scenarios`]: short scenarios that crash at every disk operation in turn, on the embedded PDS of [`server`], [`world`]
 //!   and [`faults`]
 
@@ -20,7 +20,6 @@ pub(crate) mod convergence;
 pub mod faults;
 pub mod model;
 pub mod observer;
-pub mod phases;
 mod previous;
 pub mod scenarios;
 pub mod seen;
@@ -28,8 +27,6 @@ pub mod server;
 pub mod startup;
 pub mod swarm;
 pub mod world;
-
-pub use phases::run;
 
 /// The coverage points that runs should reach. A status change without its event is not one, because the WAL reserve
 /// fits a lock with its event for every account here. Compaction is covered by a scenario instead.

@@ -1,7 +1,7 @@
 //! A standalone PDS on a simulated disk and clock. The simulation runs its writer step by step, without a thread.
 
 use super::swarm::Swarm;
-use crate::server::CrashKind;
+use crate::crash::CrashKind;
 use highwater_base::random::SplitMix;
 use highwater_base::{Clock, Millis, Random};
 use highwater_disk::{SimDisk, create_directory_durably};

@@ -6,7 +6,6 @@
 use crate::determinism::assert_reproduced;
 use crate::planted::assert_detected;
 use crate::scenarios::*;
-use crate::worlds::parse_corpus;
 use highwater_base::planted::Bug;
 use highwater_sim::Invariant::*;
 use std::collections::BTreeMap;
@@ -49,12 +48,17 @@ fn random(scenario: &Scenario, expected: &[&str]) {
 
 /// Runs a scenario's seeds, and then more until every expected coverage event has occurred.
 pub fn explore(scenario: &Scenario, expected: &[&str]) {
+    explore_within(scenario, expected, COVERING_SEEDS_MAX);
+}
+
+/// As [`explore`], for coverage events that may take up to `seeds_max` seeds.
+pub fn explore_within(scenario: &Scenario, expected: &[&str], seeds_max: u64) {
     if let Some(seed) = env_number("HIGHWATER_SIM_CLUSTER_SEED") {
         return println!("{:#?}", scenario.run_checked(seed, true));
     }
     let seeds = scenario.seeds();
     let mut coverage = BTreeMap::<_, u64>::new();
-    for seed in seeds.start..seeds.end.max(seeds.start + COVERING_SEEDS_MAX) {
+    for seed in seeds.start..seeds.end.max(seeds.start + seeds_max) {
         if seed >= seeds.end && expected.iter().all(|what| coverage.contains_key(what)) {
             break;
         }
@@ -71,10 +75,13 @@ pub fn explore(scenario: &Scenario, expected: &[&str]) {
     expected.iter().for_each(|what| assert!(coverage.contains_key(what), "never happened: {what}"));
 }
 
-/// Runs each seed of a corpus file.
+/// Runs each seed of a corpus file: one per line, with the reason to keep it.
 pub fn replay(scenario: &Scenario, corpus: &str) {
-    for seed in parse_corpus(corpus) {
-        scenario.run_checked(seed, false);
+    let lines = corpus.lines().filter_map(|line| line.split('#').next().map(str::trim));
+    let seeds = Vec::from_iter(lines.filter(|seed| !seed.is_empty()));
+    assert!(!seeds.is_empty(), "the corpus of {} is empty", scenario.name);
+    for seed in seeds {
+        scenario.run_checked(seed.parse().expect("a line is a seed, then what it is kept for"), false);
     }
 }
 

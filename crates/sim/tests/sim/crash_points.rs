@@ -2,8 +2,8 @@
 //!
 //! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
+use highwater_sim::crash::CrashKind;
 use highwater_sim::pds::scenarios::{compaction, mixed_workload, restore};
-use highwater_sim::server::CrashKind;
 use std::ops::RangeInclusive;
 
 const CRASH_KINDS: [CrashKind; 2] = [CrashKind::Process, CrashKind::Power];

@@ -1,8 +1,7 @@
-//! Runs the deterministic simulator: saved seeds (the corpus), random seeds within a time budget, the same seed in
+//! Runs the deterministic simulator: saved seeds (the corpus), each scenario's ordinary seeds, the same seed in
 //! two processes, and deliberately planted bugs that it must find.
 
 mod cluster;
-mod corpus;
 mod crash_points;
 mod databases;
 mod determinism;
@@ -11,7 +10,6 @@ mod offsite;
 mod orchestration;
 mod pds;
 mod planted;
-mod random;
 mod relay;
 mod scenarios;
-mod worlds;
+mod single_node;

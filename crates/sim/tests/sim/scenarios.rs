@@ -46,8 +46,8 @@ macro_rules! scenarios {
 }
 
 scenarios! {
-    STREAMS: highwater_sim::run, scaled(100);
-    PDS: highwater_sim::pds::run, scaled(30);
+    STREAMS: cluster::run_single_server, scaled(100);
+    PDS: cluster::run_single_pds, scaled(30);
     DATABASES: cluster::run_databases::<cluster::Databases>, cluster_seeds(8);
     SINGLE_WRITERS: cluster::run_databases::<cluster::Databases<false>>, cluster_seeds(3);
     TENANTS: cluster::run_databases::<cluster::Tenants>, cluster_seeds(3);

@@ -14,7 +14,7 @@ use super::recovery::{NoClients, SPOOL};
 use super::world::{CONTROL_GROUP, Cluster, DATA, STREAM_GROUPS, Workload as _, spool_partition};
 use super::{replay, run_workload};
 use crate::invariants::{Checked, Invariant, hold};
-use crate::run::{Failure, Report};
+use crate::report::{Failure, Report};
 use extras::Extras;
 use highwater_base::Random as _;
 use highwater_disk::{Disk as _, SimDisk};

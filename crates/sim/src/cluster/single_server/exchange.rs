@@ -1,36 +1,37 @@
-//! Carries a request through the single-server simulation: sending, loss, execution, reply and timeout.
+//! Carries a request between a client and the single server: sending, loss, execution, reply and timeout.
 //!
 //! A *call* is a request as its sender sees it. The network may deliver it twice; each delivery is an *execution*,
 //! whose *token* matches the server's reply to it. The oracle (the model of the expected state) checks the replies.
 
+use super::network::{ReplyDelivery, TIMEOUT_MS};
+use super::server::{self, NODE};
+use super::workload::{Call, Event, Execution, Located, SingleServer};
+use crate::cluster::world::Cluster;
 use crate::invariants::{Checked, Invariant, hold, violated};
-use crate::message::{ClientRequest, Party, Reply};
-use crate::network::{ReplyDelivery, TIMEOUT_MS};
+use crate::message::{ClientRequest, Party, Reply, WriteId};
 use crate::swarm::chance;
 use crate::trace::Trace;
 use crate::wire;
-use crate::world::{Call, Event, Execution, World};
 use highwater_base::Random;
 use highwater_client::WriteKind;
-use highwater_node::shard::Answer;
+use highwater_node::shard::{Answer, Input, Proposal, request};
 use highwater_node::{Unavailable, WriteAnswer};
 use highwater_store::ReadError;
-use highwater_stream::{Outcome, StreamRejection};
+use highwater_stream::{Operation, Outcome, StreamRejection};
 
 /// The node's reply to a precheck, which tries to decide a write with a producer key from its headers alone.
 type PrecheckReply = Result<Option<WriteAnswer>, Unavailable>;
 
-impl World {
+impl SingleServer {
     /// Sends a request.
-    pub(crate) fn send(&mut self, from: Party, request: ClientRequest) {
-        let now_ms = self.schedule.now_ms();
-        self.last_id += 1;
-        let call = self.last_id;
-        let copies = self.network.request(&request, from, now_ms, &self.swarm, &mut self.random);
+    pub(super) fn send(&mut self, cluster: &mut Cluster, from: Party, request: ClientRequest) {
+        let now_ms = cluster.now();
+        let call = cluster.next_token();
+        let copies = self.network.request(&request, from, now_ms, &self.swarm, &mut cluster.random);
         for copy in copies {
-            self.schedule.after(copy.delay_ms, Event::Arrive(call, copy.returns));
+            self.after(cluster, copy.delay_ms, Event::Arrive(call, copy.returns));
         }
-        self.schedule.after(TIMEOUT_MS, Event::GiveUp(call));
+        self.after(cluster, TIMEOUT_MS, Event::GiveUp(call));
         // A database's snapshots run beside its replicator, which does not wait for them.
         if !matches!(from, Party::Database(_)) || !request.has_text_reply() {
             self.outstanding.insert(from, call);
@@ -38,27 +39,27 @@ impl World {
         self.calls.insert(call, Call { from, request });
     }
 
-    pub(crate) fn deliver_request(&mut self, call: u64, returns: ReplyDelivery) {
-        let now_ms = self.schedule.now_ms();
+    pub(super) fn deliver_request(&mut self, cluster: &mut Cluster, call: u64, returns: ReplyDelivery) {
+        let now_ms = cluster.now();
         let Some(Call { from, request }) = self.calls.get(&call) else { return };
-        if !self.server.is_up() {
+        if !server::is_up(cluster) {
             // A closed port rejects the connection at once.
-            self.schedule.after(1, Event::Answer(call, Box::new(request.unanswered("the server is down"))));
+            let reply = request.unanswered("the server is down");
+            self.after(cluster, 1, Event::Answer(call, Box::new(reply)));
             return;
         }
         let limit = self.swarm.request_bytes_max;
         if matches!(from, Party::Database(_)) && request.body_bytes() > limit {
-            self.trace.cover("a request was too large");
+            cluster.trace.cover("a request was too large");
             let reply = Reply::Written(wire::too_large(request.kind(), limit));
             let plain = returns == ReplyDelivery::Plain;
             let (party, delivered) = (*from, if plain { reply } else { request.unanswered("a layer timed out") });
-            if let Some(delay_ms) = self.network.answer(party, now_ms, &self.swarm, &mut self.random) {
-                self.schedule.after(delay_ms, Event::Answer(call, Box::new(delivered)));
+            if let Some(delay_ms) = self.network.answer(party, now_ms, &self.swarm, &mut cluster.random) {
+                self.after(cluster, delay_ms, Event::Answer(call, Box::new(delivered)));
             }
             return;
         }
-        self.last_id += 1;
-        let token = self.last_id;
+        let token = cluster.next_token();
         let (party, request) = (*from, request.clone());
         let write = match &request {
             ClientRequest::Commit { write, .. } => {
@@ -71,52 +72,77 @@ impl World {
             }
             ClientRequest::Control { operation, order } => {
                 self.oracle.control.arrived(*order);
-                self.server.control(token, operation.clone(), now_ms);
+                self.inbox.push(Input::request(token, Proposal::control(server::wall(cluster), operation.clone())));
                 None
             }
             ClientRequest::Write { path, operation, write } => {
-                let is_prechecked = self.random.below(8) == 0 && self.server.precheck_write(token, path, operation);
+                let is_prechecked = cluster.random.below(8) == 0 && self.precheck_write(token, path, operation);
                 if !is_prechecked {
-                    self.oracle.arrived(*write, self.server.wall(now_ms));
-                    self.server.write(token, path.clone(), operation.clone(), now_ms);
+                    self.submit_write(cluster, token, *write, path.clone(), operation.clone());
                 }
                 Some(*write)
             }
             ClientRequest::Head { path } => {
-                self.server.head(token, path.clone(), now_ms);
+                self.inbox.push(Input::request(token, request::Head { path: path.clone(), at: server::wall(cluster) }));
                 None
             }
             ClientRequest::Read(request) => {
-                self.server.read(token, request.clone());
+                self.inbox.push(Input::request(token, request::Read { request: request.clone() }));
                 None
             }
         };
         let located = None;
         self.executions.insert(token, Execution { call, party, request, write, returns, located });
-        self.schedule_server_turn();
+        self.schedule_server_turn(cluster);
     }
 
-    pub(crate) fn schedule_server_turn(&mut self) {
+    /// Queues a write for the server's next turn.
+    pub(super) fn submit_write(
+        &mut self,
+        cluster: &Cluster,
+        token: u64,
+        write: WriteId,
+        path: String,
+        operation: Operation,
+    ) {
+        let wall = server::wall(cluster);
+        self.oracle.arrived(write, wall);
+        self.inbox.push(Input::request(token, Proposal::new(wall, path, operation)));
+    }
+
+    /// Queues a precheck, in which the node tries to decide an append from its headers, before the body is read.
+    /// Returns `false` and queues nothing unless the write has a producer key and an incarnation ID.
+    fn precheck_write(&mut self, token: u64, path: &str, operation: &Operation) -> bool {
+        let Operation::Append(append) = operation.inner() else { return false };
+        let (Some(incarnation), Some(key)) = (append.incarnation, append.producer.clone()) else { return false };
+        self.inbox.push(Input::request(token, request::Early { path: path.to_owned(), incarnation, key }));
+        true
+    }
+
+    /// Requests that arrive close together share a turn.
+    pub(super) fn schedule_server_turn(&mut self, cluster: &mut Cluster) {
         if !self.turn_due {
             self.turn_due = true;
-            self.schedule.after(self.random.below(3), Event::ServerTurn);
+            let delay_ms = cluster.random.below(3);
+            self.after(cluster, delay_ms, Event::ServerTurn);
         }
     }
 
     /// Checks the server's replies against the oracle, and sends them to the clients.
-    pub(crate) fn handle_server_replies(&mut self, answers: Vec<(u64, Answer)>) -> Checked {
-        let now_ms = self.schedule.now_ms();
-        self.observe_replies(&answers)?;
+    pub(super) fn handle_server_replies(&mut self, cluster: &mut Cluster, answers: Vec<(u64, Answer)>) -> Checked {
+        self.observe_replies(cluster, &answers)?;
         // Inspect the streams before the replies are sent: what they acknowledge must already be there.
-        self.oracle.observe(&mut self.server, now_ms)?;
+        self.oracle.observe(&mut server::probe(cluster))?;
         if self.oracle.take_expired() {
-            self.trace.cover("a stream expired");
+            cluster.trace.cover("a stream expired");
         }
-        if let Some(crash_kind) = self.server.pending_crash() {
-            return self.handle_server_crash(crash_kind, "its disk or its log failed");
+        // The probes are turns of the node, and can reach a scheduled crash.
+        cluster.crash_if_failed(NODE);
+        if !server::is_up(cluster) {
+            return self.notice_crash(cluster);
         }
         for (token, answer) in answers {
-            let Some(execution) = self.executions.get(&token) else { continue };
+            let Some(execution) = self.executions.get_mut(&token) else { continue };
             let reply = match answer {
                 Answer::Write(answer) => {
                     if let (Some(write), Ok(WriteAnswer { result: Ok(outcome), .. })) = (execution.write, &answer) {
@@ -131,42 +157,45 @@ impl World {
                 }
                 Answer::Control(answer) => {
                     let request = execution.request.clone();
-                    self.handle_control_reply(&request, &answer)?
+                    self.handle_control_reply(cluster, &request, &answer)?
                 }
-                Answer::Snapshot(answer) => match self.handle_snapshot_reply(token, answer)? {
+                Answer::Snapshot(answer) => match self.handle_snapshot_reply(cluster, token, answer)? {
                     Some(reply) => reply,
                     None => continue,
                 },
                 Answer::Head(answer) => {
                     let limit = self.swarm.request_bytes_max;
-                    Reply::Head(wire::head(self.server.cluster_id(), limit, answer))
+                    Reply::Head(wire::head(&self.cluster_id, limit, answer))
                 }
                 Answer::Read(Ok(Ok(located))) => {
-                    if let ClientRequest::Read(request) = &execution.request {
-                        self.server.defer_fetch(token, request.clone(), located);
-                        // A slow fetch lets a checkpoint relocate the bytes first.
-                        let delay_ms_max = if self.random.below(4) == 0 { 400 } else { 10 };
-                        self.schedule.after(self.random.below(delay_ms_max), Event::ServerFetch(token));
-                    }
+                    execution.located = Some(Located::Read(located));
+                    // A slow fetch lets a checkpoint relocate the bytes first.
+                    let delay_ms_max = if cluster.random.below(4) == 0 { 400 } else { 10 };
+                    let delay_ms = cluster.random.below(delay_ms_max);
+                    self.after(cluster, delay_ms, Event::ServerFetch(token));
                     continue;
                 }
                 Answer::Read(Ok(Err(rejection))) => Reply::Read(wire::read_response(Ok(Err(rejection)))),
                 Answer::Read(Err(unavailable)) => Reply::Read(wire::read_response(Err(unavailable))),
-                Answer::Early(answer) => match self.handle_precheck_reply(token, answer)? {
+                Answer::Early(answer) => match self.handle_precheck_reply(cluster, token, answer)? {
                     Some(reply) => reply,
                     None => continue,
                 },
                 // No client pins a checkpoint, and only the oracle locates parts.
                 _ => continue,
             };
-            self.send_reply(token, reply);
+            self.send_reply(cluster, token, reply);
         }
-        self.oracle.check_usage(&self.server)
+        self.oracle.check_usage(&server::probe(cluster))
     }
 
     /// Returns the client's reply if the precheck decided the write. Otherwise submits the write and returns `None`.
-    fn handle_precheck_reply(&mut self, token: u64, answer: PrecheckReply) -> Checked<Option<Reply>> {
-        let now_ms = self.schedule.now_ms();
+    fn handle_precheck_reply(
+        &mut self,
+        cluster: &mut Cluster,
+        token: u64,
+        answer: PrecheckReply,
+    ) -> Checked<Option<Reply>> {
         let Some(Execution { request: ClientRequest::Write { path, operation, write }, .. }) =
             self.executions.get(&token)
         else {
@@ -175,13 +204,12 @@ impl World {
         let (write, kind) = (*write, WriteKind::Keyed);
         match answer {
             Ok(None) => {
-                self.oracle.arrived(write, self.server.wall(now_ms));
-                self.server.write(token, path.clone(), operation.clone(), now_ms);
-                self.schedule_server_turn();
+                self.submit_write(cluster, token, write, path.clone(), operation.clone());
+                self.schedule_server_turn(cluster);
                 Ok(None)
             }
             Ok(Some(earlier)) => {
-                self.trace.cover("a write was answered early");
+                cluster.trace.cover("a write was answered early");
                 if let Ok(outcome) = &earlier.result {
                     let was_applied = self.oracle.register.get(write).is_some_and(|record| record.place.is_some());
                     hold(Invariant::RepeatHasTheReceipt, was_applied, || {
@@ -196,45 +224,51 @@ impl World {
     }
 
     /// Loads the bytes that a read or a snapshot request has located, and continues that request.
-    pub(crate) fn fetch(&mut self, token: u64) -> Checked {
-        let request = match self.executions.get(&token).map(|execution| &execution.request) {
-            Some(ClientRequest::Read(request)) => request.clone(),
-            Some(ClientRequest::Commit { .. } | ClientRequest::Snapshot { .. }) => {
-                if let Some(reply) = self.fetch_objects(token)? {
-                    self.send_reply(token, reply);
+    pub(super) fn fetch(&mut self, cluster: &mut Cluster, token: u64) -> Checked {
+        let Some(execution) = self.executions.get_mut(&token) else { return Ok(()) };
+        let (request, located) = match (execution.request.clone(), execution.located.take()) {
+            (ClientRequest::Read(request), Some(Located::Read(located))) => (request, located),
+            (request, Some(Located::Snapshot(located))) => {
+                if let Some(reply) = self.fetch_objects(cluster, token, request, located)? {
+                    self.send_reply(cluster, token, reply);
                 }
                 return Ok(());
             }
             _ => return Ok(()),
         };
-        match self.server.fetch(token) {
-            None => {}
-            Some(Ok(answer)) => {
+        // A crash ends every execution, so the server is up.
+        match cluster.up[&NODE].threadless.fetch(located) {
+            Ok(answer) => {
                 self.oracle.read(&request.path, &answer)?;
-                self.send_reply(token, Reply::Read(wire::read_response(Ok(Ok(answer)))));
+                self.send_reply(cluster, token, Reply::Read(wire::read_response(Ok(Ok(answer)))));
             }
-            Some(Err(ReadError::Moved)) => {
-                self.trace.cover("a read's bytes had moved");
-                self.schedule_server_turn();
+            Err(ReadError::Moved) => {
+                cluster.trace.cover("a read's bytes had moved");
+                self.inbox.push(Input::request(token, request::Read { request }));
+                self.schedule_server_turn(cluster);
             }
-            Some(Err(error @ ReadError::Damaged { .. })) => {
+            Err(error @ ReadError::Damaged { .. }) => {
                 return violated(Invariant::AcknowledgedIsThere, error.to_string());
             }
-            Some(Err(error)) => {
-                self.send_reply(token, Reply::Read(wire::read_response(Err(Unavailable::Internal(error.to_string())))));
+            Err(error) => {
+                self.send_reply(
+                    cluster,
+                    token,
+                    Reply::Read(wire::read_response(Err(Unavailable::Internal(error.to_string())))),
+                );
             }
         }
         Ok(())
     }
 
     /// Sends a reply from the server.
-    fn send_reply(&mut self, token: u64, reply: Reply) {
-        let now_ms = self.schedule.now_ms();
+    fn send_reply(&mut self, cluster: &mut Cluster, token: u64, reply: Reply) {
+        let now_ms = cluster.now();
         let Some(Execution { call, party, request, returns, .. }) = self.executions.remove(&token) else { return };
-        self.trace.note(now_ms, format_args!("{party:?} call {call} is answered: {}", reply.describe()));
+        cluster.trace.note(now_ms, format_args!("{party:?} call {call} is answered: {}", reply.describe()));
         let reply = match returns {
             // Unlike a lost response, this is retried at once, while the faults still go on.
-            ReplyDelivery::Plain if !self.healed && chance(&mut self.random, self.swarm.reset) => {
+            ReplyDelivery::Plain if !self.healed && chance(&mut cluster.random, self.swarm.reset) => {
                 request.unanswered("the connection broke")
             }
             ReplyDelivery::Plain => reply,
@@ -242,12 +276,12 @@ impl World {
             ReplyDelivery::SuccessOnly if reply.succeeded() => reply,
             ReplyDelivery::SuccessOnly => request.unanswered("a layer timed out"),
         };
-        if let Some(delay_ms) = self.network.answer(party, now_ms, &self.swarm, &mut self.random) {
-            self.schedule.after(delay_ms, Event::Answer(call, Box::new(reply)));
+        if let Some(delay_ms) = self.network.answer(party, now_ms, &self.swarm, &mut cluster.random) {
+            self.after(cluster, delay_ms, Event::Answer(call, Box::new(reply)));
         }
     }
 
-    pub(crate) fn time_out_request(&mut self, call: u64) -> Checked {
+    pub(super) fn time_out_request(&mut self, cluster: &mut Cluster, call: u64) -> Checked {
         let Some(Call { from, request }) = self.calls.get(&call) else { return Ok(()) };
         let is_outstanding = self.outstanding.get(from) == Some(&call);
         if !is_outstanding {
@@ -256,12 +290,12 @@ impl World {
             return Ok(());
         }
         let reply = request.unanswered("no answer in time");
-        self.deliver_reply(call, &reply)?;
-        self.schedule.after(3 * TIMEOUT_MS, Event::GiveUp(call));
+        self.deliver_reply(cluster, call, &reply)?;
+        self.after(cluster, 3 * TIMEOUT_MS, Event::GiveUp(call));
         Ok(())
     }
 
-    pub(crate) fn deliver_reply(&mut self, call: u64, reply: &Reply) -> Checked {
+    pub(super) fn deliver_reply(&mut self, cluster: &mut Cluster, call: u64, reply: &Reply) -> Checked {
         let Some(Call { from, .. }) = self.calls.get(&call) else { return Ok(()) };
         let from = *from;
         if self.outstanding.get(&from) != Some(&call) {
@@ -271,7 +305,7 @@ impl World {
         match from {
             Party::Client(index) => self.clients[index].answered(reply),
             Party::Database(index) => {
-                self.with_database(index, |database, context| {
+                self.with_database(cluster, index, |database, context| {
                     database.answered(reply.clone(), context);
                     Ok(())
                 })?;
@@ -282,7 +316,7 @@ impl World {
 }
 
 /// Counts the coverage events in a reply.
-pub(crate) fn count_coverage(trace: &mut Trace, answer: &Result<WriteAnswer, Unavailable>) {
+pub(super) fn count_coverage(trace: &mut Trace, answer: &Result<WriteAnswer, Unavailable>) {
     let what = match answer {
         Ok(WriteAnswer { result: Ok(outcome), .. }) => match outcome {
             Outcome::Repeated(_) => "a write was repeated",

@@ -1,13 +1,15 @@
-//! Direct reads (*probes*) of the simulated server, with which the oracle (the model of the expected state) checks its
+//! Direct reads (*probes*) of a single server, with which the oracle (the model of the expected state) checks its
 //! contents. They bypass the network and return at once.
 
-use super::Server;
 use bytes::Bytes;
-use highwater_base::{Incarnation, Offset};
+use highwater_base::{Incarnation, Millis, Offset};
+use highwater_control::View;
 use highwater_node::shard::{Answer, Input, SnapshotAnswer, SnapshotQuery, request};
-use highwater_node::{ReadAnswer, ReadRequest};
+use highwater_node::threadless::ThreadlessNode;
+use highwater_node::{GroupState, ReadAnswer, ReadRequest};
 use highwater_store::ReadError;
 use highwater_stream::{Head, ReadFrom, StreamRejection};
+use std::sync::Arc;
 
 /// The reply handle for probes.
 const PROBE: u64 = u64::MAX;
@@ -15,10 +17,47 @@ const PROBE: u64 = u64::MAX;
 /// Attempts to fetch bytes. A probe may hit a transient disk fault that was meant for another request.
 const ATTEMPTS_MAX: u32 = 4;
 
-impl Server {
+/// The server at one instant.
+pub struct Probe<'a> {
+    /// The node, and the replies to clients that it has produced during probes. `None` while the server is down.
+    pub(crate) process: Option<(&'a mut ThreadlessNode<u64>, &'a mut Vec<(u64, Answer)>)>,
+    /// The server's wall clock.
+    pub(crate) wall: Millis,
+}
+
+impl Probe<'_> {
+    fn node(&self) -> Option<&ThreadlessNode<u64>> {
+        self.process.as_ref().map(|(node, _)| &**node)
+    }
+
+    /// Whether the server is up and every stream group accepts requests.
+    #[must_use]
+    pub fn serves(&self) -> bool {
+        let groups = self.node().map(|node| node.core().status()).unwrap_or_default();
+        !groups.is_empty() && groups.iter().all(|group| group.state == GroupState::Serving)
+    }
+
+    /// The latest published keys, accounts and plans. `None` while the server is down or its control plane is starting.
+    #[must_use]
+    pub fn view(&self) -> Option<&Arc<View>> {
+        self.node()?.control()
+    }
+
+    /// A bucket's reported usage in bytes.
+    #[must_use]
+    pub fn stored_bytes(&self, bucket: &str) -> u64 {
+        self.node().map_or(0, |node| node.core().stored_bytes(bucket))
+    }
+
+    /// Whether the server has produced replies during probes, which the oracle has yet to see.
+    #[must_use]
+    pub fn has_deferred_replies(&self) -> bool {
+        self.process.as_ref().is_some_and(|(_, deferred)| !deferred.is_empty())
+    }
+
     /// A stream's metadata; `None` if the server is unavailable.
-    pub fn probe_head(&mut self, path: &str, now_ms: u64) -> Option<Result<Head, StreamRejection>> {
-        let at = self.wall(now_ms);
+    pub fn probe_head(&mut self, path: &str) -> Option<Result<Head, StreamRejection>> {
+        let at = self.wall;
         match self.probe(Input::request(PROBE, request::Head { path: path.to_owned(), at }))? {
             Answer::Head(Ok(answer)) => Some(answer),
             _ => None,
@@ -46,7 +85,7 @@ impl Server {
                 Answer::Read(Ok(Ok(located))) => located,
                 _ => return None,
             };
-            let fetched = self.node.as_ref()?.fetch(located);
+            let fetched = self.node()?.fetch(located);
             attempts += 1;
             if !is_transient(&fetched) || attempts == ATTEMPTS_MAX {
                 return Some(fetched);
@@ -72,7 +111,7 @@ impl Server {
             if located.plan.is_empty() {
                 return Some(Ok(None));
             }
-            let fetched = self.node.as_ref()?.fetch_object(&located);
+            let fetched = self.node()?.fetch_object(&located);
             attempts += 1;
             if !is_transient(&fetched) || attempts == ATTEMPTS_MAX {
                 return Some(fetched.map(Some));
@@ -82,11 +121,11 @@ impl Server {
 
     /// Runs a probe in its own turn. Replies to other requests are kept for later.
     fn probe(&mut self, input: Input<u64>) -> Option<Answer> {
-        let node = self.node.as_mut()?;
-        self.deferred_replies.extend(node.answers());
+        let (node, deferred) = self.process.as_mut()?;
+        deferred.extend(node.answers());
         node.turn([input]);
         let (found, others): (Vec<_>, Vec<_>) = node.answers().into_iter().partition(|(token, _)| *token == PROBE);
-        self.deferred_replies.extend(others);
+        deferred.extend(others);
         found.into_iter().next().map(|(_, answer)| answer)
     }
 }

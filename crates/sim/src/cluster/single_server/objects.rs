@@ -4,13 +4,15 @@
 //! A snapshot is stored as one or more *parts*, each an object in the server's store. A *token* identifies a request in
 //! progress on the server.
 
+use super::exchange::count_coverage;
+use super::server;
+use super::workload::{Event, Execution, Located, SingleServer};
+use crate::cluster::world::Cluster;
 use crate::database::check_sent_by_owner;
-use crate::exchange::count_coverage;
 use crate::invariants::{Checked, Invariant, violated};
 use crate::message::{ClientRequest, Reply};
-use crate::world::{Event, Execution, World};
 use highwater_base::Random;
-use highwater_node::shard::{SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
+use highwater_node::shard::{Answer, Input, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind, request};
 use highwater_node::{ControlAnswer, SnapshotHasher, Unavailable, WriteAnswer};
 use highwater_store::ReadError;
 use highwater_stream::{Operation, PublishSnapshot, SnapshotPart, StreamRejection};
@@ -24,9 +26,9 @@ enum Fetched {
     Unknown,
 }
 
-impl World {
+impl SingleServer {
     /// Passes a snapshot or parts query to the server.
-    pub(crate) fn request_snapshot(&mut self, token: u64, request: &ClientRequest) {
+    pub(super) fn request_snapshot(&mut self, token: u64, request: &ClientRequest) {
         let query = match request {
             ClientRequest::Commit { path, publish, parts, .. } => SnapshotQuery {
                 path: path.clone(),
@@ -40,22 +42,23 @@ impl World {
             },
             _ => return,
         };
-        self.server.snapshot(token, query);
+        self.inbox.push(Input::request(token, request::Snapshot { query }));
     }
 
     /// Takes the reply to a snapshot query. Returns `None` if the parts must be read first.
-    pub(crate) fn handle_snapshot_reply(
+    pub(super) fn handle_snapshot_reply(
         &mut self,
+        cluster: &mut Cluster,
         token: u64,
         answer: Result<Result<SnapshotAnswer, StreamRejection>, Unavailable>,
     ) -> Checked<Option<Reply>> {
         let Some(execution) = self.executions.get_mut(&token) else { return Ok(None) };
         Ok(match answer {
             Ok(Ok(located)) => {
-                execution.located = Some(located);
+                execution.located = Some(Located::Snapshot(located));
                 // Reading takes a while, and the parts may be gone before it is over.
-                let delay_ms = self.random.below(40);
-                self.schedule.after(delay_ms, Event::ServerFetch(token));
+                let delay_ms = cluster.random.below(40);
+                self.after(cluster, delay_ms, Event::ServerFetch(token));
                 None
             }
             Ok(Err(rejection)) => {
@@ -63,7 +66,7 @@ impl World {
                     self.oracle.check_part_rejection(path, parts, &rejection)?;
                 }
                 if matches!(rejection, StreamRejection::UnknownPart { .. }) {
-                    self.trace.cover("a part was gone when a snapshot was made of it");
+                    cluster.trace.cover("a part was gone when a snapshot was made of it");
                 }
                 Some(text_reply(false, rejection))
             }
@@ -72,12 +75,17 @@ impl World {
     }
 
     /// Reads a snapshot's parts, to return them or to verify their digest before publishing.
-    pub(crate) fn fetch_objects(&mut self, token: u64) -> Checked<Option<Reply>> {
-        let Some(Execution { request, located, .. }) = self.executions.get(&token) else { return Ok(None) };
-        match (request.clone(), located.clone()) {
-            (ClientRequest::Snapshot { path, .. }, Some(SnapshotAnswer::Latest(scope))) => {
-                self.trace.cover("a snapshot was read");
-                match self.fetch_parts(&path, &scope.parts)? {
+    pub(super) fn fetch_objects(
+        &mut self,
+        cluster: &mut Cluster,
+        token: u64,
+        request: ClientRequest,
+        located: SnapshotAnswer,
+    ) -> Checked<Option<Reply>> {
+        match (request, located) {
+            (ClientRequest::Snapshot { path, .. }, SnapshotAnswer::Latest(scope)) => {
+                cluster.trace.cover("a snapshot was read");
+                match fetch_parts(cluster, &path, &scope.parts)? {
                     Fetched::Unknown => Ok(Some(text_reply(false, "the bytes could not be read"))),
                     Fetched::Gone => {
                         self.oracle.snapshot_read(&path, &scope, None)?;
@@ -89,8 +97,8 @@ impl World {
                     }
                 }
             }
-            (ClientRequest::Commit { path, publish, write, .. }, Some(SnapshotAnswer::Parts(parts))) => {
-                let digest_matches = match self.fetch_parts(&path, &parts)? {
+            (ClientRequest::Commit { path, publish, write, .. }, SnapshotAnswer::Parts(parts)) => {
+                let digest_matches = match fetch_parts(cluster, &path, &parts)? {
                     Fetched::Unknown => return Ok(Some(text_reply(false, "the bytes could not be read"))),
                     Fetched::Gone => false,
                     Fetched::Bytes(bytes) => {
@@ -100,33 +108,16 @@ impl World {
                     }
                 };
                 let operation = Operation::PublishSnapshot(PublishSnapshot { digest_matches, ..publish });
-                let now_ms = self.schedule.now_ms();
-                self.oracle.arrived(write, self.server.wall(now_ms));
-                self.server.write(token, path, operation, now_ms);
-                self.schedule_server_turn();
+                self.submit_write(cluster, token, write, path, operation);
+                self.schedule_server_turn(cluster);
                 Ok(None)
             }
             _ => Ok(None),
         }
     }
 
-    fn fetch_parts(&mut self, path: &str, parts: &[SnapshotPart]) -> Checked<Fetched> {
-        let mut bytes = Vec::new();
-        for part in parts.iter().filter(|part| part.length > 0) {
-            match self.server.probe_object(path, part.object, part.length) {
-                Some(Ok(Some(chunk))) => bytes.extend_from_slice(&chunk),
-                Some(Ok(None)) => return Ok(Fetched::Gone),
-                Some(Err(error @ ReadError::Damaged { .. })) => {
-                    return violated(Invariant::SnapshotIsWhole, error.to_string());
-                }
-                Some(Err(_)) | None => return Ok(Fetched::Unknown),
-            }
-        }
-        Ok(Fetched::Bytes(bytes))
-    }
-
     /// The text reply to a write that the SQLite extension's client never sends.
-    pub(crate) fn describe_write(
+    pub(super) fn describe_write(
         &mut self,
         request: &ClientRequest,
         answer: &Result<WriteAnswer, Unavailable>,
@@ -144,8 +135,9 @@ impl World {
     }
 
     /// Checks the result of a control plane change, and builds the reply.
-    pub(crate) fn handle_control_reply(
+    pub(super) fn handle_control_reply(
         &mut self,
+        cluster: &mut Cluster,
         request: &ClientRequest,
         answer: &Result<ControlAnswer, Unavailable>,
     ) -> Checked<Reply> {
@@ -153,7 +145,7 @@ impl World {
             (request, answer)
         {
             if matches!(operation, highwater_control::Operation::RevokeKey { .. }) {
-                self.trace.cover("a key was revoked");
+                cluster.trace.cover("a key was revoked");
             }
             self.oracle.control.acknowledged(*order)?;
         }
@@ -166,14 +158,13 @@ impl World {
 
     /// Counts the coverage events in one step's replies and passes the replies to the oracle, before it inspects the
     /// streams.
-    pub(crate) fn observe_replies(&mut self, answers: &[(u64, highwater_node::shard::Answer)]) -> Checked {
-        use highwater_node::shard::Answer;
+    pub(super) fn observe_replies(&mut self, cluster: &mut Cluster, answers: &[(u64, Answer)]) -> Checked {
         for (token, answer) in answers {
             let Some(Execution { write, request, .. }) = self.executions.get(token) else { continue };
             match (answer, request) {
                 (Answer::Write(answer), _) => {
                     let Some(write) = *write else { continue };
-                    count_coverage(&mut self.trace, answer);
+                    count_coverage(&mut cluster.trace, answer);
                     if let Ok(WriteAnswer { result: Ok(_), .. }) = answer {
                         check_sent_by_owner(request, &self.oracle)?;
                     }
@@ -187,6 +178,21 @@ impl World {
         }
         Ok(())
     }
+}
+
+fn fetch_parts(cluster: &mut Cluster, path: &str, parts: &[SnapshotPart]) -> Checked<Fetched> {
+    let mut bytes = Vec::new();
+    for part in parts.iter().filter(|part| part.length > 0) {
+        match server::probe(cluster).probe_object(path, part.object, part.length) {
+            Some(Ok(Some(chunk))) => bytes.extend_from_slice(&chunk),
+            Some(Ok(None)) => return Ok(Fetched::Gone),
+            Some(Err(error @ ReadError::Damaged { .. })) => {
+                return violated(Invariant::SnapshotIsWhole, error.to_string());
+            }
+            Some(Err(_)) | None => return Ok(Fetched::Unknown),
+        }
+    }
+    Ok(Fetched::Bytes(bytes))
 }
 
 fn text_reply(done: bool, words: impl ToString) -> Reply {

@@ -1,4 +1,4 @@
-//! The network of the single-server simulation, which drops, delays, reorders, duplicates and partitions. The fault
+//! The network between the single server and its clients, which drops, delays, reorders, duplicates and partitions. The fault
 //! rates come from `Swarm`, the run's random configuration.
 
 use crate::message::{ClientRequest, Party};

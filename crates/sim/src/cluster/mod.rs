@@ -34,6 +34,7 @@ mod object_store;
 mod offloading;
 mod offsite;
 mod operations;
+pub mod pds_crash_points;
 mod pds_process;
 mod pds_scenarios;
 mod pds_server;

@@ -55,12 +55,7 @@ pub(super) fn replicated(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
 /// One node, with the faults that the seed enables.
 pub(super) fn single_node(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
     let swarm = Swarm::draw(cluster.random.next_u64());
-    cluster.size = 1;
-    cluster.config.wal_segment_bytes = swarm.segment_bytes;
-    cluster.config.wal_bytes_max = swarm.segment_bytes * swarm.log_segments;
-    cluster.config.checkpoint_bytes = swarm.checkpoint_bytes;
-    cluster.config.store = swarm.options().store;
-    pds.install(cluster, swarm.clone());
+    configure_single_node(cluster, pds, swarm.clone());
     for _ in 0..swarm.steps {
         cluster.run_for(STEP_MS / 2, pds)?;
         if swarm.fault_every > 0 && cluster.random.below(swarm.fault_every) == 0 {
@@ -72,6 +67,15 @@ pub(super) fn single_node(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
     pds.is_paused = true;
     heal(cluster, pds)?;
     pds.finish(cluster)
+}
+
+pub(super) fn configure_single_node(cluster: &mut Cluster, pds: &mut Pds, swarm: Swarm) {
+    cluster.size = 1;
+    cluster.config.wal_segment_bytes = swarm.segment_bytes;
+    cluster.config.wal_bytes_max = swarm.segment_bytes * swarm.log_segments;
+    cluster.config.checkpoint_bytes = swarm.checkpoint_bytes;
+    cluster.config.store = swarm.options().store;
+    pds.install(cluster, swarm);
 }
 
 fn inject(cluster: &mut Cluster, pds: &mut Pds, kind: FaultKind) -> Checked {
@@ -168,6 +172,22 @@ fn restore(cluster: &mut Cluster, pds: &mut Pds, node: u64, is_clock_behind: boo
     // Ignore uploads that are acknowledged from now on: they belong to the history that the restore discards.
     pds.uploads = mpsc::channel();
     let index = cluster.random.below(pds.clients.backups.count() as u64) as usize;
+    let paths = install_backup(cluster, pds, node, index);
+    let (mut marker, now) = (pds.clients.random_restore_marker(is_clock_behind), cluster.now());
+    if cluster.size > 1 {
+        // This restore takes less time than the nodes' clocks differ by.
+        marker.rev_min = pds.clients.newest_rev();
+    }
+    cluster.trace.note(now, format_args!("backup {index} is restored on node {node} with {marker:?}"));
+    files::replace(&cluster.disks[&node], &paths.marker(), marker.to_string().as_bytes()).expect("a healthy disk");
+    if cluster.size > 1 {
+        files::replace(&cluster.disks[&node], &paths.replace(), b"").expect("a healthy disk");
+    }
+    Ok(())
+}
+
+/// Puts a backup's files on a stopped node, and rolls the model back to it. The caller writes the PDS's marker.
+pub(super) fn install_backup(cluster: &mut Cluster, pds: &mut Pds, node: u64, index: usize) -> Paths {
     let options = cluster.pds.options.clone().expect("the run has a PDS");
     let paths = Paths::new(&options.directory);
     match pds.clients.begin_restore(index, &mut cluster.trace) {
@@ -182,17 +202,7 @@ fn restore(cluster: &mut Cluster, pds: &mut Pds, node: u64, is_clock_behind: boo
             replace_directory(&cluster.disks[&node], &options.directory, &files).expect("a healthy disk");
         }
     }
-    let (mut marker, now) = (pds.clients.random_restore_marker(is_clock_behind), cluster.now());
-    if cluster.size > 1 {
-        // This restore takes less time than the nodes' clocks differ by.
-        marker.rev_min = pds.clients.newest_rev();
-    }
-    cluster.trace.note(now, format_args!("backup {index} is restored on node {node} with {marker:?}"));
-    files::replace(&cluster.disks[&node], &paths.marker(), marker.to_string().as_bytes()).expect("a healthy disk");
-    if cluster.size > 1 {
-        files::replace(&cluster.disks[&node], &paths.replace(), b"").expect("a healthy disk");
-    }
-    Ok(())
+    paths
 }
 
 pub(super) fn replace_directory(disk: &SimDisk, directory: &Path, backup: &[(String, Bytes)]) -> io::Result<()> {

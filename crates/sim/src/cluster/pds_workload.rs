@@ -265,7 +265,7 @@ impl Workload for Pds {
     }
 }
 
-struct Running<'a>(&'a mut Cluster, &'a mut Pds);
+pub(super) struct Running<'a>(pub &'a mut Cluster, pub &'a mut Pds);
 
 impl Driver for Running<'_> {
     fn with_clients<R>(&mut self, act: impl FnOnce(&mut Clients, &mut Trace) -> R) -> R {

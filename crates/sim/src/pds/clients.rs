@@ -60,7 +60,7 @@ pub(crate) struct Clients {
     pub blobs: Blobs,
     pub seen: Seen,
     pub backups: Backups,
-    pub(super) accounts: BTreeMap<AccountId, AccountModel>,
+    pub accounts: BTreeMap<AccountId, AccountModel>,
     pub(super) creating: Vec<(AccountState, Outcome<AccountId>)>,
     pub(super) resyncs: Vec<(AccountId, Outcome<()>)>,
     pub(super) resynced: BTreeSet<AccountId>,

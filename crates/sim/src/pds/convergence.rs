@@ -18,7 +18,7 @@ const SETTLE_STEPS_MAX: usize = 200;
 /// Checkpoints allowed for a full WAL to regain space.
 const ATTEMPTS_MAX: usize = 10;
 
-/// Runs the server during these checks: either a standalone PDS or a simulated cluster.
+/// Runs the simulated cluster during these checks.
 pub(crate) trait Driver {
     /// Lets the clients use the server at this instant.
     fn with_clients<R>(&mut self, act: impl FnOnce(&mut Clients, &mut Trace) -> R) -> R;
@@ -77,7 +77,7 @@ fn activate_all(clients: &mut Clients, trace: &mut Trace) -> Checked {
 }
 
 /// Resyncs every active account and writes to every writable one.
-pub(super) fn write_to_all_accounts(driver: &mut impl Driver) -> Checked {
+pub(crate) fn write_to_all_accounts(driver: &mut impl Driver) -> Checked {
     resync_all(driver)?;
     driver.with_clients(|clients, _| {
         for id in clients.writable() {
@@ -120,7 +120,7 @@ impl Clients {
     }
 
     /// Lets every consumer catch up, and returns the session that it read from.
-    pub(super) fn catch_up_consumers(&mut self) -> Checked<Host> {
+    pub(crate) fn catch_up_consumers(&mut self) -> Checked<Host> {
         let Some(host) = self.serving() else { return violated(Invariant::Heals, "the PDS does not serve") };
         for observer in &mut self.observers {
             if !observer.is_connected() {

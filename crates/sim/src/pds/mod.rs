@@ -8,8 +8,7 @@
 //! - `clients`, `blobs`, [`observer`]: requests and firehose consumers; [`swarm`]: a run's random configuration
 //! - [`model`], [`seen`], [`startup`], `convergence`: the checks of accounts, the firehose, new sessions and the final state
 //! - `backups`: what a restore must return to
-//! - [`scenarios`]: short scenarios that crash at every disk operation in turn, on the embedded PDS of [`server`], [`world`]
-//!   and [`faults`]
+//! - [`server`]: an embedded PDS, for tests that read its firehose with a model of a relay
 
 pub(crate) mod backup_model;
 pub(crate) mod backups;
@@ -17,16 +16,13 @@ mod blob_model;
 mod blobs;
 pub(crate) mod clients;
 pub(crate) mod convergence;
-pub mod faults;
 pub mod model;
 pub mod observer;
 mod previous;
-pub mod scenarios;
 pub mod seen;
 pub mod server;
 pub mod startup;
 pub mod swarm;
-pub mod world;
 
 /// The coverage points that runs should reach. A status change without its event is not one, because the WAL reserve
 /// fits a lock with its event for every account here. Compaction is covered by a scenario instead.

@@ -1,7 +1,6 @@
-//! A standalone PDS on a simulated disk and clock. The simulation runs its writer step by step, without a thread.
+//! A standalone PDS on a simulated disk and clock. Its caller runs the writer step by step, without a thread.
 
 use super::swarm::Swarm;
-use crate::crash::CrashKind;
 use highwater_base::random::SplitMix;
 use highwater_base::{Clock, Millis, Random};
 use highwater_disk::{SimDisk, create_directory_durably};
@@ -13,11 +12,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Wall-clock milliseconds at the start of a run.
 const EPOCH_MS: u64 = 1_800_000_000_000;
 
-/// True time, and the machine's wall clock, which may lag it.
+/// The machine's wall clock and monotonic clock, which agree.
 #[derive(Debug)]
 pub struct Clocks {
     true_ms: AtomicU64,
-    clock_lag_ms: AtomicU64,
 }
 
 impl Clocks {
@@ -30,21 +28,11 @@ impl Clocks {
     pub fn pass(&self, ms: u64) {
         self.true_ms.fetch_add(ms, Ordering::Relaxed);
     }
-
-    /// Sets the wall clock's lag.
-    pub fn set_clock_lag(&self, ms: u64) {
-        self.clock_lag_ms.store(ms, Ordering::Relaxed);
-    }
-
-    /// The wall clock's lag.
-    pub fn clock_lag_ms(&self) -> u64 {
-        self.clock_lag_ms.load(Ordering::Relaxed)
-    }
 }
 
 impl Clock for Clocks {
     fn wall(&self) -> Millis {
-        Millis(self.true_ms() - self.clock_lag_ms.load(Ordering::Relaxed))
+        Millis(self.true_ms())
     }
 
     fn monotonic(&self) -> u64 {
@@ -66,12 +54,8 @@ pub struct Server {
     pub disk: SimDisk,
     /// Its clocks.
     pub clocks: Arc<Clocks>,
-    /// The kind of crash when the disk stops at a scheduled operation.
-    pub death_at_stop: CrashKind,
     /// The process, while it runs.
     pub process: Option<Process>,
-    /// Disk operations used by the last startup.
-    pub start_operations: u64,
     options: Options,
     random: SplitMix,
 }
@@ -87,10 +71,8 @@ impl Server {
         }
         Self {
             disk,
-            clocks: Arc::new(Clocks { true_ms: AtomicU64::new(EPOCH_MS), clock_lag_ms: AtomicU64::new(0) }),
-            death_at_stop: CrashKind::Power,
+            clocks: Arc::new(Clocks { true_ms: AtomicU64::new(EPOCH_MS) }),
             process: None,
-            start_operations: 0,
             options,
             random: SplitMix::new(seed ^ 0x9d5),
         }
@@ -118,20 +100,9 @@ impl Server {
             random: Box::new(SplitMix::new(self.random.next_u64())),
             sealer: None,
         };
-        let before = self.disk.operations();
         let (host, worker, boot) = Host::open(self.options.clone(), dependencies)?;
-        self.start_operations = self.disk.operations() - before;
         self.process = Some(Process { host, worker });
         Ok(boot)
-    }
-
-    /// The process or the machine dies.
-    pub fn crash(&mut self, crash_kind: CrashKind) {
-        self.process = None;
-        match crash_kind {
-            CrashKind::Process => self.disk.crash_process(),
-            CrashKind::Power => self.disk.power_loss(),
-        }
     }
 
     /// Shuts down cleanly, committing queued transactions.
@@ -151,16 +122,6 @@ impl Server {
             for _ in 0..3 {
                 process.worker.run_once();
             }
-        }
-    }
-
-    /// Whether the process must end now: the disk stopped, or the log failed.
-    #[must_use]
-    pub fn pending_crash(&self) -> Option<CrashKind> {
-        let failed = self.host().is_some_and(|host| host.ended().is_some());
-        match self.disk.stopped() {
-            true => Some(self.death_at_stop),
-            false => failed.then_some(CrashKind::Process),
         }
     }
 

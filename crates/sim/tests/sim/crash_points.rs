@@ -2,8 +2,8 @@
 //!
 //! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
+use highwater_sim::cluster::pds_crash_points::{compaction, mixed_workload, restore};
 use highwater_sim::crash::CrashKind;
-use highwater_sim::pds::scenarios::{compaction, mixed_workload, restore};
 use std::ops::RangeInclusive;
 
 const CRASH_KINDS: [CrashKind; 2] = [CrashKind::Process, CrashKind::Power];
@@ -31,14 +31,11 @@ fn pds_survives_a_crash_at_any_operation() {
     }
 }
 
-/// The most disk operations that a compaction takes.
-const COMPACTION_OPERATIONS_MAX: u64 = 24;
-
 /// Compaction rewrites an account's data and deletes the old copy. A crash in between must lose nothing.
 #[test]
 fn compaction_survives_a_crash_at_any_operation() {
     let operations = compaction(None, CrashKind::Power).unwrap_or_else(|violation| panic!("{violation}"));
-    for last in points(operations - COMPACTION_OPERATIONS_MAX..=operations + 2, 4) {
+    for last in points(operations, 4) {
         compaction(Some(last), CrashKind::Power).unwrap_or_else(|violation| panic!("at operation {last}: {violation}"));
     }
 }

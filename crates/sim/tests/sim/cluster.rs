@@ -81,7 +81,11 @@ pub fn replay(scenario: &Scenario, corpus: &str) {
     let seeds = Vec::from_iter(lines.filter(|seed| !seed.is_empty()));
     assert!(!seeds.is_empty(), "the corpus of {} is empty", scenario.name);
     for seed in seeds {
-        scenario.run_checked(seed.parse().expect("a line is a seed, then what it is kept for"), false);
+        let seed = seed.parse().expect("a line is a seed, then what it is kept for");
+        // `explore` runs the ordinary seeds.
+        if !scenario.seeds().contains(&seed) {
+            scenario.run_checked(seed, false);
+        }
     }
 }
 

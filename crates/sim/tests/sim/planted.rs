@@ -22,6 +22,13 @@ fn run_with(scenario: &Scenario, bug: Bug, seed: u64) -> Option<(Box<Failure>, D
     Some((result.err()?, detector))
 }
 
+/// The seed that is known to find a bug, if it is one of the scenario's ordinary seeds.
+fn known_seed(scenario: &Scenario, bug: Bug) -> Option<u64> {
+    let prefix = format!("{} {bug:?} ", scenario.name);
+    let seed = include_str!("../../corpus/planted.txt").lines().find_map(|line| line.strip_prefix(&prefix))?;
+    Some(seed.parse().expect("a line ends with a seed")).filter(|seed| scenario.seeds().contains(seed))
+}
+
 /// Runs the ordinary seeds that `is_relevant` accepts with a bug, until one violates an invariant in `detected_by`.
 /// Returns the other violations before that, which do not show that these invariants work.
 pub fn search(
@@ -37,11 +44,13 @@ pub fn search(
         report_rate(scenario, bug, detected_by, &Vec::from_iter(sample));
         return others;
     }
-    for seed in seeds.clone().filter(|seed| is_relevant(*seed)) {
+    let known = known_seed(scenario, bug);
+    let rest = seeds.clone().filter(|seed| Some(*seed) != known);
+    for seed in known.into_iter().chain(rest).filter(|seed| is_relevant(*seed)) {
         let Some((failure, detector)) = run_with(scenario, bug, seed) else { continue };
         println!("{bug:?}: seed {seed} broke {}", failure.violation);
         if detected_by.contains(&failure.violation.invariant) {
-            report(bug, &format!("caught by {detector} in seed {seed}"));
+            report(bug, &format!("caught by {detector} in seed {seed} of {}", scenario.name));
             return others;
         }
         others.push(*failure);

@@ -15,11 +15,11 @@ pub mod retention;
 mod roles;
 pub mod standby;
 
+use crate::crash::CrashKind;
 use crate::invariants::{Checked, Invariant, hold};
 use crate::message::ClientRequest;
 use crate::oracle::Oracle;
 use crate::oracle::batches::Lineage;
-use crate::server::CrashKind;
 use crate::trace::Trace;
 use highwater_base::random::SplitMix;
 use highwater_base::{Incarnation, Millis, Random};
@@ -354,11 +354,6 @@ impl Database {
         self.lost_power = false;
         self.model(oracle).rewind(backup.images, backup.last, backup.durable);
         true
-    }
-
-    #[doc(hidden)]
-    pub fn put_back(&mut self, oracle: &mut Oracle) -> bool {
-        self.restore_backup(oracle)
     }
 
     /// Whether the engine and the replicator have no pending commits and no waiters.

@@ -1,4 +1,4 @@
-//! The network of the single-server simulation, which drops, delays, reorders, duplicates and partitions. The fault
+//! The network between the single server and its clients, which drops, delays, reorders, duplicates and partitions. The fault
 //! rates come from `Swarm`, the run's random configuration.
 
 use crate::message::{ClientRequest, Party};
@@ -96,10 +96,3 @@ impl Network {
         (!lost).then_some(delay_ms)
     }
 }
-
-// Hidden aliases keep released names working.
-#[doc(hidden)]
-pub use self::TIMEOUT_MS as PATIENCE_MS;
-
-#[doc(hidden)]
-pub use self::ReplyDelivery as Return;

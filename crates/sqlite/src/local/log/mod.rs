@@ -39,6 +39,8 @@ pub const SEGMENT_BYTES: u64 = 16 << 20;
 /// journal commit of the file system besides, which doubled a FULL commit (115 against 265 µs for 9 KB on ext4). The
 /// first step keeps a small database small; the largest one is written once for a hundred usual commits.
 const ZEROS_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=1 << 20;
+/// Bytes of one write of those zeros. Linux sizes its cache folios by it, and each commit dirties a whole folio.
+const ZEROS_WRITE_BYTES: usize = 16 << 10;
 /// The chunk size for rewriting the end of the log.
 const REWRITE_BYTES: u64 = 1 << 20;
 
@@ -233,7 +235,7 @@ impl Log {
         if end >= zeroed {
             // Zeros only make syncs cheaper. If they do not fit, the rest of the segment does without.
             let length = zeroed.clamp(*ZEROS_BYTES.start(), *ZEROS_BYTES.end());
-            let written = record.file.write_at(&vec![0; length as usize], end);
+            let written = write_zeros(&*record.file, end..end + length);
             self.shared.set(Word::Zeroed, if written.is_ok() { end + length } else { u64::MAX });
         }
         let written =
@@ -459,3 +461,12 @@ impl Log {
 #[doc(hidden)]
 #[deprecated = "renamed to `ScanError`"]
 pub use self::ScanError as Damage;
+
+fn write_zeros(file: &dyn File, range: Range<u64>) -> io::Result<()> {
+    static ZEROS: [u8; ZEROS_WRITE_BYTES] = [0; ZEROS_WRITE_BYTES];
+    for offset in range.clone().step_by(ZEROS_WRITE_BYTES) {
+        let length = ZEROS_WRITE_BYTES.min((range.end - offset) as usize);
+        file.write_at(&ZEROS[..length], offset)?;
+    }
+    Ok(())
+}

@@ -110,7 +110,7 @@ test("a delete names its selection, and spares a message that was redriven meanw
   assert.deepEqual(messages.map(({ body, state }) => `${body} ${state}`), ["redriven ready", "kept dead"]);
 });
 
-test("a database shows its owner, lag and own jobs, and is restored to a chosen commit", async () => {
+test("a database shows its writer, lag and own jobs, and is restored to a chosen commit", async () => {
   const sqlite = (...args) => execFileSync("sqlite3", ["-bail", ...args], { cwd: dir, encoding: "utf8" });
   const write = (...sql) => sqlite(":memory:", `.load ${dirname(binary)}/libhighwater_sqlite`, ".open file:shop.db?vfs=highwater&sync_close_ms=20000", ...sql);
   // More messages than one round of a scan reads come before the jobs.

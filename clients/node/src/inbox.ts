@@ -90,7 +90,7 @@ export class Inbox {
     return Boolean(this.db.prepare(HAS_OUTBOX).get() && this.db.prepare(UNSENT).get(this.queue));
   }
 
-  /** False if other code has the write lock, or a standby missed a commit of the previous owner. */
+  /** False if other code has the write lock, or a standby missed a commit of the previous writer. */
   private async commit(message: Message, handler: () => unknown, progress: Progress): Promise<boolean> {
     if (!this.begin()) return false;
     let inHandler = false;

@@ -34,7 +34,7 @@ function Restore({ database, point }: { database: Database; point: Point }): VNo
   return (
     <Card title={`Restore to ${describe(point)}`}>
       {(point.time_ms ?? Infinity) < (database.oldest?.time_ms ?? 0) && <p class="warn">That is before the oldest commit that can be restored.</p>}
-      <p>{flags.length ? "Write a copy to a new file. The database does not change." : "Restore to a new file. Its first write takes the database over from the current owner."}</p>
+      <p>{flags.length ? "Write a copy to a new file. The database does not change." : "Restore to a new file. Its first write takes the database over from the current writer."}</p>
       <Command name="restore" words={["db", "restore", ...flags, url, "restored.db"]} />
       {flags.length > 0 && (
         <>

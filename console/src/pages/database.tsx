@@ -51,7 +51,7 @@ function BackupLag(): VNode {
   return <a href="#backup">{error?.message ?? (data && describeLag(data.node.offsite))}</a>;
 }
 
-function describeOwner({ epoch, source, copies }: Database, { writers: [writer] }: Writers): string {
+function describeWriter({ epoch, source, copies }: Database, { writers: [writer] }: Writers): string {
   // A branch has its source's epoch until it is first written.
   if (!writer && (source || !epoch)) return "none in its retained history";
   const host = copies?.find((copy) => copy.writer)?.host;
@@ -74,15 +74,15 @@ function Details({ database, admin }: { database: Database; admin: boolean }): V
   const lineages = writers?.writers.map(({ lineage }) => lineage);
   return (
     <>
-      <Card title="Owner and lag">
+      <Card title="Writer and lag">
         <Facts of={{
-          Owner: error?.message ?? (writers ? describeOwner(database, writers) : "Loading…"),
+          Writer: error?.message ?? (writers ? describeWriter(database, writers) : "Loading…"),
           Machines: Boolean(database.copies?.length) && <Machines database={database} />,
-          "Owner to server": <WriterLag database={database} />,
+          "Writer to server": <WriterLag database={database} />,
           "Server's replicas": admin && writers && <ReplicaLag group={writers.group} />,
           "Off-site backup": admin && <BackupLag />,
         }} />
-        <p class="muted">Only the owner knows the commits and jobs that it has not sent yet. Run <code>highwater db status FILE</code> on its machine.</p>
+        <p class="muted">Only the writer knows the commits and jobs that it has not sent yet. Run <code>highwater db status FILE</code> on its machine.</p>
       </Card>
       {lineages?.length === 0 && <Card title="Pending jobs"><p class="muted">Unknown: the recent history names no writer whose jobs could be found.</p></Card>}
       {lineages && lineages.length > 0 && <PendingJobs lineages={lineages} accounts={admin && database.owner ? [database.owner, ""] : [""]} />}

@@ -182,7 +182,7 @@ codes! {
         "`Stream-Seq` is not greater, as bytes, than the last accepted one.",
         "Read the other writer's data, then retry.";
     NotDatabaseOwner "NOT_DATABASE_OWNER" 409 None, "",
-        "The stream holds a database, and the request is not from its current owner. Nothing was changed.",
+        "The stream holds a database, and the request is not from its current writer. Nothing was changed.",
         "Write through the SQLite extension, or correct the path. Take snapshots on the machine that writes.";
     SnapshotConflict "SNAPSHOT_CONFLICT" 409 None,
         "`Stream-Snapshot-Offset` and `Stream-Snapshot-Digest` of the latest snapshot, or `Stream-Next-Offset` alone beyond the end",

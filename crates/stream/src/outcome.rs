@@ -309,7 +309,7 @@ pub enum StreamRejection {
     Inherited(Box<(ReadScope, Origin)>),
     /// `NOT_DATABASE_OWNER`, 409. Since peer protocol 7.
     #[error(
-        "this stream holds a database, which only its current owner may change; write to the database through the \
+        "this stream holds a database, which only its current writer may change; write to the database through the \
          SQLite extension, or choose another stream"
     )]
     NotOwner,

@@ -133,7 +133,7 @@ class Inbox:
             await asyncio.sleep(seconds)
 
     async def _commit(self, job: Job, db: sqlite3.Connection, handler: Callable[..., object]) -> bool:
-        """False if another connection has the write lock, or a standby missed a commit of the previous owner."""
+        """False if another connection has the write lock, or a standby missed a commit of the previous writer."""
         if job.cancellation is not None or self._worker.stopping() or self._worker.is_standby():
             raise Released
         in_handler = False

@@ -174,7 +174,7 @@ pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bo
     }
     println!("{}", sent.summary());
     if sent.pushed.followed {
-        println!("the stream has later data that this database did not write; another owner may have taken over");
+        println!("the stream has later data that this database did not write; another machine may have taken over");
     }
     Ok(())
 }

@@ -53,7 +53,9 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
             "retention is {}; change it with `highwater db retention`",
             super::times::show_window(highwater_sqlite::settings::retention_ms(&*disk(), file))
         );
-        println!("the first write claims the stream and fences its owner; until then the file follows the stream");
+        println!(
+            "the first write claims the stream and fences its current writer; until then the file follows the stream"
+        );
     } else {
         println!(
             "it is a plain SQLite file; copy it over the closed database and run `highwater db adopt` (with --force if that is captured), or bind it to a new stream"

@@ -117,9 +117,10 @@ fn print(report: &Report) -> Result<()> {
             if read.pid == 0 && !read.owner_lives { "not open".into() } else { format!("{state} {}", read.pid) },
         ),
         ("published", format!("{:.1} s ago", read.age_ms as f64 / 1000.0)),
-        ("role", at("/role")),
+        // The JSON calls the writer `owner`, and repeats this state as `role`.
+        ("state", at("/ownership/state").replace("owner", "writer")),
         ("standby", if read.status["standby"] == true { "yes" } else { "no" }.into()),
-        ("configured role", at("/configured_role")),
+        ("role", at("/configured_role")),
         ("writer", if read.status["vacant"] == true { "none".into() } else { at("/writer") }),
         ("takeovers", at("/takeovers")),
         (
@@ -136,7 +137,6 @@ fn print(report: &Report) -> Result<()> {
         ("retention", super::times::show_window(read.status["retention_ms"].as_u64())),
         ("snapshot commit", at("/snapshot/commit")),
         ("snapshot error", at("/snapshot/last_error")),
-        ("ownership", at("/ownership/state")),
         ("reason", at("/ownership/reason")),
         ("explanation", at("/ownership/text")),
         ("lost commits in", if lost.is_empty() { "-".into() } else { lost }),

@@ -202,7 +202,7 @@ impl Rollback {
         if let Some(cause) = Trouble::load(&engine.shared).rejection() {
             return Err(RepairError::Refused("unavailable", format!("nothing was rolled back, because of {cause}")));
         }
-        let text = "cannot take the database over from its owner, and nothing was rolled back. Check that the server \
+        let text = "cannot take the database over from its writer, and nothing was rolled back. Check that the server \
                     responds, or stop the application first";
         Err(RepairError::Refused("unavailable", text.to_owned()))
     }

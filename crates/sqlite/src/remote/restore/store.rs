@@ -78,7 +78,7 @@ impl ChunkStore<'_> {
 
 pub(super) fn corrupt_snapshot(remote: &Remote, offset: Offset, fault: impl std::fmt::Display) -> StreamError {
     let found = format!(
-        "its snapshot is unreadable: {fault}. To replace it, run `highwater db snapshot FILE` on the owner's database"
+        "its snapshot is unreadable: {fault}. To replace it, run `highwater db snapshot FILE` on the writer's machine"
     );
     StreamError::Damaged { url: remote.url(), offset: offset.0, found }
 }

@@ -142,7 +142,7 @@ pub fn snapshot(
     let engine = Engine::attach_for_command(disk, path).map_err(BindError::Open)?;
     let result = if owner_epoch(&engine).is_none() && engine.progress().acknowledged_lsn > 0 {
         let found =
-            "that this file is a standby, not its owner; take the snapshot on the machine that writes".to_owned();
+            "that this file is a standby, not its writer; take the snapshot on the machine that writes".to_owned();
         Err(StreamError::Refused { code: "fenced", url: engine.binding().url, found })
     } else {
         let _only = engine.shared.lock(Lock::Snapshot);

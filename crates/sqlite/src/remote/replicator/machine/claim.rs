@@ -109,7 +109,7 @@ impl Machine {
             return self.block(Condition::Rejected, text, None, environment);
         }
         if head.retained > self.stream_end {
-            let text = format!("another owner has written to the stream, which now starts at {}", head.retained);
+            let text = format!("another machine has written to the stream, which now starts at {}", head.retained);
             return self.stop(self.reset_reason(StopCode::Fenced, &text), out);
         }
         // Retention removed the first bytes, but this incarnation holds our commits.

@@ -97,7 +97,7 @@ impl Gap {
                 self.epoch = self.epoch.max(claim.epoch);
                 return Ok(None);
             }
-            Body::Claim(claim) => format!("the claim of another owner, under epoch {}", claim.epoch),
+            Body::Claim(claim) => format!("the claim of another writer, under epoch {}", claim.epoch),
             // A claim is saved durably before any data follows it, so data after a claim comes from a copy of our files.
             Body::Data(payload)
                 if self.epoch == 0 && batch.header.epoch == self.owned_epoch && holds(self.sent, payload)? =>
@@ -106,7 +106,7 @@ impl Gap {
                 self.batches += 1;
                 return Ok(None);
             }
-            Body::Data(_) => format!("commits of another owner, under epoch {}", batch.header.epoch),
+            Body::Data(_) => format!("commits of another writer, under epoch {}", batch.header.epoch),
         };
         if active(Bug::ClaimOverGap) {
             return Ok(None);

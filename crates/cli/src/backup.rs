@@ -45,13 +45,13 @@ pub fn run(mut arguments: BackupArguments, server: &str) -> Result<()> {
         offsite::open_for_writing(to, arguments.key.offsite_key_file.as_deref(), arguments.offsite_unencrypted)?;
     // Fail before the copy if the bucket does not work.
     bucket.points().map_err(offsite::failure)?;
-    let staging = staging_directory()?;
-    *to = staging.path().join("backup").display().to_string();
+    let temporary = temporary_directory()?;
+    *to = temporary.path().join("backup").display().to_string();
     create(arguments, server, Some(&bucket))
 }
 
 /// Where a backup is verified on its way to or from a bucket.
-fn staging_directory() -> Result<tempfile::TempDir> {
+fn temporary_directory() -> Result<tempfile::TempDir> {
     tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")
 }
 
@@ -357,8 +357,8 @@ fn backup_error(url: &str, refused: &BackupRefused) -> anyhow::Error {
 /// Verifies a backup, and counts its PDS accounts.
 fn check(source: &Source) -> Result<(Findings, u64)> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private());
-    let staging = source.point().map(|_| staging_directory()).transpose()?;
-    let scratch = staging.as_ref().map(|staging| staging.path().join("backup")).unwrap_or_default();
+    let temporary = source.point().map(|_| temporary_directory()).transpose()?;
+    let scratch = temporary.as_ref().map(|temporary| temporary.path().join("backup")).unwrap_or_default();
     let contents = source.reader().describe();
     let total = 2 * contents.bytes();
     let mut progress = Progress::new("checking");

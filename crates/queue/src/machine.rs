@@ -315,7 +315,7 @@ impl Machine {
 
     fn check_available(&self, number: u64) -> Result<(), Error> {
         let queue = self.queues.get(&number).ok_or(Error::QueueNotFound)?;
-        if queue.is_staged() {
+        if queue.is_arriving() {
             Err(Error::QueueNotFound)
         } else if self.is_frozen(queue) {
             Err(Error::Switching)

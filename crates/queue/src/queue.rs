@@ -208,7 +208,7 @@ impl Queue {
     }
 
     /// Whether it is the copy of a queue that still lives in another spool.
-    pub fn is_staged(&self) -> bool {
+    pub fn is_arriving(&self) -> bool {
         self.stored.arrival.is_some_and(|arrival| arrival.phase != ArrivalPhase::Active)
     }
 

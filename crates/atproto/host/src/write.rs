@@ -76,14 +76,14 @@ impl Host {
         if writes.is_empty() {
             return Ok(Built::nothing(open_transaction, Written { commit: None, results }));
         }
-        let staged = write::stage(&tree, &writes, &blocks).map_err(|error| match error {
+        let unsigned = write::apply_all(&tree, &writes, &blocks).map_err(|error| match error {
             WriteError::Tree(error) => blocks.explain(error).into(),
             other => WriteRefused::Write(other),
         })?;
         let key = open_transaction.key()?;
         let signer = open_transaction.signer(key);
         let rev = signer.rev(open_transaction.row(), open_transaction.at);
-        let prepared = staged.commit(open_transaction.row().did.clone(), rev, key);
+        let prepared = unsigned.commit(open_transaction.row().did.clone(), rev, key);
         let changes = blob_changes(open_transaction, &prepared, &writes, &blocks)?;
         let head_block = open_transaction.head_block()?;
         let draft =

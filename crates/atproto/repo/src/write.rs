@@ -94,7 +94,7 @@ pub enum WriteError {
 
 /// Validated writes that have been applied to a copy of the tree but not signed.
 #[derive(Debug, Clone)]
-pub struct Staged {
+pub struct Unsigned {
     /// The tree after the writes, with the CIDs of all nodes computed.
     pub tree: Tree,
     /// The operations, in order.
@@ -132,7 +132,7 @@ pub struct Prepared {
 /// signing.
 /// # Errors
 /// [`WriteError`].
-pub fn stage(tree: &Tree, writes: &[Write], blocks: &dyn Blocks) -> Result<Staged, WriteError> {
+pub fn apply_all(tree: &Tree, writes: &[Write], blocks: &dyn Blocks) -> Result<Unsigned, WriteError> {
     if !(1..=OPERATIONS_MAX).contains(&writes.len()) {
         return Err(WriteError::Count(writes.len()));
     }
@@ -158,9 +158,9 @@ pub fn stage(tree: &Tree, writes: &[Write], blocks: &dyn Blocks) -> Result<Stage
     let mut seen = BTreeSet::new();
     made.retain(|(cid, _)| seen.insert(*cid));
     proof.retain(|cid, _| !seen.contains(cid));
-    let staged = Staged { tree, operations, made, proof, data };
-    let bytes = staged.archive_bytes_max();
-    if bytes > COMMIT_BLOCKS_BYTES_MAX { Err(WriteError::CommitTooLarge { bytes }) } else { Ok(staged) }
+    let unsigned = Unsigned { tree, operations, made, proof, data };
+    let bytes = unsigned.archive_bytes_max();
+    if bytes > COMMIT_BLOCKS_BYTES_MAX { Err(WriteError::CommitTooLarge { bytes }) } else { Ok(unsigned) }
 }
 
 /// Applies one write.
@@ -197,7 +197,7 @@ fn apply(
     Ok(Operation { path: path.clone(), cid, previous })
 }
 
-impl Staged {
+impl Unsigned {
     /// The root of the tree after the writes.
     #[must_use]
     pub fn data(&self) -> Cid {
@@ -229,3 +229,6 @@ impl Staged {
         Prepared { commit, cid, block, archive: archive.into(), stored, tree, operations, made }
     }
 }
+
+#[doc(hidden)]
+pub use self::{Unsigned as Staged, apply_all as stage};

@@ -12,7 +12,7 @@ mod salvage;
 mod settings;
 mod source;
 mod sqlite;
-mod staging;
+mod work_directory;
 
 use super::arguments::TakeoverArguments;
 use crate::exit::{self, Status};
@@ -33,9 +33,9 @@ use report::{NewServer, Progress, Report};
 use repository::Copier;
 use settings::Translated;
 use source::Source;
-use staging::Staging;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use work_directory::WorkDirectory;
 
 pub use later::add_account;
 
@@ -51,8 +51,8 @@ pub fn run(arguments: &TakeoverArguments) -> Result<()> {
     source.check_stopped()?;
 
     let temporary = arguments.dry_run.then(tempfile::tempdir).transpose()?;
-    let staging = Staging::open(temporary.as_ref().map_or(data.as_path(), tempfile::TempDir::path))?;
-    let scratch = staging.scratch();
+    let work_directory = WorkDirectory::open(temporary.as_ref().map_or(data.as_path(), tempfile::TempDir::path))?;
+    let scratch = work_directory.scratch();
     let translated = Translated::new(&source, &scratch).map_err(exit::usage_error)?;
     let files = translated.files(&config, &data, arguments.encryption_file.as_deref()).map_err(exit::usage_error)?;
     let database = source.accounts(&scratch)?;
@@ -76,9 +76,9 @@ pub fn run(arguments: &TakeoverArguments) -> Result<()> {
         report.warnings.push(format!("{did} is left out; `highwater pds account takeover` can add it later"));
     }
     let fingerprint = source.fingerprint(actors.keys().map(String::as_str));
-    staging.resume(&fingerprint)?;
+    work_directory.resume(&fingerprint)?;
 
-    with_host(&staging.pds(), &translated.zone, arguments.encryption_file.as_deref(), |host| {
+    with_host(&work_directory.pds(), &translated.zone, arguments.encryption_file.as_deref(), |host| {
         values.push(highwater_xrpc::takeover::token_issuer(host, token_secret, &translated.service_did));
         for chunk in values.chunks(VALUES_PER_TRANSACTION) {
             host.store_values(chunk.to_vec())?;
@@ -90,7 +90,7 @@ pub fn run(arguments: &TakeoverArguments) -> Result<()> {
         let (skip, dry_run) = (arguments.skip, arguments.dry_run);
         let copier = Copier {
             host,
-            staging: Some(&staging),
+            work_directory: Some(&work_directory),
             blobs: &blobs,
             accounts: &database,
             sequencer: &sequencer,
@@ -116,7 +116,7 @@ pub fn run(arguments: &TakeoverArguments) -> Result<()> {
     if !arguments.dry_run {
         settings::write(&config, &files)
             .with_context(|| format!("cannot write the settings to {}", config.display()))?;
-        staging.finish()?;
+        work_directory.finish()?;
     }
     conclude(report, &actors, arguments.skip_account.len(), arguments.json)
 }
@@ -142,14 +142,15 @@ fn conclude(mut report: Report, actors: &Actors, skipped_accounts: usize, json: 
 
 /// The data directory and the directory of the settings.
 fn destinations(arguments: &TakeoverArguments, source: &Source) -> Result<(PathBuf, PathBuf)> {
-    let data = staging::resolve(&arguments.data)?;
-    let config =
-        staging::resolve(&arguments.config_dir.clone().unwrap_or_else(|| format!("{}-config", data.display()).into()))?;
+    let data = work_directory::resolve(&arguments.data)?;
+    let config = work_directory::resolve(
+        &arguments.config_dir.clone().unwrap_or_else(|| format!("{}-config", data.display()).into()),
+    )?;
     for path in [&data, &config] {
         ensure!(!path.starts_with(&source.directory), "{} is inside the reference's directory", path.display());
     }
     ensure!(!config.starts_with(&data), "--config-dir must be outside the data directory");
-    staging::check_new(&data)?;
+    work_directory::check_new(&data)?;
     Ok((data, config))
 }
 

@@ -17,7 +17,7 @@ pub(super) const SCRATCH_PREFIX: &str = "highwater-restore-";
 pub(super) const REPEATABLE: &str = "the command can be repeated";
 
 /// Restores an item into `data`. Returns the losses that may concern it.
-pub(super) fn stage(source: &Source, item: Item, name: &str, data: &Path) -> Result<Vec<Loss>> {
+pub(super) fn extract(source: &Source, item: Item, name: &str, data: &Path) -> Result<Vec<Loss>> {
     source.warn_of_rehearsal();
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(data));
     let options =

@@ -5,8 +5,8 @@ mod database;
 mod item;
 mod queue;
 pub mod source;
-mod staged;
 mod stream;
+mod temporary_server;
 
 use crate::exit::{self, Status};
 use crate::object_store::{self, Purpose};

@@ -3,7 +3,7 @@
 use super::arguments::RestoreArguments;
 use super::item::{self, REPEATABLE, SCRATCH_PREFIX};
 use super::source::Source;
-use super::staged::Staged;
+use super::temporary_server::TemporaryServer;
 use crate::exit::{self, Status};
 use crate::manage::Server;
 use crate::manage::arguments::Target;
@@ -27,11 +27,11 @@ pub(super) fn run(name: &str, arguments: &RestoreArguments) -> Result<()> {
     let source = Source::open(&arguments.backup, &arguments.point, arguments.except_damaged)?;
     let scratch = scratch::directory(SCRATCH_PREFIX, REPEATABLE)?;
     let data = scratch.path().join("data");
-    let losses = item::stage(&source, Item::Stream(name.to_owned()), name, &data)?;
+    let losses = item::extract(&source, Item::Stream(name.to_owned()), name, &data)?;
     let lacking = item::accept_losses(name, &losses, arguments.except_damaged)?;
-    let staged = Staged::serve(&data)?;
-    let url = addresses::stream_url(name, &staged.url);
-    let restored = Stream::new(Arc::new(Client::new(staged.client_options())?), StreamUrl::parse(&url)?);
+    let temporary = TemporaryServer::serve(&data)?;
+    let url = addresses::stream_url(name, &temporary.url);
+    let restored = Stream::new(Arc::new(Client::new(temporary.client_options())?), StreamUrl::parse(&url)?);
     let end = if lacking.is_some() { stream::copy::first_unreadable(&restored)? } else { None };
     if let Some(end) = end {
         eprintln!(
@@ -70,7 +70,7 @@ pub(super) fn run(name: &str, arguments: &RestoreArguments) -> Result<()> {
                 eprintln!("highwater: {text}");
             }
         }
-        match copy_policy(&url, &staged.key, &target, end.unwrap_or(head.next).since(head.retained)) {
+        match copy_policy(&url, &temporary.key, &target, end.unwrap_or(head.next).since(head.retained)) {
             Ok(None) => {}
             Ok(Some(bytes)) => {
                 eprintln!(

@@ -49,7 +49,7 @@ impl Machine {
     pub(super) fn writable(&self, name: &str) -> Result<u64, Error> {
         let number = self.number(name)?;
         let queue = &self.queues[&number];
-        if queue.is_staged() {
+        if queue.is_arriving() {
             Err(Error::QueueNotFound)
         } else if self.has_switched(queue) {
             Err(Error::Switching)

@@ -47,7 +47,7 @@ impl Machine {
     }
 
     fn is_arriving(&self, chunk: &Chunk) -> bool {
-        chunk.queues().any(|number| self.queues.get(&number).is_some_and(Queue::is_staged))
+        chunk.queues().any(|number| self.queues.get(&number).is_some_and(Queue::is_arriving))
     }
 
     pub(super) fn plan_compaction(&mut self) -> Response {

@@ -1,7 +1,7 @@
 //! The target's side of a live move, which copies queues from another spool while they are in use (see
 //! [`crate::transfer`]).
 //!
-//! Pages of the source's state are applied to *staged* queues, which clients cannot see until the move activates them.
+//! Pages of the source's state are applied to *arriving* queues, which clients cannot see until the move activates them.
 
 use super::{CHUNK, Effect, Handled, Machine};
 use crate::api::Response;
@@ -50,7 +50,7 @@ impl Machine {
             ImportStep::Discard => {
                 let same_move =
                     |arrival: Arrival| (arrival.attempt.spool, arrival.attempt.task) == (attempt.spool, attempt.task);
-                for number in self.staged_queues(same_move) {
+                for number in self.arriving_queues(same_move) {
                     self.delete(number);
                 }
             }
@@ -58,10 +58,10 @@ impl Machine {
         Ok(Response::Done)
     }
 
-    fn staged_queues(&self, matches: impl Fn(Arrival) -> bool) -> Vec<u64> {
-        let staged =
-            self.queues.iter().filter(|(_, queue)| queue.is_staged() && queue.stored.arrival.is_some_and(&matches));
-        staged.map(|(number, _)| *number).collect()
+    fn arriving_queues(&self, matches: impl Fn(Arrival) -> bool) -> Vec<u64> {
+        let arriving =
+            self.queues.iter().filter(|(_, queue)| queue.is_arriving() && queue.stored.arrival.is_some_and(&matches));
+        arriving.map(|(number, _)| *number).collect()
     }
 
     /// Checks that an attempt may take the name of a queue that is already here.
@@ -70,7 +70,7 @@ impl Machine {
             // It has moved away and is coming back, and this spool has yet to delete it.
             _ if self.has_switched(queue) => Err(Error::Switching),
             Some(arrival) if arrival.attempt.spool == attempt.spool && arrival.attempt >= attempt => Err(superseded()),
-            Some(_) if queue.is_staged() => Ok(()),
+            Some(_) if queue.is_arriving() => Ok(()),
             // A leftover of an interrupted creation.
             None if queue.stored.sent == 0 && self.dead_letter_source(&queue.stored.name).is_none() => Ok(()),
             _ => Err(Error::QueueExists),
@@ -108,7 +108,7 @@ impl Machine {
 
     fn import_page(&mut self, attempt: Attempt, page: Page, payload_bytes: u32) -> Result<(), Error> {
         let expected = Arrival { attempt, phase: ArrivalPhase::Copying(page.number) };
-        let queues = self.staged_queues(|arrival| arrival == expected);
+        let queues = self.arriving_queues(|arrival| arrival == expected);
         if queues.is_empty() || !page.queue_numbers().all(|number| queues.contains(&number)) {
             return Err(superseded());
         }

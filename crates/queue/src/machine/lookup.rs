@@ -56,7 +56,7 @@ impl Machine {
     }
 
     pub(super) fn describe_all(&self) -> Vec<Description> {
-        let present = self.names.values().filter(|number| !self.queues[number].is_staged());
+        let present = self.names.values().filter(|number| !self.queues[number].is_arriving());
         present.map(|number| self.describe(*number)).collect()
     }
 
@@ -95,7 +95,7 @@ impl Machine {
         let anywhere = || self.queues[&number].local_ids(public_id).find(|id| self.chunks.detail(*id).is_some());
         let id = self.find_message(number, public_id).ok().or_else(anywhere).ok_or(Error::MessageNotFound)?;
         let holder = &self.queues[&self.chunks.detail(id).expect("found above").queue];
-        if holder.is_staged() {
+        if holder.is_arriving() {
             return Err(Error::MessageNotFound);
         }
         Ok(Response::Location { queue: holder.stored.name.clone(), id: holder.public_id(id) })

@@ -128,11 +128,11 @@ impl Machine {
             if unlisted {
                 self.check_not_moving(number)?;
             }
-            if !queue.is_staged() && queue.stored.settings.same_native_settings(&settings) {
+            if !queue.is_arriving() && queue.stored.settings.same_native_settings(&settings) {
                 return Ok(self.description_response(number, false));
             }
             let is_orphan = queue.stored.messages == 0 && self.meta.time >= queue.stored.created + ORPHAN_MS;
-            if !unlisted || !(is_orphan || queue.is_staged()) {
+            if !unlisted || !(is_orphan || queue.is_arriving()) {
                 return Err(Error::QueueExists);
             }
             self.delete(number);

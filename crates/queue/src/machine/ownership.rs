@@ -20,7 +20,7 @@ impl Machine {
     /// The queues that hold messages and take requests.
     pub fn nonempty_queues(&self) -> impl Iterator<Item = StoredQueue> {
         let nonempty = self.queues.iter().filter(|(_, queue)| queue.stored.messages > 0);
-        nonempty.filter(|(_, queue)| !queue.is_staged() && !self.has_switched(queue)).map(|(number, queue)| {
+        nonempty.filter(|(_, queue)| !queue.is_arriving() && !self.has_switched(queue)).map(|(number, queue)| {
             let moved_from = queue.stored.arrival.map(|arrival| arrival.attempt.spool);
             StoredQueue { name: queue.stored.name.clone(), number: *number, moved_from }
         })

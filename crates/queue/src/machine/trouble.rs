@@ -38,7 +38,7 @@ impl Machine {
             let is_troubled = expired_undelivered > 0 || stall.is_some();
             is_troubled.then(|| Trouble { queue: queue.stored.name.clone(), expired_undelivered, stall })
         };
-        self.queues.values().filter(|queue| !queue.is_staged()).filter_map(trouble).collect()
+        self.queues.values().filter(|queue| !queue.is_arriving()).filter_map(trouble).collect()
     }
 
     fn stall(&self, queue: &Queue) -> Option<Stall> {

@@ -182,7 +182,7 @@ impl Machine {
             && let Some(number) = self.visits.for_records.pop()
         {
             let Some(queue) = self.queues.get(&number) else { continue };
-            if self.is_frozen(queue) || queue.is_staged() || queue.delivery.has_stale_leases {
+            if self.is_frozen(queue) || queue.is_arriving() || queue.delivery.has_stale_leases {
                 continue;
             }
             steps += 1 + self.queue_upkeep(queue, &mut records);

@@ -1,7 +1,7 @@
 //! The requests and replies of a live move, which copies queues from a source spool to a target spool while they are in
 //! use. Their contents are opaque outside this crate.
 //!
-//! The target builds *staged* queues, which clients cannot see until they are activated.
+//! The target builds *arriving* queues, which clients cannot see until they are activated.
 
 use crate::chunk::Chunk;
 use crate::dedup::{DedupKey, DroppedIds, RetiredSource};
@@ -47,12 +47,12 @@ pub struct Import {
 /// The order of the variants is part of the log format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ImportStep {
-    /// Creates empty staged queues, in place of those of earlier attempts. `Translation`.
+    /// Creates empty arriving queues, in place of those of earlier attempts. `Translation`.
     Begin(Manifest),
     Page(Page),
-    /// Makes the complete staged queues take requests.
+    /// Makes the complete arriving queues take requests.
     Activate(Vec<String>),
-    /// Deletes the staged queues of every attempt of the move.
+    /// Deletes the arriving queues of every attempt of the move.
     Discard,
 }
 

@@ -114,7 +114,7 @@ fn checkpoints_without_a_replicator_lose_nothing() {
 
 /// A restarted `-wal` can be refilled to the same size, so detecting commits by its size would miss them.
 #[test]
-fn wal_reused_at_the_same_size_is_recaptured() {
+fn wal_reused_at_the_same_size_is_logged_again() {
     let fixture = Fixture::bound(12, 1_024, 0);
     let connection = fixture.open();
     connection.execute_batch(&format!("PRAGMA wal_autocheckpoint=0; {TABLE}; {}", fill(8))).expect("fill");

@@ -6,7 +6,7 @@ use highwater_repo::car::{Reader, Sections, header};
 use highwater_repo::data::{Map, encode};
 use highwater_repo::key::{Curve, SigningKey};
 use highwater_repo::mst::invert;
-use highwater_repo::write::{Change, Prepared, Write, WriteError, stage};
+use highwater_repo::write::{Change, Prepared, Write, WriteError, apply_all};
 use highwater_repo::{Cid, Commit, Tid, Tree, Value};
 use std::collections::BTreeMap;
 
@@ -33,9 +33,9 @@ impl Repository {
     }
 
     pub fn write(&mut self, writes: &[Write]) -> Result<Prepared, WriteError> {
-        let staged = stage(&self.tree, writes, &self.blocks)?;
+        let unsigned = apply_all(&self.tree, writes, &self.blocks)?;
         let rev = Tid::after(self.rev, 1, 0);
-        let prepared = staged.commit(DID.parse().expect("a DID"), rev, &self.key);
+        let prepared = unsigned.commit(DID.parse().expect("a DID"), rev, &self.key);
         self.rev = Some(rev);
         self.commit = Some((prepared.cid, prepared.block.clone()));
         self.tree = prepared.tree.clone();

@@ -41,7 +41,7 @@ pub fn add_account(arguments: &AccountTakeoverArguments) -> Result<()> {
         let skip = arguments.skip;
         let copier = Copier {
             host,
-            staging: None,
+            work_directory: None,
             blobs: &blobs,
             accounts: &database,
             sequencer: &sequencer,

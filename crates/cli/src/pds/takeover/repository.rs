@@ -6,7 +6,7 @@ use super::report::{Progress, Report};
 use super::revisions::{self, Known};
 use super::salvage::{Stored, salvage};
 use super::sqlite::Database;
-use super::staging::Staging;
+use super::work_directory::WorkDirectory;
 use crate::exit::{self, Status};
 use crate::pds::arguments::SkipArguments;
 use anyhow::{Context as _, Result, ensure};
@@ -24,7 +24,7 @@ const UPLOAD_SECONDS_MAX: u64 = 6 * 3_600;
 pub(super) struct Copier<'a> {
     pub host: &'a Host,
     /// `None` if no later attempt can resume this one.
-    pub staging: Option<&'a Staging>,
+    pub work_directory: Option<&'a WorkDirectory>,
     pub blobs: &'a BlobStore,
     pub accounts: &'a Database,
     pub sequencer: &'a Database,
@@ -236,8 +236,8 @@ impl Copier<'_> {
                 ));
             }
             // The blobs may be back at the next attempt, and a complete account takes no more.
-            if let Some(staging) = self.staging {
-                staging.forbid_resume()?;
+            if let Some(work_directory) = self.work_directory {
+                work_directory.forbid_resume()?;
             }
             warnings.extend(lost.iter().map(|cid| format!("the blob {cid} is missing or corrupt")));
         }

@@ -4,7 +4,7 @@
 
 use super::super::item;
 use super::super::source::Source;
-use super::super::staged::Staged;
+use super::super::temporary_server::TemporaryServer;
 use crate::exit::{self, Status};
 use crate::manage::segment;
 use crate::offsite::{self, Selected};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// The database as one point has it.
 pub(super) struct Candidate {
     pub source: Source,
-    pub staged: Staged,
+    pub temporary: TemporaryServer,
     /// Differs if another database has taken the path.
     object: Option<u64>,
     /// The time and the number of its last commit up to `--at`.
@@ -107,22 +107,22 @@ impl Search<'_> {
         let source = Source::Bucket(Box::new(selected));
         let folder = tempfile::tempdir_in(self.scratch)?;
         let data = folder.path().join("data");
-        let mut losses = item::stage(&source, Item::Stream(self.name.to_owned()), self.name, &data)?;
+        let mut losses = item::extract(&source, Item::Stream(self.name.to_owned()), self.name, &data)?;
         losses.retain(item::is_of_partition);
         item::accept_losses(self.name, &losses, false)?;
         let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
         let object = stream_object(&disk, &data, source.reader().describe().groups, self.name);
-        let staged = Staged::serve(&data)?;
+        let temporary = TemporaryServer::serve(&data)?;
         let last_commit = |filter: &str| {
             let path = format!("/v1/databases/commits?path={}&limit=1{filter}", segment(self.name));
-            let listed = staged.admin().and_then(|server| response::parse::<Commits>(&server.get(&path)?));
+            let listed = temporary.admin().and_then(|admin| response::parse::<Commits>(&admin.get(&path)?));
             // Damage or expired history counts as no commit. A replay then says which it is.
             let last = listed.ok().and_then(|mut listed| listed.commits.pop());
             last.map_or((None, 0), |last| (last.time_ms, last.commit))
         };
         let reach = last_commit(&format!("&time_ms={}", self.at.0));
         let is_past = reach.1 > 0 && last_commit("").1 > reach.1;
-        Ok(Candidate { source, staged, object, reach, is_past, _folder: folder })
+        Ok(Candidate { source, temporary, object, reach, is_past, _folder: folder })
     }
 }
 

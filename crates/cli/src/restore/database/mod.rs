@@ -5,7 +5,7 @@ mod later;
 use super::arguments::RestoreArguments;
 use super::item::{self, REPEATABLE, SCRATCH_PREFIX};
 use super::source::Source;
-use super::staged::Staged;
+use super::temporary_server::TemporaryServer;
 use crate::db::arguments::DbCommand;
 use crate::exit::{self, Status};
 use crate::manage::segment;
@@ -102,28 +102,28 @@ impl Rebuild<'_> {
         let Some(bucket) = offsite::open_if_bucket(backup, &point.key)? else { return Ok(None) };
         let search = Search { bucket: &bucket, name: self.name, at, scratch: self.scratch };
         let Some(mut found) = search.run()? else { return Ok(None) };
-        let mut replayed = self.replay(&found.staged, RestoreMode::At(at)).0;
+        let mut replayed = self.replay(&found.temporary, RestoreMode::At(at)).0;
         if matches!(replayed, Err(StreamError::Damaged { .. }))
             && let Some(newest) = search.newest_copy(&found)
         {
             found = newest;
-            replayed = self.replay(&found.staged, RestoreMode::At(at)).0;
+            replayed = self.replay(&found.temporary, RestoreMode::At(at)).0;
         }
         let commit = replayed.map_err(exit::of(StreamError::code))?;
-        let contents = self.describe(&found.staged);
+        let contents = self.describe(&found.temporary);
         Ok(Some(Rebuilt { source: found.source, commit, contents, as_of: Some(at), lacking: Vec::new() }))
     }
 
-    fn describe(&self, staged: &Staged) -> Option<Contents> {
-        let mut listed = staged.admin().ok()?.get(&format!("/v1/databases?path={}", segment(self.name))).ok()?;
+    fn describe(&self, temporary: &TemporaryServer) -> Option<Contents> {
+        let mut listed = temporary.admin().ok()?.get(&format!("/v1/databases?path={}", segment(self.name))).ok()?;
         response::parse::<Database>(&listed["databases"].get_mut(0)?.take()).ok()?.contents
     }
 
     /// The last commit that `source` has, or with `--except-damaged` the last one that is intact.
     fn at_end_of(&self, source: Source) -> Result<Rebuilt> {
         let (name, except_damaged) = (self.name, self.arguments.except_damaged);
-        let (staged, mut lacking) = self.stage(&source)?;
-        let commit = match self.replay(&staged, RestoreMode::Detached) {
+        let (temporary, mut lacking) = self.serve(&source)?;
+        let commit = match self.replay(&temporary, RestoreMode::Detached) {
             (Err(StreamError::Damaged { .. }), Some(intact)) => {
                 let text = format!("{name} is damaged in this backup after commit {intact}");
                 if !except_damaged {
@@ -131,7 +131,7 @@ impl Rebuild<'_> {
                     return Err(exit::with(Status::Differs, format!("{text}. {advice}")));
                 }
                 lacking.push(format!("{text}; later commits are not restored"));
-                self.replay(&staged, RestoreMode::Commit(intact)).0.map_err(exit::of(StreamError::code))?
+                self.replay(&temporary, RestoreMode::Commit(intact)).0.map_err(exit::of(StreamError::code))?
             }
             (Err(StreamError::Damaged { .. }), None) => {
                 let text = format!("{name} is damaged in this backup, and has no intact commit. Choose another backup");
@@ -139,23 +139,23 @@ impl Rebuild<'_> {
             }
             (replayed, _) => replayed.map_err(exit::of(StreamError::code))?,
         };
-        Ok(Rebuilt { source, commit, contents: self.describe(&staged), as_of: None, lacking })
+        Ok(Rebuilt { source, commit, contents: self.describe(&temporary), as_of: None, lacking })
     }
 
     /// Also returns what the backup lacks of the database's group. Damage to the stream itself matters only if a
     /// replay meets it, since a snapshot needs nothing older.
-    fn stage(&self, source: &Source) -> Result<(Staged, Vec<String>)> {
+    fn serve(&self, source: &Source) -> Result<(TemporaryServer, Vec<String>)> {
         let data = &self.scratch.join("data");
-        let mut losses = item::stage(source, Item::Stream(self.name.to_owned()), self.name, data)?;
+        let mut losses = item::extract(source, Item::Stream(self.name.to_owned()), self.name, data)?;
         losses.retain(item::is_of_partition);
         let lacking = item::accept_losses(self.name, &losses, self.arguments.except_damaged)?;
-        Ok((Staged::serve(data)?, Vec::from_iter(lacking)))
+        Ok((TemporaryServer::serve(data)?, Vec::from_iter(lacking)))
     }
 
     /// Returns the commit that the file has. Also returns the last one that was applied, which survives a failure.
-    fn replay(&self, staged: &Staged, mode: RestoreMode) -> (Result<u64, StreamError>, Option<NonZeroU64>) {
-        let url = addresses::stream_url(self.name, &staged.url);
-        let client = ConnectOptions { client: staged.client_options(), nodes: Some(Nodes::default()) };
+    fn replay(&self, temporary: &TemporaryServer, mode: RestoreMode) -> (Result<u64, StreamError>, Option<NonZeroU64>) {
+        let url = addresses::stream_url(self.name, &temporary.url);
+        let client = ConnectOptions { client: temporary.client_options(), nodes: Some(Nodes::default()) };
         let mut progress = Progress::new("restoring");
         let mut applied = 0;
         let mut report = |at: RestoreProgress| {

@@ -34,7 +34,7 @@ pub(super) fn run(name: &str, arguments: &RestoreArguments) -> Result<()> {
     let scratch = scratch::directory(SCRATCH_PREFIX, REPEATABLE)?;
     let data = scratch.path().join("data");
     let item = Item::Queue { account: account.to_owned(), name: name.to_owned() };
-    let mut losses = item::stage(&source, item, name, &data)?;
+    let mut losses = item::extract(&source, item, name, &data)?;
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(&data));
     let queue = RestoredQueue::open(&disk, &data, account, name).map_err(super::source::failure)?;
     // Queues share chunks, so only reading each message shows which of this one's are lost.

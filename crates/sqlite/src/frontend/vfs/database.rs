@@ -10,7 +10,7 @@ mod wal;
 
 pub(crate) use incoming::Applied;
 
-use crate::frontend::vfs::capture::{Capture, FRAME_HEADER_BYTES, HEADER_BYTES};
+use crate::frontend::vfs::detector::{CommitDetector, FRAME_HEADER_BYTES, HEADER_BYTES};
 use crate::frontend::vfs::failure::Failure;
 use crate::frontend::vfs::frames::Frames;
 use crate::frontend::vfs::index::Index;
@@ -47,7 +47,7 @@ pub(super) struct Refreshes {
 
 /// One bound database.
 ///
-/// The capture is locked before the lock table. `engine` has locks of its own, taken last.
+/// The detector is locked before the lock table. `engine` has locks of its own, taken last.
 pub struct Database {
     /// The database's engine.
     pub engine: Arc<Engine>,
@@ -58,7 +58,7 @@ pub struct Database {
     buffering: AtomicU64,
     /// The wal-index.
     pub index: Index,
-    capture: Mutex<Capture>,
+    detector: Mutex<CommitDetector>,
     locks: ProcessLocks,
     next_connection: AtomicU64,
     /// The address of each open connection's file name, by which its `-wal` finds it.
@@ -97,7 +97,7 @@ impl Database {
             frames: Mutex::default(),
             buffering: AtomicU64::new(u64::MAX),
             index: Index(engine.shared.clone()),
-            capture: Mutex::new(Capture::new(engine.page_size(), end)),
+            detector: Mutex::new(CommitDetector::new(engine.page_size(), end)),
             locks: ProcessLocks::new(engine.shared.clone()),
             next_connection: AtomicU64::new(0),
             names: Mutex::default(),
@@ -498,9 +498,9 @@ impl Database {
             self.usable()?;
         }
         let published = self.index.frame_max().unwrap_or(published);
-        let mut capture = self.capture();
-        capture.skip_to(published);
-        capture.begin(connection, published).map_err(|error| self.unsupported(&error))
+        let mut detector = self.detector();
+        detector.skip_to(published);
+        detector.begin(connection, published).map_err(|error| self.unsupported(&error))
     }
 
     /// Releases wal-index slots. Releasing the WAL write lock ends its transaction, as committed or rolled back.
@@ -524,13 +524,13 @@ impl Database {
 
     /// Decides the writer's transaction: it is committed if the published wal-index covers its commit frame.
     fn end_write(&self) {
-        let mut capture = self.capture();
-        if self.index.frame_max().is_some_and(|published| capture.missed_commit(published)) {
+        let mut detector = self.detector();
+        if self.index.frame_max().is_some_and(|published| detector.missed_commit(published)) {
             // Readers see a commit that the log lacks. Stopping keeps `synced()` from confirming it.
             self.stop(self.unsupported(&"it published a commit that was not logged").text);
         }
-        capture.abandon();
-        drop(capture);
+        detector.abandon();
+        drop(detector);
         self.buffering.store(u64::MAX, Ordering::Relaxed);
         *lock(&self.frames) = Frames::default();
         // The engine stops the database on failure, and SQLite has already reported the commit's error.
@@ -552,8 +552,8 @@ impl Database {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn capture(&self) -> MutexGuard<'_, Capture> {
-        self.capture.lock().unwrap_or_else(PoisonError::into_inner)
+    fn detector(&self) -> MutexGuard<'_, CommitDetector> {
+        self.detector.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn holds(&self, connection: ConnectionId, slot: usize) -> bool {

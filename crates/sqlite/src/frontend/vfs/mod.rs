@@ -3,8 +3,8 @@
 //! Files of bound databases are ours ([`MainFile`], [`WalFile`]); everything else (temporary files, journals of other
 //! databases) goes to the VFS that was the default before, untouched.
 
-pub mod capture;
 pub mod database;
+mod detector;
 pub mod failure;
 pub mod file;
 pub(crate) mod follower;
@@ -24,6 +24,17 @@ mod watcher;
 pub use crate::local::shared::wal_index as index;
 pub use main_file::MainFile;
 pub use wal_file::WalFile;
+
+/// The commit detector under its released names. It is unrelated to the capture of another process's commits.
+pub mod capture {
+    pub use super::detector::{
+        Commit, CommitDetector as Capture, FRAME_HEADER_BYTES, HEADER_BYTES, Logged, Unexpected, WalWrite,
+    };
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `WalWrite`"]
+    pub use self::WalWrite as Piece;
+}
 
 use crate::local::engine::Engine;
 use crate::remote::relay;

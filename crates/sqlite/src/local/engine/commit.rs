@@ -122,7 +122,7 @@ impl Engine {
             Ok(change) => {
                 let entry = Entry { start: record.start, pages_after: change.pages_after, checksum: change.checksum };
                 self.log.finish(&record, entry);
-                *lock(&self.commit) = CommitState { staged: Some(change), synced_by_host: false };
+                *lock(&self.commit) = CommitState { change: Some(change), synced_by_host: false };
                 Ok(record.end)
             }
             Err(failed) => {
@@ -196,7 +196,7 @@ impl Engine {
             }
             hashes.push((number, hash));
         }
-        let change = self.hashes().stage(commit.pages_after, hashes).map_err(full_or_io)?;
+        let change = self.hashes().prepare(commit.pages_after, hashes).map_err(full_or_io)?;
         encoder.finish(change.checksum, &mut sink).map_err(full_or_io)?;
         encoder.release();
         Ok(change)
@@ -204,7 +204,7 @@ impl Engine {
 
     /// Commits the unconfirmed record, if there is one.
     pub fn confirm(&self) {
-        let CommitState { staged: Some(change), synced_by_host } = std::mem::take(&mut *lock(&self.commit)) else {
+        let CommitState { change: Some(change), synced_by_host } = std::mem::take(&mut *lock(&self.commit)) else {
             return;
         };
         self.commits_synced.store(synced_by_host, Ordering::Release);
@@ -245,7 +245,7 @@ impl Engine {
     /// # Errors
     /// Any I/O error, which also stops the database.
     pub fn cut(&self) -> io::Result<()> {
-        if lock(&self.commit).staged.take().is_none() {
+        if lock(&self.commit).change.take().is_none() {
             return Ok(());
         }
         let _committing = self.shared.lock(Lock::Commit);

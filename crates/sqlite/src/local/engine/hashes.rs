@@ -68,7 +68,7 @@ impl Hashes<'_> {
     }
 
     /// Computes a commit's checksum, and allocates what [`Self::apply`] and the next checkpoint will need.
-    pub fn stage(&self, pages_after: PageNumber, hashes: Vec<(PageNumber, u64)>) -> io::Result<Change> {
+    pub fn prepare(&self, pages_after: PageNumber, hashes: Vec<(PageNumber, u64)>) -> io::Result<Change> {
         self.shared.allocate(Table::PageHashes, 2 * pages_after as usize + 1)?;
         self.shared.allocate(Table::DatabaseChecksums, pages_after as usize)?;
         let mut checksum = self.at.checksum;

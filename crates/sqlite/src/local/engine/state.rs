@@ -89,7 +89,7 @@ pub(super) type Identity = [Option<(u64, u64)>; 2];
 /// This process's unconfirmed record.
 #[derive(Default)]
 pub(super) struct CommitState {
-    pub staged: Option<Change>,
+    pub change: Option<Change>,
     /// SQLite requested a sync for it.
     pub synced_by_host: bool,
 }

@@ -33,7 +33,7 @@ const LOCAL_RETRY_MS: u64 = 1_000;
 /// How often a process looks for work that a dead one left.
 const POLL_MS: u64 = 500;
 /// How often a process with work retries the replicator lock while another process holds it.
-const TAKEOVER_MS: u64 = 25;
+const LOCK_RETRY_MS: u64 = 25;
 /// Delay after a commit, so that the append can serve as the round trip of a `synced()` that follows it.
 const LINGER_MS: u64 = 2;
 /// Time between appends while no caller waits. Each costs a sync here and one on the server, which compete with commits.
@@ -267,7 +267,7 @@ impl Driver {
                 return due;
             }
             if !self.acquire_lock(core) {
-                return now + TAKEOVER_MS;
+                return now + LOCK_RETRY_MS;
             }
         }
         if core.local_retry_at > now {

@@ -3,7 +3,7 @@
 
 use super::Database;
 use crate::formats::wal_format::Chain;
-use crate::frontend::vfs::capture::{Capture, Commit, FRAME_HEADER_BYTES, Logged, Unexpected, WalWrite};
+use crate::frontend::vfs::detector::{Commit, CommitDetector, FRAME_HEADER_BYTES, Logged, Unexpected, WalWrite};
 use crate::frontend::vfs::failure::Failure;
 use crate::frontend::vfs::frames::Frames;
 use crate::frontend::vfs::locks::{ConnectionId, SLOT_WRITE};
@@ -60,10 +60,10 @@ impl Database {
     /// Any I/O error.
     pub fn truncate_wal(&self, wal: &Arc<dyn File>, length: u64) -> Result<(), Failure> {
         self.usable()?;
-        let mut capture = self.capture();
+        let mut detector = self.detector();
         let cut = wal.set_length(length);
         cut.map_err(|error| Failure::io(code::IOERR_TRUNCATE, "cannot truncate the -wal file", &error))?;
-        capture.cut(length);
+        detector.cut(length);
         Ok(())
     }
 
@@ -78,11 +78,11 @@ impl Database {
         mut offset: u64,
     ) -> Result<(), Failure> {
         self.usable()?;
-        let mut capture = self.capture();
+        let mut detector = self.detector();
         // One write may hold several headers and pages.
         while !bytes.is_empty() {
-            let (part, rest) = bytes.split_at(capture.part_bytes(offset).min(bytes.len()));
-            self.write_wal_part(&mut capture, &**wal, connection, part, offset)?;
+            let (part, rest) = bytes.split_at(detector.part_bytes(offset).min(bytes.len()));
+            self.write_wal_part(&mut detector, &**wal, connection, part, offset)?;
             offset += part.len() as u64;
             bytes = rest;
         }
@@ -91,14 +91,14 @@ impl Database {
 
     fn write_wal_part(
         &self,
-        capture: &mut Capture,
+        detector: &mut CommitDetector,
         wal: &dyn File,
         connection: ConnectionId,
         bytes: &[u8],
         offset: u64,
     ) -> Result<(), Failure> {
-        let next_frame_offset = capture.frame_offset(capture.frames() + 1);
-        let chunk = match capture.write(connection, bytes, offset) {
+        let next_frame_offset = detector.frame_offset(detector.frames() + 1);
+        let chunk = match detector.write(connection, bytes, offset) {
             // The commit was recognized by its checksum, because the frame already held this very page.
             Err(Unexpected::AfterCommit { .. }) if holds_bytes(wal, bytes, offset) => return Ok(()),
             chunk => chunk.map_err(|error| self.unsupported(&error))?,
@@ -107,12 +107,12 @@ impl Database {
             // The -wal restarts only once all of it is in the database file.
             self.engine.shared.raise(Word::Backfilled, self.engine.confirmed_end().0);
         }
-        if offset == 0 || capture.record().is_some() {
+        if offset == 0 || detector.record().is_some() {
             return wal.write_at(bytes, offset).map_err(write_failure);
         }
         let mut frames = lock(&self.frames);
         self.buffering.store(connection.0, Ordering::Relaxed);
-        let commit = match (chunk, capture.announced()) {
+        let commit = match (chunk, detector.announced()) {
             (WalWrite::CommitPage(commit), _) => Some(commit),
             (WalWrite::Plain, Some(commit)) if offset < next_frame_offset => {
                 frames.flush(wal).map_err(write_failure)?;
@@ -126,12 +126,12 @@ impl Database {
         }
         frames.write(wal, bytes, offset).map_err(write_failure)?;
         match commit {
-            Some(commit) => self.log_commit(capture, &std::mem::take(&mut *frames), wal, commit),
+            Some(commit) => self.log_commit(detector, &std::mem::take(&mut *frames), wal, commit),
             None => Ok(()),
         }
     }
 
-    /// The error for I/O that cannot be captured, which most likely comes from a new SQLite release.
+    /// The error for I/O that cannot be logged, which most likely comes from a new SQLite release.
     pub(super) fn unsupported(&self, what: &dyn Display) -> Failure {
         let version = version_text(self.sqlite_version.load(Ordering::Relaxed));
         Failure::new(code::IOERR_WRITE, format!("unsupported: cannot replicate this write of SQLite {version}: {what}"))
@@ -152,7 +152,7 @@ impl Database {
 
     fn log_commit(
         &self,
-        capture: &mut Capture,
+        detector: &mut CommitDetector,
         frames: &Frames,
         wal: &dyn File,
         commit: Commit,
@@ -164,16 +164,16 @@ impl Database {
         if let Some(standby) = self.standby.as_ref().filter(|_| self.engine.is_standby()) {
             standby.take_over().map_err(|stale| Failure::new(code::BUSY_SNAPSHOT, standby.explain(stale)))?;
         }
-        let images = capture.images(commit);
+        let images = detector.images(commit);
         let pages: Vec<PageNumber> = images.iter().map(|(page, _)| *page).collect();
-        let shape = CommitShape { page_size: capture.page_size(), pages_after: commit.pages_after, pages: &pages };
+        let shape = CommitShape { page_size: detector.page_size(), pages_after: commit.pages_after, pages: &pages };
         let mut read_page = |at: usize, image: &mut [u8]| {
             let (_, frame) = images.get(at).ok_or(io::ErrorKind::InvalidInput)?;
-            frames.read(wal, image, capture.frame_offset(*frame) + FRAME_HEADER_BYTES)
+            frames.read(wal, image, detector.frame_offset(*frame) + FRAME_HEADER_BYTES)
         };
         let end = self.engine.append_commit(shape, &mut read_page).map_err(|error| append_failure(&error))?;
         frame_end.store(end.0, Ordering::SeqCst);
-        capture.logged(Logged { commit, end });
+        detector.logged(Logged { commit, end });
         Ok(())
     }
 
@@ -183,7 +183,7 @@ impl Database {
     /// Any I/O error. The commit is rolled back.
     pub fn sync_wal(&self, connection: ConnectionId) -> Result<(), Failure> {
         self.usable()?;
-        let commits = self.holds(connection, SLOT_WRITE) && self.capture().record().is_some();
+        let commits = self.holds(connection, SLOT_WRITE) && self.detector().record().is_some();
         if commits || self.checkpoints(connection) {
             let synced = if commits { self.engine.sync_commit() } else { self.engine.sync_log() };
             synced.map_err(|error| Failure::io(code::IOERR_FSYNC, "cannot sync the commit log", &error))?;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
-pub(super) struct Staged {
+pub(super) struct TemporaryServer {
     pub url: String,
     /// A new admin key. Other users of the machine can reach the port.
     pub key: String,
@@ -22,7 +22,7 @@ pub(super) struct Staged {
     _node: Node,
 }
 
-impl Staged {
+impl TemporaryServer {
     pub fn serve(data: &Path) -> Result<Self> {
         let runtime = Runtime::new().context("cannot start the runtime")?;
         let config = Config {

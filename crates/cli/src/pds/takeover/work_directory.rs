@@ -12,7 +12,7 @@ const FINISHING: &str = "finishing";
 /// A file in it with the fingerprint of what the last attempt read.
 const SOURCE: &str = "source";
 
-pub(super) struct Staging {
+pub(super) struct WorkDirectory {
     data: PathBuf,
     lock: File,
 }
@@ -48,24 +48,24 @@ fn remove(directory: &Path) -> std::io::Result<()> {
     if directory.exists() { fs::remove_dir_all(directory) } else { Ok(()) }
 }
 
-impl Staging {
+impl WorkDirectory {
     pub fn open(data: &Path) -> Result<Self> {
         let disk = OsDisk::private();
         create_directory_durably(&disk, &data.join(NAME))
             .with_context(|| format!("cannot create {}", data.display()))?;
-        let staging = Self { data: data.to_owned(), lock: File::open(data)? };
-        staging
+        let work_directory = Self { data: data.to_owned(), lock: File::open(data)? };
+        work_directory
             .lock
             .try_lock()
             .map_err(|_| exit::with(Status::Later, format!("another takeover is writing to {}", data.display())))?;
         // The last attempt stopped in the middle of `finish`.
         if data.join("pds").exists() {
-            fs::rename(data.join("pds"), staging.pds())?;
+            fs::rename(data.join("pds"), work_directory.pds())?;
         }
-        remove(&staging.scratch())?;
+        remove(&work_directory.scratch())?;
         remove(&data.join(NAME).join(FINISHING))?;
-        create_directory_durably(&disk, &staging.scratch())?;
-        Ok(staging)
+        create_directory_durably(&disk, &work_directory.scratch())?;
+        Ok(work_directory)
     }
 
     pub fn pds(&self) -> PathBuf {

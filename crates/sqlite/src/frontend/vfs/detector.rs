@@ -16,7 +16,7 @@ const LOCK_BYTES_OFFSET: u32 = 0x4000_0000;
 /// Commit positions kept before those already in the database file are dropped: 16 KiB.
 const POSITIONS_KEPT: usize = 1_024;
 
-/// A write to the `-wal` that does not fit the way SQLite writes a transaction, and so cannot be captured.
+/// A write to the `-wal` that does not fit the way SQLite writes a transaction, and so cannot be logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Unexpected {
     /// The WAL write lock is not held: `locking_mode=EXCLUSIVE` does without it.
@@ -44,7 +44,7 @@ pub enum Unexpected {
         /// The frame.
         frame: u32,
     },
-    /// The published wal-index names frames that were never captured.
+    /// The published wal-index names frames that were never seen.
     #[error("the wal-index lists {published} frames, but {captured} were written")]
     Lost {
         /// Frames of the wal-index.
@@ -95,7 +95,7 @@ struct Transaction {
 
 /// The frames of the `-wal` and the running write transaction, shared by all connections.
 #[derive(Debug)]
-pub struct Capture {
+pub struct CommitDetector {
     page_size: u32,
     /// The page number of each frame, in frame order. It has as many entries as SQLite's wal-index.
     frames: Vec<PageNumber>,
@@ -106,7 +106,7 @@ pub struct Capture {
     backfilled: LogPosition,
 }
 
-impl Capture {
+impl CommitDetector {
     /// Starts with an empty `-wal`, and a database file that has every commit before log position `end`.
     #[must_use]
     pub fn new(page_size: u32, end: LogPosition) -> Self {
@@ -144,7 +144,7 @@ impl Capture {
 
     /// Records a write of one file header, frame header or page, and classifies it.
     /// # Errors
-    /// The write cannot be captured; nothing is recorded then.
+    /// The write cannot be logged; nothing is recorded then.
     pub fn write(&mut self, connection: ConnectionId, bytes: &[u8], offset: u64) -> Result<WalWrite, Unexpected> {
         let running = self.transaction.as_mut().filter(|running| running.connection == connection);
         let running = running.ok_or(Unexpected::NoTransaction)?;
@@ -305,10 +305,6 @@ impl Capture {
         self.page_size
     }
 }
-
-#[doc(hidden)]
-#[deprecated = "renamed to `WalWrite`"]
-pub use self::WalWrite as Piece;
 
 #[cfg(test)]
 mod tests;

@@ -59,7 +59,7 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
     if report.history_pending {
         println!(
             "{}: marked as restored{earlier}. At the next start, every stream in its {} groups gets a new incarnation \
-         ID.\nEvery replicated database stops with `history`, even if it lost nothing; see docs/operations/backup.md.",
+         ID.\nEvery replicated database stops with `history`, even if it lost nothing; see docs/operations/restore.md.",
             report.data, report.groups
         );
     } else {

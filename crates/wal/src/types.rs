@@ -159,7 +159,7 @@ pub enum OpenError {
     #[error(
         "{path} was rolled back or replaced: it lacks writes that were acknowledged, up to byte {offset} of segment \
          {segment}. Put the current files back, or accept the loss with `highwater mark-restored` (for the PDS alone, \
-         `highwater pds mark-restored`); see docs/operations/backup.md"
+         `highwater pds mark-restored`); see docs/operations/restore.md"
     )]
     RolledBack {
         /// The log's directory.

@@ -4,7 +4,7 @@
 //! not stored. A token is derived from the session ID, the generation and its issue time, so a repeated request gets
 //! the same token.
 //!
-//! See the `com.atproto.server.*Session` lexicons and `docs/pds/sessions.md`.
+//! See the `com.atproto.server.*Session` lexicons and `docs/reference/pds-logins.md`.
 
 mod session;
 #[cfg(test)]

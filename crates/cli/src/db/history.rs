@@ -1,6 +1,7 @@
 //! `highwater db history`, `retention` and `snapshot`: list the commits that can be restored, set how long they are
 //! kept, and take a snapshot.
 
+use super::list::{NAME_ONE, explain_directory};
 use super::local::disk;
 use super::times::{Window, show, show_window};
 use crate::exit::{self, Status};
@@ -33,8 +34,10 @@ fn explain_file(error: anyhow::Error, url: &str) -> anyhow::Error {
 pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptions, json: bool) -> Result<()> {
     let (mut progress, until) =
         (Progress::new("reading"), until.map_or(Until::END, |time| Until { time, ..Until::END }));
+    let nodes = client.nodes.clone();
     let history = restore::history(url, client, until, limit, &mut |at| progress.set(at.bytes, at.bytes_total))
         .map_err(exit::of(StreamError::code))
+        .map_err(|error| explain_directory(error, url, nodes, NAME_ONE))
         .map_err(|error| explain_file(error, url))?;
     drop(progress);
     // `history.last.time` is the highest commit time so far, which is an earlier commit's if a clock was ahead.

@@ -38,6 +38,18 @@ pub struct Below {
     pub databases: Vec<(String, Database)>,
 }
 
+/// The advice of a command that takes one database.
+pub(super) const NAME_ONE: &str = "Name one of them, as `highwater db list` shows it";
+
+/// Adds `advice` if a missing stream is the URL of a protected directory, which has no stream although nothing is lost.
+pub(super) fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<Nodes>, advice: &str) -> anyhow::Error {
+    let has_databases = || below(url, nodes).is_ok_and(|it| !it.is_database && !it.databases.is_empty());
+    if exit::is(&error, Status::NotFound) && has_databases() {
+        return exit::with(Status::NotFound, format!("{error}. There are databases below it. {advice}"));
+    }
+    error
+}
+
 pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
     if is_bucket(url) {
         let (own, others): (Vec<_>, Vec<_>) = bucket_catalog::find(url)?.into_iter().partition(|it| it.path.is_empty());

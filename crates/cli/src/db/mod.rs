@@ -30,6 +30,7 @@ mod status;
 pub mod times;
 mod verify;
 
+use crate::exit::{self, Status};
 use anyhow::{Context as _, Result};
 use arguments::DbCommand;
 use highwater_client::backend::is_bucket;
@@ -94,6 +95,10 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Delete { url, yes, json } => delete::run(&url, client.nodes, yes, json),
         DbCommand::List { url, json } => list::run(&url, client.nodes, json),
         DbCommand::History { url, limit, until, json } => history::list(&url, limit, until, client, json),
+        DbCommand::Retention { file, .. } | DbCommand::Snapshot { file, .. } if file.is_dir() => {
+            let message = format!("{} is a directory; name one of its databases", file.display());
+            Err(exit::with(Status::NotFound, message))
+        }
         DbCommand::Retention { file, window, json } => {
             history::retention(&captured::bound(&absolute(&file)?), window, client, json)
         }

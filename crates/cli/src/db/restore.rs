@@ -1,6 +1,6 @@
 //! Rebuilding a database from its stream, or a directory from the streams below a URL.
 
-use super::list::Below;
+use super::list::{Below, explain_directory};
 use super::local::disk;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
@@ -16,6 +16,8 @@ use serde_json::json;
 use std::path::Path;
 use std::time::Instant;
 
+const RESTORE_ALL: &str = "To restore them all, end the target with a slash";
+
 /// Restores the database of the stream at `url` to `file`.
 pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, json: bool) -> Result<()> {
     let begun = Instant::now();
@@ -23,7 +25,7 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
     let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
     let nodes = client.nodes.clone();
     let restored = restore::restore_as(&disk(), url, file, mode, client, &mut report)
-        .map_err(|error| explain_directory(exit::of(StreamError::code)(error), url, nodes))?;
+        .map_err(|error| explain_directory(exit::of(StreamError::code)(error), url, nodes, RESTORE_ALL))?;
     drop(progress);
     let seconds = begun.elapsed().as_secs_f64();
     if mode != RestoreMode::Bound && file_may_have_outbox(&*disk(), file).unwrap_or(false) {
@@ -62,16 +64,6 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
         );
     }
     Ok(())
-}
-
-/// The URL of a protected directory has no stream, although nothing is lost.
-fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<Nodes>) -> anyhow::Error {
-    let has_databases = || super::list::below(url, nodes).is_ok_and(|it| !it.is_database && !it.databases.is_empty());
-    if exit::is(&error, Status::NotFound) && has_databases() {
-        let advice = "There are databases below it. To restore them all, end the target with a slash";
-        return exit::with(Status::NotFound, format!("{error}. {advice}"));
-    }
-    error
 }
 
 /// Restores each database as a plain file. One that fails does not stop the others.

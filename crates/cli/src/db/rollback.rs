@@ -1,5 +1,6 @@
 //! `highwater db rollback`: makes an earlier state of a database the current one, as a new commit.
 
+use super::list::{NAME_ONE, explain_directory};
 use super::local::disk;
 use super::times;
 use crate::output::{self, Progress};
@@ -13,8 +14,8 @@ use highwater_sqlite::rollback::Rollback;
 use serde_json::json;
 use std::num::NonZeroU64;
 
-const OWNER: &str = "An application with the role failover keeps running, and its writes wait for the rollback. Any other \
-                     owner is fenced: restart it, and it catches up. Standbys and followers catch up by themselves.";
+const WRITER: &str = "An application with the role failover keeps running, and its writes wait for the rollback. Any other \
+                     writer is fenced: restart it, and it catches up. Standbys and followers catch up by themselves.";
 const JOBS: &str = "Jobs that were sent stay in their queues, and are not sent again. \
                     What inbox handlers wrote is undone, and acked messages do not return.";
 const JOBS_CANCELLED: &str =
@@ -52,8 +53,9 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
         "a rollback takes effect completely or not at all, and can be repeated",
     )?;
     let rollback =
-        Rollback::prepare(disk(), url, mode, scratch.path(), Options::from_environment, nodes, &mut progress())
-            .map_err(exit::of(RepairError::code))?;
+        Rollback::prepare(disk(), url, mode, scratch.path(), Options::from_environment, nodes.clone(), &mut progress())
+            .map_err(exit::of(RepairError::code))
+            .map_err(|error| explain_directory(error, url, nodes, NAME_ONE))?;
     let Rollback { target, last, .. } = rollback;
     let print_json = |commit: u64, previous: u64, undone_job_effects: Option<u64>| {
         let changed = commit != previous;
@@ -96,7 +98,7 @@ fn explain(url: &str, rollback: &Rollback) {
         Some(0) => eprintln!("The retention is 0, so the rollback CANNOT be undone after the next snapshot."),
         window => eprintln!("They stay in the history, so it can be undone for {}.", times::show_window(window)),
     }
-    eprintln!("{OWNER}");
+    eprintln!("{WRITER}");
     if rollback.has_outbox {
         eprintln!("{JOBS}\n{}", if rollback.cancels_jobs() { JOBS_CANCELLED } else { JOBS_REMAIN });
     }

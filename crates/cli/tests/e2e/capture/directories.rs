@@ -259,6 +259,20 @@ fn lost_directory_is_restored_without_its_final_slash() {
     assert_eq!(rows(&site, "data/a.db"), "1");
 }
 
+// The errors said that the stream does not exist, and advised binding the directory.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn commands_for_one_database_explain_a_directory() {
+    let site = Site::empty();
+    create(&site, "data/a.db");
+    prepare(&site, "data", &[]).ok();
+    let directory = site.path("data");
+    highwater(["db", "history", &site.url]).fails(3, &["Name one of them"]);
+    highwater(["db", "rollback", &site.url, "--commit", "1", "--yes"]).fails(3, &["Name one of them"]);
+    highwater(["db", "retention", text(&directory), "7d"]).fails(3, &["is a directory"]);
+    highwater(["db", "snapshot", text(&directory)]).fails(3, &["is a directory"]);
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn database_that_is_named_like_a_journal_or_a_part_of_a_stream_is_protected() {

@@ -7,7 +7,7 @@
 // A loadable extension (`libhighwater_sqlite.so`) and a Rust library. Databases bound to a stream are opened through
 // its VFS, `file:app.db?vfs=highwater`; a commit is local, and one replicator per database sends it on.
 //
-// Binding ties a file to one stream, which has one writer at a time, which this crate calls the owner. A database becomes the owner by
+// Binding ties a file to one stream, which has one writer at a time, here called the owner. A database becomes that by
 // appending a claim with a higher epoch, which fences the previous owner. A standby only applies the owner's commits.
 //
 // # Modules

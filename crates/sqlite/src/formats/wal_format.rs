@@ -21,7 +21,11 @@ pub(crate) struct Checksum(pub [u32; 2]);
 impl Checksum {
     /// Continues over `bytes`, whose length is a multiple of eight.
     pub fn update(self, bytes: &[u8], big_endian: bool) -> Self {
-        let read = if big_endian { u32::from_be_bytes } else { u32::from_le_bytes };
+        // Two loops, because one would call a function pointer for each word.
+        if big_endian { self.add_words(bytes, u32::from_be_bytes) } else { self.add_words(bytes, u32::from_le_bytes) }
+    }
+
+    fn add_words(self, bytes: &[u8], read: impl Fn([u8; 4]) -> u32) -> Self {
         let [mut first, mut second] = self.0;
         for [low, high] in bytes.as_chunks::<4>().0.as_chunks::<2>().0 {
             first = first.wrapping_add(read(*low)).wrapping_add(second);

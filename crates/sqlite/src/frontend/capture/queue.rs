@@ -159,7 +159,9 @@ impl Queue {
         }
         let spans = tail.spans.len();
         let evidence = match tail.unpublished() {
-            Ok(unpublished) => unpublished.evidence(),
+            Ok(Some(unpublished)) => unpublished.evidence(),
+            // Unless the poll below finds those commits.
+            Ok(None) => Evidence::Failed,
             Err(error) => {
                 self.fail(error);
                 return Evidence::Failed;
@@ -181,7 +183,7 @@ impl Queue {
         // the evidence, which then sees what a writer published before it unlocked.
         let is_quiet = self.tail.as_ref().is_some_and(|tail| tail.source.is_busy().is_ok_and(|is_busy| !is_busy));
         // A commit that its writer has abandoned comes to count when the last connection closes.
-        let has_no_leftover = |tail: &mut Tail| tail.unpublished().is_ok_and(|found| found.commits == 0);
+        let has_no_leftover = |tail: &mut Tail| matches!(tail.unpublished(), Ok(Some(found)) if found.commits == 0);
         is_quiet
             && self.evidence() == Evidence::Explained
             && self.tail.as_mut().is_some_and(has_no_leftover)

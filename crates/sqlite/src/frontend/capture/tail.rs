@@ -93,9 +93,8 @@ impl Tail {
 
     /// The database file was written, and no checkpoint shows in the index.
     fn explain_write(&mut self, has_new_header: bool) -> io::Result<Evidence> {
-        let index = self.source.index()?;
-        let is_current = index.end.is_none_or(|end| Some(end) == self.cursor);
-        if (is_current && self.unpublished()?.commits > 0) || self.source.has_unlocked_user() {
+        let has_unpublished = self.unpublished()?.is_some_and(|found| found.commits > 0);
+        if has_unpublished || self.source.has_unlocked_user() {
             // Such a writer's checkpoints show nowhere else, and the file is still its database.
             return Ok(Evidence::UnlockedWriter);
         }
@@ -106,17 +105,20 @@ impl Tail {
         Ok(Evidence::DatabaseChanged)
     }
 
-    /// Looks for commits after the last poll's. Some may have been published since, which only a further poll shows.
-    pub fn unpublished(&mut self) -> io::Result<Unpublished> {
+    /// Looks for commits after the last poll's. `None` if the index has published some since, which a further poll queues.
+    /// That poll is also needed for what is published during this call.
+    pub fn unpublished(&mut self) -> io::Result<Option<Unpublished>> {
         let source = &self.source;
-        let Some(next) = source.next_frame(self.cursor)? else { return Ok(Unpublished::default()) };
-        let facts = Unpublished {
-            is_write_locked: source.is_write_locked()?,
-            is_index_built: source.index()?.is_built,
-            ..Unpublished::default()
-        };
+        let Some(next) = source.next_frame(self.cursor)? else { return Ok(Some(Unpublished::default())) };
+        let is_write_locked = source.is_write_locked()?;
+        let index = source.index()?;
+        let facts = Unpublished { is_write_locked, is_index_built: index.is_built, ..Unpublished::default() };
         if facts.is_being_published() {
-            return Ok(facts);
+            return Ok(Some(facts));
+        }
+        // A busy writer is often here, and the search below reads the whole `-wal` and all of `/proc`.
+        if index.end.is_some_and(|end| Some(end) != self.cursor) {
+            return Ok(None);
         }
         let modified_ns = source.wal.modified_ns()?;
         let same = self.leftover.take().filter(|seen| seen.cursor == self.cursor && seen.modified_ns == modified_ns);
@@ -131,6 +133,6 @@ impl Tail {
             }
         };
         let Leftover { commits, has_unlocked_user, .. } = *self.leftover.insert(leftover);
-        Ok(Unpublished { commits, has_unlocked_user, has_connections: source.is_attached()?, ..facts })
+        Ok(Some(Unpublished { commits, has_unlocked_user, has_connections: source.is_attached()?, ..facts }))
     }
 }

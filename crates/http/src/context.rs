@@ -1,6 +1,6 @@
 //! The state that all services share. Each service wraps it in a state of its own.
 
-use crate::auth::{self, Guard};
+use crate::auth::{self, Guard, RequestHead};
 use crate::core::body::{self, CompleteBody};
 use crate::core::closing::Closing;
 use crate::core::metrics::Counts;
@@ -10,7 +10,6 @@ use crate::error::{Code, Error};
 use crate::service::Service;
 use axum::body::Body;
 use axum::http::Version;
-use axum::http::request::Parts;
 use highwater_control::View;
 use highwater_node::Handle;
 use highwater_node::read_budget::ReadBudget;
@@ -73,7 +72,7 @@ impl<S: Service> Context<S> {
     }
 
     /// Reads a whole request body, then checks the key again: it may have been revoked in the meantime.
-    pub(crate) async fn read_body(&self, body: Body, head: &Parts) -> Result<CompleteBody<S::Admission>, Error> {
+    pub(crate) async fn read_body(&self, body: Body, head: &RequestHead) -> Result<CompleteBody<S::Admission>, Error> {
         // In HTTP/2, a body that waits would use up the window of the other requests on its connection.
         let node = self.of_node().filter(|_| head.version < Version::HTTP_2).map(|context| &context.service);
         let whole = body::read(body, |bytes| Ok(self.service.admit(bytes)?), node, &self.options).await?;
@@ -82,7 +81,7 @@ impl<S: Service> Context<S> {
     }
 
     /// Reads the JSON body of a management request.
-    pub(crate) async fn read_json<T: DeserializeOwned>(&self, head: &Parts, body: Body) -> Result<T, Error> {
+    pub(crate) async fn read_json<T: DeserializeOwned>(&self, head: &RequestHead, body: Body) -> Result<T, Error> {
         let invalid = |message: String| Error::new(Code::InvalidRequest, message);
         let too_long = || invalid(format!("the request body exceeds the limit of {JSON_BYTES_MAX} bytes"));
         if body.size_hint().lower() > JSON_BYTES_MAX {

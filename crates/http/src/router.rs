@@ -1,10 +1,11 @@
 //! Routes requests to services, with authorization and shared headers around them.
 
 use crate::admin::{self, Admin};
-use crate::auth::{self, Authority, Guard};
+use crate::auth::{self, Guard, RequestHead};
 use crate::console;
 use crate::context::Context;
 use crate::core::cors::AllowedOrigins;
+use crate::core::drain::RequestBody;
 use crate::core::mount::{self, Mounted};
 use crate::core::observe::Observed;
 use crate::core::options::HttpOptions;
@@ -13,6 +14,7 @@ use crate::core::paths::{self, below_streams, is_operator, is_queue_api, is_queu
 use crate::core::policy::Arrival;
 use crate::core::routes::{ResponseFuture, Routes};
 use crate::core::tls::Tls;
+use crate::core::wakeups::IncomingBody;
 use crate::core::{access, cors, date_header, drain, head_limits};
 use crate::error::{Code, Error};
 use crate::queues::{self, Queues};
@@ -76,9 +78,10 @@ impl<S: Service> App<S> {
     /// All routes. Each listener's policy restricts which of them it serves.
     pub(crate) fn routes(self) -> Routes {
         let app = Arc::new(self.clone());
-        let direct = move |request: Request| -> ResponseFuture {
+        let direct = move |request: Request<IncomingBody>, arrival| -> ResponseFuture {
             let app = Arc::clone(&app);
-            let (mut head, body) = request.into_parts();
+            let (parts, body) = request.into_parts();
+            let mut head = RequestHead::new(parts, arrival);
             let (mut exchange, body) = Exchange::begin(&app.context, &mut head, body);
             Box::pin(async move {
                 let mut response = match body {
@@ -118,17 +121,18 @@ fn routes<S: Service>(app: App<S>) -> Router {
     router
         .method_not_allowed_fallback(async || Error::method_not_allowed("GET, HEAD"))
         .fallback(move |request: Request| async move {
-            let (mut head, body) = request.into_parts();
-            fallback(&app, &mut head, body).await
+            let (parts, body) = request.into_parts();
+            fallback(&app, &mut RequestHead::from_extensions(parts), body).await
         })
         .layer(layer)
 }
 
 async fn layer<S: Service>(State(context): State<Context<S>>, request: Request, next: Next) -> Response {
-    let (mut head, body) = request.into_parts();
+    let (parts, body) = request.into_parts();
+    let mut head = RequestHead::from_extensions(parts);
     let (mut exchange, body) = Exchange::begin(&context, &mut head, body);
     let mut response = match body {
-        Ok(body) => next.run(Request::from_parts(head, body)).await,
+        Ok(body) => next.run(Request::from_parts(head.into_parts(), body)).await,
         Err(rejection) => exchange.confirm_rejection(&context, &head, *rejection).await,
     };
     exchange.end(&context, &mut response).await;
@@ -166,13 +170,18 @@ struct Exchange {
 
 impl Exchange {
     /// Authorizes a request. Returns its body, or the response that rejects it.
-    fn begin<S: Service>(context: &Context<S>, head: &mut Parts, body: Body) -> (Self, Result<Body, Box<Response>>) {
+    fn begin<S: Service>(
+        context: &Context<S>,
+        head: &mut RequestHead,
+        body: impl RequestBody,
+    ) -> (Self, Result<Body, Box<Response>>) {
         let (body, unread_body) = drain::watch(head, body);
-        let (arrival, streams) = (resolve_client_address(head), below_streams(head.uri.path()).is_some());
+        resolve_client_address(head);
+        let streams = below_streams(head.uri.path()).is_some();
         // Every SQS signature is different, so repeated failures are recognised by their address.
         let credential = head.headers.get(header::AUTHORIZATION).filter(|_| !is_sqs(head)).cloned();
-        let observed = Observed::begin(head, &arrival);
-        let Authorized { open, allowed_origins, body, view } = authorize(context, head, &arrival, body);
+        let observed = Observed::begin(head, &head.arrival);
+        let Authorized { open, allowed_origins, body, view } = authorize(context, head, body);
         let exchange = Self {
             streams,
             xrpc: is_xrpc(head.uri.path()),
@@ -182,7 +191,7 @@ impl Exchange {
             allowed_origins,
             unread_body,
             observed,
-            client: arrival.client,
+            client: head.arrival.client,
             credential,
             view,
         };
@@ -192,14 +201,19 @@ impl Exchange {
 
     /// Replaces a 401 or 403 by a retryable error unless this node's keys are current: another node may just have
     /// created the key, or given its account a bucket.
-    async fn confirm_rejection<S: Service>(&self, context: &Context<S>, head: &Parts, response: Response) -> Response {
+    async fn confirm_rejection<S: Service>(
+        &self,
+        context: &Context<S>,
+        head: &RequestHead,
+        response: Response,
+    ) -> Response {
         let has_key = head.headers.contains_key(header::AUTHORIZATION) || auth::token::in_url(head).is_some();
         // Monitoring must also respond without a majority.
         if !auth::is_auth_failure(&response) || !has_key || is_public(head) || is_monitoring(head) {
             return response;
         }
         // An admitted request may have been ended by a later change, so the keys that admitted it do not count.
-        let is_admitted = head.extensions.get::<Authority>().is_some();
+        let is_admitted = head.authority.is_some();
         let view = if is_admitted { context.guard.view().ok() } else { self.view.clone() };
         let Some(view) = view else { return response };
         match context.confirm_view(&view).await {
@@ -237,7 +251,7 @@ impl Exchange {
 }
 
 /// An error in the format of the API that the request is for.
-fn rejection(head: &Parts, error: Error) -> Response {
+fn rejection(head: &RequestHead, error: Error) -> Response {
     if is_xrpc(head.uri.path()) {
         mount::xrpc_error(&error)
     } else if is_queue_api(head.uri.path()) {
@@ -262,7 +276,8 @@ struct Authorized {
 }
 
 /// Authenticates and authorizes a request.
-fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, body: Body) -> Authorized {
+fn authorize<S: Service>(context: &Context<S>, head: &mut RequestHead, body: Body) -> Authorized {
+    let arrival = &head.arrival;
     let current_view = context.guard.view();
     let is_stale = current_view.is_err();
     let view = current_view.or_else(|unavailable| {
@@ -298,7 +313,7 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
         Ok(None) => Ok(body),
         Ok(Some(mut authority)) => {
             let metered = context.guard.meter(&mut authority, &head.method, body);
-            head.extensions.insert(authority);
+            head.authority = Some(authority);
             metered
         }
     };
@@ -348,17 +363,15 @@ fn scope(path: &str) -> Option<Scope> {
 }
 
 /// Determines the client's address from the request's headers.
-fn resolve_client_address(head: &mut Parts) -> Arrival {
-    let mut arrival = Arrival::of(&head.extensions);
-    if !arrival.front.proxies.is_empty() {
-        arrival.client = arrival.front.client(arrival.peer.ip(), &head.headers);
-        head.extensions.insert(arrival.clone());
+fn resolve_client_address(head: &mut RequestHead) {
+    let Arrival { peer, front, .. } = &head.arrival;
+    if !front.proxies.is_empty() {
+        head.arrival.client = front.client(peer.ip(), &head.headers);
     }
-    arrival
 }
 
 /// Stream paths have any depth and encoding, so they are matched here instead of by the router.
-async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Response {
+async fn fallback<S: Service>(app: &App<S>, head: &mut RequestHead, body: Body) -> Response {
     if let Some(redirect) = console::redirect(head) {
         return redirect;
     }
@@ -367,8 +380,8 @@ async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Res
     }
     let path = head.uri.path();
     if is_xrpc(path) || is_operator(path) {
-        let arrival = Arrival::of(&head.extensions);
-        return Box::pin(mount::serve(app.mounted.as_deref(), &arrival, Request::from_parts(head.clone(), body))).await;
+        let request = Request::from_parts(Parts::clone(head), body);
+        return Box::pin(mount::serve(app.mounted.as_deref(), &head.arrival, request)).await;
     }
     if paths::is_databases(path) {
         let served = databases::serve(app.context.of_node(), app.databases.as_ref(), head, body);

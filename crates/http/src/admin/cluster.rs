@@ -1,6 +1,7 @@
 //! `/v1/admin/cluster` and `/v1/admin/nodes`: cluster status, membership and metrics.
 
 use crate::admin::manage::{caller_label, json_response, read, with_allowed_methods};
+use crate::auth::RequestHead;
 use crate::context::Context;
 use crate::core::metrics::{family, label, number};
 use crate::error::{Code, Error};
@@ -8,7 +9,6 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::{get, post};
 use highwater_api::admin::{ClockAccepted, LeaderVerified, SingleCopyAccepted};
@@ -93,7 +93,7 @@ struct Verify {
     partition: String,
 }
 
-async fn verify(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+async fn verify(app: App, head: RequestHead, body: Body) -> Result<Response, Error> {
     let Verify { partition } = read(&app, &head, body).await?;
     let replaced = app.service.replace_corrupt_leader(&partition).await?;
     Ok(json_response(StatusCode::OK, &LeaderVerified { replaced }))
@@ -103,7 +103,7 @@ async fn status(app: App) -> Result<Response, Error> {
     Ok(json_response(StatusCode::OK, &app.service.cluster_status().await?))
 }
 
-async fn init(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+async fn init(app: App, head: RequestHead, body: Body) -> Result<Response, Error> {
     let Init { peer_address, peer_listen, url, zone } = read(&app, &head, body).await?;
     app.service.set_initial_zone(zone).await.map_err(rejected)?;
     let node = NodeInfo { peer_address, url: url.unwrap_or_default(), ..NodeInfo::default() };
@@ -117,7 +117,7 @@ async fn init(app: App, head: Parts, body: Body) -> Result<Response, Error> {
 }
 
 /// The response holds the cluster secret. It must not be logged or cached.
-async fn invite(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+async fn invite(app: App, head: RequestHead, body: Body) -> Result<Response, Error> {
     let Invite { peer_address, url, witness, replaces, zone } = read(&app, &head, body).await?;
     if let Some(zone) = &zone {
         app.service.check_zone(zone).map_err(rejected)?;
@@ -137,14 +137,14 @@ async fn invite(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     Ok(json_response(StatusCode::CREATED, &invitation))
 }
 
-async fn set_address(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+async fn set_address(app: App, head: RequestHead, body: Body) -> Result<Response, Error> {
     let Address { peer_address, peer_listen, url } = read(&app, &head, body).await?;
     app.service.set_address(peer_address.clone(), peer_listen, url).await.map_err(rejected)?;
     tracing::info!(event = "address_changed", peer_address, by = caller_label(&head), "this node has a new address");
     status(app).await
 }
 
-async fn set_zone(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Result<Response, Error> {
+async fn set_zone(app: App, Path(id): Path<String>, head: RequestHead, body: Body) -> Result<Response, Error> {
     let id = node_id(&id)?;
     let Zone { zone } = read(&app, &head, body).await?;
     app.service.set_zone(id, zone.clone()).await.map_err(rejected)?;
@@ -152,7 +152,7 @@ async fn set_zone(app: App, Path(id): Path<String>, head: Parts, body: Body) -> 
     status(app).await
 }
 
-async fn set_replace_after(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+async fn set_replace_after(app: App, head: RequestHead, body: Body) -> Result<Response, Error> {
     let ReplaceAfter { seconds } = read(&app, &head, body).await?;
     app.service.set_replace_after(seconds.map(|seconds| seconds.saturating_mul(1_000))).await.map_err(rejected)?;
     tracing::info!(
@@ -164,20 +164,20 @@ async fn set_replace_after(app: App, head: Parts, body: Body) -> Result<Response
     status(app).await
 }
 
-async fn set_replicas(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+async fn set_replicas(app: App, head: RequestHead, body: Body) -> Result<Response, Error> {
     let Replicas { replicas } = read(&app, &head, body).await?;
     app.service.set_replicas(replicas).await.map_err(rejected)?;
     tracing::info!(event = "replicas_changed", replicas, by = caller_label(&head), "the number of replicas changed");
     status(app).await
 }
 
-async fn rotate_secret(app: App, head: Parts) -> Result<Response, Error> {
+async fn rotate_secret(app: App, head: RequestHead) -> Result<Response, Error> {
     tracing::info!(event = "secret_rotation_began", by = caller_label(&head), "rotating the cluster secret");
     app.service.rotate_secret().await.map_err(rejected)?;
     status(app).await
 }
 
-async fn accept_single_copy(app: App, head: Parts) -> Result<Response, Error> {
+async fn accept_single_copy(app: App, head: RequestHead) -> Result<Response, Error> {
     let spools = app.service.accept_single_copy().await.map_err(rejected)?;
     tracing::warn!(
         event = "single_copy_accepted",
@@ -188,7 +188,7 @@ async fn accept_single_copy(app: App, head: Parts) -> Result<Response, Error> {
     Ok(json_response(StatusCode::OK, &SingleCopyAccepted { spools }))
 }
 
-async fn drain(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Result<Response, Error> {
+async fn drain(app: App, Path(id): Path<String>, head: RequestHead, body: Body) -> Result<Response, Error> {
     let id = node_id(&id)?;
     let Drain { force } = read(&app, &head, body).await?;
     app.service.drain(id, force).await.map_err(rejected)?;
@@ -196,7 +196,7 @@ async fn drain(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Res
     status(app).await
 }
 
-async fn cancel_drain(app: App, Path(id): Path<String>, head: Parts) -> Result<Response, Error> {
+async fn cancel_drain(app: App, Path(id): Path<String>, head: RequestHead) -> Result<Response, Error> {
     let id = node_id(&id)?;
     app.service.cancel_drain(id).await.map_err(rejected)?;
     tracing::info!(
@@ -212,7 +212,7 @@ fn node_id(text: &str) -> Result<u64, Error> {
     text.parse().map_err(|_| Error::new(Code::NodeNotFound, "a node ID is a whole number from 1"))
 }
 
-async fn accept_clock(app: App, head: Parts) -> Result<Response, Error> {
+async fn accept_clock(app: App, head: RequestHead) -> Result<Response, Error> {
     let step_ms = app.service.accept_clock().await.map_err(rejected)?;
     tracing::info!(event = "clock_accepted", step_ms, by = caller_label(&head), "the server follows its system clock");
     Ok(json_response(StatusCode::OK, &ClockAccepted { step_ms }))

@@ -1,7 +1,7 @@
 //! Handlers of the monitoring routes: health and readiness probes, metrics, status and problems.
 
 use crate::admin::state::Admin;
-use crate::auth::Authority;
+use crate::auth::{Authority, RequestHead};
 use crate::core::metrics::{self, family, label, number};
 use crate::core::mount::{Mounted, Number, StatusSource};
 use crate::core::policy::Arrival;
@@ -11,7 +11,6 @@ use crate::problems::node::{messages, service_facts};
 use crate::service::Service;
 use axum::Json;
 use axum::extract::{Request, State};
-use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_api::admin::Certificate;
@@ -112,7 +111,7 @@ async fn spool_copies<S: Service>(app: &Admin<S>) -> Vec<GroupStatus> {
 }
 
 /// `/v1/admin/status`: the node, its groups, its log and the problems, as JSON.
-pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts) -> Result<Response, Error> {
+pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: RequestHead) -> Result<Response, Error> {
     let node = node_status(&app).await?;
     let mut status = describe_services(&app).await?;
     status["problems"] = json!(list_problems(&app, &node, &status).await);

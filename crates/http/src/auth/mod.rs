@@ -5,6 +5,7 @@
 //! accounts and plans. Scope and path are checked before the node is contacted, so a rejection reveals nothing about
 //! what exists. Repeated failures are slowed down.
 
+mod head;
 mod jwt;
 mod live;
 mod open_requests;
@@ -15,12 +16,12 @@ pub(crate) mod restricted;
 mod throttle;
 pub(crate) mod token;
 
+pub(crate) use head::RequestHead;
 pub(crate) use live::{ended, guarded, until};
 pub(crate) use quota::{check as check_quota, check_storage};
 
 use crate::core::paths::below_streams;
 use crate::core::permits;
-use crate::core::policy::Arrival;
 use crate::error::{Code, Error};
 use crate::names;
 use crate::service::Service;
@@ -62,7 +63,7 @@ pub(crate) struct Guard {
     subscription_usage: Mutex<BTreeMap<(String, Resource), u64>>,
 }
 
-/// A request's authorization. Every request carries one as an extension.
+/// A request's authorization.
 #[derive(Debug, Clone)]
 pub(crate) struct Authority {
     /// The control state it was checked against.
@@ -214,11 +215,11 @@ pub(crate) fn throttle_key(credential: Option<&HeaderValue>, client: IpAddr) -> 
 
 /// The client charged for a response's memory: its key, or else its IPv4 address or IPv6 /64. A token counts as
 /// both, so that one stalled browser does not use up the share of all others.
-pub(crate) fn client_id(head: &Parts) -> ClientId {
-    let authority = head.extensions.get::<Authority>();
+pub(crate) fn client_id(head: &RequestHead) -> ClientId {
+    let authority = head.authority.as_ref();
     let key = authority.and_then(Authority::key_id);
     let has_token = authority.is_some_and(|authority| authority.grant.is_some());
-    let address = (key.is_none() || has_token).then(|| permits::address_bucket(Arrival::of(&head.extensions).client));
+    let address = (key.is_none() || has_token).then(|| permits::address_bucket(head.arrival.client));
     let mut hasher = DefaultHasher::new();
     (key.map(|key| key.to_string()), address).hash(&mut hasher);
     ClientId::numbered(hasher.finish())
@@ -257,9 +258,9 @@ impl Authority {
     }
 
     /// The authorization that the router attached to a request.
-    pub(crate) fn of(head: &Parts) -> Result<&Self, Error> {
-        head.extensions
-            .get()
+    pub(crate) fn of(head: &RequestHead) -> Result<&Self, Error> {
+        head.authority
+            .as_ref()
             .ok_or_else(|| Error::new(Code::Internal, "internal error: the request was not authorized"))
     }
 
@@ -351,7 +352,7 @@ fn check_permission(key: &Key, grant: Option<&Grant>, view: &View, scopes: &[Sco
 /// half sent and complete them after the revocation.
 /// # Errors
 /// The authorization error.
-pub(crate) fn reauthorize<S: Service>(guard: &Guard, service: &S, head: &Parts) -> Result<(), Error> {
+pub(crate) fn reauthorize<S: Service>(guard: &Guard, service: &S, head: &RequestHead) -> Result<(), Error> {
     let authority = Authority::of(head)?;
     let view = guard.view().or_else(|unavailable| authority.stale_view().ok_or(unavailable))?;
     authority.recheck(&view, service.wall())

@@ -9,8 +9,7 @@ use crate::core::policy::{Arrival, ListenerPolicy};
 use crate::core::routes::{ResponseFuture, Routes};
 use crate::core::stall_timeout::{ConnectionResources, StallTimeout};
 use crate::core::traffic::{self, Traffic};
-use crate::core::wakeups::{Http1Body, poll_when_woken};
-use axum::body::Body;
+use crate::core::wakeups::{IncomingBody, poll_when_woken};
 use axum::http::{StatusCode, Version, header};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -173,7 +172,7 @@ fn builder(options: &HttpOptions) -> Builder<TokioExecutor> {
     builder
 }
 
-/// The routes for one connection. It attaches the connection's `Arrival` (peer address, TLS and listener policy) to
+/// The routes for one connection. It passes the connection's `Arrival` (peer address, TLS and listener policy) with
 /// every request.
 ///
 /// An upgraded connection stops being HTTP here, but keeps its permit until its new owner drops it.
@@ -192,13 +191,12 @@ impl hyper::service::Service<hyper::Request<Incoming>> for ConnectionService {
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
         self.has_request.store(true, Ordering::Relaxed);
         let is_http1 = request.version() <= Version::HTTP_11;
-        let mut request = request.map(|body| if is_http1 { Body::new(Http1Body(body)) } else { Body::new(body) });
-        request.extensions_mut().insert(self.arrival.clone());
+        let request = request.map(|body| IncomingBody { body, is_http1 });
         // Only upgrades need their own task, which would slow down every other request.
         if !request.headers().contains_key(header::UPGRADE) {
-            return self.routes.answer(request);
+            return self.routes.answer(request, self.arrival.clone());
         }
-        let (answering, held) = (self.routes.answer(request), self.held.clone());
+        let (answering, held) = (self.routes.answer(request, self.arrival.clone()), self.held.clone());
         Box::pin(async move {
             let answer = answering.await;
             if answer.as_ref().is_ok_and(|answer| answer.status() == StatusCode::SWITCHING_PROTOCOLS) {

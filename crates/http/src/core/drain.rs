@@ -9,6 +9,7 @@
 
 use crate::core::headers;
 use crate::core::options::HttpOptions;
+use axum::BoxError;
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, Version, header};
@@ -25,10 +26,15 @@ use tokio::time::{Instant, timeout_at};
 /// Receives a request body that its handler drops unread.
 type Slot = Arc<Mutex<Option<Body>>>;
 
+/// A request's body. One that comes straight from its connection is not boxed yet.
+pub(crate) trait RequestBody: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static {}
+
+impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static> RequestBody for B {}
+
 /// Wraps a request's body so that it outlives the handler, and returns a handle to it.
-pub(crate) fn watch(head: &Parts, body: Body) -> (Body, Option<UnreadBody>) {
+pub(crate) fn watch(head: &Parts, body: impl RequestBody) -> (Body, Option<UnreadBody>) {
     if body.is_end_stream() {
-        return (body, None);
+        return (Body::new(body), None);
     }
     let slot = Slot::default();
     let expected = head.version <= Version::HTTP_11 && headers::expects_continue(&head.headers);
@@ -47,7 +53,7 @@ impl UnreadBody {
     /// Drains the rest of the body once `response` is sent.
     pub(crate) fn follow(self, response: &mut Response, options: &HttpOptions) {
         let left = self.slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(left) = left.filter(|body| !body.is_end_stream()) else { return };
+        let Some(left) = left else { return };
         // A client must learn that its body is too large, however large that is. The time limits still apply.
         let is_too_large = response.status() == StatusCode::PAYLOAD_TOO_LARGE;
         let drain = Drain {
@@ -65,16 +71,16 @@ impl UnreadBody {
 }
 
 /// A request body that moves to its slot if dropped before its end.
-struct Watched {
-    body: Option<Body>,
+struct Watched<B: RequestBody> {
+    body: Option<B>,
     slot: Slot,
 }
 
-impl HttpBody for Watched {
+impl<B: RequestBody> HttpBody for Watched<B> {
     type Data = Bytes;
-    type Error = axum::Error;
+    type Error = B::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = Pin::new(body).poll_frame(cx);
         if let Poll::Ready(None | Some(Err(_))) = frame {
@@ -93,9 +99,11 @@ impl HttpBody for Watched {
     }
 }
 
-impl Drop for Watched {
+impl<B: RequestBody> Drop for Watched<B> {
     fn drop(&mut self) {
-        *self.slot.lock().unwrap_or_else(PoisonError::into_inner) = self.body.take();
+        if let Some(body) = self.body.take().filter(|body| !body.is_end_stream()) {
+            *self.slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(Body::new(body));
+        }
     }
 }
 

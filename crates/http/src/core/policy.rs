@@ -3,7 +3,6 @@
 
 use crate::core::network::Network;
 use crate::core::paths;
-use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, header};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -111,7 +110,7 @@ fn address(text: &str) -> Option<IpAddr> {
     parsed.ok().map(|address: IpAddr| address.to_canonical())
 }
 
-/// How a request reached this server. Every request carries one as an extension.
+/// How a request reached this server. A request in axum's router carries one as an extension.
 #[derive(Debug, Clone)]
 pub(crate) struct Arrival {
     /// The other end of the connection.
@@ -140,18 +139,6 @@ impl Default for Arrival {
     fn default() -> Self {
         Self::new(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0), false, Arc::default())
     }
-}
-
-/// A path's absolute URL, based on the public URL or else the request's host.
-pub(crate) fn url(head: &Parts, path: &str) -> Option<String> {
-    let Arrival { secure, front, .. } = Arrival::of(&head.extensions);
-    if let Some(url) = &front.url_public {
-        return Some(format!("{url}{path}"));
-    }
-    let scheme = if secure { "https" } else { "http" };
-    let authority = head.uri.authority().map(|authority| authority.as_str());
-    let host = authority.or_else(|| head.headers.get(header::HOST).and_then(|host| host.to_str().ok()))?;
-    Some(format!("{scheme}://{host}{path}"))
 }
 
 // Hidden aliases keep released names working.

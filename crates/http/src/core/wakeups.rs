@@ -40,31 +40,37 @@ impl Drop for HeldWakeups {
     }
 }
 
-/// A request body that does not wake its connection for the last chunk.
+/// A request body that does not wake an HTTP/1 connection for the last chunk.
 ///
 /// hyper asks the connection for more whenever a chunk is taken. For a small request, that is one poll in three, and
 /// 3% of the instructions of an append or a send.
-pub(crate) struct Http1Body(pub Incoming);
+pub(crate) struct IncomingBody {
+    pub body: Incoming,
+    pub is_http1: bool,
+}
 
-impl Body for Http1Body {
+impl Body for IncomingBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        if !self.is_http1 {
+            return Pin::new(&mut self.body).poll_frame(cx);
+        }
         let held = HeldWakeups::begin();
-        let frame = Pin::new(&mut self.0).poll_frame(cx);
-        if frame.is_ready() && self.0.is_end_stream() {
+        let frame = Pin::new(&mut self.body).poll_frame(cx);
+        if frame.is_ready() && self.body.is_end_stream() {
             held.discard();
         }
         frame
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
+        self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.size_hint()
+        self.body.size_hint()
     }
 }
 
@@ -192,10 +198,10 @@ mod tests {
         server.await.expect("no panic")
     }
 
-    /// This depends on hyper's internals. If an update removes the gain, remove `Http1Body`.
+    /// This depends on hyper's internals. If an update removes the gain, remove `IncomingBody`.
     #[tokio::test]
     async fn dropping_the_last_wakeup_saves_polls_and_stalls_no_request() {
-        let wrap = |body| AnyBody::new(Http1Body(body));
+        let wrap = |body| AnyBody::new(IncomingBody { body, is_http1: true });
         let (plain, wrapped) = (polls(AnyBody::new, &["ping"]).await, polls(wrap, &["ping"]).await);
         assert!(wrapped < plain, "{wrapped} polls against {plain}");
         // A body that arrives in parts gains nothing, but must complete.

@@ -4,14 +4,13 @@
 use super::input;
 use super::problem::{Kind, Problem};
 use crate::auth::restricted::{RESTRICTED, redact_queue};
-use crate::auth::{self, Authority};
+use crate::auth::{self, Authority, RequestHead};
 use crate::context::Context;
 use crate::core::body;
 use crate::core::options::HttpOptions;
 use crate::core::paths::is_send;
 use crate::error::Error;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -71,7 +70,7 @@ impl Queues {
     }
 
     /// Reads a body without charging the node's write budget. A send then needs [`Call::admit`].
-    pub(crate) async fn read_body(&self, head: &Parts, body: Body, send: bool) -> Result<Bytes, Error> {
+    pub(crate) async fn read_body(&self, head: &RequestHead, body: Body, send: bool) -> Result<Bytes, Error> {
         let (budget, options) =
             if send { (&self.unverified_sends, &self.send_options) } else { (&self.bodies, &self.other_options) };
         body::check_length(&body, options)?;
@@ -110,7 +109,7 @@ impl<T> Json<T> {
 pub(crate) struct Call<'a> {
     app: &'a Queues,
     pub node: &'a Handle,
-    pub head: &'a Parts,
+    pub head: &'a RequestHead,
     pub authority: &'a Authority,
     key: Option<&'a Key>,
     /// Empty in open mode and for keys without an account.
@@ -134,8 +133,8 @@ struct AccountQuery {
 }
 
 impl<'a> Call<'a> {
-    pub fn new(app: &'a Queues, head: &'a Parts, [name, item]: [&'a str; 2]) -> Result<Self, Problem> {
-        let authority = head.extensions.get::<Authority>().ok_or_else(Problem::unexpected)?;
+    pub fn new(app: &'a Queues, head: &'a RequestHead, [name, item]: [&'a str; 2]) -> Result<Self, Problem> {
+        let authority = head.authority.as_ref().ok_or_else(Problem::unexpected)?;
         let key = authority.key_id().map(|id| authority.view.key(id).ok_or_else(Problem::unexpected)).transpose()?;
         let (key, node) = (key.map(AsRef::<Key>::as_ref), &app.context.service);
         let mut account = key.and_then(|key| key.account.as_deref()).unwrap_or_default();
@@ -383,7 +382,7 @@ impl<'a> Call<'a> {
 }
 
 /// Also accepts what `curl -d` and `fetch` send by default.
-fn check_media_type(head: &Parts) -> Result<(), Problem> {
+fn check_media_type(head: &RequestHead) -> Result<(), Problem> {
     let value = head.headers.get(header::CONTENT_TYPE);
     if value.is_some_and(|value| value == "application/json") {
         return Ok(());

@@ -22,13 +22,12 @@ pub use messages::parse_undone_header;
 pub(crate) use messages::{attribute_text, body_text, store};
 pub(crate) use problem::{Kind, Problem};
 
-use crate::auth::{self, Authority};
+use crate::auth::{self, Authority, RequestHead};
 use crate::core::headers;
 use crate::core::paths::is_receive;
 use crate::error::Error;
 use crate::names;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{HeaderName, header};
 use axum::response::Response;
 use std::hash::{BuildHasher, RandomState};
@@ -37,7 +36,7 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("request-id");
 const SPOOL_EPOCH: HeaderName = HeaderName::from_static("spool-epoch");
 
 /// Serves an authenticated request.
-pub(crate) async fn dispatch(app: &Queues, head: &Parts, body: Body) -> Response {
+pub(crate) async fn dispatch(app: &Queues, head: &RequestHead, body: Body) -> Response {
     if head.uri.path() == "/openapi.json" {
         return finish(head, openapi::serve(&head.method));
     }
@@ -45,11 +44,11 @@ pub(crate) async fn dispatch(app: &Queues, head: &Parts, body: Body) -> Response
 }
 
 /// The response to a request that a shared layer rejected.
-pub(crate) fn rejection(head: &Parts, error: Error) -> Response {
+pub(crate) fn rejection(head: &RequestHead, error: Error) -> Response {
     finish(head, Err(error.into()))
 }
 
-async fn route(app: &Queues, head: &Parts, body: Body) -> Result<Response, Problem> {
+async fn route(app: &Queues, head: &RequestHead, body: Body) -> Result<Response, Problem> {
     let (endpoint, parameters) = endpoints::find(&head.method, head.uri.path())?;
     let mut call = match Call::new(app, head, parameters) {
         Err(problem) if problem.kind == Kind::AccountNotFound => {
@@ -84,7 +83,7 @@ async fn route(app: &Queues, head: &Parts, body: Body) -> Result<Response, Probl
     }
 }
 
-fn finish(head: &Parts, result: Result<Response, Problem>) -> Response {
+fn finish(head: &RequestHead, result: Result<Response, Problem>) -> Response {
     let given = head.headers.get(REQUEST_ID).filter(|id| (1..=128).contains(&id.len()) && id.to_str().is_ok());
     let id = given.cloned().unwrap_or_else(|| headers::decimal(RandomState::new().hash_one(())));
     let mut response =

@@ -4,10 +4,8 @@
 use super::Sqs;
 use super::error::{ErrorCode, SqsError};
 use super::signature::Signature;
-use crate::auth::{self, Authority};
-use crate::core::policy::Arrival;
+use crate::auth::{self, Authority, RequestHead};
 use axum::body::Body;
-use axum::http::request::Parts;
 use bytes::Bytes;
 use highwater_control::View;
 use std::sync::Arc;
@@ -17,8 +15,8 @@ use std::time::Duration;
 const CONTROL_WAIT: Duration = Duration::from_secs(4);
 
 /// The router attaches an `Authority` to an SQS request only in open mode.
-fn admitted_in_open_mode(head: &Parts) -> bool {
-    head.extensions.get::<Authority>().is_some()
+fn admitted_in_open_mode(head: &RequestHead) -> bool {
+    head.authority.is_some()
 }
 
 fn unknown_access_key() -> SqsError {
@@ -28,7 +26,7 @@ fn unknown_access_key() -> SqsError {
 /// Rejects a malformed signature or an unknown access key before the body is read, so that the body takes no memory.
 pub(super) fn check_before_body(
     app: &Sqs,
-    head: &Parts,
+    head: &RequestHead,
     signature: &Result<Signature, SqsError>,
 ) -> Result<(), SqsError> {
     let Some(view) = app.context.guard.view().ok().filter(|view| view.is_keyed()) else { return Ok(()) };
@@ -56,7 +54,7 @@ async fn current_view(app: &Sqs) -> Result<Arc<View>, SqsError> {
 /// permissions (`Authority`) to the request.
 pub(super) async fn authenticate(
     app: &Sqs,
-    head: &mut Parts,
+    head: &mut RequestHead,
     signature: &Result<Signature, SqsError>,
     body: &Bytes,
 ) -> Result<(), SqsError> {
@@ -65,7 +63,7 @@ pub(super) async fn authenticate(
         return Ok(auth::reauthorize(guard, node, head)?);
     }
     let view = current_view(app).await?;
-    if !view.is_keyed() && Arrival::of(&head.extensions).front.open {
+    if !view.is_keyed() && head.arrival.front.open {
         // The request came before the server knew that it is open, so it has not passed the checks of open mode.
         return Err(SqsError::new(ErrorCode::ServiceUnavailable, "the server is starting; try again"));
     }
@@ -78,6 +76,6 @@ pub(super) async fn authenticate(
     let metered = guard.meter(&mut authority, &head.method, Body::from(body.clone())).map_err(|(error, _)| error)?;
     // The body's bytes count against the rate limit only when they are read through the meter.
     axum::body::to_bytes(metered, usize::MAX).await.map_err(|_| SqsError::unexpected())?;
-    head.extensions.insert(authority);
+    head.authority = Some(authority);
     Ok(())
 }

@@ -1,8 +1,7 @@
 //! Formats and parses SQS identifiers: queue URLs, ARNs, message IDs and receipt handles.
 
 use super::error::{ErrorCode, SqsError};
-use crate::core::policy;
-use axum::http::request::Parts;
+use crate::auth::RequestHead;
 use data_encoding::HEXLOWER;
 use highwater_base::Millis;
 use std::fmt;
@@ -14,9 +13,9 @@ pub(super) fn is_fifo(queue: &str) -> bool {
     queue.ends_with(".fifo")
 }
 
-pub(super) fn queue_url(head: &Parts, queue: &str) -> String {
+pub(super) fn queue_url(head: &RequestHead, queue: &str) -> String {
     let path = format!("/{ACCOUNT_NUMBER}/{queue}");
-    policy::url(head, &path).unwrap_or(path)
+    head.url(&path).unwrap_or(path)
 }
 
 pub(super) fn queue_in_url(url: &str) -> &str {

@@ -22,7 +22,7 @@ mod xml;
 
 pub use fuzz::parse_sqs_request;
 
-use crate::auth;
+use crate::auth::{self, RequestHead};
 use crate::context::Context;
 use crate::core::metrics::Work;
 use crate::core::{headers, paths};
@@ -31,7 +31,6 @@ use crate::names;
 use crate::queues::{Call, Queues};
 use action::Action;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -69,7 +68,7 @@ impl Sqs {
 }
 
 /// Serves a request. It has an `Authority` only in open mode; otherwise its signature is checked here.
-pub(crate) async fn dispatch(app: &Sqs, head: &mut Parts, body: Body) -> Response {
+pub(crate) async fn dispatch(app: &Sqs, head: &mut RequestHead, body: Body) -> Response {
     let began = Instant::now();
     let request_id = new_request_id();
     let signature = Signature::parse(&head.headers);
@@ -89,14 +88,14 @@ pub(crate) async fn dispatch(app: &Sqs, head: &mut Parts, body: Body) -> Respons
 }
 
 /// The response to a request that a shared layer rejected.
-pub(crate) fn rejection(head: &Parts, error: Error) -> Response {
+pub(crate) fn rejection(head: &RequestHead, error: Error) -> Response {
     finish(head, new_request_id(), Err(error.into()))
 }
 
 /// A request's action and body. The action of a JSON request is known even if its body cannot be read.
 async fn read(
     app: &Sqs,
-    head: &Parts,
+    head: &RequestHead,
     signature: &Result<Signature, SqsError>,
     body: Body,
 ) -> Result<(Action, Result<Bytes, Error>), SqsError> {
@@ -110,7 +109,7 @@ async fn read(
     Ok((form::action(&form)?, Ok(form)))
 }
 
-fn parse(action: Action, head: &Parts, body: &[u8]) -> Result<Parsed, SqsError> {
+fn parse(action: Action, head: &RequestHead, body: &[u8]) -> Result<Parsed, SqsError> {
     let json = if paths::is_sqs_query(&head.headers) { &form::to_json(body)?[..] } else { body };
     request::parse(action, head.uri.path(), json)
 }
@@ -137,7 +136,7 @@ async fn to_xml(action: Action, response: Response, request_id: u64) -> Result<R
 async fn serve(
     app: &Sqs,
     action: Action,
-    head: &mut Parts,
+    head: &mut RequestHead,
     signature: &Result<Signature, SqsError>,
     body: Result<Bytes, Error>,
     began: Instant,
@@ -168,7 +167,7 @@ async fn serve(
 async fn authenticate_and_run(
     app: &Sqs,
     action: Action,
-    head: &mut Parts,
+    head: &mut RequestHead,
     signature: &Result<Signature, SqsError>,
     body: &Bytes,
 ) -> Result<Response, SqsError> {
@@ -218,7 +217,7 @@ fn new_request_id() -> u64 {
     RandomState::new().hash_one(())
 }
 
-fn finish(head: &Parts, request_id: u64, result: Result<Response, SqsError>) -> Response {
+fn finish(head: &RequestHead, request_id: u64, result: Result<Response, SqsError>) -> Response {
     let is_query = paths::is_sqs_query(&head.headers);
     let mut response = result.unwrap_or_else(|error| error.render(is_query, request_id));
     response.headers_mut().insert(header::CONTENT_TYPE, if is_query { XML } else { JSON });

@@ -1,5 +1,6 @@
 //! POST on a stream: appends bytes, claims a producer epoch (which fences the previous writer), or closes the stream.
 
+use crate::auth::RequestHead;
 use crate::core::body;
 use crate::core::headers;
 use crate::error::{Code, Error};
@@ -10,7 +11,6 @@ use crate::streams::state::Streams;
 use crate::streams::{owner, response};
 use axum::body::Body;
 use axum::http::HeaderMap;
-use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use highwater_base::Incarnation;
@@ -55,7 +55,7 @@ impl AppendHead {
 pub(crate) async fn append<S: Service>(
     app: &Streams<S>,
     path: String,
-    head: &mut Parts,
+    head: &mut RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     let requested = AppendHead::parse(&head.headers)?;

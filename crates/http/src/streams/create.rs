@@ -1,6 +1,6 @@
 //! PUT: creates a stream, or confirms one with the same settings.
 
-use crate::auth::Authority;
+use crate::auth::{Authority, RequestHead};
 use crate::context::Context;
 use crate::error::{Code, Error};
 use crate::service::Service;
@@ -12,7 +12,6 @@ use crate::streams::json::{self, JsonError};
 use crate::streams::response;
 use crate::streams::state::Streams;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use highwater_control::{Resource, Scope};
@@ -30,7 +29,7 @@ const CONTENT_TYPE_DEFAULT: &str = "application/octet-stream";
 pub(crate) async fn create<S: Service>(
     app: &Streams<S>,
     path: String,
-    head: &Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     let headers = &head.headers;
@@ -71,7 +70,7 @@ pub(crate) async fn create<S: Service>(
 }
 
 /// Counts a new stream against the account that owns its bucket, whichever key creates it.
-pub(super) async fn reserve(node: &Handle, path: &str, head: &Parts) -> Result<LimitReservation, Error> {
+pub(super) async fn reserve(node: &Handle, path: &str, head: &RequestHead) -> Result<LimitReservation, Error> {
     let Some(account) = Authority::of(head)?.view.owner_of(path) else { return Ok(LimitReservation::default()) };
     match node.reserve(&account.name, Resource::Streams, 1).await {
         Ok(reservation) => Ok(reservation),
@@ -96,7 +95,7 @@ async fn create_fork(
     app: &Context<Handle>,
     path: String,
     mut request: Request,
-    head: &Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     let reader = Authority::of(head)?.permit(&[Scope::Read], &request.source)?;

@@ -1,18 +1,18 @@
 //! DELETE: removes a stream and its bytes.
 
+use crate::auth::RequestHead;
 use crate::error::Error;
 use crate::service::Service;
 use crate::streams::expired_branch;
 use crate::streams::fields;
 use crate::streams::response;
 use crate::streams::state::Streams;
-use axum::http::request::Parts;
 use axum::response::Response;
 use highwater_stream::fork::Progress;
 use highwater_stream::{Operation, Outcome};
 
 /// Handles DELETE on a stream.
-pub(crate) async fn delete<S: Service>(app: &Streams<S>, path: String, head: &Parts) -> Result<Response, Error> {
+pub(crate) async fn delete<S: Service>(app: &Streams<S>, path: String, head: &RequestHead) -> Result<Response, Error> {
     let incarnation = fields::incarnation(&head.headers)?;
     app.service.route(&path)?;
     let admission = app.service.admit(0)?;

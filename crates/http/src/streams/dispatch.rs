@@ -1,6 +1,6 @@
 //! Routes a stream request to its handler.
 
-use crate::auth::{self, Authority};
+use crate::auth::{self, Authority, RequestHead};
 use crate::core::paths::below_streams;
 use crate::core::{body, cors};
 use crate::error::{Code, Error};
@@ -12,14 +12,17 @@ use crate::streams::{
     append, create, delete, head, immutable, read, retention, retention_policy, snapshot, subscriptions,
 };
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{Method, header};
 use axum::response::Response;
 use highwater_control::Scope;
 use highwater_stream::tail::INTERNAL;
 
 /// Serves an authenticated request below `/v1/stream`.
-pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, body: Body) -> Result<Response, Error> {
+pub(crate) async fn dispatch<S: Service>(
+    app: &Streams<S>,
+    head: &mut RequestHead,
+    body: Body,
+) -> Result<Response, Error> {
     if head.method == Method::OPTIONS {
         return Ok(cors::preflight());
     }
@@ -29,8 +32,9 @@ pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, bod
         return Box::pin(subscriptions::serve(app, head, body)).await;
     }
     let target = path::parse(encoded)?;
-    if let Some(authority) = head.extensions.get_mut::<Authority>().filter(|authority| !authority.is_open()) {
-        authority.require(scopes(&target, &head.method), target.stream())?;
+    let scopes = scopes(&target, &head.method);
+    if let Some(authority) = &mut head.authority {
+        authority.require(scopes, target.stream())?;
     }
     let authority = Authority::of(head)?;
     // A policy frees space, so an account over its quota may set one.
@@ -54,7 +58,7 @@ async fn serve<S: Service>(
     app: &Streams<S>,
     target: Target,
     authority: &Authority,
-    head: &Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     let path = match target {
@@ -82,7 +86,7 @@ async fn part<S: Service>(
     app: &Streams<S>,
     path: String,
     part: Part,
-    head: &Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     let method = &head.method;

@@ -1,13 +1,12 @@
 //! HEAD: a stream's settings and offsets, and the server's identity.
 
-use crate::auth::Authority;
+use crate::auth::{Authority, RequestHead};
 use crate::core::headers::set;
 use crate::error::Error;
 use crate::names;
 use crate::service::Service;
 use crate::streams::state::Streams;
 use crate::streams::{expiry, fields, owner, path};
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_base::limits;
@@ -17,7 +16,7 @@ use highwater_stream::chunk::CHUNKS_MAX;
 pub(super) use highwater_stream::owner::DATABASE_CONTENT_TYPE;
 
 /// Handles HEAD on a stream.
-pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &Parts) -> Result<Response, Error> {
+pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &RequestHead) -> Result<Response, Error> {
     let requested = fields::incarnation(&head.headers)?;
     let stream = app.service.head(path).await??;
     if requested.is_some_and(|requested| requested != stream.incarnation) {

@@ -3,7 +3,7 @@
 //! An incarnation is one history of a stream: its ID changes when the stream is recreated or the server is restored.
 //! The path has that ID and the offset in canonical form, so each resource has one URL and can be cached forever.
 
-use crate::auth;
+use crate::auth::{self, RequestHead};
 use crate::core::headers::set;
 use crate::error::{Code, Error};
 use crate::names;
@@ -13,7 +13,6 @@ use crate::streams::json;
 use crate::streams::snapshot;
 use crate::streams::state::Streams;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::BytesMut;
@@ -33,7 +32,7 @@ pub(crate) async fn read<S: Service>(
     path: String,
     incarnation: &str,
     rest: &[String],
-    head: &Parts,
+    head: &RequestHead,
 ) -> Result<Response, Error> {
     let [kind, offset] = rest else { return Err(not_found()) };
     if !matches!(kind.as_str(), "chunk" | "snapshot") {
@@ -66,7 +65,7 @@ async fn chunk<S: Service>(
     path: String,
     incarnation: Incarnation,
     offset: Offset,
-    head: &Parts,
+    head: &RequestHead,
 ) -> Result<Response, Error> {
     let end = (offset.0 / CHUNK_BYTES).saturating_add(1).saturating_mul(CHUNK_BYTES);
     let reservation = app.response_budget.wait(end - offset.0, auth::client_id(head)).await;

@@ -1,6 +1,6 @@
 //! GET on a stream: catch-up reads, which return existing bytes, and long polls, which wait for new ones.
 
-use crate::auth;
+use crate::auth::{self, RequestHead};
 use crate::core::headers::set;
 use crate::error::{Code, Error};
 use crate::names;
@@ -13,7 +13,6 @@ use crate::streams::query::{self, Live, ReadQuery};
 use crate::streams::sse;
 use crate::streams::state::Streams;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_node::api::json::is_json;
@@ -29,7 +28,7 @@ const REVALIDATE: HeaderValue = HeaderValue::from_static("public, no-cache");
 const COLLAPSE: HeaderValue = HeaderValue::from_static("public, max-age=0, s-maxage=2");
 
 /// Handles GET on a stream.
-pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Parts) -> Result<Response, Error> {
+pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &RequestHead) -> Result<Response, Error> {
     let incarnation = fields::incarnation(&head.headers)?;
     let query = query::parse(head.uri.query().unwrap_or_default())?;
     let wait_ms = match query.live {
@@ -71,7 +70,7 @@ fn render<S: Service>(
     reservation: Reservation,
     rest: Option<ChunkedBody<S>>,
     query: &ReadQuery,
-    head: &Parts,
+    head: &RequestHead,
 ) -> Response {
     let live = query.live != Live::No;
     let mut headers = HeaderMap::new();

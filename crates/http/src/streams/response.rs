@@ -1,10 +1,9 @@
 //! Renders the responses to writes.
 
+use crate::auth::RequestHead;
 use crate::core::headers::{durability, set, set_number, set_offset};
-use crate::core::policy::url;
 use crate::error::Error;
 use crate::names;
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_base::Incarnation;
@@ -15,12 +14,12 @@ use highwater_stream::{ClosedEpoch, Created, Outcome, Receipt};
 const HEADERS_USUAL: usize = 12;
 
 /// Renders the response to a write.
-pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error> {
+pub(crate) fn write(answer: WriteAnswer, head: &RequestHead) -> Result<Response, Error> {
     write_with(HeaderMap::new(), answer, head)
 }
 
 /// Like [`write()`], reusing an empty header map's allocation.
-pub(crate) fn write_with(empty: HeaderMap, answer: WriteAnswer, head: &Parts) -> Result<Response, Error> {
+pub(crate) fn write_with(empty: HeaderMap, answer: WriteAnswer, head: &RequestHead) -> Result<Response, Error> {
     let mut response = StatusCode::NO_CONTENT.into_response();
     let headers = response.headers_mut();
     debug_assert!(empty.is_empty(), "request headers must not be echoed");
@@ -90,14 +89,14 @@ pub(crate) fn write_with(empty: HeaderMap, answer: WriteAnswer, head: &Parts) ->
     Ok(response)
 }
 
-fn created(headers: &mut HeaderMap, stream: &Created, head: &Parts) {
+fn created(headers: &mut HeaderMap, stream: &Created, head: &RequestHead) {
     set(headers, header::CONTENT_TYPE, &stream.content_type);
     set_offset(headers, names::STREAM_NEXT_OFFSET, stream.next);
     set_number(headers, names::STREAM_INCARNATION, stream.incarnation.get());
     if stream.closed {
         headers.insert(names::STREAM_CLOSED, names::TRUE);
     }
-    if let Some(location) = url(head, head.uri.path()) {
+    if let Some(location) = head.url(head.uri.path()) {
         set(headers, header::LOCATION, location);
     }
 }

@@ -1,12 +1,12 @@
 //! PUT of the retained offset, which discards the bytes below it.
 
+use crate::auth::RequestHead;
 use crate::error::{Code, Error};
 use crate::service::Service;
 use crate::streams::fields;
 use crate::streams::snapshot;
 use crate::streams::state::Streams;
 use crate::streams::{owner, response};
-use axum::http::request::Parts;
 use axum::response::Response;
 use highwater_stream::Operation;
 
@@ -15,7 +15,7 @@ pub(crate) async fn retain<S: Service>(
     app: &Streams<S>,
     path: String,
     path_offset: &str,
-    head: &Parts,
+    head: &RequestHead,
 ) -> Result<Response, Error> {
     if fields::has_producer_headers(&head.headers) {
         return Err(Error::new(Code::InvalidProducer, "producer headers are not allowed when setting retention"));

@@ -1,6 +1,6 @@
 //! GET and PUT of `…/retention/policy`, which limits a stream's age or size.
 
-use crate::auth;
+use crate::auth::{self, RequestHead};
 use crate::context::Context;
 use crate::core::headers::durability;
 use crate::error::{Code, Error};
@@ -9,7 +9,6 @@ use crate::service::Service;
 use crate::streams::fields;
 use axum::Json;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use highwater_base::Offset;
@@ -26,7 +25,12 @@ use serde_json::json;
 const SEARCH_BYTES: u64 = 1 << 20;
 
 /// Handles a request for the policy of the stream at `path`.
-pub(crate) async fn serve(app: &Context<Handle>, path: String, head: &Parts, body: Body) -> Result<Response, Error> {
+pub(crate) async fn serve(
+    app: &Context<Handle>,
+    path: String,
+    head: &RequestHead,
+    body: Body,
+) -> Result<Response, Error> {
     let wanted = match head.method {
         Method::GET | Method::HEAD => None,
         Method::PUT => Some(app.read_json::<Policy>(head, body).await?),

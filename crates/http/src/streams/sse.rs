@@ -8,7 +8,7 @@
 //!
 //! Source: Durable Streams protocol, section 5.8.
 
-use crate::auth;
+use crate::auth::{self, RequestHead};
 use crate::error::Error;
 use crate::names;
 use crate::service::Service;
@@ -20,7 +20,6 @@ use crate::streams::fanout::{Fanouts, Membership, Polled, Reader, reserved_bytes
 use crate::streams::query::ReadQuery;
 use crate::streams::state::Streams;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -60,7 +59,7 @@ pub(crate) async fn read<S: Service>(
     app: &Streams<S>,
     mut request: ReadRequest,
     query: &ReadQuery,
-    head: &Parts,
+    head: &RequestHead,
 ) -> Result<Response, Error> {
     let client = auth::client_id(head);
     let resumed = EventId::of(head);

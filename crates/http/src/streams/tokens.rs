@@ -1,14 +1,13 @@
 //! `POST /v1/tokens`: derives a short-lived token from the caller's API key.
 
 use crate::auth::token::{Claims, LIFETIME_S_MAX};
-use crate::auth::{self, Authority};
+use crate::auth::{self, Authority, RequestHead};
 use crate::context::Context;
 use crate::error::{Code, Error};
 use crate::names;
 use crate::service::Service;
 use axum::Json;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use highwater_control::{Credential, Operation};
@@ -27,7 +26,7 @@ struct NewToken {
 }
 
 /// Only a key's first token writes anything.
-pub(crate) async fn create<S: Service>(app: &Context<S>, head: &Parts, body: Body) -> Result<Response, Error> {
+pub(crate) async fn create<S: Service>(app: &Context<S>, head: &RequestHead, body: Body) -> Result<Response, Error> {
     if head.method != Method::POST {
         return Err(Error::method_not_allowed("POST"));
     }

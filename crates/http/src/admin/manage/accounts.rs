@@ -3,9 +3,11 @@
 
 use super::{caller_label, change as ordered, internal, json_response, read, write_response};
 use crate::admin::state::Admin;
+use crate::auth::RequestHead;
 use crate::error::{Code, Error};
 use crate::service::Service;
-use axum::extract::{Path, Request, State};
+use axum::body::Body;
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use highwater_api::access;
@@ -50,8 +52,11 @@ pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(name): Pat
 }
 
 /// POST `/v1/accounts`: creates an account, or confirms one with the same plan and buckets.
-pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Request) -> Result<Response, Error> {
-    let (head, body) = request.into_parts();
+pub(crate) async fn create<S: Service>(
+    State(app): State<Admin<S>>,
+    head: RequestHead,
+    body: Body,
+) -> Result<Response, Error> {
     let New { name, plan, buckets } = read(&app, &head, body).await?;
     let operation = Operation::CreateAccount(CreateAccount { number: app.service.draw(), name, plan, buckets });
     commit_and_respond(&app, operation, caller_label(&head)).await
@@ -61,9 +66,9 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
 pub(crate) async fn change<S: Service>(
     State(app): State<Admin<S>>,
     Path(name): Path<String>,
-    request: Request,
+    head: RequestHead,
+    body: Body,
 ) -> Result<Response, Error> {
-    let (head, body) = request.into_parts();
     let Changes { plan, buckets, revoked } = read(&app, &head, body).await?;
     commit_and_respond(
         &app,
@@ -77,9 +82,8 @@ pub(crate) async fn change<S: Service>(
 pub(crate) async fn remove<S: Service>(
     State(app): State<Admin<S>>,
     Path(name): Path<String>,
-    request: Request,
+    head: RequestHead,
 ) -> Result<Response, Error> {
-    let (head, _) = request.into_parts();
     let node = app.of_node().map(|context| &context.service);
     if let Some(node) = node
         && node.current_topology().await?.spools.queues.get(&name).is_some_and(|all| !all.is_empty())

@@ -2,10 +2,11 @@
 
 use super::{caller_label, change as ordered, internal, invalid, json_response, present, read, write_response};
 use crate::admin::state::Admin;
+use crate::auth::RequestHead;
 use crate::error::{Code, Error};
 use crate::service::Service;
 use axum::body::Body;
-use axum::extract::{Path, Query, Request, State};
+use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use highwater_api::access;
@@ -66,8 +67,11 @@ pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(id): Path<
 }
 
 /// POST `/v1/keys`: creates a key. Its secret appears only in this response.
-pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Request) -> Result<Response, Error> {
-    let (head, body) = request.into_parts();
+pub(crate) async fn create<S: Service>(
+    State(app): State<Admin<S>>,
+    head: RequestHead,
+    body: Body,
+) -> Result<Response, Error> {
     let request = request_id(&head.headers)?;
     let new: New = read(&app, &head, body).await?;
     let service = &app.service;
@@ -113,9 +117,8 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
 pub(crate) async fn create_sqs<S: Service>(
     State(app): State<Admin<S>>,
     Path(id): Path<String>,
-    request: Request,
+    head: RequestHead,
 ) -> Result<Response, Error> {
-    let (head, _) = request.into_parts();
     let draw = |_| app.service.draw();
     let credential = SqsCredential::new(std::array::from_fn(draw), std::array::from_fn(draw));
     let operation = Operation::SetSqsCredential { id: parse_id(&id)?, credential: credential.clone() };
@@ -130,9 +133,9 @@ pub(crate) async fn create_sqs<S: Service>(
 pub(crate) async fn change<S: Service>(
     State(app): State<Admin<S>>,
     Path(id): Path<String>,
-    request: Request,
+    head: RequestHead,
+    body: Body,
 ) -> Result<Response, Error> {
-    let (head, body) = request.into_parts();
     let changes: Changes = read(&app, &head, body).await?;
     let expires = match (changes.expires_ms, changes.expires_in_s) {
         (Some(at), None) => at.map(Millis),
@@ -148,9 +151,8 @@ pub(crate) async fn revoke<S: Service>(
     State(app): State<Admin<S>>,
     Path(id): Path<String>,
     query: Query<Revocation>,
-    request: Request<Body>,
+    head: RequestHead,
 ) -> Result<Response, Error> {
-    let (head, _) = request.into_parts();
     let operation = Operation::RevokeKey { id: parse_id(&id)?, last: query.last };
     commit_and_respond(&app, operation, "key_revoked", caller_label(&head)).await
 }

@@ -8,7 +8,7 @@ pub(crate) mod keys;
 mod plans;
 
 use crate::admin::state::Admin;
-use crate::auth::Authority;
+use crate::auth::{Authority, RequestHead};
 use crate::context::Context;
 use crate::core::headers;
 use crate::error::{Code, Error};
@@ -16,7 +16,6 @@ use crate::names;
 use crate::service::Service;
 use axum::Router;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
@@ -68,7 +67,7 @@ pub(super) fn with_allowed_methods<S: Clone + Send + Sync + 'static>(
 /// Reads a JSON body. Unknown fields are rejected, because a misspelled limit would silently not apply.
 pub(super) async fn read<S: Service, T: DeserializeOwned>(
     app: &Context<S>,
-    head: &Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<T, Error> {
     app.read_json(head, body).await
@@ -81,8 +80,8 @@ async fn change<S: Service>(app: &Admin<S>, operation: Operation) -> Result<(Out
 }
 
 /// Identifies the caller for the log.
-pub(super) fn caller_label(head: &Parts) -> String {
-    let key = head.extensions.get::<Authority>().and_then(Authority::key_id);
+pub(super) fn caller_label(head: &RequestHead) -> String {
+    let key = head.authority.as_ref().and_then(Authority::key_id);
     key.map_or_else(|| "open mode".to_owned(), |id| id.to_string())
 }
 

@@ -2,9 +2,11 @@
 
 use super::{caller_label, change as ordered, internal, invalid, json_response, read, write_response};
 use crate::admin::state::Admin;
+use crate::auth::RequestHead;
 use crate::error::{Code, Error};
 use crate::service::Service;
-use axum::extract::{Path, Request, State};
+use axum::body::Body;
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use highwater_api::access;
@@ -59,8 +61,11 @@ pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(name): Pat
 }
 
 /// POST `/v1/plans`: creates a plan, or confirms one with the same limits.
-pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Request) -> Result<Response, Error> {
-    let (head, body) = request.into_parts();
+pub(crate) async fn create<S: Service>(
+    State(app): State<Admin<S>>,
+    head: RequestHead,
+    body: Body,
+) -> Result<Response, Error> {
     let mut fields: Map<String, Value> = read(&app, &head, body).await?;
     let Some(Value::String(name)) = fields.remove("name") else {
         return Err(invalid("invalid request body: the field `name` must be a string".to_owned()));
@@ -73,9 +78,9 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
 pub(crate) async fn change<S: Service>(
     State(app): State<Admin<S>>,
     Path(name): Path<String>,
-    request: Request,
+    head: RequestHead,
+    body: Body,
 ) -> Result<Response, Error> {
-    let (head, body) = request.into_parts();
     let limits = changes(read(&app, &head, body).await?)?;
     commit_and_respond(&app, Operation::PatchPlan { name, limits }, caller_label(&head)).await
 }
@@ -84,9 +89,8 @@ pub(crate) async fn change<S: Service>(
 pub(crate) async fn remove<S: Service>(
     State(app): State<Admin<S>>,
     Path(name): Path<String>,
-    request: Request,
+    head: RequestHead,
 ) -> Result<Response, Error> {
-    let (head, _) = request.into_parts();
     let (outcome, durability) = ordered(&app, Operation::DeletePlan { name }).await?;
     let Outcome::PlanDeleted(plan) = outcome else { return Err(internal()) };
     tracing::info!(event = "plan_deleted", plan = plan.name, by = caller_label(&head), "plan deleted");

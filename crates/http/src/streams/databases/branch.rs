@@ -4,7 +4,7 @@
 
 use super::format::{BranchPoint, BranchStart};
 use super::reader::{Databases, Opened, expires_at_ms};
-use crate::auth::{self, Authority};
+use crate::auth::{self, Authority, RequestHead};
 use crate::context::Context;
 use crate::error::{Code, Error};
 use crate::streams::create::reserve;
@@ -12,7 +12,6 @@ use crate::streams::expired_branch;
 use crate::streams::path::{self, Target};
 use axum::body::Body;
 use axum::extract::Query;
-use axum::http::request::Parts;
 use highwater_api::databases::Branch;
 use highwater_base::{Incarnation, Millis};
 use highwater_control::Scope;
@@ -44,7 +43,7 @@ struct NewBranch {
 pub(super) async fn branch(
     app: &Context<Handle>,
     databases: &Databases,
-    head: &Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Branch, Error> {
     let authority = Authority::of(head)?;
@@ -137,7 +136,7 @@ pub(super) async fn branch(
 }
 
 /// `DELETE /v1/databases?expired=PATH`: allows a new database where a branch has expired.
-pub(super) async fn free_expired(node: &Handle, head: &Parts) -> Result<String, Error> {
+pub(super) async fn free_expired(node: &Handle, head: &RequestHead) -> Result<String, Error> {
     #[derive(Deserialize)]
     struct Target {
         expired: String,

@@ -1,12 +1,11 @@
 //! `POST /v1/databases/copies`: takes the reports of a process's databases, and responds with news of their other copies.
 
-use crate::auth::Authority;
+use crate::auth::{Authority, RequestHead};
 use crate::context::Context;
 use crate::error::{Code, Error};
 use axum::Json;
 use axum::body::Body;
 use axum::http::Method;
-use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use highwater_api::copies::{Exchange, Intent, QUEUES_MAX, REPORTS_MAX, Report, Role, WAIT_MS_MAX};
 use highwater_base::limits::PATH_BYTES_MAX;
@@ -19,7 +18,7 @@ const NAME_BYTES_MAX: usize = 128;
 const ERROR_BYTES_MAX: usize = 300;
 const INTERVAL_MS_MAX: u64 = 3_600_000;
 
-pub(super) async fn exchange(app: &Context<Handle>, head: &Parts, body: Body) -> Result<Response, Error> {
+pub(super) async fn exchange(app: &Context<Handle>, head: &RequestHead, body: Body) -> Result<Response, Error> {
     let authority = Authority::of(head)?;
     authority.permit_anywhere(Scope::Read)?;
     if head.method != Method::POST {

@@ -3,13 +3,12 @@
 use super::format::{BranchPoint, Commit, Writer};
 use super::query::DatabaseQuery;
 use super::reader::Databases;
-use crate::auth::Authority;
+use crate::auth::{Authority, RequestHead};
 use crate::error::{Code, Error};
 use crate::names;
 use crate::streams::path;
 use axum::Json;
 use axum::extract::Query;
-use axum::http::request::Parts;
 use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use highwater_base::Millis;
@@ -51,7 +50,7 @@ struct Writers {
     group: u32,
 }
 
-pub(super) async fn commits(node: &Handle, databases: &Databases, head: &Parts) -> Result<Response, Error> {
+pub(super) async fn commits(node: &Handle, databases: &Databases, head: &RequestHead) -> Result<Response, Error> {
     let invalid = || {
         let message = format!("the parameters are path, and optionally limit (1 to {COMMITS_MAX}), cursor and time_ms");
         Error::new(Code::InvalidRequest, message)
@@ -70,7 +69,7 @@ pub(super) async fn commits(node: &Handle, databases: &Databases, head: &Parts) 
     Ok(respond(CommitPage { commits, cursor }))
 }
 
-pub(super) async fn writers(node: &Handle, databases: &Databases, head: &Parts) -> Result<Response, Error> {
+pub(super) async fn writers(node: &Handle, databases: &Databases, head: &RequestHead) -> Result<Response, Error> {
     let Query(WritersQuery { path }) =
         Query::try_from_uri(&head.uri).map_err(|_| Error::new(Code::InvalidRequest, "the only parameter is path"))?;
     authorize(head, &path)?;
@@ -86,7 +85,7 @@ fn url_paths(path: &str) -> Vec<String> {
     vec![format!("/v1/stream/{}", path::encode(path)), format!("/v1/stream/{}", utf8_percent_encode(path, REQUIRED))]
 }
 
-fn authorize(head: &Parts, path: &str) -> Result<(), Error> {
+fn authorize(head: &RequestHead, path: &str) -> Result<(), Error> {
     Authority::of(head)?.permit(&[Scope::Read], path)?;
     if !matches!(head.method, Method::GET | Method::HEAD) {
         return Err(Error::method_not_allowed("GET, HEAD"));

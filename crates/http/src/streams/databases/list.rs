@@ -2,13 +2,12 @@
 
 use super::query::DatabaseQuery;
 use super::reader::Databases;
-use crate::auth::Authority;
+use crate::auth::{Authority, RequestHead};
 use crate::context::Context;
 use crate::core::page_cursor;
 use crate::error::{Code, Error};
 use crate::streams::head::DATABASE_CONTENT_TYPE;
 use axum::extract::Query;
-use axum::http::request::Parts;
 use futures_util::future::try_join_all;
 use highwater_api::databases::{Database, DatabasePage};
 use highwater_control::Scope;
@@ -43,7 +42,11 @@ struct Page {
     path: Option<String>,
 }
 
-pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Parts) -> Result<DatabasePage, Error> {
+pub(super) async fn list(
+    app: &Context<Handle>,
+    databases: &Databases,
+    head: &RequestHead,
+) -> Result<DatabasePage, Error> {
     let authority = Authority::of(head)?;
     authority.permit_anywhere(Scope::Read)?;
     let invalid = || {

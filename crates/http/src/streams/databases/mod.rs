@@ -10,12 +10,12 @@ mod reader;
 
 pub(crate) use reader::Databases;
 
+use crate::auth::RequestHead;
 use crate::context::Context;
 use crate::error::Error;
 use crate::names;
 use crate::streams::snapshot::chunks::require_support;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_node::Handle;
@@ -25,7 +25,7 @@ use serde_json::json;
 pub(crate) async fn serve(
     node: Option<&Context<Handle>>,
     databases: Option<&Databases>,
-    head: &Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     let databases = databases.ok_or_else(|| Error::unsupported("database routes"))?;

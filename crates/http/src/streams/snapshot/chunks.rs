@@ -3,7 +3,7 @@
 //! A chunk is an immutable blob, named by its hash, that successive snapshots share. A client uploads the new chunks
 //! and then publishes a manifest: a small snapshot that refers to chunks.
 
-use crate::auth;
+use crate::auth::{self, RequestHead};
 use crate::context::Context;
 use crate::core::headers::set;
 use crate::error::{Code, Error};
@@ -11,7 +11,6 @@ use crate::names;
 use crate::streams::{fields, owner, response};
 use axum::body::Body;
 use axum::extract::Query;
-use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -47,7 +46,12 @@ pub(crate) fn require_support(node: Option<&Context<Handle>>) -> Result<&Context
 }
 
 /// Serves `…/snapshot/chunks`.
-pub(crate) async fn chunks(app: &Context<Handle>, path: String, head: &Parts, body: Body) -> Result<Response, Error> {
+pub(crate) async fn chunks(
+    app: &Context<Handle>,
+    path: String,
+    head: &RequestHead,
+    body: Body,
+) -> Result<Response, Error> {
     let incarnation = fields::incarnation(&head.headers)?;
     let ChunkQuery { id } = query(head)?;
     let id = id.as_deref().map(parse_id).transpose()?;
@@ -82,7 +86,7 @@ async fn read(
     app: &Context<Handle>,
     (path, incarnation): (&str, Option<Incarnation>),
     id: ChunkId,
-    head: &Parts,
+    head: &RequestHead,
 ) -> Result<Response, Error> {
     let missing = || Error::new(Code::SnapshotNotFound, "the stream has no chunk with this ID");
     let (holder, part) = app.service.find_chunk(path, incarnation, id).await??.ok_or_else(missing)?;
@@ -95,7 +99,12 @@ async fn read(
 }
 
 /// Serves `…/snapshot/manifest`.
-pub(crate) async fn manifest(app: &Context<Handle>, path: String, head: &Parts, body: Body) -> Result<Response, Error> {
+pub(crate) async fn manifest(
+    app: &Context<Handle>,
+    path: String,
+    head: &RequestHead,
+    body: Body,
+) -> Result<Response, Error> {
     let incarnation = fields::incarnation(&head.headers)?;
     match head.method {
         Method::GET | Method::HEAD => {
@@ -133,7 +142,7 @@ async fn publish(
     app: &Context<Handle>,
     path: String,
     incarnation: Option<Incarnation>,
-    head: &Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     let PublishQuery { offset, chunks, replaces } = query(head)?;
@@ -164,7 +173,7 @@ async fn publish(
     response::write(app.service.write_admitted(path, operation, whole.admission).await?, head)
 }
 
-fn query<T: DeserializeOwned>(head: &Parts) -> Result<T, Error> {
+fn query<T: DeserializeOwned>(head: &RequestHead) -> Result<T, Error> {
     let Query(query) = Query::try_from_uri(&head.uri).map_err(|error| invalid(&error.body_text()))?;
     Ok(query)
 }

@@ -2,6 +2,7 @@
 
 use super::manifest::{self, MANIFEST_BYTES_MAX};
 use super::{check_boundary, offset};
+use crate::auth::RequestHead;
 use crate::error::{Code, Error};
 use crate::names;
 use crate::service::{APPLIED_EARLIER, Service};
@@ -10,7 +11,6 @@ use crate::streams::state::Streams;
 use crate::streams::{owner, response};
 use axum::body::Body;
 use axum::http::HeaderMap;
-use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Offset};
@@ -63,7 +63,7 @@ pub(crate) async fn publish<S: Service>(
     app: &Streams<S>,
     path: String,
     path_offset: &str,
-    head: &Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     let requested = PublishHead::parse(&head.headers, path_offset)?;
@@ -130,7 +130,7 @@ pub(crate) async fn stage<S: Service>(
     app: &Streams<S>,
     path: String,
     path_offset: &str,
-    head: &Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     no_producer(&head.headers)?;
@@ -148,7 +148,7 @@ pub(crate) async fn stage<S: Service>(
 }
 
 /// Handles DELETE on a stream's staged parts.
-pub(crate) async fn discard<S: Service>(app: &Streams<S>, path: String, head: &Parts) -> Result<Response, Error> {
+pub(crate) async fn discard<S: Service>(app: &Streams<S>, path: String, head: &RequestHead) -> Result<Response, Error> {
     no_producer(&head.headers)?;
     let incarnation = fields::incarnation(&head.headers)?;
     app.service.route(&path)?;

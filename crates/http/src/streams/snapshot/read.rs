@@ -3,7 +3,7 @@
 use super::offset;
 use super::range::{ResolvedRange, resolve};
 use super::transfer::Transfer;
-use crate::auth;
+use crate::auth::{self, RequestHead};
 use crate::core::headers::set;
 use crate::error::{Code, Error};
 use crate::names;
@@ -11,7 +11,6 @@ use crate::service::Service;
 use crate::streams::fields;
 use crate::streams::state::Streams;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_base::{Incarnation, Offset};
@@ -21,7 +20,7 @@ pub(crate) async fn read<S: Service>(
     app: &Streams<S>,
     path: String,
     requested: &str,
-    head: &Parts,
+    head: &RequestHead,
 ) -> Result<Response, Error> {
     let offset = offset(requested)?;
     let incarnation = fields::incarnation(&head.headers)?;
@@ -38,7 +37,7 @@ pub(crate) async fn answer<S: Service>(
     path: String,
     incarnation: Option<Incarnation>,
     offset: Offset,
-    head: &Parts,
+    head: &RequestHead,
     cache: HeaderValue,
     mark: impl FnOnce(&mut HeaderMap),
 ) -> Result<Response, Error> {

@@ -6,17 +6,15 @@
 use super::signing::{self, Grant, Holder};
 use super::state::{Subscriptions, permit_configuring};
 use super::wire::{self, ROOT, invalid};
-use crate::auth::{self, Authority};
+use crate::auth::{self, Authority, RequestHead};
 use crate::core::body;
 use crate::core::headers::{set, single};
 use crate::core::options::HttpOptions;
-use crate::core::policy;
 use crate::error::{Code, Error};
 use crate::names;
 use crate::streams::path;
 use axum::Json;
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_api::subscriptions::{SigningKeys, SubscriptionList};
@@ -50,7 +48,7 @@ fn segments(path: &str) -> Vec<&str> {
 }
 
 /// Serves a request below `/v1/stream/__ds/`.
-pub(crate) async fn serve(app: &Arc<Subscriptions>, head: &Parts, body: Body) -> Result<Response, Error> {
+pub(crate) async fn serve(app: &Arc<Subscriptions>, head: &RequestHead, body: Body) -> Result<Response, Error> {
     app.log.catch_up(true).await?;
     let segments = segments(head.uri.path());
     let id = segments.get(1).and_then(|id| path::decode(id)).unwrap_or_default();
@@ -82,7 +80,7 @@ pub(crate) async fn serve(app: &Arc<Subscriptions>, head: &Parts, body: Body) ->
 
 struct Call<'a> {
     app: &'a Arc<Subscriptions>,
-    head: &'a Parts,
+    head: &'a RequestHead,
     id: &'a str,
 }
 
@@ -118,7 +116,7 @@ impl Call<'_> {
     fn owner(&self) -> Result<Owner, Error> {
         let authority = Authority::of(self.head)?;
         let key = authority.key_id().and_then(|id| authority.view.key(id));
-        let server = policy::url(self.head, "").ok_or_else(|| invalid("the request needs a Host header"))?;
+        let server = self.head.url("").ok_or_else(|| invalid("the request needs a Host header"))?;
         Ok(Owner { key: key.map(|key| key.id.to_string()), account: key.and_then(|key| key.account.clone()), server })
     }
 

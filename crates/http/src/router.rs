@@ -15,7 +15,7 @@ use crate::core::policy::Arrival;
 use crate::core::routes::{ResponseFuture, Routes};
 use crate::core::tls::Tls;
 use crate::core::wakeups::IncomingBody;
-use crate::core::{access, cors, date_header, drain, head_limits};
+use crate::core::{access, cors, date_header, drain, head_limits, headers};
 use crate::error::{Code, Error};
 use crate::queues::{self, Queues};
 use crate::service::Service;
@@ -92,11 +92,15 @@ impl<S: Service> App<S> {
                     response = Box::pin(exchange.confirm_rejection(&app.context, &head, response)).await;
                 }
                 exchange.end(&app.context, &mut response).await;
-                Ok(match head.method {
-                    Method::HEAD => without_body(response),
-                    Method::GET if exchange.streams => streams::event_source::keep_reconnecting(&head, response),
-                    _ => response,
-                })
+                match head.method {
+                    Method::HEAD => response = without_body(response),
+                    Method::GET if exchange.streams => {
+                        response = streams::event_source::keep_reconnecting(&head, response)
+                    }
+                    _ => {}
+                }
+                headers::recycle(std::mem::take(&mut head.headers));
+                Ok(response)
             })
         };
         Routes { others: routes(self), direct: Some(Arc::new(direct)) }
@@ -179,14 +183,14 @@ impl Exchange {
         resolve_client_address(head);
         let streams = below_streams(head.uri.path()).is_some();
         // Every SQS signature is different, so repeated failures are recognised by their address.
-        let credential = head.headers.get(header::AUTHORIZATION).filter(|_| !is_sqs(head)).cloned();
+        let credential = headers::get_rare(&head.headers, &header::AUTHORIZATION).filter(|_| !is_sqs(head)).cloned();
         let observed = Observed::begin(head, &head.arrival);
         let Authorized { open, allowed_origins, body, view } = authorize(context, head, body);
         let exchange = Self {
             streams,
             xrpc: is_xrpc(head.uri.path()),
             is_head: head.method == Method::HEAD,
-            plain_post: streams && head.method == Method::POST && !head.headers.contains_key(header::ORIGIN),
+            plain_post: streams && head.method == Method::POST && !headers::has(&head.headers, &header::ORIGIN),
             open,
             allowed_origins,
             unread_body,
@@ -389,7 +393,7 @@ async fn fallback<S: Service>(app: &App<S>, head: &mut RequestHead, body: Body) 
     }
     if below_streams(head.uri.path()).is_none() {
         if let Some(queues) = app.queues.as_ref().filter(|_| is_queue_api(head.uri.path())) {
-            return Box::pin(queues::dispatch(queues, head, body)).await;
+            return queues::dispatch(queues, head, body).await;
         }
         if head.uri.path() == paths::TOKENS {
             return Box::pin(streams::tokens::create(&app.context, head, body)).await.into_response();

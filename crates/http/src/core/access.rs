@@ -11,6 +11,7 @@
 //! that needs no CORS preflight. The owner would never see that key, and would be locked out.
 
 use crate::core::cors::AllowedOrigins;
+use crate::core::headers::get_rare;
 use crate::core::paths::{below_streams, is_sqs, is_xrpc};
 use crate::core::policy::{Arrival, ListenerPolicy};
 use crate::error::{Code, Error};
@@ -99,16 +100,16 @@ pub(crate) fn allowed_origins(head: &Parts, policy: &ListenerPolicy, open: bool)
     if !open {
         return AllowedOrigins::All;
     }
-    let mut origins = head.headers.get_all(header::ORIGIN).iter().peekable();
-    let Some(first) = origins.peek().copied() else {
+    let Some(first) = get_rare(&head.headers, &header::ORIGIN) else {
         // Some page requests have no `Origin`, but every current browser sends this header.
-        let foreign = head.headers.get(names::SEC_FETCH_SITE).is_some_and(|site| site.as_bytes() == b"cross-site");
+        let foreign = get_rare(&head.headers, &names::SEC_FETCH_SITE).is_some_and(|site| site == "cross-site");
         return if foreign { AllowedOrigins::None } else { AllowedOrigins::All };
     };
     let may = |origin: &HeaderValue| {
         let text = origin.to_str().unwrap_or_default();
         is_loopback_origin(text) || policy.origins.iter().any(|stated| stated == text)
     };
+    let mut origins = head.headers.get_all(header::ORIGIN).iter();
     if origins.all(may) { AllowedOrigins::Origin(first.clone()) } else { AllowedOrigins::None }
 }
 

@@ -3,6 +3,7 @@
 use crate::core::closing::Closing;
 use crate::core::head_limits::HEAD_BYTES_MAX;
 use crate::core::head_timer::HeadTimer;
+use crate::core::headers;
 use crate::core::options::HttpOptions;
 use crate::core::permits::Permits;
 use crate::core::policy::{Arrival, ListenerPolicy};
@@ -193,7 +194,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for ConnectionService {
         let is_http1 = request.version() <= Version::HTTP_11;
         let request = request.map(|body| IncomingBody { body, is_http1 });
         // Only upgrades need their own task, which would slow down every other request.
-        if !request.headers().contains_key(header::UPGRADE) {
+        if !headers::has(request.headers(), &header::UPGRADE) {
             return self.routes.answer(request, self.arrival.clone());
         }
         let (answering, held) = (self.routes.answer(request, self.arrival.clone()), self.held.clone());

@@ -5,8 +5,42 @@ use crate::names;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use highwater_base::Offset;
 use highwater_node::Durability;
+use std::cell::Cell;
 use std::fmt::Display;
 use std::io::Write as _;
+
+/// The usual number of headers in a write's response.
+const HEADERS_USUAL: usize = 12;
+
+thread_local! {
+    /// The emptied map of this thread's latest request.
+    static SPARE: Cell<Option<HeaderMap>> = const { Cell::new(None) };
+}
+
+/// An empty map for a response. hyper parses the next request into it, so the maps circulate without allocations.
+pub(crate) fn for_response() -> HeaderMap {
+    let mut headers = SPARE.take().unwrap_or_default();
+    headers.reserve(HEADERS_USUAL);
+    headers
+}
+
+/// Keeps the map of a completed request for [`for_response`].
+pub(crate) fn recycle(mut headers: HeaderMap) {
+    headers.clear();
+    SPARE.set(Some(headers));
+}
+
+/// Whether a request has a header. Comparing a dozen names is cheaper than the hash of `contains_key`.
+#[inline]
+pub(crate) fn has(headers: &HeaderMap, name: &HeaderName) -> bool {
+    headers.keys().any(|present| present == name)
+}
+
+/// As `HeaderMap::get`, but faster for a header that most requests lack.
+#[inline]
+pub(crate) fn get_rare<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a HeaderValue> {
+    if has(headers, name) { headers.get(name) } else { None }
+}
 
 /// Sets a header. The value must be ASCII.
 pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display) {
@@ -59,6 +93,9 @@ pub(crate) fn durability(headers: &mut HeaderMap, durability: Durability) {
 /// # Errors
 /// `code` if it is repeated or not ASCII.
 pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName, code: Code) -> Result<Option<&'a str>, Error> {
+    if !has(headers, name) {
+        return Ok(None);
+    }
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
@@ -70,12 +107,18 @@ pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName, code: Code) 
 
 /// Whether the client waits for `100 Continue` before it sends the body.
 pub(crate) fn expects_continue(headers: &HeaderMap) -> bool {
-    headers.get(header::EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+    get_rare(headers, &header::EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recycled_map_echoes_no_request_header() {
+        recycle(HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static("Bearer secret"))]));
+        assert!(for_response().is_empty());
+    }
 
     #[test]
     fn fast_number_formatting_matches_display() {

@@ -6,9 +6,9 @@ use super::problem::{Kind, Problem};
 use crate::auth::restricted::{RESTRICTED, redact_queue};
 use crate::auth::{self, Authority, RequestHead};
 use crate::context::Context;
-use crate::core::body;
 use crate::core::options::HttpOptions;
 use crate::core::paths::is_send;
+use crate::core::{body, headers};
 use crate::error::Error;
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
@@ -98,7 +98,7 @@ impl<T> Json<T> {
     pub fn into_response(self) -> Response {
         let mut response = Response::new(Body::from(self.1));
         *response.status_mut() = StatusCode::from_u16(self.0).unwrap_or_default();
-        response.headers_mut().reserve(8);
+        *response.headers_mut() = headers::for_response();
         if self.0 != 204 {
             response.headers_mut().insert(header::CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
         }
@@ -227,6 +227,9 @@ impl<'a> Call<'a> {
     pub fn wait(&self) -> Duration {
         if let Some(wait) = self.confirm_wait {
             return wait;
+        }
+        if !headers::has(&self.head.headers, &PREFER) {
+            return Duration::from_secs(WAIT_SECONDS);
         }
         let values = self.head.headers.get_all(&PREFER).into_iter().filter_map(|value| value.to_str().ok());
         let mut pairs = values.flat_map(|value| value.split([',', ';'])).filter_map(|pair| pair.split_once('='));

@@ -84,7 +84,8 @@ async fn route(app: &Queues, head: &RequestHead, body: Body) -> Result<Response,
 }
 
 fn finish(head: &RequestHead, result: Result<Response, Problem>) -> Response {
-    let given = head.headers.get(REQUEST_ID).filter(|id| (1..=128).contains(&id.len()) && id.to_str().is_ok());
+    let given =
+        headers::get_rare(&head.headers, &REQUEST_ID).filter(|id| (1..=128).contains(&id.len()) && id.to_str().is_ok());
     let id = given.cloned().unwrap_or_else(|| headers::decimal(RandomState::new().hash_one(())));
     let mut response =
         result.unwrap_or_else(|problem| problem.render(head.uri.path(), id.to_str().unwrap_or_default()));

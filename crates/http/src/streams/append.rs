@@ -55,7 +55,7 @@ impl AppendHead {
 pub(crate) async fn append<S: Service>(
     app: &Streams<S>,
     path: String,
-    head: &mut RequestHead,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     let requested = AppendHead::parse(&head.headers)?;
@@ -67,8 +67,6 @@ pub(crate) async fn append<S: Service>(
         return response::write(earlier, head);
     }
     let whole = app.read_body(body, head).await?;
-    // The response reuses the map.
-    head.headers.clear();
     let digest = requested.producer.as_ref().and_then(|key| key.digest);
     let digest_matches = body::digest_matches(&whole.bytes, digest).await;
     let is_json = requested.content_type.as_deref().is_some_and(is_json);
@@ -88,7 +86,7 @@ pub(crate) async fn append<S: Service>(
     if let (Err(StreamRejection::InvalidJson), Some(fault)) = (&answer.result, fault) {
         return Err(Error::new(Code::InvalidJson, fault.to_string()));
     }
-    response::write_with(std::mem::take(&mut head.headers), answer, head)
+    response::write(answer, head)
 }
 
 /// Splits a JSON body into messages. For an invalid body, only the fault is passed on, and the stream decides whether

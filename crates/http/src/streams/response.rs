@@ -1,30 +1,21 @@
 //! Renders the responses to writes.
 
 use crate::auth::RequestHead;
-use crate::core::headers::{durability, set, set_number, set_offset};
+use crate::core::headers::{durability, for_response, set, set_number, set_offset};
 use crate::error::Error;
 use crate::names;
+use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use highwater_base::Incarnation;
 use highwater_node::WriteAnswer;
 use highwater_stream::{ClosedEpoch, Created, Outcome, Receipt};
 
-/// The usual number of headers in a write's response.
-const HEADERS_USUAL: usize = 12;
-
 /// Renders the response to a write.
 pub(crate) fn write(answer: WriteAnswer, head: &RequestHead) -> Result<Response, Error> {
-    write_with(HeaderMap::new(), answer, head)
-}
-
-/// Like [`write()`], reusing an empty header map's allocation.
-pub(crate) fn write_with(empty: HeaderMap, answer: WriteAnswer, head: &RequestHead) -> Result<Response, Error> {
-    let mut response = StatusCode::NO_CONTENT.into_response();
+    let mut response = Response::new(Body::empty());
     let headers = response.headers_mut();
-    debug_assert!(empty.is_empty(), "request headers must not be echoed");
-    *headers = empty;
-    headers.reserve(HEADERS_USUAL);
+    *headers = for_response();
     headers.insert(header::CACHE_CONTROL, names::NO_STORE);
     durability(headers, answer.durability);
     let status = match answer.result? {

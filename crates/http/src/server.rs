@@ -9,6 +9,7 @@ use crate::core::listener::{listen, watch};
 use crate::core::mount::Mounted;
 use crate::core::options::HttpOptions;
 use crate::core::outbound::Outbound;
+use crate::core::tasks::boxed;
 use crate::core::threads::ConnectionThreads;
 use crate::router::App;
 use crate::service::Service;
@@ -84,7 +85,7 @@ impl<S: Service> Server<S> {
         let mut watching = JoinSet::new();
         for tls in &certificates {
             let service = context.service.clone();
-            watching.spawn(watch(tls.clone(), move || service.wall(), acceptor.clone()));
+            watching.spawn(boxed(watch(tls.clone(), move || service.wall(), acceptor.clone())));
         }
         if let Some((databases, node)) = databases.as_ref().zip(context.of_node()) {
             databases.serve_peers(&node.service);

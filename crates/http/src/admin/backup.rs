@@ -4,6 +4,7 @@
 //! all data, so it needs the admin scope.
 
 use crate::admin::state::Admin;
+use crate::core::tasks::spawn_blocking;
 use crate::error::{Code, Error};
 use crate::names;
 use crate::service::Service;
@@ -94,7 +95,7 @@ async fn end<S: Service>(State(app): State<Admin<S>>, Path(id): Path<String>) ->
 async fn blocking<R: Send + 'static>(
     run: impl FnOnce() -> Result<R, BackupError> + Send + 'static,
 ) -> Result<R, Error> {
-    let done = tokio::task::spawn_blocking(run).await;
+    let done = spawn_blocking(run).await;
     Ok(done.map_err(|_| Error::new(Code::Internal, "the backup could not be read"))??)
 }
 

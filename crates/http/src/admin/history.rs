@@ -3,6 +3,7 @@
 //! Each node keeps its own samples in memory. Long-term monitoring uses `/metrics`.
 
 use crate::context::Context;
+use crate::core::tasks::spawn_blocking;
 use highwater_node::{Handle, Status};
 use highwater_queue::api::Description;
 use serde::Serialize;
@@ -88,7 +89,7 @@ impl Reading {
         let node = context.service.clone();
         let spools = node.active_spools().await.ok()?;
         let queues = node.describe_queues(spools.keys().copied().collect()).await;
-        let status = tokio::task::spawn_blocking(move || node.status()).await.ok()?;
+        let status = spawn_blocking(move || node.status()).await.ok()?;
         let (responses, server_errors) = context.counts.totals();
         let has_all_spools = queues.len() == spools.len();
         Some(Self { at: Instant::now(), responses, server_errors, status, queues, has_all_spools })

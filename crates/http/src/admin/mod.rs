@@ -15,6 +15,7 @@ pub(crate) mod streams;
 
 pub(crate) use state::Admin;
 
+use crate::core::tasks::boxed;
 use crate::service::Service;
 use axum::Router;
 use axum::routing::get;
@@ -24,10 +25,10 @@ impl<S: Service> Admin<S> {
     /// Starts the background work, which ends when `tasks` is shut down.
     pub fn spawn(&self, tasks: &mut JoinSet<()>) {
         if let Some(node) = self.of_node() {
-            tasks.spawn(self.history.clone().record(node.clone()));
-            tasks.spawn(status::watch_services(self.clone(), node.service.clone()));
-            tasks.spawn(databases::store_captures(node.service.clone()));
-            tasks.spawn(node.service.clone().watch_problems());
+            tasks.spawn(boxed(self.history.clone().record(node.clone())));
+            tasks.spawn(boxed(status::watch_services(self.clone(), node.service.clone())));
+            tasks.spawn(boxed(databases::store_captures(node.service.clone())));
+            tasks.spawn(boxed(node.service.clone().watch_problems()));
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::auth::{Authority, RequestHead};
 use crate::core::metrics::{self, family, label, number};
 use crate::core::mount::{Mounted, Number, StatusSource};
 use crate::core::policy::Arrival;
+use crate::core::tasks::spawn_blocking;
 use crate::core::tls::Tls;
 use crate::error::{Code, Error};
 use crate::problems::node::{messages, service_facts};
@@ -100,7 +101,7 @@ fn is_serving(status: &Status) -> bool {
 /// Fetches the node's status on a blocking thread.
 async fn node_status<S: Service>(app: &Admin<S>) -> Result<Status, Error> {
     let service = app.service.clone();
-    let result = tokio::task::spawn_blocking(move || service.status()).await;
+    let result = spawn_blocking(move || service.status()).await;
     result.map_err(|_| Error::new(Code::Internal, "cannot get the node status"))
 }
 
@@ -196,7 +197,7 @@ async fn query_mounted<S, T: Send + 'static>(
     query: impl FnOnce(&dyn StatusSource) -> T + Send + 'static,
 ) -> Result<Option<T>, Error> {
     let Some(mounted) = app.mounted.clone() else { return Ok(None) };
-    let result = tokio::task::spawn_blocking(move || query(&*mounted.told)).await;
+    let result = spawn_blocking(move || query(&*mounted.told)).await;
     result.map(Some).map_err(|_| Error::new(Code::Internal, "cannot get the PDS status"))
 }
 

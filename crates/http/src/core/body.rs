@@ -2,6 +2,7 @@
 
 use crate::core::bounded::{BodyError, Bounded, Pace};
 use crate::core::options::HttpOptions;
+use crate::core::tasks::spawn_blocking;
 use crate::error::{Code, Error};
 use crate::names;
 use axum::body::Body;
@@ -143,5 +144,5 @@ pub(crate) async fn digest_matches(body: &Bytes, digest: Option<Digest>) -> bool
     }
     let body = body.clone();
     // If the thread panicked, treat the digest as wrong.
-    tokio::task::spawn_blocking(move || Digest::of(&body) == stated).await.unwrap_or(false)
+    spawn_blocking(move || Digest::of(&body) == stated).await.unwrap_or(false)
 }

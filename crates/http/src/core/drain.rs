@@ -9,6 +9,7 @@
 
 use crate::core::headers;
 use crate::core::options::HttpOptions;
+use crate::core::tasks::boxed;
 use axum::BoxError;
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -155,7 +156,7 @@ impl HttpBody for DrainOnDrop {
 impl Drop for DrainOnDrop {
     fn drop(&mut self) {
         if let (Some((left, drain)), Ok(runtime)) = (self.left.take(), tokio::runtime::Handle::try_current()) {
-            runtime.spawn(drain.run(left));
+            runtime.spawn(boxed(drain.run(left)));
         }
     }
 }

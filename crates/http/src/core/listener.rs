@@ -7,6 +7,7 @@ use crate::core::options::HttpOptions;
 use crate::core::policy::{ListenerPolicy, Services};
 use crate::core::routes::Routes;
 use crate::core::stall_timeout::ConnectionResources;
+use crate::core::tasks::spawn_blocking;
 use crate::core::threads::ConnectionThreads;
 use crate::core::tls::{CertificateStatus, Reloaded, Tls};
 use crate::core::traffic::{self, Traffic};
@@ -194,7 +195,7 @@ pub(crate) async fn watch(tls: Tls, wall: impl Fn() -> Millis, acceptor: Arc<Acc
         tokio::time::sleep(Duration::from_millis(acceptor.options.tls_watch_ms)).await;
         let (again, now) = (tls.clone(), wall());
         // Reading files may block. If the thread panics, nothing has changed.
-        let Ok(reloaded) = tokio::task::spawn_blocking(move || again.reload(now)).await else { continue };
+        let Ok(reloaded) = spawn_blocking(move || again.reload(now)).await else { continue };
         match &reloaded {
             Reloaded::Changed => traffic::count(&acceptor.traffic.certificates_reloaded),
             Reloaded::Refused(_) => traffic::count(&acceptor.traffic.certificates_refused),

@@ -26,6 +26,7 @@ pub mod permits;
 pub mod policy;
 pub(crate) mod routes;
 mod stall_timeout;
+pub(crate) mod tasks;
 pub mod threads;
 pub mod tls;
 pub(crate) mod traffic;

@@ -4,6 +4,7 @@
 //! offered to others. On a small machine that costs more than the request itself. A connection that stays on one thread
 //! wakes no other.
 
+use crate::core::tasks::boxed;
 use crate::core::wakeups::Wakeups;
 use std::future::Future;
 use std::io;
@@ -58,7 +59,7 @@ impl ConnectionThreads {
         F: Future<Output = ()> + Send + 'static,
     {
         let Some(worker) = self.0.iter().min_by_key(|worker| worker.connections.load(Ordering::Relaxed)) else {
-            connections.spawn(serve(stream));
+            connections.spawn(boxed(serve(stream)));
             return Ok(());
         };
         worker.connections.fetch_add(1, Ordering::Relaxed);
@@ -85,8 +86,8 @@ impl ConnectionThread {
         let handle = runtime.handle().clone();
         let wakeups = Arc::<Wakeups>::default();
         let own = Arc::clone(&wakeups);
-        runtime.spawn(async move { own.deliver().await });
-        runtime.spawn(highwater_node::batch_requests());
+        runtime.spawn(boxed(async move { own.deliver().await }));
+        runtime.spawn(boxed(highwater_node::batch_requests()));
         thread::Builder::new().name(format!("http-{number}")).spawn(move || {
             // Stop whether the sender was used or dropped.
             drop(runtime.block_on(closed));

@@ -6,6 +6,7 @@
 //!
 //! Source: Durable Streams protocol, section 9.1; RFC 8259.
 
+use crate::core::tasks::spawn_blocking;
 use bytes::Bytes;
 use highwater_node::api::json::BOUNDARY;
 use highwater_stream::BodyFault;
@@ -53,7 +54,7 @@ pub(crate) async fn messages(body: Bytes) -> Result<Bytes, JsonError> {
     if body.len() <= INLINE_BYTES_MAX {
         return split(&body).map(Bytes::from);
     }
-    let split = tokio::task::spawn_blocking(move || split(&body).map(Bytes::from)).await;
+    let split = spawn_blocking(move || split(&body).map(Bytes::from)).await;
     // The scanner should not panic. If it does, treat the body as invalid.
     split.unwrap_or(Err(JsonError::Invalid { at: 0, what: "it could not be read" }))
 }

@@ -3,6 +3,7 @@
 use crate::context::Context;
 use crate::core::metrics::{Source, number};
 use crate::core::outbound::Outbound;
+use crate::core::tasks::boxed;
 use crate::service::Service;
 use crate::streams::fanout::Fanouts;
 use crate::streams::subscriptions::Subscriptions;
@@ -34,8 +35,8 @@ impl<S: Service> Streams<S> {
     /// Starts fork cleanup and subscription delivery.
     pub(crate) fn spawn(&self, tasks: &mut JoinSet<()>) {
         if let Some((node, subscriptions)) = self.of_node().zip(self.subscriptions.clone()) {
-            tasks.spawn(node.service.clone().sweep_forks());
-            tasks.spawn(subscriptions.dispatch());
+            tasks.spawn(boxed(node.service.clone().sweep_forks()));
+            tasks.spawn(boxed(subscriptions.dispatch()));
         }
     }
 }

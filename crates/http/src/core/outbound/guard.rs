@@ -1,6 +1,7 @@
 //! Decides which addresses an outbound request may reach, and connects to them.
 
 use crate::core::network::Network;
+use crate::core::tasks::spawn_blocking;
 use axum::http::Uri;
 use highwater_node::data_dir::rehearsal;
 use hyper_util::rt::TokioIo;
@@ -92,7 +93,7 @@ impl Resolver for SystemResolver {
         let target = (host.to_owned(), port);
         Box::pin(async move {
             let permit = LOOKUPS.acquire().await;
-            let lookup = tokio::task::spawn_blocking(move || {
+            let lookup = spawn_blocking(move || {
                 let _permit = permit;
                 std::net::ToSocketAddrs::to_socket_addrs(&target).map(Iterator::collect)
             });

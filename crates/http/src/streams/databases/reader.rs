@@ -1,6 +1,7 @@
 //! Opens a database's stream and runs a [`DatabaseFormat`] parser over it on a blocking thread.
 
 use super::format::{DatabaseFormat, StoredDatabase};
+use crate::core::tasks::spawn_blocking;
 use crate::error::{Code, Error};
 use crate::streams::head::DATABASE_CONTENT_TYPE;
 use crate::streams::snapshot::chunks::read_manifest;
@@ -76,7 +77,7 @@ impl Databases {
         let format = self.format.clone();
         let node = node.clone();
         let Opened { path, head, manifest } = opened.clone();
-        let parsed = tokio::task::spawn_blocking(move || {
+        let parsed = spawn_blocking(move || {
             let _permit = permit;
             let failure = Cell::new(None);
             let read = |offset, length_max| {

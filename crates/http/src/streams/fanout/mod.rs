@@ -8,6 +8,7 @@ pub(crate) mod buffer;
 pub(crate) mod encode;
 
 use crate::context;
+use crate::core::tasks::boxed;
 use crate::service::Service;
 use crate::streams::cursor;
 use buffer::{Event, EventBuffer, NextEvent, Position};
@@ -90,7 +91,7 @@ impl Fanouts {
                 encoder: encoder.clone(),
             };
             let request = ReadRequest { from: ReadFrom::At(next), leader: false, ..request.clone() };
-            fanout.task.get_or_init(|| tokio::spawn(task_state.run(request)).abort_handle());
+            fanout.task.get_or_init(|| tokio::spawn(boxed(task_state.run(request))).abort_handle());
             fanout
         });
         Some(Membership { fanouts: fanouts.clone(), key, fanout, id, position: None })

@@ -6,6 +6,7 @@
 use crate::auth::{self, RequestHead};
 use crate::context::Context;
 use crate::core::headers::set;
+use crate::core::tasks::spawn_blocking;
 use crate::error::{Code, Error};
 use crate::names;
 use crate::streams::{fields, owner, response};
@@ -186,7 +187,7 @@ fn parse_id(text: &str) -> Result<ChunkId, Error> {
 /// Hashes on a blocking thread, because the largest chunk takes milliseconds.
 async fn id_of(bytes: &Bytes) -> Result<ChunkId, Error> {
     let bytes = bytes.clone();
-    let id = tokio::task::spawn_blocking(move || chunk_id(&bytes)).await;
+    let id = spawn_blocking(move || chunk_id(&bytes)).await;
     id.map_err(|_| Error::new(Code::Internal, "the chunk's hash was not computed"))
 }
 

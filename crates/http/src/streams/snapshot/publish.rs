@@ -3,6 +3,7 @@
 use super::manifest::{self, MANIFEST_BYTES_MAX};
 use super::{check_boundary, offset};
 use crate::auth::RequestHead;
+use crate::core::tasks::spawn_blocking;
 use crate::error::{Code, Error};
 use crate::names;
 use crate::service::{APPLIED_EARLIER, Service};
@@ -118,7 +119,7 @@ pub(crate) async fn publish<S: Service>(
 /// Computes the digest on a blocking thread, because the largest body takes tens of milliseconds.
 async fn digest_of(content_type: &str, body: &Bytes) -> Result<Digest, Error> {
     let (mut hasher, body) = (SnapshotHasher::new(content_type), body.clone());
-    let computed = tokio::task::spawn_blocking(move || {
+    let computed = spawn_blocking(move || {
         hasher.update(&body);
         hasher.finish()
     });

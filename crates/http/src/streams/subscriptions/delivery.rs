@@ -8,6 +8,7 @@ use super::state::Subscriptions;
 use super::{health, log, signing, wire};
 use crate::auth;
 use crate::core::outbound::Limits;
+use crate::core::tasks::boxed;
 use crate::error::Error;
 use axum::body::Body;
 use axum::http::{Request, header};
@@ -64,7 +65,7 @@ struct Jobs {
 
 impl Jobs {
     fn start(&mut self, job: Job, task: impl Future<Output = Result<(), Error>> + Send + 'static) {
-        self.running.entry(job).or_insert_with(|| self.tasks.spawn(task));
+        self.running.entry(job).or_insert_with(|| self.tasks.spawn(boxed(task)));
     }
 
     fn reap(&mut self) {

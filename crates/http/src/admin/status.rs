@@ -1,17 +1,17 @@
 //! Handlers of the monitoring routes: health and readiness probes, metrics, status and problems.
 
 use crate::admin::state::Admin;
-use crate::auth::Authority;
+use crate::auth::{Authority, RequestHead};
 use crate::core::metrics::{self, family, label, number};
 use crate::core::mount::{Mounted, Number, StatusSource};
 use crate::core::policy::Arrival;
+use crate::core::tasks::spawn_blocking;
 use crate::core::tls::Tls;
 use crate::error::{Code, Error};
 use crate::problems::node::{messages, service_facts};
 use crate::service::Service;
 use axum::Json;
 use axum::extract::{Request, State};
-use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_api::admin::Certificate;
@@ -101,7 +101,7 @@ fn is_serving(status: &Status) -> bool {
 /// Fetches the node's status on a blocking thread.
 async fn node_status<S: Service>(app: &Admin<S>) -> Result<Status, Error> {
     let service = app.service.clone();
-    let result = tokio::task::spawn_blocking(move || service.status()).await;
+    let result = spawn_blocking(move || service.status()).await;
     result.map_err(|_| Error::new(Code::Internal, "cannot get the node status"))
 }
 
@@ -112,7 +112,7 @@ async fn spool_copies<S: Service>(app: &Admin<S>) -> Vec<GroupStatus> {
 }
 
 /// `/v1/admin/status`: the node, its groups, its log and the problems, as JSON.
-pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts) -> Result<Response, Error> {
+pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: RequestHead) -> Result<Response, Error> {
     let node = node_status(&app).await?;
     let mut status = describe_services(&app).await?;
     status["problems"] = json!(list_problems(&app, &node, &status).await);
@@ -197,7 +197,7 @@ async fn query_mounted<S, T: Send + 'static>(
     query: impl FnOnce(&dyn StatusSource) -> T + Send + 'static,
 ) -> Result<Option<T>, Error> {
     let Some(mounted) = app.mounted.clone() else { return Ok(None) };
-    let result = tokio::task::spawn_blocking(move || query(&*mounted.told)).await;
+    let result = spawn_blocking(move || query(&*mounted.told)).await;
     result.map(Some).map_err(|_| Error::new(Code::Internal, "cannot get the PDS status"))
 }
 

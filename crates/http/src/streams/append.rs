@@ -1,5 +1,6 @@
 //! POST on a stream: appends bytes, claims a producer epoch (which fences the previous writer), or closes the stream.
 
+use crate::auth::RequestHead;
 use crate::core::body;
 use crate::core::headers;
 use crate::error::{Code, Error};
@@ -10,7 +11,6 @@ use crate::streams::state::Streams;
 use crate::streams::{owner, response};
 use axum::body::Body;
 use axum::http::HeaderMap;
-use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use highwater_base::Incarnation;
@@ -55,7 +55,7 @@ impl AppendHead {
 pub(crate) async fn append<S: Service>(
     app: &Streams<S>,
     path: String,
-    head: &mut Parts,
+    head: &RequestHead,
     body: Body,
 ) -> Result<Response, Error> {
     let requested = AppendHead::parse(&head.headers)?;
@@ -67,8 +67,6 @@ pub(crate) async fn append<S: Service>(
         return response::write(earlier, head);
     }
     let whole = app.read_body(body, head).await?;
-    // The response reuses the map.
-    head.headers.clear();
     let digest = requested.producer.as_ref().and_then(|key| key.digest);
     let digest_matches = body::digest_matches(&whole.bytes, digest).await;
     let is_json = requested.content_type.as_deref().is_some_and(is_json);
@@ -88,7 +86,7 @@ pub(crate) async fn append<S: Service>(
     if let (Err(StreamRejection::InvalidJson), Some(fault)) = (&answer.result, fault) {
         return Err(Error::new(Code::InvalidJson, fault.to_string()));
     }
-    response::write_with(std::mem::take(&mut head.headers), answer, head)
+    response::write(answer, head)
 }
 
 /// Splits a JSON body into messages. For an invalid body, only the fault is passed on, and the stream decides whether

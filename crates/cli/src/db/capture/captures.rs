@@ -110,12 +110,14 @@ impl Captures {
 
     /// Starts the named databases, and those of the directory.
     pub fn start(&self, mut named: Vec<Named>) -> Result<()> {
-        let Some(mut directory) = self.directory.as_ref().map(lock) else { return self.start_all(named, usize::MAX) };
+        let Some(mut directory) = self.directory.as_ref().map(lock) else {
+            return self.start_all(named, usize::MAX).map(drop);
+        };
         let outside = named.len();
         directory.tree.known.extend(named.iter().map(|database| database.file.clone()));
         named.extend(directory.at_start()?);
         let stream = DirectoryStream::new(directory.url(), &self.options).map_err(exit::of(CaptureError::code))?;
-        self.start_all(named, outside)?;
+        directory.forget(self.start_all(named, outside)?);
         // After the databases, whose starts may be refused, and before the second listing.
         if directory.is_listed
             && let Err(error) = stream.claim()
@@ -123,17 +125,22 @@ impl Captures {
             eprintln!("highwater: warning: another machine with this directory may not notice this start: {error}");
         }
         self.stream.get_or_init(|| stream);
-        self.start_all(directory.after_claims()?, 0)
+        let later = directory.after_claims()?;
+        directory.forget(self.start_all(later, 0)?);
+        Ok(())
     }
 
     /// No stream is claimed unless every start can go ahead. A refused one would fence the machine that runs them.
-    /// The first `outside` are not the directory's.
-    fn start_all(&self, named: Vec<Named>, outside: usize) -> Result<()> {
+    /// The first `outside` are not the directory's. Returns the directory's files that exist neither here nor in their streams.
+    fn start_all(&self, named: Vec<Named>, outside: usize) -> Result<Vec<PathBuf>> {
+        let files = Vec::from_iter(named.iter().map(|name| name.file.clone()));
         let agreement = Agreement::among(named.len());
         let start = |name: Named, is_in_directory| {
             let Some(voter) = agreement.voter() else { return Ok(None) };
             let (options, has_stopped) = self.options();
-            let started = Capture::start_if(&name.url, &name.file, options, self.setup.clone(), &|| voter.await_all());
+            let mut setup = self.setup.clone();
+            setup.skips_missing = is_in_directory;
+            let started = Capture::start_if(&name.url, &name.file, options, setup, &|| voter.await_all());
             voter.vote(started.is_ok());
             Ok(started?.map(|capture| Database { name, capture, has_stopped, is_in_directory }))
         };
@@ -144,14 +151,16 @@ impl Captures {
             Vec::from_iter(threads.into_iter().map(|thread| thread.join().expect("starting a capture does not panic")))
         });
         let mut failure = None;
-        for result in results {
+        let mut missing = Vec::new();
+        for (result, file) in results.into_iter().zip(files) {
             match result {
+                Ok(None) => missing.push(file),
                 Ok(database) => self.extend(database),
                 Err(error) if failure.is_none() => failure = Some(error),
                 Err(error) => eprintln!("highwater: {error}"),
             }
         }
-        failure.map_or(Ok(()), |error| Err(exit::of(CaptureError::code)(error)))
+        failure.map_or(Ok(missing), |error| Err(exit::of(CaptureError::code)(error)))
     }
 
     /// The options of one database, and the flag that they set when it stops.

@@ -91,6 +91,14 @@ impl Directory {
         self.add(replicated)
     }
 
+    /// For listed streams that had no commit. A start cannot claim those, so another machine may still confirm their
+    /// first one. They count as new if they are listed again, or if the program creates their files.
+    pub fn forget(&mut self, files: Vec<PathBuf>) {
+        for file in files {
+            self.tree.known.remove(&file);
+        }
+    }
+
     /// For what appears after the warning of the start.
     pub fn warn_of_hidden(&mut self, paths: Vec<(PathBuf, &str)>) {
         for (path, reason) in paths {

@@ -3,10 +3,12 @@
 use super::gate::{Gated, assert_silent, line, respond};
 use super::site::{CREATE, ROWS, Running, Site, insert};
 use crate::content::{SHELL, stock, stock_write};
-use crate::fixture::{ProcessOutput, highwater, signal, text, wait_for};
+use crate::fixture::{ProcessOutput, highwater, program, signal, text, wait_for};
+use crate::tcp_proxy::{self, Verdict};
 use rusqlite::Connection;
 use rustix::process::Signal;
 use std::fs;
+use std::sync::Once;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -160,6 +162,37 @@ fn fenced_instance_confirms_no_new_database() {
     drop(std::io::Write::write_all(&mut response, b"saved\n"));
     assert_ne!(line(&client), Ok("saved\n".to_owned()));
     old.capture.ends(100, "fenced");
+}
+
+/// A start lists a stream that has no commit yet. Another machine confirms the first one before the start fences it.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_restores_a_database_whose_first_commit_overlaps_it() {
+    let mut site = Site::empty();
+    for name in ["late.db", "never.db"] {
+        let url = format!("{}/{name}", site.url);
+        highwater(["stream", "create", &url, "--content-type", highwater_sqlite::batch::CONTENT_TYPE]).ok();
+    }
+    create(&site, "old/late.db");
+    let (url, file, commit) = (format!("{}/late.db", site.url), site.path("old/late.db"), Once::new());
+    let before_the_fence = move |(): &mut (), request: &mut [u8]| {
+        if request.starts_with(b"PUT ") && String::from_utf8_lossy(request).contains("/.protect") {
+            let mut old = program(env!("CARGO_BIN_EXE_highwater"));
+            old.args(["protect", &url, text(&file), "--", "true"]);
+            commit.call_once(|| drop(ProcessOutput::of(&mut old, b"").ok()));
+        }
+        Verdict::Pass
+    };
+    let port = tcp_proxy::start(site.server.port, before_the_fence, |_, _| Verdict::Pass);
+    site.url = format!("http://127.0.0.1:{port}/v1/stream/apps/site");
+    let gated = gated(&site, "new/");
+    assert_eq!(rows(&site, "new/late.db"), "1");
+
+    create(&site, "new/never.db");
+    confirm(&gated);
+    drop(gated);
+    site.url += "/never.db";
+    assert_eq!(site.restored(ROWS), "1");
 }
 
 #[test]

@@ -62,7 +62,7 @@ impl Capture {
     }
 
     /// Like [`Self::start`], but asks `may_claim` before each attempt to claim an existing database. If that declines,
-    /// the result is `None`, and no other machine is fenced.
+    /// the result is `None`, and no other machine is fenced. It is also `None` by [`Setup::skips_missing`].
     /// # Errors
     /// The file or the stream cannot be used.
     pub fn start_if(
@@ -75,6 +75,7 @@ impl Capture {
         if let Some(parent) = file.parent() {
             access::create_directories(parent).map_err(BindError::io(&crate::local::engine::Layout::of(file)))?;
         }
+        let skips_missing = setup.skips_missing;
         let mut context = Context { setup: Some(setup), ..Context::new(file, options) };
         let folder_lock = context.lock()?;
         let undo = Undo::before_start(&context);
@@ -85,6 +86,10 @@ impl Capture {
         }
         let ready = match prepared.map_err(|error| context.naming_file(error))? {
             Prepared::Declined => return Ok(None),
+            Prepared::Absent if skips_missing => {
+                undo.remove_folder(&context);
+                return Ok(None);
+            }
             Prepared::Absent => None,
             Prepared::Ready(ready) => Some(*ready),
         };

@@ -14,6 +14,8 @@ pub struct Setup {
     pub is_required: bool,
     /// Databases that share it count as used once the application opens one of them. Without it, each must be opened.
     pub usage: Option<Usage>,
+    /// A start that finds no database, here or in the stream, captures nothing. The caller watches for its creation.
+    pub skips_missing: bool,
 }
 
 impl Setup {

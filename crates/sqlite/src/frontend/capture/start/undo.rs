@@ -38,8 +38,13 @@ impl Undo {
         if self.had_rollback_journal && !has_rollback_journal(context) {
             drop(switch_back(context));
         }
-        if !context.mirror.lost().exists() {
-            // The next attempt may name another stream.
+        // The next attempt may name another stream.
+        self.remove_folder(context);
+    }
+
+    /// Removes capture's directory, if this start has created it and set nothing aside there.
+    pub fn remove_folder(&self, context: &Context) {
+        if self.is_first_start && !context.mirror.lost().exists() {
             drop(std::fs::remove_dir_all(&context.folder));
         }
     }

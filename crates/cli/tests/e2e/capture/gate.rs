@@ -279,6 +279,25 @@ fn reset_passes_in_both_directions() {
     }
 }
 
+/// While the response is held, only the write of the request can meet the reset.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn reset_that_a_request_meets_is_no_end_of_the_response() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &[]);
+    let (mut client, mut application) = gated.connection();
+    site.server.pause();
+    execute(&site.file, &insert(2));
+    application.write_all(b"half of a response").unwrap();
+    assert_silent(&client);
+    socket2::SockRef::from(&application).set_linger(Some(Duration::ZERO)).unwrap();
+    drop(application);
+    client.write_all(b"the rest of a request").unwrap();
+    assert_silent(&client);
+    site.server.resume();
+    assert_eq!(line(&client), Err(ErrorKind::ConnectionReset));
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn outage_resets_connections_only_once_a_commit_is_pending() {

@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::mem::MaybeUninit;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf};
@@ -22,6 +23,14 @@ const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Finds clients that have vanished, which the application's own probes do not reach.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
+/// What each direction of a connection must know of the other's end.
+#[derive(Default)]
+struct Ends {
+    responded: SetOnce<()>,
+    /// A write has met the application's reset. The kernel reports that once, so a read then sees an orderly end.
+    was_aborted: AtomicBool,
+}
+
 /// Sets the options of a client's socket, which it inherits from the listener.
 pub(super) fn configure(listener: &Socket) -> io::Result<()> {
     // Closing is a reset until the response has ended. Also if this process is killed, a response that is cut short
@@ -35,13 +44,13 @@ pub(super) fn configure(listener: &Socket) -> io::Result<()> {
 pub(super) async fn run<R>(mut client: TcpStream, mut application: TcpStream, holds: &Holds, responding: R) {
     let (from_client, to_client) = client.split();
     let (from_application, to_application) = application.split();
-    let responded = SetOnce::new();
+    let ends = Ends::default();
     let responses = async {
         let _responding = responding;
-        forward_responses(from_application, to_client, holds).await?;
-        responded.set(()).map_err(io::Error::other)
+        forward_responses(from_application, to_client, holds, &ends).await?;
+        ends.responded.set(()).map_err(io::Error::other)
     };
-    let relayed = tokio::try_join!(forward_requests(from_client, to_application, &responded), responses);
+    let relayed = tokio::try_join!(forward_requests(from_client, to_application, &ends), responses);
     if relayed.is_err() {
         // A request that is cut short must not look complete either. The application may be gone already.
         drop(SockRef::from(&application).set_linger(Some(Duration::ZERO)));
@@ -60,14 +69,10 @@ async fn read_chunk(stream: &mut ReadHalf<'_>) -> io::Result<Vec<u8>> {
     .await
 }
 
-async fn forward_requests(
-    mut client: ReadHalf<'_>,
-    mut application: WriteHalf<'_>,
-    responded: &SetOnce<()>,
-) -> io::Result<()> {
+async fn forward_requests(mut client: ReadHalf<'_>, mut application: WriteHalf<'_>, ends: &Ends) -> io::Result<()> {
     loop {
         let silence = async {
-            responded.wait().await;
+            ends.responded.wait().await;
             sleep(HALF_CLOSED_TIMEOUT).await;
         };
         let chunk = tokio::select! {
@@ -80,17 +85,27 @@ async fn forward_requests(
             drop(application.shutdown().await);
             return Ok(());
         }
-        if application.write_all(&chunk).await.is_err() {
+        if let Err(error) = application.write_all(&chunk).await {
+            // A broken pipe follows an orderly close.
+            ends.was_aborted.store(error.kind() != ErrorKind::BrokenPipe, Ordering::Relaxed);
             return Ok(());
         }
     }
 }
 
-async fn forward_responses(mut application: ReadHalf<'_>, mut client: WriteHalf<'_>, holds: &Holds) -> io::Result<()> {
+async fn forward_responses(
+    mut application: ReadHalf<'_>,
+    mut client: WriteHalf<'_>,
+    holds: &Holds,
+    ends: &Ends,
+) -> io::Result<()> {
     // Unread bytes that had arrived before the last hold. A large response is thus held once per socket buffer.
     let mut cleared = 0;
     loop {
         let chunk = read_chunk(&mut application).await?;
+        if chunk.is_empty() && ends.was_aborted.load(Ordering::Relaxed) {
+            return Err(ErrorKind::ConnectionReset.into());
+        }
         if (1..=cleared).contains(&chunk.len()) {
             cleared -= chunk.len();
         } else {

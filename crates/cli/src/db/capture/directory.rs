@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Each database has its own descriptors, and its own threads while it starts, ends or is in use.
-const DATABASES_MAX: usize = 1_000;
+pub(super) const DATABASES_MAX: usize = 1_000;
 /// Enough for that many, and for the gate.
 const DESCRIPTORS_WANTED: u64 = 65_536;
 /// Names in one warning.

@@ -88,7 +88,7 @@ pub fn run(
         Target::Exec | Target::File => (None, Some((url, path))),
     };
     let named = named(arguments, first)?;
-    let gates = Gates::bind(arguments)?;
+    let gates = Gates::bind(arguments, directory.is_some())?;
     let monitoring = arguments.metrics.map(metrics::bind).transpose()?;
 
     if let Target::File = target {

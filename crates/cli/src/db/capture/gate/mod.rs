@@ -53,11 +53,11 @@ struct Responding<'a>(&'a Gate);
 
 impl Gates {
     /// Reserves the ports without listening, so that a probe succeeds only once the databases are ready.
-    pub fn bind(arguments: &Arguments) -> Result<Self> {
+    pub fn bind(arguments: &Arguments, has_directory: bool) -> Result<Self> {
         let timeout = Duration::from_secs(arguments.gate_timeout_s.into());
         let mut gates = Vec::new();
         if !arguments.gate.is_empty() {
-            let connections_max = limit::connections_max(arguments);
+            let connections_max = limit::connections_max(arguments, has_directory);
             for route in &arguments.gate {
                 gates.push(Arc::new(Gate::bind(route, timeout, connections_max)?));
             }

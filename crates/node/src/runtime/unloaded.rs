@@ -7,12 +7,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+/// Frames count for less than an index of the same size, because they also hold the messages' bodies.
+const FRAME_BYTES_PER_INDEX_BYTE: u64 = 4;
+
 /// A spool's checkpoint and the WAL frames after it. Nothing else writes or releases them until it has loaded.
 #[derive(Debug)]
 pub(crate) struct UnloadedSpool {
     pub number: u32,
     pub directory: PathBuf,
-    /// The size of its index, on which the time to load it depends.
+    /// The size of its index.
     pub index_bytes: u64,
     /// The position below which it has released the WAL.
     pub released: u64,
@@ -24,6 +27,12 @@ pub(crate) struct UnloadedSpool {
 }
 
 impl UnloadedSpool {
+    /// An estimate of the work to load it, in bytes of index. A backlog may be all in the WAL.
+    pub fn load_bytes(&self) -> u64 {
+        let frame_bytes: u64 = self.frames.iter().map(|frame| u64::from(frame.location.length)).sum();
+        self.index_bytes + frame_bytes / FRAME_BYTES_PER_INDEX_BYTE
+    }
+
     /// The oldest WAL segment that it needs.
     pub fn segment_oldest(&self) -> Option<u64> {
         self.frames.first().map(|frame| frame.location.segment)

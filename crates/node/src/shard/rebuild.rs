@@ -152,7 +152,7 @@ impl<T: Token> ShardCore<T> {
     fn begin_loads(&mut self, out: &mut Vec<Output<T>>) {
         while self.rebuilds.may_begin_long_job() {
             let waiting = self.unloaded.values().filter(|spool| !self.rebuilds.running.contains_key(&spool.number));
-            let Some(spool) = waiting.min_by_key(|spool| spool.index_bytes).cloned() else { return };
+            let Some(spool) = waiting.min_by_key(|spool| spool.load_bytes()).cloned() else { return };
             let owner = self.opener.stores.owner(spool.number);
             tracing::info!(event = "spool_loading", group = %owner, index_bytes = spool.index_bytes, "loading a spool");
             self.begin_job(spool.number, Task::Load(spool), out);

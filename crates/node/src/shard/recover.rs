@@ -243,23 +243,24 @@ fn find_large_spools(
         Some(UnloadedSpool { number, directory, index_bytes, released, frames: Vec::new(), is_member })
     };
     let spools = numbers.iter().copied().filter(|number| stores.id(*number).is_spool());
-    let mut spools = Vec::from_iter(spools.filter_map(measure));
-    spools.sort_by_key(|spool| spool.index_bytes);
+    let mut spools = BTreeMap::from_iter(spools.filter_map(measure).map(|spool| (stores.owner(spool.number), spool)));
+    for frame in recovery.recovered.survivors() {
+        if let Some(spool) = spools.get_mut(&frame.owner).filter(|spool| frame.position >= spool.released) {
+            spool.frames.push(*frame);
+        }
+    }
+    let mut spools = Vec::from_iter(spools.into_values());
+    spools.sort_by_cached_key(UnloadedSpool::load_bytes);
 
     let mut large = BTreeMap::new();
     let mut total_bytes = 0;
     for spool in spools {
-        total_bytes += spool.index_bytes;
+        total_bytes += spool.load_bytes();
         if total_bytes > bytes_max {
-            large.insert(stores.owner(spool.number), spool);
+            large.insert(spool.number, spool);
         }
     }
-    for frame in recovery.recovered.survivors() {
-        if let Some(spool) = large.get_mut(&frame.owner).filter(|spool| frame.position >= spool.released) {
-            spool.frames.push(*frame);
-        }
-    }
-    large.into_values().map(|spool| (spool.number, spool)).collect()
+    large
 }
 
 /// The directory of a partition's store, if its WAL is intact. `None` if this node has none.

@@ -109,6 +109,30 @@ async fn filled_disk() -> SimDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_serves_while_a_backlog_in_the_wal_loads() {
+    const IN_THE_WAL: u64 = 8_000;
+    let disk = SimDisk::new(1);
+    let (node, _) = open(&disk, false);
+    let handle = node.handle();
+    handle.create_spool("", "large", 1, 0).await.expect("created");
+    handle.put_queue("", "large", "large", Settings::default(), WAIT).await.expect("created");
+    // A small checkpoint, whose read the gate can hold.
+    let backup = handle.begin_backup(false).await.expect("every partition writes a checkpoint");
+    handle.end_backup(&backup.id);
+    for first in (0..IN_THE_WAL).step_by(100) {
+        send_hundred(&handle, "large", first).await;
+    }
+    node.shutdown().expect("a clean end");
+
+    let (node, gate) = open(&disk, true);
+    let handle = node.handle();
+    assert_eq!(handle.spools_loading(), 1);
+    gate.is_closed.store(false, SeqCst);
+    await_that("the node is ready", || handle.ready());
+    assert_eq!(ready_messages(&handle, "large").await, Ok(IN_THE_WAL));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn node_serves_while_a_large_spool_loads() {
     let (node, gate) = open(&filled_disk().await, true);
     let handle = node.handle();

@@ -86,11 +86,11 @@ impl Timers {
     }
 
     /// Begins to wait when a follower is loading, and goes on while any replica is. A previous primary that restarted
-    /// alone counts as down, so that its failover takes no longer.
+    /// alone counts as down, so that its failover takes no longer. A forced election waits for that too.
     fn observe_loads(&mut self, spool: &Spool, partition: u32, peers: &Peers, now: u64) {
         let previous_primary = spool.history.last().map(|last| last.primary);
         let mut loading = spool.copies.iter().filter(|id| peers.is_loading(id.node(), partition));
-        if loading.any(|id| self.loads_end.is_some() || Some(*id) != previous_primary) {
+        if loading.any(|id| spool.forced || self.loads_end.is_some() || Some(*id) != previous_primary) {
             self.loads_end = Some(now + LOADED_MS);
         }
     }
@@ -264,7 +264,7 @@ impl SpoolView<'_> {
     /// win alone, although it may be a follower that lags, or a primary whose disk was rolled back.
     fn awaits_loads(&self, sealed: &[&ReplicaReport]) -> bool {
         let Self { spool, peers, timers, now, .. } = *self;
-        if spool.forced || timers.loads_end.is_none_or(|end| now >= end) {
+        if timers.loads_end.is_none_or(|end| now >= end) {
             return false;
         }
         // A primary that has not restarted has every acknowledged write.

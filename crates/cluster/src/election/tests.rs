@@ -339,7 +339,9 @@ fn forced_election_does_not_reset_a_spool_that_is_loading() {
     cluster.spool.forced = true;
     assert_eq!(cluster.next(), None);
     cluster.finish_loading(2, 5);
-    assert_eq!(cluster.outcome().1, 2, "the operator does not wait for the others");
+    assert_eq!(cluster.next(), None, "the others may have writes that it lacks");
+    cluster.finish_loading(3, 9);
+    assert_eq!(cluster.outcome().1, 3);
 }
 
 #[test]

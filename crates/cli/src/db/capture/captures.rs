@@ -5,7 +5,8 @@
 
 use super::agreement::Agreement;
 use super::directory::Directory;
-use super::{Named, report};
+use super::named::Named;
+use super::report;
 use crate::exit;
 use anyhow::Result;
 use highwater_sqlite::capture::{Capture, CaptureError, DirectoryStream, Event, Options, Setup};

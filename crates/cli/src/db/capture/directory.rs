@@ -1,6 +1,6 @@
 //! Maps the files of a protected directory to streams, and finds what a start must restore.
 
-use super::Named;
+use super::named::Named;
 use super::tree::{self, Tree};
 use crate::db::list;
 use crate::db::names::stream_url;

@@ -6,6 +6,7 @@ mod captures;
 mod directory;
 mod gate;
 mod metrics;
+mod named;
 pub mod report;
 mod tree;
 
@@ -20,10 +21,10 @@ use captures::Captures;
 use directory::Directory;
 use gate::Gates;
 use highwater_sqlite::capture::{CaptureError, Options, Setup, Usage};
-use highwater_sqlite::engine::{Layout, StopCode};
+use highwater_sqlite::engine::StopCode;
 use metrics::Waits;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
@@ -45,12 +46,6 @@ pub enum Target<'a> {
     File,
     /// A directory under `protect`.
     Directory { excluded: &'a [String] },
-}
-
-/// A database and its stream.
-struct Named {
-    url: String,
-    file: PathBuf,
 }
 
 /// Why the wait for the command ends.
@@ -87,7 +82,7 @@ pub fn run(
         Target::Directory { excluded } => (Some(Directory::open(url, path, excluded, options.nodes.clone())?), None),
         Target::Exec | Target::File => (None, Some((url, path))),
     };
-    let named = named(arguments, first)?;
+    let named = named::on_command_line(arguments, first)?;
     let gates = Gates::bind(arguments, directory.is_some())?;
     let monitoring = arguments.metrics.map(metrics::bind).transpose()?;
 
@@ -159,19 +154,6 @@ fn end(ending: Ending, status: i32, is_required: bool) -> Result<()> {
         );
     }
     std::process::exit(status);
-}
-
-fn named(arguments: &Arguments, first: Option<(&str, &Path)>) -> Result<Vec<Named>> {
-    let mut named: Vec<Named> = Vec::new();
-    for (url, file) in first.into_iter().chain(arguments.also.iter().map(|(url, file)| (&**url, &**file))) {
-        let file = Layout::of(&std::path::absolute(file)?).database;
-        if named.iter().any(|earlier| earlier.url == url || earlier.file == file) {
-            let text = format!("{url} or {} is named twice; each database needs its own stream", file.display());
-            return Err(exit::with(Status::Wrong, text));
-        }
-        named.push(Named { url: url.to_owned(), file });
-    }
-    Ok(named)
 }
 
 /// Returns the command's status, or 0 if it was stopped because capture had stopped.

@@ -17,10 +17,13 @@ const PROBE: u64 = u64::MAX;
 /// Attempts to fetch bytes. A probe may hit a transient disk fault that was meant for another request.
 const ATTEMPTS_MAX: u32 = 4;
 
+/// The replies to clients that a node has produced during probes, with their handles.
+type Deferred = Vec<(u64, Answer)>;
+
 /// The server at one instant.
 pub struct Probe<'a> {
-    /// The node, and the replies to clients that it has produced during probes. `None` while the server is down.
-    pub(crate) process: Option<(&'a mut ThreadlessNode<u64>, &'a mut Vec<(u64, Answer)>)>,
+    /// `None` while the server is down.
+    pub(crate) process: Option<(&'a mut ThreadlessNode<u64>, &'a mut Deferred)>,
     /// The server's wall clock.
     pub(crate) wall: Millis,
 }

@@ -98,8 +98,7 @@ impl Handle {
         let operation = Operation::begin(self, wait);
         let _reservations =
             if account.is_empty() { Vec::new() } else { Box::pin(self.reserve_for(account, queue, request)).await? };
-        // Boxed, because each `async` function between here and the connection would otherwise copy its kilobytes.
-        Box::pin(routing::run(&operation, QueueName { account, name: queue }, request)).await
+        routing::run(&operation, QueueName { account, name: queue }, request).await
     }
 
     /// Creates a queue in a spool, or finds it there with these settings.

@@ -49,7 +49,9 @@ impl Entry {
         record.into()
     }
 
-    pub(crate) fn header(kind: EntryKind, term: u64) -> [u8; ENTRY_HEADER_BYTES] {
+    /// The first bytes of an entry's stored form.
+    #[must_use]
+    pub fn header(kind: EntryKind, term: u64) -> [u8; ENTRY_HEADER_BYTES] {
         let mut header = [0; ENTRY_HEADER_BYTES];
         header[0] = FORMAT_VERSION;
         header[1] = match kind {

@@ -111,6 +111,9 @@ impl View {
     /// The account that has the bucket of `path`.
     #[must_use]
     pub fn owner_of(&self, path: &str) -> Option<&Arc<Account>> {
+        if self.owners.is_empty() {
+            return None;
+        }
         bucket_of(path).and_then(|bucket| self.owners.get(bucket))
     }
 

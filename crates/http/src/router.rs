@@ -91,7 +91,7 @@ impl<S: Service> App<S> {
                 if auth::is_auth_failure(&response) {
                     response = Box::pin(exchange.confirm_rejection(&app.context, &head, response)).await;
                 }
-                exchange.end(&app.context, &mut response).await;
+                exchange.end(&app.context, head.uri.path(), &mut response).await;
                 match head.method {
                     Method::HEAD => response = without_body(response),
                     Method::GET if exchange.streams => {
@@ -135,11 +135,12 @@ async fn layer<S: Service>(State(context): State<Context<S>>, request: Request, 
     let (parts, body) = request.into_parts();
     let mut head = RequestHead::from_extensions(parts);
     let (mut exchange, body) = Exchange::begin(&context, &mut head, body);
+    let uri = head.uri.clone();
     let mut response = match body {
         Ok(body) => next.run(Request::from_parts(head.into_parts(), body)).await,
         Err(rejection) => exchange.confirm_rejection(&context, &head, *rejection).await,
     };
-    exchange.end(&context, &mut response).await;
+    exchange.end(&context, uri.path(), &mut response).await;
     response
 }
 
@@ -227,7 +228,7 @@ impl Exchange {
     }
 
     /// Adds the shared headers, counts the response, and drains an unread body.
-    async fn end<S: Service>(&mut self, context: &Context<S>, response: &mut Response) {
+    async fn end<S: Service>(&mut self, context: &Context<S>, path: &str, response: &mut Response) {
         if self.streams && self.is_head && (self.open || auth::may_identify_server(response.status())) {
             identify(response.headers_mut(), context.service.identity());
         }
@@ -243,7 +244,7 @@ impl Exchange {
             cors::mark(response.headers_mut());
         }
         date_header::mark(response.headers_mut(), context.service.wall());
-        self.observed.end(&context.counts, &context.traffic, &context.options, response);
+        self.observed.end(&context.counts, &context.traffic, &context.options, path, response);
         if let Some(unread_body) = self.unread_body.take() {
             unread_body.follow(response, &context.options);
         }

@@ -9,9 +9,12 @@ use crate::schedule::Schedule;
 use crate::task::Attempt;
 use crate::transfer::protocol::ImportStep;
 use bytes::Bytes;
-use highwater_base::Millis;
 use highwater_base::codec::{DecodeError, Reader, Writer};
+use highwater_base::{Millis, wire};
 use serde::{Deserialize, Serialize};
+
+/// Room for the version and the fields of a record of one message.
+const FIELD_BYTES_USUAL: usize = 64;
 
 /// One write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,10 +127,17 @@ impl Record {
     #[must_use]
     pub fn encode_after(&self, header: &[u8]) -> Vec<u8> {
         debug_assert_eq!(self.operation.payload_bytes(), self.payload.len() as u64);
-        let fields = self.version.encode(&[], self);
-        let mut writer = Writer::with_capacity(header.len() + 6 + fields.len() + self.payload.len());
-        writer.raw(header).u16(self.version as u16).bytes(&fields).raw(&self.payload);
-        writer.into_vec()
+        let mut writer = Writer::with_capacity(header.len() + FIELD_BYTES_USUAL + self.payload.len());
+        writer.raw(header).u16(self.version as u16).u32(0);
+        // The fields are encoded in place, and their length is filled in afterwards.
+        let mut encoded = writer.into_vec();
+        let start = encoded.len();
+        self.version.scope(|| wire::encode_into(&mut encoded, self));
+        let length = u32::try_from(encoded.len() - start).expect("the fields are below 4 GiB");
+        encoded[start - size_of::<u32>()..start].copy_from_slice(&length.to_le_bytes());
+        encoded.reserve_exact(self.payload.len());
+        encoded.extend_from_slice(&self.payload);
+        encoded
     }
 
     #[doc(hidden)]

@@ -198,7 +198,7 @@ impl SpoolCopy {
     fn append(&mut self, kind: EntryKind, mut record: Vec<u8>) -> u64 {
         let term = self.promised;
         let index = self.log.last().lsn + 1;
-        record[..ENTRY_HEADER_BYTES].copy_from_slice(&Entry::record(kind, term, &[]));
+        record[..ENTRY_HEADER_BYTES].copy_from_slice(&Entry::header(kind, term));
         self.log.put(Entry { index, term, kind, record: record.into() });
         index
     }

@@ -154,11 +154,16 @@ fn is_loopback_origin(origin: &str) -> bool {
 
 /// Whether a host, with or without a port, is a loopback name or address in its usual spelling.
 fn is_loopback(host: &str) -> bool {
+    let is_number = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
+    // The usual hosts need no parser.
+    if host.strip_prefix("127.0.0.1:").or(host.strip_prefix("localhost:")).is_some_and(is_number) {
+        return true;
+    }
     let (name, port) = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, port)) => (address, port),
         None => host.split_at(host.find(':').unwrap_or(host.len())),
     };
-    let port_is_one = port.is_empty() || port.strip_prefix(':').is_some_and(|p| p.bytes().all(|b| b.is_ascii_digit()));
+    let port_is_one = port.is_empty() || port.strip_prefix(':').is_some_and(is_number);
     let name = name.strip_suffix('.').unwrap_or(name);
     port_is_one
         && match name.parse::<IpAddr>() {

@@ -6,8 +6,8 @@ use crate::core::paths::{below_streams, is_receive, is_send, is_sqs, sqs_action}
 use crate::core::policy::Arrival;
 use crate::core::traffic::Traffic;
 use crate::error::Code;
+use axum::http::Method;
 use axum::http::request::Parts;
-use axum::http::{Method, Uri};
 use axum::response::Response;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -26,7 +26,6 @@ fn redacted(path: &str) -> &str {
 pub(crate) struct Observed {
     begun: Instant,
     method: Method,
-    uri: Uri,
     client: IpAddr,
     work: Work,
 }
@@ -45,34 +44,40 @@ impl Observed {
             },
             _ => Work::of(&head.method, stream, head.uri.query()),
         };
-        let (method, uri) = (head.method.clone(), head.uri.clone());
-        Self { begun: Instant::now(), method, uri, client: arrival.client, work }
+        Self { begun: Instant::now(), method: head.method.clone(), client: arrival.client, work }
     }
 
     /// Records the request once its response head is ready.
-    pub(crate) fn end(&self, counts: &Counts, traffic: &Traffic, options: &HttpOptions, response: &Response) {
+    pub(crate) fn end(
+        &self,
+        counts: &Counts,
+        traffic: &Traffic,
+        options: &HttpOptions,
+        path: &str,
+        response: &Response,
+    ) {
         let took = self.begun.elapsed();
         let error = response.extensions().get::<Code>().copied();
         // An SQS Query request names its action in its body.
         let work = response.extensions().get::<Work>().copied().unwrap_or(self.work);
         counts.count(&self.method, response.status(), error, work, took);
         if options.requests_logged {
-            self.log("request", None, response, took);
+            self.log("request", None, path, response, took);
         }
         let slow = work != Work::Wait && took >= Duration::from_millis(options.slow_request_ms);
         if slow && let Some(suppressed) = traffic.slow_request_log.admit() {
-            self.log("slow_request", Some(suppressed), response, took);
+            self.log("slow_request", Some(suppressed), path, response, took);
         }
     }
 
     /// Logs one line. The query is omitted, because it may hold private data.
-    fn log(&self, event: &'static str, suppressed: Option<u64>, response: &Response, took: Duration) {
+    fn log(&self, event: &'static str, suppressed: Option<u64>, path: &str, response: &Response, took: Duration) {
         let code = response.extensions().get::<Code>().map(|code| code.row().name);
         tracing::info!(
             event,
             client = %self.client,
             method = %self.method,
-            path = redacted(self.uri.path()),
+            path = redacted(path),
             status = response.status().as_u16(),
             code,
             ms = took.as_secs_f64() * 1e3,

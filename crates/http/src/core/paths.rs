@@ -89,7 +89,12 @@ pub(crate) fn is_queue_description(path: &str) -> bool {
 }
 
 fn below_queue(path: &str) -> Option<&str> {
-    Some(path.strip_prefix("/v1/queues/")?.split_once('/')?.1)
+    split_before(path.strip_prefix("/v1/queues/")?, b'/').1.strip_prefix('/')
+}
+
+/// Splits before the first such ASCII byte, or at the end. For a short text, it is quicker than `split_once`.
+pub(crate) fn split_before(text: &str, separator: u8) -> (&str, &str) {
+    text.split_at(text.bytes().position(|byte| byte == separator).unwrap_or(text.len()))
 }
 
 fn is_under(path: &str, root: &str) -> bool {

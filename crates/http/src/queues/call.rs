@@ -3,6 +3,7 @@
 
 use super::input;
 use super::problem::{Kind, Problem};
+use super::reply::{Reply, reply};
 use crate::auth::restricted::{RESTRICTED, redact_queue};
 use crate::auth::{self, Authority, RequestHead};
 use crate::context::Context;
@@ -11,8 +12,7 @@ use crate::core::paths::is_send;
 use crate::core::{body, headers};
 use crate::error::Error;
 use axum::body::Body;
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
-use axum::response::Response;
+use axum::http::{HeaderName, header};
 use bytes::Bytes;
 use highwater_control::{Key, Scope};
 use highwater_node::handle::cluster::ClusterError;
@@ -26,7 +26,6 @@ use highwater_queue::{Request, Response as Outcome};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::marker::PhantomData;
 use std::time::Duration;
 
 static PREFER: HeaderName = HeaderName::from_static("prefer");
@@ -76,33 +75,6 @@ impl Queues {
         body::check_length(&body, options)?;
         let (client, full) = (auth::client_id(head), || Error::from(Unavailable::IngressBodyBytesLimit));
         Ok(body::read(body, |bytes| budget.take_now(bytes, client).ok_or_else(full), None, options).await?.bytes)
-    }
-}
-
-/// A status and an encoded `T`. The type keeps handlers and the OpenAPI document in step.
-pub(crate) struct Json<T>(u16, Bytes, PhantomData<T>);
-
-pub(crate) type Reply<T> = Result<Json<T>, Problem>;
-
-pub(super) fn reply<T: Serialize>(status: u16, value: T) -> Reply<T> {
-    let mut bytes = serde_json::to_vec(&value).map_err(|_| Problem::unexpected())?;
-    bytes.push(b'\n');
-    Ok(Json(status, bytes.into(), PhantomData))
-}
-
-pub(super) fn no_content() -> Reply<input::Empty> {
-    Ok(Json(204, Bytes::new(), PhantomData))
-}
-
-impl<T> Json<T> {
-    pub fn into_response(self) -> Response {
-        let mut response = Response::new(Body::from(self.1));
-        *response.status_mut() = StatusCode::from_u16(self.0).unwrap_or_default();
-        *response.headers_mut() = headers::for_response();
-        if self.0 != 204 {
-            response.headers_mut().insert(header::CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
-        }
-        response
     }
 }
 
@@ -377,10 +349,11 @@ impl<'a> Call<'a> {
 
     /// A 200 that counts against the response memory budget. Not for writes, since it can fail with 503.
     pub async fn large_reply<T: Serialize>(&self, value: T) -> Reply<T> {
-        let Json(status, bytes, kind) = reply(200, value)?;
-        let reservation = self.app.context.response_budget.wait(bytes.len() as u64, auth::client_id(self.head));
+        let mut json = reply(200, value)?;
+        let reservation = self.app.context.response_budget.wait(json.bytes.len() as u64, auth::client_id(self.head));
         let reservation = tokio::time::timeout(BUDGET_WAIT, reservation).await.ok().flatten();
-        Ok(Json(status, reservation.ok_or_else(|| Error::from(Unavailable::ReadBytesExhausted))?.around(bytes), kind))
+        json.bytes = reservation.ok_or_else(|| Error::from(Unavailable::ReadBytesExhausted))?.around(json.bytes);
+        Ok(json)
     }
 }
 

@@ -1,10 +1,12 @@
 //! The table of queue API endpoints, with each one's method, path, scopes, handler and schemas, and the lookup that
 //! routes a request.
 
-use super::call::{Call, Json};
+use super::call::Call;
 use super::input::{self, Empty};
 use super::problem::{Kind, Problem};
+use super::reply::Json;
 use super::{leases, manage, messages, restore, schedules, spools, tasks, usage};
+use crate::core::paths::split_before;
 use crate::error::{Code, Error};
 use axum::body::Body;
 use axum::http::{Method, header};
@@ -184,21 +186,19 @@ impl Endpoint {
         let mut found = [""; 2];
         let (mut template, mut rest) = (self.path, path);
         for parameter in &mut found {
-            let Some((literal, placeholder)) = template.split_once('{') else { break };
+            let (literal, placeholder) = split_before(template, b'{');
+            if placeholder.is_empty() {
+                break;
+            }
             rest = rest.strip_prefix(literal)?;
-            (*parameter, rest) = split_segment(rest);
+            (*parameter, rest) = split_before(rest, b'/');
             if parameter.is_empty() {
                 return None;
             }
-            template = split_segment(placeholder).1;
+            template = split_before(placeholder, b'/').1;
         }
         (template == rest).then_some(found)
     }
-}
-
-/// Splits before the first slash.
-fn split_segment(path: &str) -> (&str, &str) {
-    path.split_at(path.bytes().position(|byte| byte == b'/').unwrap_or(path.len()))
 }
 
 pub(super) fn find<'a>(method: &Method, path: &'a str) -> Result<(&'static Endpoint, [&'a str; 2]), Problem> {

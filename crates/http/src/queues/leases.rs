@@ -1,10 +1,11 @@
 //! Handlers that receive messages and settle their leases. A lease reserves a message for one worker for a limited
 //! time. To settle it is to ack, nack, snooze, release, extend or dead-letter it.
 
-use super::call::{Call, Reply, no_content, reply};
+use super::call::Call;
 use super::input::Empty;
 use super::messages::render_message;
 use super::problem::{Kind, Problem, Retry};
+use super::reply::{Reply, no_content, reply};
 use crate::core::date;
 use highwater_api::messages::{Extended, Message, SettleResult, Settled};
 use highwater_base::Millis;

@@ -1,8 +1,9 @@
 //! Creating, listing, changing and deleting queues.
 
-use super::call::{Call, Reply, no_content, reply};
+use super::call::Call;
 use super::input::{self, Empty};
 use super::problem::{Kind, Problem};
+use super::reply::{Reply, no_content, reply};
 use highwater_api::queues::{LimitUse, ListedQueue, Purged, Queue, QueuePage, RetryDelay, Stats, UnavailableQueue};
 use highwater_node::handle::queues::DEFAULT_SPOOL;
 use highwater_queue::api::{Description, Manage};

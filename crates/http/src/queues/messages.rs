@@ -1,8 +1,9 @@
 //! Sending, browsing and deleting messages.
 
-use super::call::{Call, Reply, no_content, reply};
+use super::call::Call;
 use super::input::{self, Empty};
 use super::problem::{Problem, Retry};
+use super::reply::{Reply, no_content, reply};
 use crate::auth;
 use crate::core::{date, headers};
 use crate::error::Code;

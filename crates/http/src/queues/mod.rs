@@ -10,6 +10,7 @@ mod manage;
 mod messages;
 mod openapi;
 mod problem;
+mod reply;
 pub mod restore;
 mod schedules;
 mod spools;

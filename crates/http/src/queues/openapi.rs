@@ -1,8 +1,8 @@
 //! `/openapi.json`, from the table of endpoints and the schemas that `utoipa` derives.
 
-use super::call::{Json, reply};
 use super::endpoints::{ENDPOINTS, Endpoint, Schemas, schemas};
 use super::problem::{KINDS, Problem, ProblemDetails};
+use super::reply::{Json, reply};
 use crate::error::Error;
 use axum::http::Method;
 use axum::response::Response;

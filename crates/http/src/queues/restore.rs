@@ -1,10 +1,11 @@
 //! The requests with which `highwater restore --queue` copies what an ordinary send or create cannot express.
 
-use super::call::{Call, Reply, no_content, reply};
+use super::call::Call;
 use super::input::{self, Empty};
 use super::manage::render_queue;
 use super::messages::{decode_body, encode_body, render_message, store_batch};
 use super::problem::{Problem, Retry};
+use super::reply::{Reply, no_content, reply};
 use crate::core::date;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

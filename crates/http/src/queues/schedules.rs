@@ -1,9 +1,10 @@
 //! Handlers for a queue's schedules, which send a message at each tick of a cron expression.
 
-use super::call::{Call, Reply, no_content, reply};
+use super::call::Call;
 use super::input::{self, Empty};
 use super::messages::{decode_body, encode_body};
 use super::problem::Problem;
+use super::reply::{Reply, no_content, reply};
 use crate::core::date;
 use highwater_api::messages::{Encoding, Schedule, Schedules};
 use highwater_control::Scope;

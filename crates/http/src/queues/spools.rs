@@ -3,9 +3,10 @@
 //! Besides creating and deleting spools, an operator can hand over the primary role, force an election, and move a copy
 //! to another node.
 
-use super::call::{Call, Reply, no_content, reply};
+use super::call::Call;
 use super::input::Empty;
 use super::problem::{Kind, Problem};
+use super::reply::{Reply, no_content, reply};
 use crate::core::date;
 use highwater_api::spools::{CopyRole, CopyState, Election, Spool, SpoolCopy, SpoolState, Spools};
 use highwater_node::handle::cluster::SpoolChange;

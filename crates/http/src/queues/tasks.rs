@@ -1,9 +1,10 @@
 //! The endpoints of background tasks: redriving dead letters, and moving a queue to another spool (a replicated set of
 //! queues). A task's ID is its spool's number and its number there.
 
-use super::call::{Call, Reply, reply};
+use super::call::Call;
 use super::input::{self, Empty};
 use super::problem::Problem;
+use super::reply::{Reply, reply};
 use highwater_api::queues::{Task, TaskKind, TaskState, Tasks};
 use highwater_queue::api::{self, Manage};
 use highwater_queue::task::TaskDetails;

@@ -1,7 +1,8 @@
 //! `/v1/limits` and `/v1/usage`: the limits of the server and of an account's plan, and the account's current usage.
 
-use super::call::{Call, Reply, reply};
+use super::call::Call;
 use super::input::Empty;
+use super::reply::{Reply, reply};
 use highwater_api::usage::{Limits, Plan, ResourceUsage, Usage};
 use highwater_control::Resource;
 use highwater_node::api::usage::Count;

@@ -77,11 +77,12 @@ fn parse_segments(encoded: &str) -> Result<Target, Error> {
 /// Whether a path needs no decoding and names a stream. This fast path allocates no string per segment.
 fn is_plain(encoded: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_graphic() && byte != b'%';
-    let named = |segment: &str| matches!(segment, "" | "." | ".." | "snapshot" | "retention" | "parts" | "incarnation");
+    let named =
+        |segment: &[u8]| matches!(segment, b"" | b"." | b".." | b"snapshot" | b"retention" | b"parts" | b"incarnation");
     encoded.len() <= PATH_BYTES_MAX
         && encoded.bytes().all(plain)
         && !encoded.starts_with("__")
-        && !encoded.split('/').any(named)
+        && !encoded.as_bytes().split(|byte| *byte == b'/').any(named)
 }
 
 /// Decodes and validates one segment.

@@ -237,8 +237,10 @@ impl Machine {
 
     /// Notes that a record is in the log: the messages that it settles or expires stay hidden until it is applied.
     pub fn proposed(&mut self, record: &Record) {
-        if let Operation::Switch(attempt) = &record.operation {
-            self.switch_proposed(*attempt);
+        match &record.operation {
+            Operation::Send(_) => return,
+            Operation::Switch(attempt) => self.switch_proposed(*attempt),
+            _ => {}
         }
         let Ok(number) = self.number(&record.queue) else { return };
         match &record.operation {

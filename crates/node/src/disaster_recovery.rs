@@ -500,7 +500,7 @@ impl Plan {
                 }
                 None => continue,
             }
-            stores.stage(&path)?;
+            stores.mark_complete(&path)?;
         }
         if self.pds_elsewhere().is_some() {
             member::mark_pds_lost(disk, &own.data)?;

@@ -211,7 +211,7 @@ pub(crate) fn finish_snapshot_installs(stores: &Stores, log: &mut Log, retire: b
             if let Some(path) = &current {
                 // After a process crash, the store's marker file may be only in the page cache.
                 stores.disk.sync_directory(path)?;
-                if stores.is_staged(path)? {
+                if stores.is_complete(path)? {
                     log.forget(stores.owner(number)).map_err(io::Error::other)?;
                     stores.activate(path)?;
                     changed = true;

@@ -30,7 +30,7 @@ pub(crate) enum Step {
 
 /// In the order of an attempt.
 #[derive(PartialEq, PartialOrd)]
-enum Stage {
+enum Phase {
     Begin,
     Control,
     /// The index of the next spool.
@@ -40,7 +40,7 @@ enum Stage {
 
 pub(crate) struct PinOrder {
     groups: u32,
-    stage: Stage,
+    phase: Phase,
     /// The topology when this attempt began, and its spools.
     topology: Arc<Topology>,
     spools: Vec<u32>,
@@ -56,32 +56,32 @@ pub(crate) fn active_spools(topology: &Topology) -> Vec<u32> {
 impl PinOrder {
     pub fn new(groups: u32, now: u64) -> Self {
         let topology = Arc::default();
-        Self { groups, stage: Stage::Begin, topology, spools: Vec::new(), attempts: 0, first_began: now, began: now }
+        Self { groups, phase: Phase::Begin, topology, spools: Vec::new(), attempts: 0, first_began: now, began: now }
     }
 
     /// `now` is monotonic.
     pub fn next(&mut self, topology: &Arc<Topology>, now: u64) -> Result<Step, BackupError> {
         assert!(now >= self.began, "the time between checkpoints is measured on a clock that never goes back");
-        let (id, stage) = match self.stage {
-            Stage::Begin => return self.begin(topology, now),
-            Stage::Control => (PartitionId::Control, Stage::Spool(0)),
-            Stage::Spool(0) if self.spools != active_spools(topology) => return self.begin(topology, now),
-            Stage::Spool(index) if index < self.spools.len() => {
-                (PartitionId::Spool(self.spools[index]), Stage::Spool(index + 1))
+        let (id, phase) = match self.phase {
+            Phase::Begin => return self.begin(topology, now),
+            Phase::Control => (PartitionId::Control, Phase::Spool(0)),
+            Phase::Spool(0) if self.spools != active_spools(topology) => return self.begin(topology, now),
+            Phase::Spool(index) if index < self.spools.len() => {
+                (PartitionId::Spool(self.spools[index]), Phase::Spool(index + 1))
             }
             // A queue that changed spools between their checkpoints could be in neither.
-            Stage::Spool(_) if self.has_queue_moved(topology) => return self.begin(topology, now),
-            Stage::Spool(_) => (PartitionId::Streams(0), Stage::Streams(1)),
-            Stage::Streams(group) if group < self.groups => (PartitionId::Streams(group), Stage::Streams(group + 1)),
-            Stage::Streams(_) if now - self.began < CHECKPOINT_GAP_MS_MAX => return Ok(Step::Done),
-            Stage::Streams(_) => {
-                self.stage = Stage::Begin;
+            Phase::Spool(_) if self.has_queue_moved(topology) => return self.begin(topology, now),
+            Phase::Spool(_) => (PartitionId::Streams(0), Phase::Streams(1)),
+            Phase::Streams(group) if group < self.groups => (PartitionId::Streams(group), Phase::Streams(group + 1)),
+            Phase::Streams(_) if now - self.began < CHECKPOINT_GAP_MS_MAX => return Ok(Step::Done),
+            Phase::Streams(_) => {
+                self.phase = Phase::Begin;
                 self.attempts = 0;
                 return Ok(Step::TooSlow { may_repeat: now - self.first_began < REPEAT_MS_MAX });
             }
         };
-        assert!(stage > self.stage, "an attempt pins each partition once, and no spool after a stream group");
-        self.stage = stage;
+        assert!(phase > self.phase, "an attempt pins each partition once, and no spool after a stream group");
+        self.phase = phase;
         Ok(Step::Pin(id))
     }
 
@@ -93,7 +93,7 @@ impl PinOrder {
         self.began = now;
         self.topology = Arc::clone(topology);
         self.spools = active_spools(topology);
-        self.stage = Stage::Control;
+        self.phase = Phase::Control;
         Ok(Step::Begin)
     }
 

@@ -1,6 +1,6 @@
 //! The front ends' interface to a node.
 
-mod captures;
+mod capture_reports;
 mod chunks;
 pub mod cluster;
 mod databases;

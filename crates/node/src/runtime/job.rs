@@ -124,7 +124,7 @@ impl Job {
                 let path = stores.path(number, *generation);
                 let replay =
                     self.opener.open(number, path.clone(), Some(Meta::clone(meta)), true).map_err(io::Error::other)?;
-                stores.stage(&path)?;
+                stores.mark_complete(&path)?;
                 forget()?;
                 stores.activate(&path)?;
                 // If this fails, the next start deletes the old directories.

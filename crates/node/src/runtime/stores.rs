@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The store is complete; the WAL may still hold frames of its predecessor.
-const STAGED: &str = "staged";
+const COMPLETE: &str = "staged";
 const ACTIVE: &str = "active";
 /// The replica must never vote again.
 const RETIRED: &str = "retired";
@@ -39,7 +39,7 @@ pub(crate) fn divergent_name(owner: OwnerId, term: u64, index: u64) -> String {
 }
 
 fn is_marker(name: &str) -> bool {
-    [STAGED, ACTIVE, RETIRED].contains(&name)
+    [COMPLETE, ACTIVE, RETIRED].contains(&name)
 }
 
 #[derive(Clone)]
@@ -182,8 +182,8 @@ impl Stores {
         self.disk.exists(&path.join(RETIRED))
     }
 
-    pub fn is_staged(&self, path: &Path) -> io::Result<bool> {
-        self.disk.exists(&path.join(STAGED))
+    pub fn is_complete(&self, path: &Path) -> io::Result<bool> {
+        self.disk.exists(&path.join(COMPLETE))
     }
 
     fn mark(&self, path: &Path, marker: &str) -> io::Result<()> {
@@ -192,13 +192,13 @@ impl Stores {
     }
 
     /// Makes a complete store the partition's. The WAL must forget the partition before [`Self::activate`].
-    pub fn stage(&self, path: &Path) -> io::Result<()> {
+    pub fn mark_complete(&self, path: &Path) -> io::Result<()> {
         self.disk.sync_directory(path.parent().unwrap_or(&self.root))?;
-        self.mark(path, STAGED)
+        self.mark(path, COMPLETE)
     }
 
     pub fn activate(&self, path: &Path) -> io::Result<()> {
-        self.disk.rename(&path.join(STAGED), &path.join(ACTIVE))?;
+        self.disk.rename(&path.join(COMPLETE), &path.join(ACTIVE))?;
         self.disk.sync_directory(path)
     }
 

@@ -1,7 +1,7 @@
 //! Lets the copies of a database coordinate a change of writer (`docs/adr/0047-planned-handover.md`).
 //!
 //! The state is in the leader's memory only. A new leader starts empty, and the copies report again. A capture that has
-//! vanished cannot, so `handle::captures` repeats its report.
+//! vanished cannot, so `handle::capture_reports` repeats its report.
 
 mod database;
 mod requests;

@@ -150,7 +150,8 @@ fn end(ending: Ending, status: i32, is_required: bool) -> Result<()> {
     }
     if ending.is_fenced && is_required {
         eprintln!(
-            "highwater: another machine has taken over, or ran `db rollback`. A new start here would fence that machine"
+            "highwater: another machine has taken over, or `db rollback` or `db move` was run. A new start here would \
+             fence a machine that has taken over"
         );
     }
     std::process::exit(status);

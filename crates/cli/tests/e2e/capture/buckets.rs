@@ -284,6 +284,23 @@ fn database_moves_between_a_server_and_a_bucket_and_the_old_owner_confirms_nothi
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn stop_after_a_move_does_not_wait_for_the_closed_stream_and_adopt_keeps_its_commits() {
+    let mut machine = Machine::with_directory();
+    machine.sql("app.db", CREATE).ok();
+    let running = Running::ready(&mut machine.command(&["protect", "URL", "app.db"]));
+    let moved = format!("{}-moved", machine.url);
+    machine.run(&["db", "move", "URL", &moved, "--yes"]).ok();
+    stock_write(&machine.path("app.db"), &insert(2));
+    signal(&running.process, Signal::TERM);
+    running.ends(5, "After `highwater db move`, a start with the new URL and --adopt keeps them");
+
+    machine.url = moved;
+    machine.run(&["protect", "URL", "app.db", "--adopt", "--", "true"]).ok();
+    assert_eq!(machine.restored(&[]), rows(2));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn database_in_a_bucket_of_format_1_opens_whole() {
     let mut machine = Machine::with_directory();
     machine.use_key("key");

@@ -361,6 +361,10 @@ impl Capture {
                 pending = mirror.engine.pending_bytes();
                 progressed_at = Instant::now();
                 self.context.progress("sending", total.saturating_sub(pending), total);
+            } else if mirror.replication.is_stream_closed() {
+                let text = "has unsent commits, and its stream is closed to writes. After `highwater db move`, a start \
+                    with the new URL and --adopt keeps them, unless another machine has started there";
+                return Err(self.context.error(Code::SyncedTimeout, text));
             } else if progressed_at.elapsed() >= self.context.options.timeout {
                 let cause = cause_suffix(&mirror.replication.trouble());
                 let push = advice::on_file(&self.context, "push", &[]);

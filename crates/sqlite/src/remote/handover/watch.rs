@@ -13,8 +13,8 @@ use highwater_base::Offset;
 use highwater_client::Options;
 use highwater_client::backend::is_bucket;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ const INTERVAL_SHARE: Duration = Duration::from_secs(2);
 /// A bucket charges for each request, so many databases make no more than one does.
 const BUCKET_INTERVAL_SHARE: Duration = INTERVAL_MIN;
 
-/// A process that ends sooner sends no report.
+/// A process that ends sooner sends no report, unless it is a capture that has claimed its stream.
 const FIRST_REPORT: Duration = Duration::from_secs(2);
 /// A server that hangs must not keep a process from ending.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,6 +41,8 @@ pub(crate) struct OwnerWatch<C> {
     /// The stream's end, and when that last changed or was checked.
     last: Mutex<(Offset, Instant)>,
     report_at: Mutex<Instant>,
+    /// The epoch of the last report, or else that of the start.
+    reported_epoch: AtomicU64,
     /// What keeps the writer from replicating, besides the replicator's own trouble.
     condition: Mutex<Option<String>>,
     /// Set once the database is reported together with others.
@@ -53,7 +55,8 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         let last = Mutex::new((engine.progress().stream_end, Instant::now()));
         let report_at = Mutex::new(Instant::now() + FIRST_REPORT);
         let (condition, joint_identity) = (Mutex::default(), OnceLock::new());
-        Self { is_closed: Arc::default(), engine, client, last, report_at, condition, joint_identity }
+        let reported_epoch = AtomicU64::new(engine.progress().epoch);
+        Self { is_closed: Arc::default(), engine, client, last, report_at, reported_epoch, condition, joint_identity }
     }
 
     pub fn set_condition(&self, condition: Option<&str>) {
@@ -87,7 +90,8 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
 
     /// Starts a check in the background if one is due.
     pub fn poll(&self) {
-        let stream_end = self.engine.progress().stream_end;
+        let progress = self.engine.progress();
+        let stream_end = progress.stream_end;
         let mut last = lock(&self.last);
         let is_watched = self.engine.role() != Role::Single
             && wall().0.abs_diff(self.engine.shared.get(Word::ContactAt)) < copies::INTERVAL_MS;
@@ -98,7 +102,10 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         let interval = INTERVAL_MIN.max(share * DATABASES.load(SeqCst));
         let mut report_at = lock(&self.report_at);
         let checks = last.1.elapsed() >= interval;
-        let reports = self.engine.role() == Role::Single && Instant::now() >= *report_at;
+        // The server misses a capture only once that has reported its epoch.
+        let is_capture = self.engine.copy_id_suffix.get().is_some_and(|suffix| !suffix.is_empty());
+        let has_claimed = is_capture && progress.epoch > self.reported_epoch.load(SeqCst);
+        let reports = self.engine.role() == Role::Single && (has_claimed || Instant::now() >= *report_at);
         if !(checks || reports) || RUNNING.swap(std::process::id(), SeqCst) == std::process::id() {
             return;
         }
@@ -107,6 +114,7 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         }
         let identity = reports.then(|| {
             *report_at = Instant::now() + interval;
+            self.reported_epoch.store(progress.epoch, SeqCst);
             let expected = if self.joint_identity.get().is_some() { INTERVAL_MIN } else { interval };
             let error = lock(&self.condition).clone();
             Report { interval_ms: expected.as_millis() as u64, error, ..copies::identify(&self.engine) }

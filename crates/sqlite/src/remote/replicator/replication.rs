@@ -5,7 +5,7 @@
 
 use super::driver::{DIRECT, Driver, Poll};
 use super::errors::{StreamError, SyncedError};
-use super::machine::Snapshot;
+use super::machine::{STREAM_CLOSED, Snapshot};
 use super::nodes::ConnectOptions;
 use super::report::Report;
 use super::threads::{Pool, Task};
@@ -164,6 +164,11 @@ impl Replication {
     /// Whether a restore would stop at damage in the bucket, until the next snapshot.
     pub(crate) fn needs_repair(&self) -> bool {
         self.buckets.is_some_and(|buckets| buckets.needs_repair(&self.driver.engine.binding().url))
+    }
+
+    /// Whether the stream will never take another commit.
+    pub(crate) fn is_stream_closed(&self) -> bool {
+        self.trouble().ends_with(STREAM_CLOSED)
     }
 
     /// Why commits are not getting through; empty if they are.

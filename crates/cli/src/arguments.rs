@@ -160,7 +160,7 @@ pub struct BackupArguments {
     /// Write to a URL without a key
     #[arg(long)]
     pub offsite_unencrypted: bool,
-    /// Skip corrupt groups instead of failing, and exit with status 6
+    /// Skip corrupt or unavailable groups instead of failing, and exit with status 6
     #[arg(long)]
     pub except_damaged: bool,
     /// Print the result as JSON

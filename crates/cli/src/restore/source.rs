@@ -63,8 +63,9 @@ impl Source {
 /// A list of the groups that a backup omits, if there are any.
 pub fn describe_absent(backup: &Path, absent: &[highwater_node::backup::AbsentGroup]) -> Option<String> {
     let list: String = absent.iter().map(|absent| format!("\n  {}: {}", absent.group, absent.why)).collect();
-    let advice = "Keep the corrupt data directory: it has the only copy of these groups' streams";
-    (!absent.is_empty()).then(|| format!("{} omits {} corrupt groups:{list}\n{advice}", backup.display(), absent.len()))
+    let advice = "Keep the data directory: it has the only copy of these groups' streams";
+    (!absent.is_empty())
+        .then(|| format!("{} omits {} corrupt or unavailable groups:{list}\n{advice}", backup.display(), absent.len()))
 }
 
 /// Gives an error its exit status.

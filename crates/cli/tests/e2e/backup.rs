@@ -127,14 +127,14 @@ fn partial_backup_is_reported_by_every_command() {
     let part = folder.path().join("part");
     let take = |more: &[&str]| highwater([&["backup", "--data", text(&server.data), text(&part)], more].concat());
     take(&[]).fails(1, &["g0 cannot be backed up", "--except-damaged"]);
-    take(&["--except-damaged"]).fails(6, &["omits 1 corrupt groups", "g0: ", "Keep the corrupt data directory"]);
+    take(&["--except-damaged"]).fails(6, &["omits 1 corrupt or unavailable groups", "g0: ", "Keep the data directory"]);
     highwater(["backup", "verify", text(&part)]).fails(6, &["g0: "]);
     server.restart();
     highwater(["status", &base(&server)]).fails(5, &["outage", "group 0 is corrupt"]);
     server.kill();
     fs::rename(&server.data, folder.path().join("damaged")).expect("moved");
     let restore = |more: &[&str]| highwater([&["restore", text(&part), "--data", text(&server.data)], more].concat());
-    restore(&[]).fails(1, &["omits corrupt groups: g0", "--except-damaged"]);
+    restore(&[]).fails(1, &["omits corrupt or unavailable groups: g0", "--except-damaged"]);
     restore(&["--except-damaged"]).fails(6, &["g0: "]);
     server.restart();
     let mut missing = 0;

@@ -306,6 +306,9 @@ impl<'a> Call<'a> {
             && status.have_copies < status.need_copies
         {
             problem.detail += &format!(" (waiting_for_copies: {} of {})", status.have_copies, status.need_copies);
+            if self.node.spools_loading() > 0 {
+                problem.detail += "; this node is still loading spools after its start";
+            }
         }
         problem
     }

@@ -130,7 +130,9 @@ impl From<Error> for Problem {
         let detail = match kind {
             Kind::OperationUnconfirmed => "the write was not confirmed in time and may still take effect",
             Kind::NoPrimary => "the spool has no primary; nothing was done",
-            Kind::StorageFull => "the disk is full; nothing was stored. Receive and ack messages, or free space",
+            Kind::StorageFull => {
+                "the disk is full or the WAL has reached its size limit; nothing was stored. Receive and ack messages, or free space"
+            }
             _ => error.message(),
         };
         let problem = Self::new(kind, detail);

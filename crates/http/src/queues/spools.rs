@@ -8,8 +8,10 @@ use super::input::Empty;
 use super::problem::{Kind, Problem};
 use super::reply::{Reply, no_content, reply};
 use crate::core::date;
+use crate::error::Error;
 use highwater_api::spools::{CopyRole, CopyState, Election, Spool, SpoolCopy, SpoolState, Spools};
-use highwater_node::handle::cluster::SpoolChange;
+use highwater_node::Unavailable;
+use highwater_node::handle::cluster::{ClusterError, PartitionId, SpoolChange};
 use highwater_node::handle::queues::{self, CopyStatus, DEFAULT_SPOOL, REPLICAS_MAX, SpoolStatus};
 use serde::Deserialize;
 use utoipa::ToSchema;
@@ -136,7 +138,12 @@ async fn change(call: &Call<'_>, change: impl FnOnce(u32) -> SpoolChange) -> Res
     // The name may belong to a newer spool than this node knows.
     call.catch_up().await?;
     let change = change(call.node.spool_number(call.account, call.name).await?);
-    call.node.change_spool(change.clone()).await?;
+    let is_spool = |group| PartitionId::from_number(group, call.node.groups()).is_spool();
+    call.node.change_spool(change.clone()).await.map_err(|error| match error {
+        // It is the spool that has no leader, and not the control group.
+        ClusterError::Unavailable(why @ Unavailable::NoLeader { group }) if is_spool(group) => Error::from(why).into(),
+        other => Problem::from(other),
+    })?;
     let by = call.authority.key_id().map(|id| id.to_string());
     tracing::info!(event = "spool_changed", account = call.account, spool = call.name, ?change, by, "changed a spool");
     Ok(())

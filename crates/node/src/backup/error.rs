@@ -26,8 +26,8 @@ pub enum RestoreError {
     Manifest(#[from] ManifestError),
     /// The backup omits groups, and the caller did not accept that.
     #[error(
-        "the backup omits corrupt groups: {}. Use another backup, or pass --except-damaged to restore without their \
-         streams",
+        "the backup omits corrupt or unavailable groups: {}. Use another backup, or pass --except-damaged to restore \
+         without their streams",
         absent.join(", ")
     )]
     Absent {

@@ -14,8 +14,9 @@ impl<T: Token> ShardCore<T> {
     pub(super) fn rejection(&self, number: u32) -> Option<Unavailable> {
         let partition = self.running(number).filter(|_| self.failed.is_none());
         let rejection = partition.map_or(Some(Unavailable::ApplyStopped), |partition| partition.rejection());
-        // In a cluster, another replica can take over.
-        rejection.map(|why| if self.is_member() { Unavailable::NoLeader { group: number } } else { why })
+        // In a cluster, another replica can take over. A spool that is loading has not stopped.
+        let is_temporary = self.is_member() || self.failed.is_none() && self.unloaded.contains_key(&number);
+        rejection.map(|why| if is_temporary { Unavailable::NoLeader { group: number } } else { why })
     }
 
     /// Why each group of the streams takes no request now, if it does not.

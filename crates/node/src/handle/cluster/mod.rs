@@ -15,7 +15,7 @@ mod status;
 mod verify;
 
 pub use crate::api::cluster::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus, SpoolSummary, ZoneStatus};
-pub use highwater_cluster::{Node as NodeInfo, NodeState, Rejection, Spool, SpoolChange};
+pub use highwater_cluster::{Node as NodeInfo, NodeState, PartitionId, Rejection, Spool, SpoolChange};
 
 use crate::api::usage::RateLimiter;
 use crate::api::{ClockState, Durability, GroupState, LossEffect, Unavailable};
@@ -27,7 +27,7 @@ use crate::problems::losses;
 use crate::shard::{Input, Proposal, Routes, ShardCore, request};
 use crate::threads::{Reply, ShardMessage};
 use highwater_cluster::version::V7;
-use highwater_cluster::{Change, PartitionId, topology};
+use highwater_cluster::{Change, topology};
 use std::sync::Arc;
 use thiserror::Error;
 

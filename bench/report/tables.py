@@ -86,7 +86,7 @@ def loss_window(m: Measurements) -> list[Row]:
 def failover_gap(m: Measurements) -> list[Row]:
     return [
         Row("Streams, a node is killed", " s", m.worst("failover", "killed: longest gap of 64 writers, s")),
-        beside_ursula(m, "The same under full load, median", " s", "longest gap after a kill"),
+        beside_ursula(m, "Streams, a node is killed under full load, median", " s", "longest gap after a kill"),
         Row("Streams, a node goes silent", " s", m.worst("failover", "paused: longest gap of 64 writers")),
         Row("Queues, the primary is killed", " s", m.worst("spool-failover", "next 201, s")),
         Row("Queues, a planned handover of 2 million messages", " s", m.worst("backlogs", "of the sender, s")),

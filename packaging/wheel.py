@@ -8,6 +8,7 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import sysconfig
 from pathlib import Path
 from typing import Any
@@ -34,6 +35,11 @@ class Hook(BuildHookInterface):  # type: ignore[type-arg]
             raise SystemExit("Building Highwater needs Rust (https://rustup.rs) and a C compiler.")
         command = ["cargo", "build", "--locked", "--package=highwater", "--package=highwater-sqlite"]
         command += ["--features=highwater/s3", "--profile", os.environ.get("HIGHWATER_PROFILE", "release")]
-        output = subprocess.check_output([*command, "--message-format=json-render-diagnostics"], cwd=self.root)
+        command += ["--message-format=json-render-diagnostics"]
+        environment = dict(os.environ)
+        if sys.platform == "linux":
+            # The compiler's allocator, jemalloc, is faster with huge pages.
+            environment.setdefault("MALLOC_CONF", "thp:always,metadata_thp:always")
+        output = subprocess.check_output(command, cwd=self.root, env=environment)
         executables = (json.loads(line).get("executable") for line in output.splitlines())
         return next(Path(path).parent for path in executables if path)

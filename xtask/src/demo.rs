@@ -1,7 +1,7 @@
 //! Runs the demos: the short one of the README, and the full one with Django, jobs, deploys and nginx.
 
 use crate::dist::compile::target_directory;
-use crate::process::{self, command, run};
+use crate::process::{self, command};
 use crate::tools;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::path::{Path, PathBuf};
@@ -29,7 +29,9 @@ impl Demo {
             return Ok(target_directory().join("debug"));
         }
         println!("demo: building highwater without optimization; the first build takes several minutes");
-        run("cargo", &["build", "--locked", "--profile=demo", "--package=highwater", "--bin=highwater"])?;
+        let build = ["build", "--locked", "--profile=demo", "--package=highwater", "--bin=highwater"];
+        let status = process::cargo().args(build).status().context("cargo could not be started")?;
+        ensure!(status.success(), "the build ended with {status}");
         Ok(target_directory().join("demo"))
     }
 

@@ -48,6 +48,14 @@ pub fn command(program: &str) -> Command {
     command
 }
 
+/// Cargo, for a long build.
+pub fn cargo() -> Command {
+    let mut cargo = command("cargo");
+    // The compiler's allocator, jemalloc, reads this. Huge pages save about 7% of its time.
+    cargo.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+    cargo
+}
+
 /// Where `--install` puts a newer Node.js.
 pub fn node_prefix() -> PathBuf {
     root().join("target/node")

@@ -1,7 +1,7 @@
 //! Builds and lints the workspace once for all steps of `cargo xtask test`, and runs its test binaries in parallel.
 
 use crate::interop::target;
-use crate::process::{command, root};
+use crate::process::{self, command, root};
 use crate::tmpfs;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -212,10 +212,8 @@ fn last_messages(file: &str) -> Result<Vec<Value>> {
 
 /// Cargo, with the compiler wrapper that runs clippy and rustdoc.
 fn cargo() -> Command {
-    let mut cargo = command("cargo");
+    let mut cargo = process::cargo();
     cargo.env("RUSTC_WORKSPACE_WRAPPER", root().join("xtask/rustc-wrapper.sh"));
-    // The compiler's allocator, jemalloc, reads this. Huge pages save about 7% of its time.
-    cargo.env("MALLOC_CONF", "thp:always,metadata_thp:always");
     cargo
 }
 

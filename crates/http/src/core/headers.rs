@@ -72,8 +72,11 @@ pub(crate) fn set_number(headers: &mut HeaderMap, name: HeaderName, number: u64)
     headers.insert(name, decimal(number));
 }
 
-/// Unlike `HeaderValue::from`, this allocates once.
+/// Unlike `HeaderValue::from`, this allocates once, and not at all for one digit.
 pub(crate) fn decimal(number: u64) -> HeaderValue {
+    if number < 10 {
+        return HeaderValue::from_static(&"0123456789"[number as usize..][..1]);
+    }
     HeaderValue::from_str(itoa::Buffer::new().format(number)).expect("digits are a header value")
 }
 
@@ -93,9 +96,6 @@ pub(crate) fn durability(headers: &mut HeaderMap, durability: Durability) {
 /// # Errors
 /// `code` if it is repeated or not ASCII.
 pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName, code: Code) -> Result<Option<&'a str>, Error> {
-    if !has(headers, name) {
-        return Ok(None);
-    }
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {

@@ -22,3 +22,4 @@ pub(crate) mod stores;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unloaded;
+pub(crate) mod waiting;

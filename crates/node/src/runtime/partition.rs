@@ -11,6 +11,7 @@ use super::meta::Meta;
 use super::proposal::Proposal;
 use super::replay::Changes;
 use super::request::Failure;
+use super::waiting::{Proposals, Waiting};
 use crate::api::{GroupState, GroupStatus, Retirement, StorageBytes, Unavailable};
 use crate::replication::Replication;
 use highwater_base::{GroupId, OwnerId};
@@ -20,20 +21,6 @@ use highwater_consensus::Entry;
 use highwater_store::{CheckpointDone, CheckpointError, Store};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-
-/// A proposal that is not yet applied.
-pub(crate) struct Waiting<T> {
-    pub caller: Option<(T, Failure)>,
-    pub bytes: u64,
-}
-
-impl<T> Waiting<T> {
-    /// Tells the caller that the write may or may not take effect.
-    pub fn give_up(&mut self, leadership_lost: bool) -> Option<Output<T>> {
-        let (token, failure) = self.caller.take()?;
-        Some(Output::Answer(token, failure(Unavailable::OutcomeUnknown { leadership_lost })))
-    }
-}
 
 /// A replica that is closed as soon as its whole log is in a checkpoint.
 pub(crate) struct Leaving {
@@ -63,8 +50,8 @@ pub(crate) struct Partition<T> {
     pub conflicts: Vec<ReplicaId>,
     /// Set when the replica is leaving its group. It then takes no messages.
     pub leaving: Option<Leaving>,
-    /// What was proposed here and is not yet applied, by index.
-    pub proposals: BTreeMap<u64, Waiting<T>>,
+    /// What was proposed here and is not yet applied.
+    pub proposals: Proposals<T>,
     /// Committed entries that wait for the service.
     pub committed: VecDeque<Entry>,
     pub read_context: u64,
@@ -147,7 +134,7 @@ impl<T> Partition<T> {
     /// Responds to every proposal and pin, and takes their bytes off `uncommitted`.
     pub fn abandon(&mut self, why: &Unavailable, uncommitted: &mut u64, out: &mut Vec<Output<T>>) {
         self.committed.clear();
-        for mut waiting in std::mem::take(&mut self.proposals).into_values() {
+        for mut waiting in self.proposals.drain() {
             *uncommitted = uncommitted.saturating_sub(waiting.bytes);
             if let Some(response) = waiting.give_up(false) {
                 out.push(response);

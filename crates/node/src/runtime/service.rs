@@ -130,7 +130,7 @@ pub(crate) trait Service<T> {
                 pending.submitted.push((partition.id.0, submitted));
             }
             for index in &ready.proposals_lost {
-                let Some(mut waiting) = partition.proposals.remove(index) else { continue };
+                let Some(mut waiting) = partition.proposals.remove(*index) else { continue };
                 *cx.uncommitted = cx.uncommitted.saturating_sub(waiting.bytes);
                 if let Some(response) = waiting.give_up(true) {
                     cx.out.push(response);
@@ -189,7 +189,7 @@ fn apply_committed<T, S: Service<T> + ?Sized>(
         };
         partition.journal.applied(&entry);
         last_applied = Some(entry.index);
-        if let Some(waiting) = partition.proposals.remove(&entry.index) {
+        if let Some(waiting) = partition.proposals.remove(entry.index) {
             *cx.uncommitted = cx.uncommitted.saturating_sub(waiting.bytes);
             if let Some((token, _)) = waiting.caller
                 && let Some(answer) = answer

@@ -45,7 +45,7 @@ fn check_partition<T>(partition: &Partition<T>) -> Result<(), Broken> {
     let applied = journal.last_applied();
     require!(journal.checkpointed <= journal.durable && journal.durable <= journal.next, "{owner}");
     require!(partition.committed.front().is_none_or(|entry| entry.index == applied + 1), "{owner} at {applied}");
-    require!(partition.proposals.first_key_value().is_none_or(|(index, _)| *index > applied), "{owner} at {applied}");
+    require!(partition.proposals.first_index().is_none_or(|index| index > applied), "{owner} at {applied}");
     replication.check_invariants()
 }
 

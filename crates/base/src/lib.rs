@@ -29,6 +29,7 @@
 pub mod backoff;
 pub mod clock;
 pub mod codec;
+mod collect;
 pub mod digest;
 pub mod id;
 pub mod incarnation;
@@ -43,6 +44,8 @@ pub mod wire;
 
 pub use backoff::Backoff;
 pub use clock::{Clock, Millis};
+#[doc(hidden)]
+pub use collect::CollectMap;
 pub use digest::Digest;
 pub use id::{GroupId, NodeId, OwnerId};
 pub use incarnation::Incarnation;

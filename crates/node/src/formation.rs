@@ -9,7 +9,7 @@ use crate::data_dir::cluster_file::ClusterFile;
 use crate::data_dir::member::{self, Invitation, Member};
 use crate::data_dir::{OpenError, forming};
 use crate::open;
-use highwater_base::{Random, wire};
+use highwater_base::{CollectMap as _, Random, wire};
 use highwater_cluster::formation::{Declaration, Presence, Responses, Stage, Wait};
 use highwater_disk::Disk;
 use highwater_peer::formation::Responder;
@@ -163,7 +163,7 @@ impl<'a> Candidate<'a> {
         let denied = results.iter().filter(|(_, result)| result.as_ref().is_err_and(is_denied));
         *self.other_secrets.lock().unwrap_or_else(PoisonError::into_inner) =
             denied.map(|(peer, _)| peer.clone()).collect();
-        results.into_iter().map(|(peer, result)| (peer, result.map_err(|error| error.to_string()))).collect()
+        results.into_iter().map(|(peer, result)| (peer, result.map_err(|error| error.to_string()))).collect_map()
     }
 
     /// The message for a wait after the last round. The control leader may be among the peers that did not respond, so

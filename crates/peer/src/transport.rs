@@ -8,6 +8,7 @@ use crate::outbound::{Link, LinkStatus};
 use crate::send_queue::SendQueue;
 use crate::tls;
 use bytes::Bytes;
+use highwater_base::CollectMap as _;
 use socket2::SockRef;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -159,7 +160,7 @@ impl Transport {
     /// # Errors
     /// If no thread can be created.
     pub fn set_peers(&self, addresses: &BTreeMap<u64, String>) -> io::Result<()> {
-        self.set_candidates(&addresses.iter().map(|(node, address)| (*node, vec![address.clone()])).collect())
+        self.set_candidates(&addresses.iter().map(|(node, address)| (*node, vec![address.clone()])).collect_map())
     }
 
     /// As [`Self::set_peers`], with the addresses at which to look for each node, in order.
@@ -292,7 +293,7 @@ impl Transport {
     /// The error of each node whose address leads to a server with the wrong version, cluster, node ID or secret.
     #[must_use]
     pub fn mismatches(&self) -> BTreeMap<u64, String> {
-        self.read().links.iter().filter_map(|((node, _), link)| Some((*node, link.mismatch()?))).collect()
+        self.read().links.iter().filter_map(|((node, _), link)| Some((*node, link.mismatch()?))).collect_map()
     }
 
     /// Closes the listener and every connection.

@@ -13,6 +13,7 @@ pub use pds::{PdsSettings, load_cipher};
 use crate::memory::{self, Memory};
 use crate::object_store;
 use anyhow::{Context as _, Result, bail};
+use highwater_base::CollectMap as _;
 use highwater_client::settings_file;
 use highwater_node::ColdOptions;
 use std::collections::BTreeMap;
@@ -210,7 +211,7 @@ impl Settings {
                 candidates.into_iter().find_map(|(value, origin)| value.map(|value| (key.normalize(value), origin)));
             set.unwrap_or_else(|| (key.default.to_owned(), Origin::Default))
         };
-        Ok(Self { values: keys().map(|key| (key.name, value(key))).collect(), tables })
+        Ok(Self { values: keys().map(|key| (key.name, value(key))).collect_map(), tables })
     }
 
     /// Reads the file of `--config`.

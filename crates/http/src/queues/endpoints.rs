@@ -3,6 +3,8 @@
 
 use super::call::Call;
 use super::input::{self, Empty};
+#[cfg(test)]
+use super::openapi::generate::{Description, schemas};
 use super::problem::{Kind, Problem};
 use super::reply::Json;
 use super::{leases, manage, messages, restore, schedules, spools, tasks, usage};
@@ -12,23 +14,13 @@ use axum::body::Body;
 use axum::http::{Method, header};
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
+use futures_util::future::BoxFuture;
 use highwater_api as api;
 use highwater_control::Scope;
-use std::pin::Pin;
-use utoipa::ToSchema;
-use utoipa::openapi::{RefOr, Schema};
 
-type Handler =
-    for<'a> fn(&'a mut Call<'_>, Bytes) -> Pin<Box<dyn Future<Output = Result<Response, Problem>> + Send + 'a>>;
-
-/// A type's name and schema, followed by those it refers to.
-pub(super) type Schemas = Vec<(String, RefOr<Schema>)>;
-
-pub(super) fn schemas<T: ToSchema>() -> Schemas {
-    let mut schemas = vec![(T::name().into_owned(), T::schema())];
-    T::schemas(&mut schemas);
-    schemas
-}
+/// Parses a request's input, and starts its handler.
+type Handler = for<'a> fn(&'a mut Call<'_>, &[u8]) -> Result<BoxFuture<'a, Result<Response, Problem>>, Problem>;
 
 pub(super) struct Endpoint {
     pub method: &'static str,
@@ -36,11 +28,8 @@ pub(super) struct Endpoint {
     /// The key needs any one of these scopes.
     pub scopes: &'static [Scope],
     handler: Handler,
-    pub id: &'static str,
-    pub summary: &'static str,
-    pub input: fn() -> Schemas,
-    pub output: fn() -> Schemas,
-    pub statuses: &'static [u16],
+    #[cfg(test)]
+    pub description: Description,
 }
 
 /// Parses the query of a GET or DELETE, and otherwise the body. Only the parser that an endpoint needs is compiled.
@@ -52,7 +41,7 @@ macro_rules! input {
         $call.query()
     };
     ($method:ident $call:ident $body:ident) => {
-        input::json(&$body)
+        input::json($body)
     };
 }
 
@@ -64,17 +53,18 @@ macro_rules! endpoints {
             method: stringify!($method),
             path: $path,
             scopes: &[$(Scope::$scope),+],
-            handler: |call, body| Box::pin(async move {
-                let input: $input = input!($method call body)?;
-                // The handler may wait for long, and needs only the parsed input.
-                drop(body);
-                $module::$handler(call, input).await.map(Json::<$output>::into_response)
-            }),
-            id: stringify!($handler),
-            summary: $summary,
-            input: schemas::<$input>,
-            output: schemas::<$output>,
-            statuses: &[$($status),+],
+            handler: |call, _body| {
+                let input: $input = input!($method call _body)?;
+                Ok(Box::pin($module::$handler(call, input).map_ok(Json::<$output>::into_response)))
+            },
+            #[cfg(test)]
+            description: Description {
+                id: stringify!($handler),
+                summary: $summary,
+                input: schemas::<$input>,
+                output: schemas::<$output>,
+                statuses: &[$($status),+],
+            },
         }),+];
     };
 }
@@ -178,7 +168,10 @@ impl Endpoint {
         } else {
             call.read_body(body).await?
         };
-        (self.handler)(call, bytes).await
+        let response = (self.handler)(call, &bytes)?;
+        // The handler may wait for long, and needs only the parsed input.
+        drop(bytes);
+        response.await
     }
 
     /// The parameters of a matching path. No valid name or ID needs percent-encoding.

@@ -8,13 +8,13 @@ use serde_json::Value;
 use serde_path_to_error::{Path, Segment};
 use std::collections::BTreeMap;
 use std::fmt;
-use utoipa::ToSchema;
 
 /// The largest body that is parsed into a tree, which takes many times its size.
 const TREE_BYTES_MAX: usize = 2 << 20;
 
 /// No parameters, or no response body.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Empty {}
 
 /// Parses a JSON object. An empty body counts as `{}`.

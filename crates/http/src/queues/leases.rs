@@ -10,86 +10,94 @@ use crate::core::date;
 use highwater_api::messages::{Extended, Message, SettleResult, Settled};
 use highwater_base::Millis;
 use highwater_queue::api::{self, Settle};
-use highwater_queue::limits::{BATCH_MAX, LABEL_CHARS_MAX};
 use highwater_queue::{Error, Request, Response};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa::openapi::{ArrayBuilder, ObjectBuilder, Type};
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Receive {
     /// Default 1.
-    #[schema(minimum = 1, maximum = 100)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 100))]
     max: Option<usize>,
-    #[schema(minimum = 0, maximum = 20)]
+    #[cfg_attr(test, schema(minimum = 0, maximum = 20))]
     wait_seconds: Option<u64>,
-    #[schema(minimum = 1, maximum = 43200)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 43200))]
     lease_seconds: Option<u64>,
     /// Repeating it returns the same leases, which recovers a lost response.
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     receive_id: Option<String>,
     #[serde(default, deserialize_with = "super::input::batch")]
-    #[schema(schema_with = groups)]
+    #[cfg_attr(test, schema(schema_with = groups))]
     groups: Vec<String>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Received {
     messages: Vec<Message>,
     /// Present and true if there are no messages because a delivery limit withholds the ready ones.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    #[schema(required = false)]
+    #[cfg_attr(test, schema(required = false))]
     withheld: bool,
 }
 
-fn groups() -> ArrayBuilder {
+#[cfg(test)]
+fn groups() -> utoipa::openapi::ArrayBuilder {
+    use highwater_queue::limits::{BATCH_MAX, LABEL_CHARS_MAX};
+    use utoipa::openapi::{ArrayBuilder, ObjectBuilder, Type};
     let group = ObjectBuilder::new().schema_type(Type::String).min_length(Some(1)).max_length(Some(LABEL_CHARS_MAX));
     ArrayBuilder::new().items(group).max_items(Some(BATCH_MAX)).description(Some("Only messages of these groups."))
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Lease {
     lease: String,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Nack {
     lease: String,
-    #[schema(minimum = 0, maximum = 1209600)]
+    #[cfg_attr(test, schema(minimum = 0, maximum = 1209600))]
     delay_seconds: Option<u64>,
-    #[schema(max_length = 256)]
+    #[cfg_attr(test, schema(max_length = 256))]
     reason: Option<String>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Snooze {
     lease: String,
-    #[schema(minimum = 1, maximum = 1209600)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1209600))]
     delay_seconds: u64,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct DeadLetter {
     lease: String,
-    #[schema(max_length = 256)]
+    #[cfg_attr(test, schema(max_length = 256))]
     reason: Option<String>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Extend {
     lease: String,
     /// Counted from now.
-    #[schema(minimum = 1, maximum = 43200)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 43200))]
     lease_seconds: u64,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 enum Op {
     Ack,
@@ -101,24 +109,26 @@ enum Op {
 }
 
 /// Takes the fields of the endpoint that `op` names.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Operation {
     lease: String,
     op: Op,
-    #[schema(minimum = 0, maximum = 1209600)]
+    #[cfg_attr(test, schema(minimum = 0, maximum = 1209600))]
     delay_seconds: Option<u64>,
-    #[schema(max_length = 256)]
+    #[cfg_attr(test, schema(max_length = 256))]
     reason: Option<String>,
-    #[schema(minimum = 1, maximum = 43200)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 43200))]
     lease_seconds: Option<u64>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Operations {
     #[serde(deserialize_with = "super::input::batch")]
-    #[schema(min_items = 1, max_items = 100)]
+    #[cfg_attr(test, schema(min_items = 1, max_items = 100))]
     operations: Vec<Operation>,
 }
 

@@ -10,52 +10,52 @@ use highwater_queue::api::{Description, Manage};
 use highwater_queue::{Rate, Request, Response, Setting, Settings};
 use serde::Deserialize;
 use serde_json::json;
-use utoipa::ToSchema;
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
 
 /// Null clears `deadLetter`, `retryDelay`, and the limits on size and on deliveries.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct QueueSettings {
     /// Changed only by a move.
     spool: Option<String>,
     /// Deliver each group in order, one message at a time. Immutable.
     ordered: Option<bool>,
-    #[schema(minimum = 1, maximum = 43200)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 43200))]
     lease_seconds: Option<u64>,
-    #[schema(minimum = 60, maximum = 1209600)]
+    #[cfg_attr(test, schema(minimum = 60, maximum = 1209600))]
     retention_seconds: Option<u64>,
-    #[schema(minimum = 0, maximum = 1209600)]
+    #[cfg_attr(test, schema(minimum = 0, maximum = 1209600))]
     delay_seconds: Option<u64>,
-    #[schema(minimum = 1, maximum = 1000000)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1000000))]
     max_attempts: Option<u64>,
-    #[schema(minimum = 0, maximum = 86400)]
+    #[cfg_attr(test, schema(minimum = 0, maximum = 86400))]
     dedup_window_seconds: Option<u64>,
     /// A queue in the same spool.
     #[serde(default, deserialize_with = "input::present")]
     dead_letter: Option<Option<String>>,
     #[serde(default, deserialize_with = "input::present")]
-    #[schema(value_type = Option<RetryDelay>)]
+    #[cfg_attr(test, schema(value_type = Option<RetryDelay>))]
     retry_delay: Option<Option<RetryDelay>>,
     #[serde(default, deserialize_with = "input::present")]
-    #[schema(value_type = Option<u64>, minimum = 1, maximum = 9007199254740992u64)]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1, maximum = 9007199254740992u64))]
     max_messages: Option<Option<u64>>,
     #[serde(default, deserialize_with = "input::present")]
-    #[schema(value_type = Option<u64>, minimum = 1, maximum = 9007199254740992u64)]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1, maximum = 9007199254740992u64))]
     max_bytes: Option<Option<u64>>,
     /// No more messages are leased at once.
     #[serde(default, deserialize_with = "input::present")]
-    #[schema(value_type = Option<u64>, minimum = 1, maximum = 120000)]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1, maximum = 120000))]
     max_in_flight: Option<Option<u64>>,
     /// No more messages of one group are leased at once.
     #[serde(default, deserialize_with = "input::present")]
-    #[schema(value_type = Option<u64>, minimum = 1, maximum = 120000)]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1, maximum = 120000))]
     max_in_flight_per_group: Option<Option<u64>>,
     /// The rate of deliveries to all receivers together. It may be a fraction.
     #[serde(default, deserialize_with = "input::present")]
-    #[schema(value_type = Option<f64>, minimum = 0.00001, maximum = 1000000)]
+    #[cfg_attr(test, schema(value_type = Option<f64>, minimum = 0.00001, maximum = 1000000))]
     max_deliveries_per_second: Option<Option<f64>>,
     /// An expired message becomes a dead letter instead of being deleted.
     dead_letter_expired: Option<bool>,
@@ -63,17 +63,19 @@ pub(super) struct QueueSettings {
     receive_without_majority: Option<bool>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct List {
     #[serde(default)]
     prefix: String,
     #[serde(default)]
     cursor: String,
-    #[schema(nullable = false, minimum = 1, maximum = 1000)]
+    #[cfg_attr(test, schema(nullable = false, minimum = 1, maximum = 1000))]
     limit: Option<usize>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Purge {
     #[serde(default)]

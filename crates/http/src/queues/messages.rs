@@ -22,7 +22,6 @@ use highwater_queue::{Batch, Content, Error, Request, Response, UndoneCommits};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 static UNDONE: HeaderName = HeaderName::from_static(UNDONE_HEADER);
@@ -60,54 +59,57 @@ pub(crate) fn attribute_text(typed: &TypedValue) -> String {
     String::from_utf8_lossy(&typed.value).into_owned()
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct NewMessage {
     body: String,
     encoding: Option<Encoding>,
     /// Identifies the message within the queue's dedup window.
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     key: Option<String>,
     /// While a message with this key is ready, delayed or leased, another with it is a duplicate.
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     unique_key: Option<String>,
     /// With `uniqueKey`: if that message may have been delivered, this one is kept and waits for it.
     #[serde(default)]
     follow_up: bool,
-    #[schema(minimum = 0, maximum = 1209600)]
+    #[cfg_attr(test, schema(minimum = 0, maximum = 1209600))]
     delay_seconds: Option<u64>,
     /// In place of `delaySeconds`; at most 14 days ahead.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     not_before: Option<String>,
     /// Higher priorities are delivered first.
-    #[schema(minimum = 0, maximum = 9)]
+    #[cfg_attr(test, schema(minimum = 0, maximum = 9))]
     priority: Option<u64>,
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     group: Option<String>,
     /// At most 16.
     #[serde(default, deserialize_with = "input::attributes")]
     attributes: BTreeMap<String, String>,
     /// The message expires this long after it, or its retry, is due.
-    #[schema(minimum = 1, maximum = 1209600)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1209600))]
     ttl_seconds: Option<u64>,
     origin: Option<Origin>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct NewBatch {
     #[serde(deserialize_with = "input::batch")]
-    #[schema(min_items = 1, max_items = 100)]
+    #[cfg_attr(test, schema(min_items = 1, max_items = 100))]
     messages: Vec<NewMessage>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Browse {
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     state: Option<MessageState>,
-    #[schema(nullable = false, value_type = Option<String>, pattern = "^[0-9]{1,19}$")]
+    #[cfg_attr(test, schema(nullable = false, value_type = Option<String>, pattern = "^[0-9]{1,19}$"))]
     cursor: Option<u64>,
-    #[schema(nullable = false, minimum = 1, maximum = 100)]
+    #[cfg_attr(test, schema(nullable = false, minimum = 1, maximum = 100))]
     limit: Option<usize>,
 }
 

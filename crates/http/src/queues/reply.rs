@@ -40,7 +40,7 @@ impl<T> Json<T> {
     }
 }
 
-fn response(status: u16, bytes: Bytes) -> Response {
+pub(super) fn response(status: u16, bytes: Bytes) -> Response {
     let mut response = Response::new(Body::from(bytes));
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
     *response.headers_mut() = headers::for_response();

@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use highwater_api::messages::{Encoding, Origin, SentBatch};
 use highwater_api::queues::Queue;
-use highwater_base::Millis;
+use highwater_base::{CollectMap as _, Millis};
 use highwater_control::Scope;
 use highwater_queue::api::{Delivery, Description, Failure, Manage};
 use highwater_queue::limits::RETENTION_SECONDS_MAX;
@@ -21,12 +21,12 @@ use highwater_queue::{Batch, Content, Failures, Message, Request, Setting};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 /// The limit on a trace header and on a sender's ID, which the size of a message does not count.
 const SQS_TEXT_BYTES_MAX: usize = 1_024;
 
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct SqsValue {
     data_type: String,
@@ -35,7 +35,8 @@ struct SqsValue {
 }
 
 /// What a message that was sent through SQS has in addition.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct SqsFields {
     #[serde(default, deserialize_with = "input::attributes")]
@@ -45,7 +46,8 @@ struct SqsFields {
 }
 
 /// A stored message, without its ID, keys and time to live.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RestoredMessage {
     /// Its position in the source. A message at or below an earlier one is a duplicate.
@@ -56,48 +58,50 @@ pub struct RestoredMessage {
     attributes: BTreeMap<String, String>,
     group: Option<String>,
     #[serde(default)]
-    #[schema(maximum = 9)]
+    #[cfg_attr(test, schema(maximum = 9))]
     priority: u8,
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     sent_at: String,
     /// Without it, the message is due at once.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     not_before: Option<String>,
     /// Stored for receivers. It detects no duplicates.
     origin: Option<Origin>,
     sqs: Option<SqsFields>,
     /// Its failed deliveries so far.
     #[serde(default)]
-    #[schema(maximum = 4294967295u64)]
+    #[cfg_attr(test, schema(maximum = 4294967295u64))]
     attempts: u64,
-    #[schema(max_length = 256)]
+    #[cfg_attr(test, schema(max_length = 256))]
     reason: Option<String>,
     /// For a dead letter: the queue in which it failed, which the key must cover.
     source_queue: Option<String>,
     /// Its attempts there.
-    #[schema(maximum = 4294967295u64)]
+    #[cfg_attr(test, schema(maximum = 4294967295u64))]
     source_attempts: Option<u64>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct RestoredBatch {
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     source: String,
     #[serde(deserialize_with = "input::batch")]
-    #[schema(max_items = 100)]
+    #[cfg_attr(test, schema(max_items = 100))]
     messages: Vec<RestoredMessage>,
 }
 
 /// The settings that only SQS requests use, and tags to add.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct SqsQueue {
     /// `VisibilityTimeout` is 0. False leaves the lease as it is.
     zero_lease: bool,
-    #[schema(maximum = 20)]
+    #[cfg_attr(test, schema(maximum = 20))]
     wait_seconds: u64,
-    #[schema(minimum = 1024, maximum = 1048576)]
+    #[cfg_attr(test, schema(minimum = 1024, maximum = 1048576))]
     max_message_bytes: Option<u64>,
     content_based_dedup: bool,
     dedup_per_group: bool,
@@ -111,7 +115,7 @@ impl SqsFields {
     fn new(sqs: &SqsContent) -> Self {
         let encode =
             |typed: &TypedValue| SqsValue { data_type: typed.data_type.clone(), value: STANDARD.encode(&typed.value) };
-        let attributes = sqs.attributes.iter().map(|(name, typed)| (name.clone(), encode(typed))).collect();
+        let attributes = sqs.attributes.iter().map(|(name, typed)| (name.clone(), encode(typed))).collect_map();
         Self { attributes, trace_header: sqs.trace_header.clone(), sender_id: sqs.sender_id.clone() }
     }
 
@@ -260,7 +264,8 @@ pub(super) async fn restore_messages(call: &mut Call<'_>, batch: RestoredBatch) 
 }
 
 pub(super) async fn put_sqs_settings(call: &mut Call<'_>, given: SqsQueue) -> Reply<Empty> {
-    let tags = Request::Manage(Manage::Tag(given.tags.into_iter().map(|(name, value)| (name, Some(value))).collect()));
+    let tags =
+        Request::Manage(Manage::Tag(given.tags.into_iter().map(|(name, value)| (name, Some(value))).collect_map()));
     tags.check()?;
     let mut changes = vec![
         Setting::WaitSeconds(given.wait_seconds),

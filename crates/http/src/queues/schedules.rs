@@ -13,32 +13,32 @@ use highwater_queue::schedule::{self, Definition};
 use highwater_queue::{Content, Error, Request, Response};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct NewSchedule {
     /// Five cron fields, or six with seconds first, or a name such as `@daily`.
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     cron: String,
     /// An IANA time zone. Default `UTC`.
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     time_zone: Option<String>,
     /// At most 16 KiB, with the attributes.
     #[serde(default)]
     body: String,
     encoding: Option<Encoding>,
-    #[schema(minimum = 0, maximum = 9)]
+    #[cfg_attr(test, schema(minimum = 0, maximum = 9))]
     priority: Option<u64>,
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     group: Option<String>,
     /// While a message with this key is ready, delayed or leased, another with it is a duplicate.
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     unique_key: Option<String>,
     /// At most 14.
     #[serde(default, deserialize_with = "input::attributes")]
     attributes: BTreeMap<String, String>,
-    #[schema(minimum = 1, maximum = 1209600)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1209600))]
     ttl_seconds: Option<u64>,
 }
 

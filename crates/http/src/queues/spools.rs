@@ -14,36 +14,39 @@ use highwater_node::Unavailable;
 use highwater_node::handle::cluster::{ClusterError, PartitionId, SpoolChange};
 use highwater_node::handle::queues::{self, CopyStatus, DEFAULT_SPOOL, REPLICAS_MAX, SpoolStatus};
 use serde::Deserialize;
-use utoipa::ToSchema;
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct NewSpool {
-    #[schema(pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.-]{0,79}$")]
+    #[cfg_attr(test, schema(pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.-]{0,79}$"))]
     name: String,
     /// Nodes that hold the data, including the primary.
-    #[schema(minimum = 1, maximum = 7)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 7))]
     num_replicas: i64,
     /// Other copies that confirm each write; less than `numReplicas`.
-    #[schema(minimum = 0, maximum = 6)]
+    #[cfg_attr(test, schema(minimum = 0, maximum = 6))]
     num_sync: i64,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct SpoolPatch {
     num_replicas: Option<i64>,
     num_sync: Option<i64>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Target {
     /// A node ID. By default the server chooses.
     to: Option<u64>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Promote {
     /// Must be true.

@@ -10,20 +10,20 @@ use highwater_queue::api::{self, Manage};
 use highwater_queue::task::TaskDetails;
 use highwater_queue::{Error, Request, Response};
 use serde::Deserialize;
-use utoipa::ToSchema;
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Redrive {
     /// A queue in the same spool. By default each message returns to the queue in which it failed.
     to: Option<String>,
-    #[schema(minimum = 1, maximum = 9007199254740992u64)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 9007199254740992u64))]
     max: Option<u64>,
-    #[schema(minimum = 1, maximum = 1000000)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1000000))]
     rate_per_second: Option<u64>,
     /// Only these messages. By default all dead letters.
     #[serde(default, deserialize_with = "some_ids")]
-    #[schema(min_items = 1, max_items = 100)]
+    #[cfg_attr(test, schema(min_items = 1, max_items = 100))]
     ids: Option<Vec<String>>,
 }
 
@@ -31,7 +31,8 @@ fn some_ids<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Vec<Stri
     input::batch(from).map(Some)
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Move {
     spool: String,

@@ -6,6 +6,7 @@
 use super::recover::{Recovery, open_group, replay};
 use crate::runtime::error::PartitionError;
 use crate::runtime::replay::Opener;
+use highwater_base::CollectMap as _;
 use highwater_cluster::PartitionId;
 use highwater_wal::{LogReader, ReplayError, ReplayedFrame, Verdict};
 use std::collections::BTreeSet;
@@ -22,7 +23,7 @@ pub(crate) fn checkpoint_spools(recovery: &Recovery<'_>, log: &LogReader) {
             .filter(|number| matches!(opener.stores.id(*number), PartitionId::Spool(_) | PartitionId::Pds)),
     );
     let open = |number: u32| (opener.stores.owner(number), open_group(recovery, &opener, number, true));
-    let mut replays = spools.into_iter().map(open).collect();
+    let mut replays = spools.into_iter().map(open).collect_map();
     replay(recovery.recovered, &mut replays);
     for (owner, found) in replays {
         let Some(copy) = found.transpose() else { continue };

@@ -3,6 +3,7 @@
 use super::sqlite::{self, Database};
 use crate::exit::{self, Status};
 use anyhow::{Context as _, Result, bail};
+use highwater_base::CollectMap as _;
 use highwater_xrpc::takeover::env::{self, Doubt, Variable};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,9 +72,9 @@ impl Source {
             check_compose_files(&directory)?;
         }
         let variables = read_variables(&path, &directory)?;
-        let doubts = variables.iter().filter_map(|(name, one)| Some((name.clone(), one.doubt.clone()?))).collect();
+        let doubts = variables.iter().filter_map(|(name, one)| Some((name.clone(), one.doubt.clone()?))).collect_map();
         let env = variables.into_iter().map(|(name, one)| (name, one.value)).filter(|(_, value)| !value.is_empty());
-        Ok(Self { directory, env: env.collect(), doubts })
+        Ok(Self { directory, env: env.collect_map(), doubts })
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {

@@ -7,9 +7,8 @@ use crate::remote::replicator::connect::Remote;
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
 use highwater_api::copies::{Cursor, Exchange, Intent, REPORTS_MAX, Report, Update, WAIT_MS_MAX};
-use highwater_base::Random;
+use highwater_base::{CollectMap as _, Random};
 use highwater_disk::SystemRandom;
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -87,7 +86,7 @@ impl Watcher {
             }
             let is_prompt = match result {
                 Ok(Some(update)) => {
-                    let views = BTreeMap::from_iter(update.databases.iter().map(|view| (&view.path, view)));
+                    let views = update.databases.iter().map(|view| (&view.path, view)).collect_map();
                     for database in &databases {
                         database.update(views.get(&database.identity.path).copied(), &update.lost);
                     }

@@ -1,20 +1,36 @@
-//! `/openapi.json`, from the table of endpoints and the schemas that `utoipa` derives.
+//! Generates the OpenAPI document from the table of endpoints and the schemas that `utoipa` derives.
 
-use super::endpoints::{ENDPOINTS, Endpoint, Schemas, schemas};
-use super::problem::{KINDS, Problem, ProblemDetails};
-use super::reply::{Json, reply};
-use crate::error::Error;
-use axum::http::Method;
-use axum::response::Response;
+use crate::queues::endpoints::{ENDPOINTS, Endpoint};
+use crate::queues::problem::{KINDS, ProblemDetails};
 use serde_json::{Value, json};
-use std::sync::LazyLock;
+use utoipa::ToSchema;
+use utoipa::openapi::{RefOr, Schema};
 
-pub(super) fn serve(method: &Method) -> Result<Response, Problem> {
-    static DOCUMENT: LazyLock<Value> = LazyLock::new(document);
-    match *method {
-        Method::GET | Method::HEAD => reply(200, &*DOCUMENT).map(Json::into_response),
-        _ => Err(Error::method_not_allowed("GET, HEAD").into()),
+/// What only the document says about an endpoint.
+pub(crate) struct Description {
+    pub id: &'static str,
+    pub summary: &'static str,
+    pub input: fn() -> Schemas,
+    pub output: fn() -> Schemas,
+    pub statuses: &'static [u16],
+}
+
+/// A type's name and schema, followed by those it refers to.
+type Schemas = Vec<(String, RefOr<Schema>)>;
+
+pub(crate) fn schemas<T: ToSchema>() -> Schemas {
+    let mut schemas = vec![(T::name().into_owned(), T::schema())];
+    T::schemas(&mut schemas);
+    schemas
+}
+
+#[test]
+fn served_document_describes_the_endpoints() {
+    let generated = format!("{}\n", document());
+    if std::env::var_os("HIGHWATER_WRITE_OPENAPI").is_some() {
+        return std::fs::write("src/queues/openapi/openapi.json", generated).expect("the document is written");
     }
+    assert!(generated == super::DOCUMENT, "run `HIGHWATER_WRITE_OPENAPI=1 cargo test -p highwater-http --lib openapi`");
 }
 
 fn document() -> Value {
@@ -50,8 +66,8 @@ fn register(schemas: Schemas, components: &mut Value) -> Value {
 
 fn operation(endpoint: &Endpoint, components: &mut Value) -> Value {
     let scopes = Vec::from_iter(endpoint.scopes.iter().map(|scope| scope.name())).join(" or ");
-    let mut operation = json!({"operationId": endpoint.id, "summary": endpoint.summary.trim(), "description": format!("Scope: {scopes}.")});
-    let input_schemas = (endpoint.input)();
+    let mut operation = json!({"operationId": endpoint.description.id, "summary": endpoint.description.summary.trim(), "description": format!("Scope: {scopes}.")});
+    let input_schemas = (endpoint.description.input)();
     let (_, input_schema) = &input_schemas[0];
     let input = json!(input_schema);
     let mut parameters = parameters(endpoint);
@@ -64,14 +80,14 @@ fn operation(endpoint: &Endpoint, components: &mut Value) -> Value {
         operation["requestBody"] = json!({"required": input["required"].is_array(), "content": content});
     }
     operation["parameters"] = parameters.into();
-    for status in endpoint.statuses {
+    for status in endpoint.description.statuses {
         let mut response = json!({"description": "Success.", "headers": {
             "Request-Id": {"schema": {"type": "string"}},
             "Spool-Epoch": {"schema": {"type": "integer"}, "description": "Rises when the primary changes."},
             "Highwater-Durability": {"schema": {"type": "string"}, "description": "After a write: `synced=2, of=3`."},
         }});
         if *status != 204 {
-            response["content"]["application/json"] = register((endpoint.output)(), components);
+            response["content"]["application/json"] = register((endpoint.description.output)(), components);
         }
         operation["responses"][status.to_string()] = response;
     }
@@ -93,7 +109,7 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
     if endpoint.method != "GET" {
         parameters.push(optional("header", "Prefer", "`wait=N`: seconds that a write waits for confirmations."));
     }
-    if endpoint.id == "send" {
+    if endpoint.description.id == "send" {
         parameters.push(optional("header", "Idempotency-Key", "The same as `key`."));
     }
     parameters

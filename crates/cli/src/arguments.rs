@@ -11,16 +11,34 @@ use crate::pds::arguments::PdsCommand;
 use crate::queue::arguments::{Connection, QueueCommand, SpoolCommand};
 use crate::{addresses, config, confirm, help, values};
 use clap::{Arg, ArgMatches, Args, Command, CommandFactory as _, FromArgMatches, Parser, Subcommand};
+use highwater_base::CollectMap as _;
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::path::PathBuf;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
 /// The whole command line, with what all commands share.
 pub fn command() -> Command {
+    extend(Arguments::command())
+}
+
+/// As [`command`], for a command line that starts with `first_word`. If that names a tool, the other tools are left
+/// empty: preparing their arguments would take most of a short command's time.
+pub fn command_for(first_word: &OsStr) -> Command {
+    let whole = Arguments::command();
+    let Some(wanted) = whole.find_subcommand(first_word).map(|tool| tool.get_name().to_owned()) else {
+        return extend(whole);
+    };
+    let only_wanted =
+        |tool: Command| if tool.get_name() == wanted { tool } else { Command::new(tool.get_name().to_owned()) };
+    extend(whole.mut_subcommands(only_wanted))
+}
+
+fn extend(command: Command) -> Command {
     [values::apply, addresses::add_flag, confirm::add_flag, help::extend]
         .into_iter()
-        .fold(Arguments::command(), |command, extend| extend(command))
+        .fold(command, |command, extend| extend(command))
 }
 
 /// Keeps the SQLite writes of an unchanged application, and runs queues, streams and an AT Protocol PDS
@@ -252,7 +270,7 @@ impl FromArgMatches for ServeArguments {
         Ok(Self {
             config: matches.get_one::<String>("config").map(PathBuf::from),
             print_config: matches.get_flag("print_config"),
-            flags: config::keys().filter_map(|key| flag(key.name)).collect(),
+            flags: config::keys().filter_map(|key| flag(key.name)).collect_map(),
         })
     }
 

@@ -5,12 +5,13 @@ use crate::values;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use highwater_queue::Settings;
+use std::sync::LazyLock;
 
 /// One command line for each command. The first that starts with a command's name is its example.
-const EXAMPLES: &str = include_str!("examples.txt");
+static EXAMPLES: LazyLock<Vec<&str>> = LazyLock::new(|| include_str!("examples.txt").lines().collect());
 
 pub fn extend(command: Command) -> Command {
-    let main_job = EXAMPLES.lines().next().unwrap_or_default();
+    let main_job = EXAMPLES.first().copied().unwrap_or_default();
     let command = command.after_help(format!("To protect an application on port 3000:\n  highwater {main_job}"));
     values::map_commands(command, &|name, command| {
         let command = if name == "queue create" { with_queue_defaults(command) } else { command };
@@ -46,7 +47,7 @@ pub fn advise(mut error: clap::Error) -> clap::Error {
 
 /// A line that runs this command, and none of its subcommands.
 fn example(name: &str, command: &Command) -> Option<&'static str> {
-    EXAMPLES.lines().find(|line| {
+    EXAMPLES.iter().copied().find(|line| {
         let Some(rest) = line.strip_prefix(name).filter(|rest| rest.is_empty() || rest.starts_with(' ')) else {
             return false;
         };
@@ -95,6 +96,21 @@ mod tests {
             }
             command
         });
-        assert_eq!(examples.get(), super::EXAMPLES.lines().count(), "an example belongs to no command");
+        assert_eq!(examples.get(), super::EXAMPLES.len(), "an example belongs to no command");
+    }
+
+    #[test]
+    fn command_line_of_one_tool_responds_as_the_whole_one_does() {
+        let whole = arguments::command();
+        let tools = whole.get_subcommands().flat_map(|tool| tool.get_all_aliases().chain([tool.get_name()]));
+        for first in tools.chain(["help", "--help", "protetc"]) {
+            for second in ["--help", "help", "--no-such-flag", "status"] {
+                let respond = |command: clap::Command| {
+                    let parsed = command.try_get_matches_from(["highwater", first, second]);
+                    parsed.map(|matches| format!("{:?}", matches.subcommand())).map_err(|error| error.to_string())
+                };
+                assert_eq!(respond(arguments::command_for(first.as_ref())), respond(whole.clone()), "{first} {second}");
+            }
+        }
     }
 }

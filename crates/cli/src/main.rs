@@ -49,10 +49,11 @@ fn main() -> ExitCode {
     exit::quiet_on_closed_output();
     secrets::remember_misplaced();
     highwater_client::observe_failovers(nodes::report_failover);
-    let mut matches = arguments::command().try_get_matches().unwrap_or_else(|error| help::advise(error).exit());
+    let command = arguments::command_for(&std::env::args_os().nth(1).unwrap_or_default());
+    let mut matches = command.clone().try_get_matches().unwrap_or_else(|error| help::advise(error).exit());
     let server = addresses::server(&matches);
     if let Some(server) = server.clone() {
-        matches = addresses::resolve(arguments::command(), server.leak()).get_matches();
+        matches = addresses::resolve(command, server.leak()).get_matches();
     }
     if let Err(error) = confirm::at_terminal(&matches) {
         return exit::report(&error);

@@ -2,9 +2,9 @@
 //! routes a request.
 
 use super::call::Call;
-use super::input::{self, Empty};
 #[cfg(test)]
-use super::openapi::generate::{Description, schemas};
+use super::description::{Description, schemas};
+use super::input::{self, Empty};
 use super::problem::{Kind, Problem};
 use super::reply::Json;
 use super::{leases, manage, messages, restore, schedules, spools, tasks, usage};
@@ -14,13 +14,12 @@ use axum::body::Body;
 use axum::http::{Method, header};
 use axum::response::Response;
 use bytes::Bytes;
-use futures_util::TryFutureExt as _;
-use futures_util::future::BoxFuture;
 use highwater_api as api;
 use highwater_control::Scope;
+use std::pin::Pin;
 
-/// Parses a request's input, and starts its handler.
-type Handler = for<'a> fn(&'a mut Call<'_>, &[u8]) -> Result<BoxFuture<'a, Result<Response, Problem>>, Problem>;
+type Handler =
+    for<'a> fn(&'a mut Call<'_>, Bytes) -> Pin<Box<dyn Future<Output = Result<Response, Problem>> + Send + 'a>>;
 
 pub(super) struct Endpoint {
     pub method: &'static str,
@@ -41,7 +40,7 @@ macro_rules! input {
         $call.query()
     };
     ($method:ident $call:ident $body:ident) => {
-        input::json($body)
+        input::json(&$body)
     };
 }
 
@@ -53,10 +52,12 @@ macro_rules! endpoints {
             method: stringify!($method),
             path: $path,
             scopes: &[$(Scope::$scope),+],
-            handler: |call, _body| {
-                let input: $input = input!($method call _body)?;
-                Ok(Box::pin($module::$handler(call, input).map_ok(Json::<$output>::into_response)))
-            },
+            handler: |call, body| Box::pin(async move {
+                let input: $input = input!($method call body)?;
+                // The handler may wait for long, and needs only the parsed input.
+                drop(body);
+                $module::$handler(call, input).await.map(Json::<$output>::into_response)
+            }),
             #[cfg(test)]
             description: Description {
                 id: stringify!($handler),
@@ -168,10 +169,7 @@ impl Endpoint {
         } else {
             call.read_body(body).await?
         };
-        let response = (self.handler)(call, &bytes)?;
-        // The handler may wait for long, and needs only the parsed input.
-        drop(bytes);
-        response.await
+        (self.handler)(call, bytes).await
     }
 
     /// The parameters of a matching path. No valid name or ID needs percent-encoding.

@@ -3,6 +3,8 @@
 //! Every queue belongs to a spool: a set of queues that is replicated as a unit, with one primary.
 
 mod call;
+#[cfg(test)]
+mod description;
 mod endpoints;
 pub(crate) mod input;
 mod leases;

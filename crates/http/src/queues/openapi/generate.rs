@@ -1,28 +1,9 @@
 //! Generates the OpenAPI document from the table of endpoints and the schemas that `utoipa` derives.
 
+use crate::queues::description::{Schemas, schemas};
 use crate::queues::endpoints::{ENDPOINTS, Endpoint};
 use crate::queues::problem::{KINDS, ProblemDetails};
 use serde_json::{Value, json};
-use utoipa::ToSchema;
-use utoipa::openapi::{RefOr, Schema};
-
-/// What only the document says about an endpoint.
-pub(crate) struct Description {
-    pub id: &'static str,
-    pub summary: &'static str,
-    pub input: fn() -> Schemas,
-    pub output: fn() -> Schemas,
-    pub statuses: &'static [u16],
-}
-
-/// A type's name and schema, followed by those it refers to.
-type Schemas = Vec<(String, RefOr<Schema>)>;
-
-pub(crate) fn schemas<T: ToSchema>() -> Schemas {
-    let mut schemas = vec![(T::name().into_owned(), T::schema())];
-    T::schemas(&mut schemas);
-    schemas
-}
 
 #[test]
 fn served_document_describes_the_endpoints() {

@@ -3,7 +3,7 @@
 //! The document is a file that a test generates and checks, so that only the tests compile `utoipa` and the schemas.
 
 #[cfg(test)]
-pub(super) mod generate;
+mod generate;
 
 use super::problem::Problem;
 use super::reply::response;

@@ -2,25 +2,31 @@
 
 use crate::keys::value;
 use crate::wire::{RawResponse, Server, request};
+use highwater_disk::watched::{Call, WatchedDisk, Watcher};
 use highwater_disk::{SimDisk, SystemClock, SystemRandom};
 use highwater_http::HttpOptions;
 use highwater_node::{Config, Node};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-/// A node with the queue `q`.
-fn open(disk: &SimDisk) -> (Node, Server) {
-    let config = Config {
+fn config() -> Config {
+    Config {
         groups: 1,
         wal_segment_bytes: 1 << 20,
         wal_bytes_max: 64 << 20,
         checkpoint_bytes: 1 << 20,
         ..Config::new("/data")
-    };
-    let node = Node::open(config, Arc::new(disk.clone()), Arc::new(SystemClock::new()), Box::new(SystemRandom))
+    }
+}
+
+/// A node with the queue `q`.
+fn open(disk: &SimDisk) -> (Node, Server) {
+    let node = Node::open(config(), Arc::new(disk.clone()), Arc::new(SystemClock::new()), Box::new(SystemRandom))
         .expect("it opens");
     let server = Server::with(node.handle(), HttpOptions { answer_bytes_held_max: 1 << 20, ..HttpOptions::default() });
     until(|| server.request("PUT", "/v1/queues/q", &[], b"").status < 300);
@@ -134,4 +140,47 @@ fn the_reference_lists_every_error_code_and_an_oversized_send_is_rejected_unread
         assert!(include_str!("../../../../docs/queues/api.md").contains(&code.to_string().replace('"', "`")), "{code}");
     }
     assert_eq!(server.request("POST", "/v1/queues/q/messages", &[("content-length", "9000000")], b"").status, 413);
+}
+
+/// Holds the reads of every spool's files until it is set.
+struct SpoolGate(AtomicBool);
+
+impl Watcher for SpoolGate {
+    fn before(&self, call: Call, path: &Path, _: u64) {
+        if call == Call::Read && path.to_string_lossy().starts_with("/data/store/s") {
+            until(|| self.0.load(SeqCst));
+        }
+    }
+}
+
+#[test]
+fn errors_of_a_loading_spool_do_not_blame_the_control_group() {
+    let disk = SimDisk::new(1);
+    let (node, mut server) = open(&disk);
+    assert_eq!(post(&server, "messages", json!({"body": "x"})).status, 201);
+    assert_eq!(
+        server.request("POST", "/v1/spools", &[], br#"{"name": "other", "numReplicas": 1, "numSync": 0}"#).status,
+        201
+    );
+    until(|| server.request("PUT", "/v1/queues/r", &[], br#"{"spool": "other"}"#).status < 300);
+    assert_eq!(server.request("DELETE", "/v1/queues/r", &[], b"").status, 204);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let backup = runtime.block_on(node.handle().begin_backup(false)).expect("the spools write checkpoints");
+    node.handle().end_backup(&backup.id);
+    server.stop();
+    node.shutdown().expect("it stops");
+
+    let gate = Arc::new(SpoolGate(AtomicBool::new(false)));
+    let config = Config { spool_preload_bytes_max: Some(0), ..config() };
+    let disk = Arc::new(WatchedDisk::new(disk, gate.clone()));
+    let node = Node::open(config, disk, Arc::new(SystemClock::new()), Box::new(SystemRandom)).expect("it opens");
+    let server = Server::start(node.handle());
+    until(|| server.request("GET", "/v1/limits", &[], b"").status == 200);
+    let mut sending = begin(&server, "messages", json!({"body": "y"}));
+    let deleted = value(&server.request("DELETE", "/v1/spools/other", &[], b""));
+    let sent = value(&RawResponse::read(&mut sending, "POST"));
+    gate.0.store(true, SeqCst);
+    assert_eq!(deleted["code"], "no_primary", "{deleted}");
+    assert!(sent["code"] == "no_primary" && sent["detail"].to_string().contains("still loading"), "{sent}");
+    until(|| post(&server, "receive", json!({})).text().contains(r#""body":"x""#));
 }

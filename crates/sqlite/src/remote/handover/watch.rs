@@ -13,8 +13,8 @@ use highwater_base::Offset;
 use highwater_client::Options;
 use highwater_client::backend::is_bucket;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
@@ -40,23 +40,33 @@ pub(crate) struct OwnerWatch<C> {
     client: C,
     /// The stream's end, and when that last changed or was checked.
     last: Mutex<(Offset, Instant)>,
-    report_at: Mutex<Instant>,
-    /// The epoch of the last report, or else that of the start.
-    reported_epoch: AtomicU64,
+    next_report: Mutex<NextReport>,
     /// What keeps the writer from replicating, besides the replicator's own trouble.
     condition: Mutex<Option<String>>,
     /// Set once the database is reported together with others.
     joint_identity: OnceLock<Report>,
 }
 
+struct NextReport {
+    at: Instant,
+    /// The epoch of the last report, or else that of the start.
+    epoch: u64,
+}
+
+impl NextReport {
+    fn is_due(&self, now: Instant, epoch: u64, is_capture: bool) -> bool {
+        // The server misses a capture only once that has reported its epoch.
+        now >= self.at || (is_capture && epoch > self.epoch)
+    }
+}
+
 impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
     pub fn new(engine: Arc<Engine>, client: C) -> Self {
         DATABASES.fetch_add(1, SeqCst);
         let last = Mutex::new((engine.progress().stream_end, Instant::now()));
-        let report_at = Mutex::new(Instant::now() + FIRST_REPORT);
+        let next_report = Mutex::new(NextReport { at: Instant::now() + FIRST_REPORT, epoch: engine.progress().epoch });
         let (condition, joint_identity) = (Mutex::default(), OnceLock::new());
-        let reported_epoch = AtomicU64::new(engine.progress().epoch);
-        Self { is_closed: Arc::default(), engine, client, last, report_at, reported_epoch, condition, joint_identity }
+        Self { is_closed: Arc::default(), engine, client, last, next_report, condition, joint_identity }
     }
 
     pub fn set_condition(&self, condition: Option<&str>) {
@@ -100,12 +110,11 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         }
         let share = if is_bucket(&self.engine.meta().binding.url) { BUCKET_INTERVAL_SHARE } else { INTERVAL_SHARE };
         let interval = INTERVAL_MIN.max(share * DATABASES.load(SeqCst));
-        let mut report_at = lock(&self.report_at);
+        let mut next_report = lock(&self.next_report);
         let checks = last.1.elapsed() >= interval;
-        // The server misses a capture only once that has reported its epoch.
         let is_capture = self.engine.copy_id_suffix.get().is_some_and(|suffix| !suffix.is_empty());
-        let has_claimed = is_capture && progress.epoch > self.reported_epoch.load(SeqCst);
-        let reports = self.engine.role() == Role::Single && (has_claimed || Instant::now() >= *report_at);
+        let reports =
+            self.engine.role() == Role::Single && next_report.is_due(Instant::now(), progress.epoch, is_capture);
         if !(checks || reports) || RUNNING.swap(std::process::id(), SeqCst) == std::process::id() {
             return;
         }
@@ -113,8 +122,7 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
             last.1 = Instant::now();
         }
         let identity = reports.then(|| {
-            *report_at = Instant::now() + interval;
-            self.reported_epoch.store(progress.epoch, SeqCst);
+            *next_report = NextReport { at: Instant::now() + interval, epoch: progress.epoch };
             let expected = if self.joint_identity.get().is_some() { INTERVAL_MIN } else { interval };
             let error = lock(&self.condition).clone();
             Report { interval_ms: expected.as_millis() as u64, error, ..copies::identify(&self.engine) }
@@ -143,5 +151,21 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
 impl<C> Drop for OwnerWatch<C> {
     fn drop(&mut self) {
         DATABASES.fetch_sub(1, SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_capture_that_has_claimed_reports_early() {
+        let start = Instant::now();
+        let next = NextReport { at: start + FIRST_REPORT, epoch: 4 };
+        let (capture, extension) = (true, false);
+        assert!(next.is_due(start, 5, capture));
+        assert!(!next.is_due(start, 4, capture));
+        assert!(!next.is_due(start, 5, extension));
+        assert!(next.is_due(start + FIRST_REPORT, 4, extension));
     }
 }

@@ -20,6 +20,7 @@ const SLOW_TESTS_MAX: usize = 15;
 
 /// The end-to-end tests mostly wait for servers, so they get more threads than there are cores.
 const END_TO_END: &str = "e2e";
+const END_TO_END_SPARE_THREADS: usize = 2;
 
 /// The simulator uses virtual time, so its tests have no timeouts and can run whenever a core is idle.
 const SIMULATOR: &str = "sim";
@@ -91,7 +92,10 @@ impl TestBinary {
         // The value 1 would also affect the tests that start cargo.
         harness.args(["-Zunstable-options", "--report-time"]).env("RUSTC_BOOTSTRAP", "harness_only");
         if self.name == END_TO_END && std::env::var_os("RUST_TEST_THREADS").is_none() {
-            harness.arg(format!("--test-threads={}", std::thread::available_parallelism()?.get() + 1));
+            harness.arg(format!(
+                "--test-threads={}",
+                std::thread::available_parallelism()?.get() + END_TO_END_SPARE_THREADS
+            ));
         }
         let memory = if IN_MEMORY.contains(&self.name.as_str()) { tmpfs::directory() } else { None };
         if let Some(directory) = &memory {

@@ -1,8 +1,9 @@
 //! Counts a process's requests to buckets, which its owner pays for.
 
 use crate::objects::{Condition, Listed, Object, Objects, Pending};
+use highwater_base::Lock as _;
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 const WINDOW: Duration = Duration::from_secs(60);
@@ -27,7 +28,7 @@ pub(crate) struct Meter(Mutex<VecDeque<Second>>);
 
 impl Meter {
     fn count(&self, price: Price) {
-        let mut seconds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seconds = self.0.locked();
         let put_or_list = u64::from(price == Price::PutOrList);
         match seconds.back_mut().filter(|last| last.began.elapsed() < RESOLUTION) {
             Some(last) => {
@@ -43,7 +44,7 @@ impl Meter {
 
     /// The requests of the last minute, and those of them that were PUT or LIST.
     pub fn recent(&self) -> (u64, u64) {
-        let seconds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let seconds = self.0.locked();
         let recent = seconds.iter().filter(|second| second.began.elapsed() < WINDOW);
         recent.fold((0, 0), |(all, put_or_list), second| (all + second.all, put_or_list + second.put_or_list))
     }

@@ -6,10 +6,10 @@ use crate::meter::{Meter, Metered};
 use crate::objects::{Fault, Store};
 use crate::probe::probe;
 use crate::protocol::{Log, Memory, PackLimits};
-use highwater_base::{Incarnation, Random as _};
+use highwater_base::{Incarnation, Lock as _, Random as _};
 use highwater_disk::SystemRandom;
 use highwater_node::offsite::Sealer;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// A restore reads 4 MiB at a time, and so each pack once.
@@ -20,7 +20,7 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 const PACK_RETRY: Duration = Duration::from_secs(30);
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.locked()
 }
 
 /// What the streams of one bucket share.

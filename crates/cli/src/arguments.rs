@@ -11,7 +11,6 @@ use crate::pds::arguments::PdsCommand;
 use crate::queue::arguments::{Connection, QueueCommand, SpoolCommand};
 use crate::{addresses, config, confirm, help, values};
 use clap::{Arg, ArgMatches, Args, Command, CommandFactory as _, FromArgMatches, Parser, Subcommand};
-use highwater_base::CollectMap as _;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -270,7 +269,7 @@ impl FromArgMatches for ServeArguments {
         Ok(Self {
             config: matches.get_one::<String>("config").map(PathBuf::from),
             print_config: matches.get_flag("print_config"),
-            flags: config::keys().filter_map(|key| flag(key.name)).collect_map(),
+            flags: config::keys().filter_map(|key| flag(key.name)).collect(),
         })
     }
 

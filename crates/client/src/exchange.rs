@@ -9,10 +9,10 @@ use crate::nodes::Nodes;
 use crate::roots;
 use crate::token::{TokenId, TokenSource, token_id};
 use crate::transport::{ProgressConnector, ResolveOnConnect, probe};
-use highwater_base::Millis;
+use highwater_base::{Lock as _, Millis};
 use rustls::pki_types::CertificateDer;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::unversioned::transport::RustlsConnector;
@@ -127,7 +127,7 @@ impl Client {
     /// The server's clock, from the `Date` header of its last successful response. It may be a second behind.
     #[must_use]
     pub fn server_time(&self) -> Option<Millis> {
-        let (date, received) = (*self.last_date.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let (date, received) = (*self.last_date.locked())?;
         Some(date.plus(received.elapsed().as_millis() as u64))
     }
 
@@ -137,14 +137,14 @@ impl Client {
     /// while a token file or a certificate is being replaced.
     #[must_use]
     pub fn mistake(&self) -> Option<(Mistake, String)> {
-        match &*self.setup.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.setup.locked() {
             Setup::Unproven(mistake) => mistake.clone(),
             Setup::Proven => None,
         }
     }
 
     fn record_setup(&self, reply: &Result<Reply, Failure>) {
-        let mut setup = self.setup.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut setup = self.setup.locked();
         if matches!(*setup, Setup::Proven) {
             return;
         }
@@ -165,7 +165,7 @@ impl Client {
     }
 
     pub(crate) fn record_time(&self, time: Millis) {
-        *self.last_date.lock().unwrap_or_else(PoisonError::into_inner) = Some((time, Instant::now()));
+        *self.last_date.locked() = Some((time, Instant::now()));
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -174,7 +174,7 @@ impl Client {
 
     /// Closes the connection and frees its buffers. The next request reconnects.
     pub fn rest(&self) {
-        *self.agent.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.agent.locked() = None;
     }
 
     /// Forces the token file to be read again before the next request.
@@ -249,7 +249,7 @@ impl Client {
             let probes = (!nodes.is_empty()).then(|| connect.agent(connect.timeout.min(PROBE_TIMEOUT), None, &trust));
             Agents { requests: connect.agent(connect.timeout, probes.clone(), &trust), probes, secure }
         };
-        let mut agent = self.agent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut agent = self.agent.locked();
         agent.take_if(|agents| secure && !agents.secure);
         agent.get_or_insert_with(make).clone()
     }

@@ -1,7 +1,6 @@
 //! Distinguishes a replica that is stuck from one that is a moment behind. Under load, lag in entries never reaches zero.
 
 use crate::peers::Peers;
-use highwater_base::CollectMap as _;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A replica is stale if it lacks what was committed this long ago.
@@ -33,7 +32,7 @@ impl CommitHistory {
         }
         let replicas = peers.up().flat_map(|(_, peer)| &peer.report.replicas);
         let commits = replicas.filter(|(_, replica)| replica.leads).map(|(number, leader)| (*number, leader.commit));
-        self.samples.push_back(Sample { at: now, commits: commits.collect_map() });
+        self.samples.push_back(Sample { at: now, commits: commits.collect() });
         while self.samples.get(1).is_some_and(|sample| now >= sample.at + STALE_MS) {
             self.samples.pop_front();
         }

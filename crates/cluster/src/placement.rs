@@ -4,7 +4,6 @@
 //! Runs while a topology change is applied, so every version must compute the same result.
 
 use crate::zones::Zones;
-use highwater_base::CollectMap as _;
 use std::collections::BTreeMap;
 
 /// Replicas of each stream group by default, when there are enough nodes.
@@ -21,7 +20,7 @@ struct Load(BTreeMap<u64, i64>);
 
 impl Load {
     fn new(nodes: &[u64]) -> Self {
-        Self(nodes.iter().map(|node| (*node, 0)).collect_map())
+        Self(nodes.iter().map(|node| (*node, 0)).collect())
     }
 
     fn of(&self, node: u64) -> i64 {

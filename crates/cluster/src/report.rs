@@ -6,7 +6,7 @@
 use crate::health::Health;
 use crate::history::Point;
 use highwater_base::codec::DecodeError;
-use highwater_base::{CollectMap as _, Millis, wire};
+use highwater_base::{Millis, wire};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -172,7 +172,7 @@ impl NodeReport {
     #[must_use]
     pub fn encode_v4(&self, prefix: &[u8]) -> Vec<u8> {
         let raised = self.replicas.iter().filter_map(|(partition, replica)| Some((*partition, replica.raised_sync?)));
-        wire::encode(prefix, &raised.collect_map())
+        wire::encode(prefix, &raised.collect::<BTreeMap<_, _>>())
     }
 
     fn decode_v4(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
@@ -188,7 +188,7 @@ impl NodeReport {
     #[must_use]
     pub fn encode_v6(&self, prefix: &[u8]) -> Vec<u8> {
         let hosts = self.replicas.iter().filter_map(|(partition, replica)| Some((*partition, replica.hosts?)));
-        wire::encode(prefix, &hosts.collect_map())
+        wire::encode(prefix, &hosts.collect::<BTreeMap<_, _>>())
     }
 
     fn decode_v6(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {

@@ -3,9 +3,10 @@
 use crate::credential::SqsCredential;
 use crate::record::{Account, Key, Plan, PlanLimits};
 use crate::resource::PerResource;
+use highwater_base::Lock as _;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use thiserror::Error;
 
 /// What a change did.
@@ -97,7 +98,7 @@ type StaticText = &'static str;
 fn intern<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<StaticText, D::Error> {
     static KNOWN: Mutex<BTreeSet<StaticText>> = Mutex::new(BTreeSet::new());
     let text = String::deserialize(deserializer)?;
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = KNOWN.locked();
     if known.len() < 256 && text.len() <= 512 && !known.contains(text.as_str()) {
         known.insert(text.clone().leak());
     }

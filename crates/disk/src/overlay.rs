@@ -3,10 +3,11 @@
 //! It lets the normal recovery code inspect a directory without modifying it, even on a read-only disk.
 
 use crate::traits::{Disk, File, OpenMode};
+use highwater_base::Lock as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 const PAGE: usize = 4096;
 
@@ -32,7 +33,7 @@ impl OverlayDisk {
     }
 
     fn changed(&self) -> MutexGuard<'_, Changed> {
-        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changed.locked()
     }
 
     /// The writable layer of a file.
@@ -157,7 +158,7 @@ struct LayerState {
 
 impl Layer {
     fn state(&self) -> MutexGuard<'_, LayerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// A page's current contents, padded with zeros.

@@ -21,7 +21,7 @@ use crate::services::pds::machine::PdsState;
 use crate::services::streams::StreamState;
 use crate::shard::{Recovery, open_group, replay};
 use highwater_base::planted::{Bug, active};
-use highwater_base::{CollectMap as _, NodeId, Random};
+use highwater_base::{NodeId, Random};
 use highwater_cluster::history::History;
 use highwater_cluster::spool::Spools;
 use highwater_cluster::{Change, Lineage, PartitionId, ReplicaId, SpoolChange};
@@ -182,7 +182,7 @@ impl Survivor {
         let opener = recovery.opener(&log.reader());
         let numbers = Vec::from_iter(stores.list().map_err(failed)?.into_iter().map(|(number, _)| number));
         let open = |number: &u32| (stores.owner(*number), open_group(&recovery, &opener, *number, true));
-        let mut replays = numbers.iter().map(open).collect_map();
+        let mut replays: BTreeMap<_, _> = numbers.iter().map(open).collect();
         replay(&recovered, &mut replays);
         let mut replicas = BTreeMap::new();
         let mut spools = Spools::default();
@@ -314,7 +314,7 @@ fn queue_sizes(replay: &mut Replay) -> BTreeMap<String, u64> {
     let machine = (&mut *replay.machine as &mut dyn Any).downcast_mut::<Machine>();
     match machine.map(|machine| machine.request("", Request::List)) {
         Some(Ok(Handled::Respond(Response::Queues(queues)))) => {
-            queues.into_iter().map(|queue| (queue.name, queue.bytes)).collect_map()
+            queues.into_iter().map(|queue| (queue.name, queue.bytes)).collect()
         }
         _ => BTreeMap::new(),
     }

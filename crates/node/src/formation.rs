@@ -9,7 +9,7 @@ use crate::data_dir::cluster_file::ClusterFile;
 use crate::data_dir::member::{self, Invitation, Member};
 use crate::data_dir::{OpenError, forming};
 use crate::open;
-use highwater_base::{CollectMap as _, Random, wire};
+use highwater_base::{Lock as _, Random, wire};
 use highwater_cluster::formation::{Declaration, Presence, Responses, Stage, Wait};
 use highwater_disk::Disk;
 use highwater_peer::formation::Responder;
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// A request between nodes that have the same secret file.
 #[derive(Serialize, Deserialize)]
@@ -142,7 +142,7 @@ impl<'a> Candidate<'a> {
         let (shared, declaration) = (Arc::clone(&stage), declared.declaration.clone());
         let respond = move |request: &[u8]| {
             let Request::Presence = wire::decode(request).ok()? else { return None };
-            let stage = shared.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let stage = shared.locked().clone();
             Some(wire::encode(&[], &Presence { declaration: declaration.clone(), stage }))
         };
         let _responder = Responder::start(address::bind(&declared.listen)?, declared.credentials.clone(), respond)?;
@@ -152,7 +152,7 @@ impl<'a> Candidate<'a> {
     /// Responds with `stage` from now on, and then queries all other peers. Blocks.
     #[must_use]
     pub fn round(&self, stage: Stage) -> Responses {
-        *self.stage.lock().unwrap_or_else(PoisonError::into_inner) = stage;
+        *self.stage.locked() = stage;
         let declared = self.declared;
         let query = |peer: &String| (peer.clone(), declared.query(peer));
         let results: Vec<_> = std::thread::scope(|scope| {
@@ -161,9 +161,8 @@ impl<'a> Candidate<'a> {
         });
         let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
         let denied = results.iter().filter(|(_, result)| result.as_ref().is_err_and(is_denied));
-        *self.other_secrets.lock().unwrap_or_else(PoisonError::into_inner) =
-            denied.map(|(peer, _)| peer.clone()).collect();
-        results.into_iter().map(|(peer, result)| (peer, result.map_err(|error| error.to_string()))).collect_map()
+        *self.other_secrets.locked() = denied.map(|(peer, _)| peer.clone()).collect();
+        results.into_iter().map(|(peer, result)| (peer, result.map_err(|error| error.to_string()))).collect()
     }
 
     /// The message for a wait after the last round. The control leader may be among the peers that did not respond, so
@@ -171,7 +170,7 @@ impl<'a> Candidate<'a> {
     #[must_use]
     pub fn explain(&self, wait: &Wait, responses: &Responses) -> String {
         let Wait::NoLeader(cluster) = wait else { return wait.to_string() };
-        let other_secrets = Vec::from_iter(self.other_secrets.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        let other_secrets = Vec::from_iter(self.other_secrets.locked().clone());
         if !other_secrets.is_empty() {
             return format!(
                 "this node is empty, and cannot ask {} for admission, because that has another cluster secret. Give \
@@ -194,7 +193,7 @@ impl<'a> Candidate<'a> {
     /// # Errors
     /// Why it was not admitted.
     pub fn request_admission(&self, sponsor: &str) -> Result<Admission, String> {
-        *self.stage.lock().unwrap_or_else(PoisonError::into_inner) = Stage::Joining;
+        *self.stage.locked() = Stage::Joining;
         let request = Request::Admit(self.declared.declaration.clone());
         self.declared.call(sponsor, &request).map_err(|error| format!("{sponsor}: {error}"))?
     }

@@ -5,6 +5,7 @@
 use crate::api::Unavailable;
 use crate::data_dir::member::Member;
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use highwater_base::planted::{Bug, active};
 use highwater_base::wire;
 use highwater_cluster::{NodeState, Topology};
@@ -15,7 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -103,11 +104,11 @@ fn header(kind: u8, id: u64) -> [u8; 9] {
 
 impl Network {
     pub fn calls(&self) -> MutexGuard<'_, Calls> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.calls.locked()
     }
 
     pub fn member(&self) -> MutexGuard<'_, Member> {
-        self.member.lock().unwrap_or_else(PoisonError::into_inner)
+        self.member.locked()
     }
 
     fn send(&self, kind: u8, (node, id): CallId, body: &impl Serialize) -> bool {

@@ -8,8 +8,9 @@
 //! quarter of the rest, and sixteen leave a hundredth. A client that holds nothing may take whatever is free.
 
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -127,7 +128,7 @@ impl State {
 impl Inner {
     fn state(&self) -> MutexGuard<'_, State> {
         // Nothing panics while it holds the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// Joins the end of the queue.

@@ -2,11 +2,11 @@
 
 use crate::api::{ScrubPass, ScrubStatus, StorageFault};
 use crate::shard::{ShardCore, Token};
-use highwater_base::GroupId;
+use highwater_base::{GroupId, Lock as _};
 use highwater_disk::Disk;
 use highwater_store::{Fault, IndexSlice, ScrubCursor, ScrubSlice, StoreReader, losses};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Limit on listed faults; further ones are only counted. A missing file is one fault per stream in it.
 const FAULTS_MAX: usize = 256;
@@ -71,7 +71,7 @@ impl Faults {
     }
 
     fn lock(&self) -> MutexGuard<'_, FaultList> {
-        self.list.lock().unwrap_or_else(PoisonError::into_inner)
+        self.list.locked()
     }
 
     pub fn status(&self) -> ScrubStatus {

@@ -2,8 +2,9 @@
 
 use crate::generation::Generations;
 use crate::hello::Hello;
+use highwater_base::Lock as _;
 use rustls::{ClientConfig, ServerConfig};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 #[derive(Clone)]
 pub(crate) struct Identity {
@@ -24,6 +25,6 @@ impl SharedIdentity {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Identity> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }

@@ -10,7 +10,7 @@ use crate::inbound::Receiver;
 use crate::send_queue::{SendQueue, Totals};
 use crate::tls::{self, TIMEOUT};
 use bytes::Bytes;
-use highwater_base::Backoff;
+use highwater_base::{Backoff, Lock as _};
 use rustls::{ClientConnection, Stream};
 use socket2::SockRef;
 use std::io::{self, Read as _, Write as _};
@@ -138,7 +138,7 @@ impl Link {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     pub fn status(&self) -> LinkStatus {

@@ -8,7 +8,7 @@ use crate::outbound::{Link, LinkStatus};
 use crate::send_queue::SendQueue;
 use crate::tls;
 use bytes::Bytes;
-use highwater_base::CollectMap as _;
+use highwater_base::Lock as _;
 use socket2::SockRef;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -108,7 +108,7 @@ impl Transport {
     }
 
     fn listener(&self) -> MutexGuard<'_, Arc<TcpListener>> {
-        self.listener.lock().unwrap_or_else(PoisonError::into_inner)
+        self.listener.locked()
     }
 
     /// Stops accepting peers, which frees the port. Established connections stay.
@@ -160,7 +160,7 @@ impl Transport {
     /// # Errors
     /// If no thread can be created.
     pub fn set_peers(&self, addresses: &BTreeMap<u64, String>) -> io::Result<()> {
-        self.set_candidates(&addresses.iter().map(|(node, address)| (*node, vec![address.clone()])).collect_map())
+        self.set_candidates(&addresses.iter().map(|(node, address)| (*node, vec![address.clone()])).collect())
     }
 
     /// As [`Self::set_peers`], with the addresses at which to look for each node, in order.
@@ -293,7 +293,7 @@ impl Transport {
     /// The error of each node whose address leads to a server with the wrong version, cluster, node ID or secret.
     #[must_use]
     pub fn mismatches(&self) -> BTreeMap<u64, String> {
-        self.read().links.iter().filter_map(|((node, _), link)| Some((*node, link.mismatch()?))).collect_map()
+        self.read().links.iter().filter_map(|((node, _), link)| Some((*node, link.mismatch()?))).collect()
     }
 
     /// Closes the listener and every connection.
@@ -370,7 +370,7 @@ impl Transport {
 
     /// Logs at most one rejected peer in ten seconds, and no plain I/O errors.
     fn log_rejection(&self, socket: &TcpStream, error: &io::Error) {
-        let mut logged = self.rejection_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.rejection_logged.locked();
         if error.kind() == io::ErrorKind::Other && logged.is_none_or(|at| at.elapsed().as_secs() >= 10) {
             *logged = Some(Instant::now());
             let from = socket.peer_addr().map(|address| address.ip().to_string()).unwrap_or_default();

@@ -13,7 +13,6 @@ pub use pds::{PdsSettings, load_cipher};
 use crate::memory::{self, Memory};
 use crate::object_store;
 use anyhow::{Context as _, Result, bail};
-use highwater_base::CollectMap as _;
 use highwater_client::settings_file;
 use highwater_node::ColdOptions;
 use std::collections::BTreeMap;
@@ -211,7 +210,7 @@ impl Settings {
                 candidates.into_iter().find_map(|(value, origin)| value.map(|value| (key.normalize(value), origin)));
             set.unwrap_or_else(|| (key.default.to_owned(), Origin::Default))
         };
-        Ok(Self { values: keys().map(|key| (key.name, value(key))).collect_map(), tables })
+        Ok(Self { values: keys().map(|key| (key.name, value(key))).collect(), tables })
     }
 
     /// Reads the file of `--config`.

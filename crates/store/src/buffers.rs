@@ -4,7 +4,8 @@
 //! return to the pool when their last reference is dropped.
 
 use bytes::Bytes;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use highwater_base::Lock as _;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 
 /// The largest pooled buffer: one chunk of a long response, which may end with a whole WAL frame.
 pub(crate) const BUFFER_BYTES_MAX: usize = 2 << 20;
@@ -35,7 +36,7 @@ struct FreeList {
 
 impl Buffers {
     fn idle(&self) -> MutexGuard<'_, FreeList> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// An empty buffer with room for `bytes`.

@@ -8,14 +8,14 @@ pub(crate) use crate::names::{number, path};
 use crate::cold::{self, ColdError, ColdFile, ColdStore, RemoteLocation};
 use crate::data::{self, BLOCK_BYTES, BLOCK_HEADER_BYTES, BLOCK_PAYLOAD_BYTES, DataFault};
 use crate::extent::FileExtent;
-use highwater_base::OwnerId;
+use highwater_base::{Lock as _, OwnerId};
 use highwater_disk::{Disk, File, OpenMode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use thiserror::Error;
 
 /// The read size for verification, and for files in an object store.
@@ -91,7 +91,7 @@ impl Files {
 
     fn handles(&self) -> MutexGuard<'_, Handles> {
         // The state is consistent between any two statements, so a poisoned lock is harmless.
-        self.handles.lock().unwrap_or_else(PoisonError::into_inner)
+        self.handles.locked()
     }
 
     /// The path of a data file.

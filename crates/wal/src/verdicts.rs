@@ -7,7 +7,7 @@ use crate::format::batch::Range;
 use crate::format::state::{LogOffset, OwnerState};
 use crate::recovered::{OwnerRecovery, Survivor, Verdict};
 use crate::scan::{Event, FoundFrame, Scan};
-use highwater_base::{CollectMap as _, OwnerId};
+use highwater_base::OwnerId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The combined result of the segments scanned so far.
@@ -89,7 +89,7 @@ impl Tracker {
 
 impl RecoveryState {
     pub(crate) fn new(owners: &BTreeMap<OwnerId, OwnerState>) -> Self {
-        let owners = owners.iter().map(|(owner, state)| (*owner, Tracker::new(*state))).collect_map();
+        let owners: BTreeMap<_, _> = owners.iter().map(|(owner, state)| (*owner, Tracker::new(*state))).collect();
         Self { owners, ..Self::default() }
     }
 

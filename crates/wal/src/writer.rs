@@ -10,9 +10,9 @@ pub use crate::types::Metrics;
 
 use crate::log::{Log, SpareDone};
 use crate::types::{AppendError, Frame, Location, Poisoned};
-use highwater_base::OwnerId;
+use highwater_base::{Lock as _, OwnerId};
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use worker::{Round, Worker};
 
@@ -147,11 +147,11 @@ struct Shared {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.locked()
     }
 
     fn worker(&self) -> MutexGuard<'_, Option<Worker>> {
-        self.worker.lock().unwrap_or_else(PoisonError::into_inner)
+        self.worker.locked()
     }
 
     /// Stops accepting work and fails all queued work. An earlier reason takes precedence.

@@ -16,6 +16,7 @@ use upload::SpaceReservation;
 pub use upload::{Stored, Upload};
 
 use crate::error::Refused;
+use highwater_base::Lock as _;
 use highwater_disk::{Disk, create_directory_durably};
 use highwater_pds::AccountId;
 use highwater_pds::blob::TEMPORARY_MAX;
@@ -24,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use thiserror::Error;
 
 /// Disk space that uploads must leave free for the WAL and checkpoints.
@@ -130,7 +131,7 @@ impl BlobFiles {
     }
 
     fn blockers(&self) -> MutexGuard<'_, DeletionBlockers> {
-        self.blockers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.blockers.locked()
     }
 
     fn directory_of(&self, account: AccountId) -> PathBuf {
@@ -160,7 +161,7 @@ impl BlobFiles {
     /// Reserves disk space for an upload. Without reservations, concurrent uploads would all count on the same free
     /// bytes.
     fn reserve_space(&self, directory: &Path, bytes: u64) -> Result<SpaceReservation, BlobError> {
-        let mut reserved_bytes = self.reserved_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reserved_bytes = self.reserved_bytes.locked();
         let total = reserved_bytes.saturating_add(bytes);
         if self.disk.free_bytes(directory)? < FREE_BYTES_MIN.saturating_add(total) {
             return Err(BlobError::Full);

@@ -8,11 +8,12 @@ use crate::backlinks::Backlinks;
 use crate::index::Index;
 use crate::key_cache::KeyCache;
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use highwater_pds::{Account, AccountId, blob};
 use highwater_repo::{Cid, Tree};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Tree layers cached from the root down: about 85 nodes of four keys, or half of an account's 100 KB budget.
 pub(crate) const TREE_LAYERS: u32 = 4;
@@ -93,7 +94,7 @@ pub(crate) struct Slot {
 
 /// Locks a mutex and ignores poisoning. The protected data is reloaded or revalidated on each use.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.locked()
 }
 
 impl Slot {

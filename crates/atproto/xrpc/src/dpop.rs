@@ -8,9 +8,10 @@
 use crate::jose::{ClientToken, digest};
 use axum::http::Uri;
 use axum::http::request::Parts;
+use highwater_base::Lock as _;
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 pub(crate) const HEADER: &str = "dpop";
 /// A nonce is issued for this long, and accepted for as long again.
@@ -36,7 +37,7 @@ impl Seen {
     /// Records a value. Returns whether it is new, or `None` if there is no space to record it.
     pub fn insert(&self, value: (&str, &str), now_ms: u64) -> Option<bool> {
         let (hash, now) = (self.hasher.hash_one(value), now_ms / self.period_ms);
-        let mut sets = self.sets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sets = self.sets.locked();
         let (period, current, previous) = &mut *sets;
         if now > *period {
             let last = std::mem::take(current);

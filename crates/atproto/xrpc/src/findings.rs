@@ -1,11 +1,12 @@
 //! The ways in which an account and its DID document can disagree, and the latest result for each account. No I/O.
 
 use crate::plc::Document;
+use highwater_base::Lock as _;
 use highwater_pds::{Account, AccountId, StatusFlags};
 use highwater_repo::syntax::Handle;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 /// The server that a DID document names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +106,7 @@ pub(crate) struct Findings(Mutex<BTreeMap<AccountId, Checked>>);
 
 impl Findings {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<AccountId, Checked>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     pub fn record(&self, row: &Account, finding: Option<Finding>, due_ms: u64) {

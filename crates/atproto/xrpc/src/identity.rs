@@ -7,6 +7,7 @@ use crate::services::Services;
 use axum::body::Body;
 use axum::http::{Request, Response, Uri, header};
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use highwater_http::outbound::{Limits, Outbound, OutboundError};
 use highwater_pds::names::is_resolvable;
 use highwater_repo::syntax::is_did;
@@ -14,7 +15,7 @@ use lru::LruCache;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
@@ -42,7 +43,7 @@ impl Cache {
     pub async fn get(&self, name: &str, now_ms: u64, lookup: impl Future<Output = Resolved>) -> Resolved {
         let entry = {
             let fresh = || Arc::new((now_ms, OnceCell::new()));
-            let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut entries = self.0.locked();
             let entry = entries.get_or_insert_mut(name.to_owned(), fresh);
             if now_ms >= entry.0 + if matches!(entry.1.get(), Some(Ok(_))) { FOUND_MS } else { FAILED_MS } {
                 *entry = fresh();
@@ -54,12 +55,12 @@ impl Cache {
 
     /// Drops an entry that was looked up before `before_ms`, and returns whether it did.
     pub fn forget_older(&self, name: &str, before_ms: u64) -> bool {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.locked();
         entries.peek(name).is_some_and(|entry| entry.0 < before_ms) && entries.pop(name).is_some()
     }
 
     pub fn forget(&self, name: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).pop(name);
+        self.0.locked().pop(name);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Sends email through the operator's SMTP server.
 
 use axum::http::Uri;
+use highwater_base::Lock as _;
 use mail_send::mail_builder::MessageBuilder;
 use mail_send::smtp::message::Parameters;
 use mail_send::{SmtpClient, SmtpClientBuilder};
@@ -8,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -129,11 +130,11 @@ impl Mailer {
 
     /// Why email cannot be sent. An unknown recipient is no problem, since anyone can mistype an address.
     pub(crate) fn problem(&self) -> Option<String> {
-        self.outage().or_else(|| self.rejection.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        self.outage().or_else(|| self.rejection.locked().clone())
     }
 
     fn outage(&self) -> Option<String> {
-        self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.outage.locked().clone()
     }
 
     /// Whether an outage continues. During one, this connects again.
@@ -143,7 +144,7 @@ impl Mailer {
 
     fn record_connection<T>(&self, connected: Result<T, mail_send::Error>) -> Result<T, mail_send::Error> {
         let outage = connected.as_ref().err().map(ToString::to_string);
-        *self.outage.lock().unwrap_or_else(PoisonError::into_inner) = outage;
+        *self.outage.locked() = outage;
         connected
     }
 
@@ -186,7 +187,7 @@ impl Mailer {
         }
         if matches!(sent, Ok(()) | Err(mail_send::Error::UnexpectedReply(_))) {
             let rejection = sent.as_ref().err().map(ToString::to_string);
-            *self.rejection.lock().unwrap_or_else(PoisonError::into_inner) = rejection;
+            *self.rejection.locked() = rejection;
         }
         sent
     }

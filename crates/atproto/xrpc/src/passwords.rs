@@ -17,6 +17,7 @@ pub use phc::{Cost, Hash, Memory};
 
 use crate::error::{Error, Name, Result};
 use crate::quota::{Party, Pool};
+use highwater_base::Lock as _;
 use highwater_pds::Micros;
 use highwater_pds::credentials::AppPassword;
 use hmac::{Hmac, KeyInit as _, Mac as _};
@@ -24,7 +25,7 @@ use sha2::Sha256;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::Semaphore;
 
@@ -89,7 +90,7 @@ impl Passwords {
         // The thread holds the permits, so a client that disconnects does not release them before the memory is free.
         let work = crate::simulation::spawn_blocking(move || {
             let _held = (admitted, running);
-            let free = || kept.lock().unwrap_or_else(PoisonError::into_inner);
+            let free = || kept.locked();
             let mut memory = free().pop().unwrap_or_default();
             let done = work(&mut memory);
             free().push(memory);

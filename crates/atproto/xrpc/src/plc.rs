@@ -11,6 +11,7 @@ use axum::http::{Request, StatusCode, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use highwater_http::outbound::Limits;
 use highwater_repo::cid::CID_BYTES;
 use highwater_repo::data::{self, Bounded};
@@ -21,7 +22,6 @@ use serde::de::DeserializeSeed as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 const LIMITS: Limits = Limits { timeout: Duration::from_secs(10), response_bytes_max: 64 << 10 };
@@ -221,7 +221,7 @@ async fn send(services: &Services, path: &str, operation: Option<&Value>) -> Res
         let (status, body) = directory.exchange(path, operation).ok_or_else(|| unreachable("no response"))?;
         return Ok((status, body.to_string().into()));
     }
-    let retry_at = || services.plc_retry_at.lock().unwrap_or_else(PoisonError::into_inner);
+    let retry_at = || services.plc_retry_at.locked();
     if retry_at().is_some_and(|at| Instant::now() < at) {
         return Err(unreachable(format!("status {}", StatusCode::TOO_MANY_REQUESTS)));
     }

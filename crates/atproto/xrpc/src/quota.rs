@@ -2,10 +2,11 @@
 
 use crate::error::{Error, Name};
 use axum::http::{HeaderValue, header};
+use highwater_base::Lock as _;
 use highwater_host::fair_share::{self, Full};
 use highwater_pds::AccountId;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// `Retry-After` for an exhausted quota, in seconds.
 const RETRY_S: u64 = 10;
@@ -45,7 +46,7 @@ impl Pool {
     }
 
     fn lock(&self) -> MutexGuard<'_, fair_share::Shares<Party>> {
-        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shares.locked()
     }
 
     fn rejection(&self, full: Full) -> Error {

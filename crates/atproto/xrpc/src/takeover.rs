@@ -12,7 +12,6 @@ use crate::request::oauth::{ClientKey, Consent};
 use crate::request::values::{self, DEACTIVATED_AT, EMAIL, EMAIL_CONFIRMED};
 use crate::{invites, jose, takedown, tokens};
 use bytes::Bytes;
-use highwater_base::CollectMap as _;
 use highwater_host::Host;
 use highwater_pds::credentials::{AppPassword, Change, Credentials, Grant, REFRESH_SECONDS, SessionId};
 use highwater_pds::values::ServerValue;
@@ -26,7 +25,7 @@ use std::collections::BTreeMap;
 pub fn parse_env(text: &str) -> BTreeMap<String, String> {
     let variables = env::read(text, &|_| None).unwrap_or_default().into_iter();
     let certain = variables.filter(|(_, variable)| variable.doubt.is_none() && !variable.value.is_empty());
-    certain.map(|(name, variable)| (name, variable.value)).collect_map()
+    certain.map(|(name, variable)| (name, variable.value)).collect()
 }
 
 /// An account password's hash, from the reference's `salt:hash`.

@@ -18,12 +18,12 @@ use crate::format::{ROOT, Root, Snapshot, State, is_incarnation};
 use crate::location::join;
 use crate::objects::{Condition, Listed, Objects};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use highwater_base::Incarnation;
 use highwater_base::planted::{Bug, active};
+use highwater_base::{Incarnation, Lock as _};
 use highwater_client::snapshot::ChunkId;
 use highwater_node::offsite::{Error as FrameError, Sealer};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// How often an operation starts over because of other writers, before it leaves the retry to its caller.
 const ATTEMPTS_MAX: usize = 16;
@@ -85,7 +85,7 @@ fn require_owner(root: &Root, epoch: u64) -> Result<()> {
 
 impl Log<'_> {
     fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.locked()
     }
 
     /// Uses the memory, unless it is about another incarnation than `root`.

@@ -4,7 +4,6 @@ use crate::exit::{self, Status};
 use crate::manage::{Server, columns, text};
 use crate::output;
 use anyhow::{Context as _, Result};
-use highwater_base::CollectMap as _;
 use highwater_http::problems::cluster::{list, logs, members, problem};
 use highwater_node::api::{Problem, Severity};
 use highwater_node::handle::cluster::{ClusterStatus, NodeStatus};
@@ -61,7 +60,7 @@ pub fn wait_caught_up(server: &Server, timeout: Duration) -> Result<ClusterStatu
         let outage = || list(status).into_iter().find(is_awaited_outage).map(|outage| outage.message);
         problem(status).or_else(outage).or_else(|| {
             if targets.is_empty() {
-                targets = logs(status).map(|(name, commit, _)| (name, commit)).collect_map();
+                targets = logs(status).map(|(name, commit, _)| (name, commit)).collect();
             }
             logs(status).find_map(|(name, commit, replicas)| {
                 // A spool's commit index falls when an election accepts loss.

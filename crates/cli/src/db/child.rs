@@ -4,6 +4,7 @@
 
 use super::descendants::Descendants;
 use crate::platform;
+use highwater_base::Lock as _;
 use rustix::process::{Pid, Signal, WaitOptions};
 use std::ffi::{OsString, c_int};
 use std::io;
@@ -11,7 +12,7 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::Path;
 use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// The time between SIGTERM and SIGKILL.
@@ -78,7 +79,7 @@ impl Supervisor {
 
     /// Sends a signal to the command and its descendants, if it is running.
     pub fn signal(&self, signal: c_int) {
-        if let Phase::Running(pid, descendants) = &mut *self.phase.lock().unwrap_or_else(PoisonError::into_inner)
+        if let Phase::Running(pid, descendants) = &mut *self.phase.locked()
             && let Some(signal) = Signal::from_named_raw(signal)
         {
             descendants.refresh();
@@ -88,12 +89,12 @@ impl Supervisor {
 
     /// Instead of running a command, calls `stop` when a signal asks this process to end.
     pub fn on_stop_signal(&self, stop: Box<dyn Fn() + Send>) {
-        *self.phase.lock().unwrap_or_else(PoisonError::into_inner) = Phase::Waiting(stop);
+        *self.phase.locked() = Phase::Waiting(stop);
     }
 
     /// Returns to the phase before the command, unless a signal has asked it to end. Returns whether it did.
     pub fn begin_restart(&self) -> bool {
-        let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut phase = self.phase.locked();
         if IS_STOPPING.load(Ordering::SeqCst) {
             return false;
         }
@@ -120,7 +121,7 @@ impl Supervisor {
         command.envs(self.environment.iter().cloned());
         let descendants = Descendants::new();
         // Held during the spawn, so that no signal falls between the phases.
-        let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut phase = self.phase.locked();
         let pid = match command.spawn() {
             Ok(child) => child.id() as libc::pid_t,
             Err(error) => {
@@ -131,8 +132,7 @@ impl Supervisor {
         *phase = Phase::Running(pid, descendants);
         drop(phase);
         let status = wait_for(pid);
-        let ended =
-            std::mem::replace(&mut *self.phase.lock().unwrap_or_else(PoisonError::into_inner), Phase::Finishing);
+        let ended = std::mem::replace(&mut *self.phase.locked(), Phase::Finishing);
         // A command that ends by itself may have started a daemon on purpose.
         if let Phase::Running(_, descendants) = ended
             && (descendants.were_terminated()
@@ -195,7 +195,7 @@ fn handle_signals(signals: &libc::sigset_t, phase: &Mutex<Phase>) {
         // A terminal signals the whole process group, which includes the command.
         let (signal, from_terminal) = platform::wait_for_signal(signals);
         let stops = matches!(signal, libc::SIGTERM | libc::SIGINT | libc::SIGHUP | libc::SIGQUIT);
-        let mut phase = phase.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut phase = phase.locked();
         // Servers reload on a hangup.
         if stops && signal != libc::SIGHUP {
             IS_STOPPING.store(true, Ordering::SeqCst);

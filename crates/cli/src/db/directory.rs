@@ -6,6 +6,7 @@ use super::status;
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
+use highwater_base::Lock as _;
 use highwater_client::{Nodes, Options};
 use highwater_sqlite::engine::inspect;
 use highwater_sqlite::replicator::ConnectOptions;
@@ -177,7 +178,7 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
     let deadline = timeout_s.and_then(|seconds| Instant::now().checked_add(Duration::from_secs(seconds)));
     let turns = Mutex::new(VecDeque::from_iter(files.into_iter().map(|file| Turn { file, is_first: true })));
     let results = Mutex::new(Vec::new());
-    let next_turn = || turns.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+    let next_turn = || turns.locked().pop_front();
     let work = || {
         while let Some(Turn { file, is_first }) = next_turn() {
             let started = Instant::now();
@@ -190,14 +191,14 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
             match &result {
                 Err(error) if is_short && started.elapsed() >= FIRST_TURN && exit::is(error, Status::Later) => {
                     eprintln!("highwater: {}: will try again after the others: {error:#}", file.display());
-                    turns.lock().unwrap_or_else(PoisonError::into_inner).push_back(Turn { file, is_first: false });
+                    turns.locked().push_back(Turn { file, is_first: false });
                     continue;
                 }
                 Err(error) => eprintln!("highwater: {}: {error:#}", file.display()),
                 Ok(sent) if !json => println!("{}: {}", file.display(), sent.summary()),
                 Ok(_) => {}
             }
-            results.lock().unwrap_or_else(PoisonError::into_inner).push((file, result));
+            results.locked().push((file, result));
         }
     };
     std::thread::scope(|scope| {

@@ -1,8 +1,9 @@
 //! The rate and delay of the links between a lab's nodes.
 
 use clap::Args;
+use highwater_base::Lock as _;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// The unused time that a sender may make up for, because sleeps end late.
@@ -44,7 +45,7 @@ pub(super) struct Uplinks(Mutex<BTreeMap<u64, Instant>>);
 impl Uplinks {
     /// Occupies a node's link for a time, after what it already sends. Returns when that ends.
     pub fn reserve(&self, node: u64, duration: Duration, now: Instant) -> Instant {
-        let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.0.locked();
         let free_at = nodes.entry(node).or_insert(now);
         *free_at = (*free_at).max(now - BURST) + duration;
         *free_at

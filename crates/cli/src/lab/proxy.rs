@@ -5,12 +5,13 @@
 
 use super::layout::{Node, bind, loopback};
 use super::link::{LinkLimits, Uplinks};
+use highwater_base::Lock as _;
 use highwater_peer::Hello;
 use socket2::SockRef;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -37,7 +38,7 @@ impl Network {
     }
 
     pub fn cuts(&self) -> MutexGuard<'_, BTreeSet<Cut>> {
-        self.cuts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cuts.locked()
     }
 
     /// Starts a node's proxy, which runs until the process ends.

@@ -1,12 +1,13 @@
 //! A load generator: several writers append while the server is killed, and record which writes it acknowledged.
 
 use crate::fixture::{Server, wait_for};
+use highwater_base::Lock as _;
 use highwater_client::{
     Append, Client, From, Key, Offset, Options, Outcome, Read, Receipt, Stream, StreamUrl, Written,
 };
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
@@ -74,7 +75,7 @@ impl Load {
     }
 
     pub fn book(&self) -> MutexGuard<'_, WriteHistory> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+        self.book.locked()
     }
 
     fn stream(&self, name: &str) -> Stream {

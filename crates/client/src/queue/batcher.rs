@@ -4,10 +4,11 @@
 
 use super::error::{Failed, QueueError};
 use crate::transport::has_deadline;
+use highwater_base::Lock as _;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 /// The server's limit on the items of a request.
 const ITEMS_MAX: usize = 100;
@@ -90,7 +91,7 @@ impl<T> Batcher<T> {
     }
 
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<String, VecDeque<Call<T>>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.locked()
     }
 }
 

@@ -16,13 +16,13 @@ mod tests;
 pub use faults::{EIO, ENOSPC, Operation};
 
 use faults::{Faults, crashed_error};
-use highwater_base::Random;
 use highwater_base::random::SplitMix;
+use highwater_base::{Lock as _, Random};
 use inode::{Inode, PowerLossOutcome};
 use names::{Entry, Names, Shared, normalize};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The free bytes that a disk without a capacity reports.
 const ENDLESS: u64 = 1 << 50;
@@ -48,7 +48,7 @@ struct State {
 
 /// Ignores poisoning: the state is plain data, and stays valid after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.locked()
 }
 
 /// The outcome of a mutating operation.

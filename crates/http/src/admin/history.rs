@@ -4,11 +4,12 @@
 
 use crate::context::Context;
 use crate::core::tasks::spawn_blocking;
+use highwater_base::Lock as _;
 use highwater_node::{Handle, Status};
 use highwater_queue::api::Description;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -47,7 +48,7 @@ pub(crate) struct History(Mutex<VecDeque<Sample>>);
 
 impl History {
     pub fn samples(&self) -> MutexGuard<'_, VecDeque<Sample>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Takes samples until the task is dropped.

@@ -15,11 +15,12 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_api::admin::Certificate;
-use highwater_base::{CollectMap as _, Millis};
+use highwater_base::Millis;
 use highwater_node::api::{ClockState, NodeHealth, Problem, Severity};
 use highwater_node::problems::{NodeFacts, ServiceFacts, assess, kind};
 use highwater_node::{GroupState, GroupStatus, Handle, Status};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -214,7 +215,7 @@ fn certificate(tls: &Tls, now: Millis) -> Certificate {
 /// Renders each certificate's expiry time. Two listeners may share a file.
 fn render_certificates(certificates: &[Tls], out: &mut String) {
     let end = |tls: &Tls| Some((label("file", tls.certificate().display()), tls.validity()?.until.0 / 1_000));
-    let ends = certificates.iter().filter_map(end).collect_map();
+    let ends: BTreeMap<_, _> = certificates.iter().filter_map(end).collect();
     if !ends.is_empty() {
         let help = "Expiry time of the current certificate, in Unix seconds.";
         family(out, "highwater_tls_certificate_expires_seconds", "gauge", help, ends);

@@ -30,7 +30,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use highwater_api::usage::RateUsage;
-use highwater_base::Millis;
+use highwater_base::{Lock as _, Millis};
 use highwater_control::{Credential, Denied, Key, KeyId, PlanLimits, Resource, Scope, View};
 use highwater_node::api::usage::{RateLimiter, Spent};
 use highwater_node::read_budget::ClientId;
@@ -40,7 +40,7 @@ use rates::Rates;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use throttle::Throttle;
 use token::Grant;
@@ -164,7 +164,7 @@ impl Guard {
     }
 
     pub(crate) fn set_subscription_usage(&self, usage: BTreeMap<(String, Resource), u64>) {
-        *self.subscription_usage.lock().unwrap_or_else(PoisonError::into_inner) = usage;
+        *self.subscription_usage.locked() = usage;
     }
 
     /// An account's use of a resource that the front end counts: open requests, subscriptions or their links.
@@ -172,7 +172,7 @@ impl Guard {
         if resource == Resource::OpenRequests {
             return self.open_requests.count(account);
         }
-        let usage = self.subscription_usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let usage = self.subscription_usage.locked();
         usage.get(&(account.to_owned(), resource)).copied().unwrap_or(0)
     }
 

@@ -1,8 +1,9 @@
 //! Counts each account's requests in progress on this node.
 
+use highwater_base::Lock as _;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Counters by account name. Only the operator creates accounts, so no entry needs to be evicted.
 #[derive(Debug, Default)]
@@ -26,7 +27,7 @@ impl OpenRequests {
     }
 
     fn counter(&self, account: &str) -> Arc<AtomicU64> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.locked();
         match counts.get(account) {
             Some(count) => Arc::clone(count),
             None => Arc::clone(counts.entry(account.to_owned()).or_default()),

@@ -5,12 +5,13 @@ use crate::core::limiter::{Bucket, Limiter, Quota, Refill};
 use axum::body::Body;
 use bytes::Bytes;
 use highwater_api::usage::RateUsage;
+use highwater_base::Lock as _;
 use highwater_control::PlanLimits;
 use highwater_node::api::usage::Spent;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -125,7 +126,7 @@ impl Rates {
     }
 
     fn spending(&self) -> MutexGuard<'_, Spending> {
-        self.0.spending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.spending.locked()
     }
 }
 

@@ -16,10 +16,11 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::Response;
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -53,7 +54,7 @@ pub(crate) struct UnreadBody {
 impl UnreadBody {
     /// Drains the rest of the body once `response` is sent.
     pub(crate) fn follow(self, response: &mut Response, options: &HttpOptions) {
-        let left = self.slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let left = self.slot.locked().take();
         let Some(left) = left else { return };
         // A client must learn that its body is too large, however large that is. The time limits still apply.
         let is_too_large = response.status() == StatusCode::PAYLOAD_TOO_LARGE;
@@ -103,7 +104,7 @@ impl<B: RequestBody> HttpBody for Watched<B> {
 impl<B: RequestBody> Drop for Watched<B> {
     fn drop(&mut self) {
         if let Some(body) = self.body.take().filter(|body| !body.is_end_stream()) {
-            *self.slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(Body::new(body));
+            *self.slot.locked() = Some(Body::new(body));
         }
     }
 }

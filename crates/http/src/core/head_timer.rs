@@ -4,10 +4,11 @@
 //! more than the rest of a small request's waiting, and almost none fires. A connection therefore keeps one timer, and
 //! resets it only when it fires for an earlier head.
 
+use highwater_base::Lock as _;
 use hyper::rt::{Sleep, Timer};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -46,7 +47,7 @@ impl Future for Deadline {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.locked();
         let timer = shared.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(self.at)));
         if timer.deadline() > self.at {
             timer.as_mut().reset(self.at);

@@ -1,8 +1,9 @@
 //! The rate limiter: a token bucket for each key, in bounded memory. Callers pass the time, in milliseconds.
 
+use highwater_base::Lock as _;
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// How a bucket refills.
 #[derive(Debug, Clone, Copy)]
@@ -92,7 +93,7 @@ impl<K: Hash + Eq> Limiter<K> {
     }
 
     fn update<T>(&self, key: K, quota: Quota, now_ms: u64, change: impl FnOnce(&mut Bucket) -> T) -> T {
-        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.buckets.locked();
         if buckets.len() >= self.keys_max && !buckets.contains_key(&key) {
             let spent = |bucket: &Bucket| bucket.quota.limit as f64 - bucket.refilled(now_ms).left;
             let mut all: Vec<f64> = buckets.values().map(spent).collect();

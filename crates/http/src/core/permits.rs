@@ -1,9 +1,10 @@
 //! Limits connections, in total and per address. Listeners and the firehose each have a pool.
 
 use crate::core::network::Network;
+use highwater_base::Lock as _;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The pool of connection permits.
@@ -61,7 +62,7 @@ impl Permits {
     }
 
     fn lock(&self) -> MutexGuard<'_, Taken> {
-        self.0.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.taken.locked()
     }
 
     /// The number of permits in use.

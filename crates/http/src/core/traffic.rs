@@ -1,7 +1,8 @@
 //! Connection counters, and rate limiting of their log lines.
 
+use highwater_base::Lock as _;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Counts of connections since the start.
@@ -67,7 +68,7 @@ impl LogThrottle {
     }
 
     fn admit_at(&self, now: Instant) -> Option<u64> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.locked();
         let (last, suppressed) = &mut *state;
         if last.is_some_and(|last| now < last + PAUSE) {
             *suppressed += 1;

@@ -1,11 +1,12 @@
 //! Reduces the cost of waking connection tasks: batches wake-ups from other threads, and skips needless polls.
 
+use highwater_base::Lock as _;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, ThreadId};
 use tokio::sync::Notify;
@@ -108,7 +109,7 @@ impl Wake for Batched {
 
 impl Wakeups {
     fn queued(&self) -> MutexGuard<'_, Vec<Waker>> {
-        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queued.locked()
     }
 
     /// Delivers wake-ups on the connection thread, until dropped.

@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use highwater_api::messages::{Encoding, Origin, SentBatch};
 use highwater_api::queues::Queue;
-use highwater_base::{CollectMap as _, Millis};
+use highwater_base::Millis;
 use highwater_control::Scope;
 use highwater_queue::api::{Delivery, Description, Failure, Manage};
 use highwater_queue::limits::RETENTION_SECONDS_MAX;
@@ -115,7 +115,8 @@ impl SqsFields {
     fn new(sqs: &SqsContent) -> Self {
         let encode =
             |typed: &TypedValue| SqsValue { data_type: typed.data_type.clone(), value: STANDARD.encode(&typed.value) };
-        let attributes = sqs.attributes.iter().map(|(name, typed)| (name.clone(), encode(typed))).collect_map();
+        let attributes: BTreeMap<_, _> =
+            sqs.attributes.iter().map(|(name, typed)| (name.clone(), encode(typed))).collect();
         Self { attributes, trace_header: sqs.trace_header.clone(), sender_id: sqs.sender_id.clone() }
     }
 
@@ -264,8 +265,7 @@ pub(super) async fn restore_messages(call: &mut Call<'_>, batch: RestoredBatch) 
 }
 
 pub(super) async fn put_sqs_settings(call: &mut Call<'_>, given: SqsQueue) -> Reply<Empty> {
-    let tags =
-        Request::Manage(Manage::Tag(given.tags.into_iter().map(|(name, value)| (name, Some(value))).collect_map()));
+    let tags = Request::Manage(Manage::Tag(given.tags.into_iter().map(|(name, value)| (name, Some(value))).collect()));
     tags.check()?;
     let mut changes = vec![
         Setting::WaitSeconds(given.wait_seconds),

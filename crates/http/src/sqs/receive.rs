@@ -9,7 +9,6 @@ use super::xml;
 use crate::core::paths::is_sqs_query;
 use crate::queues::{self, Call, Kind};
 use axum::response::Response;
-use highwater_base::CollectMap as _;
 use highwater_node::handle::queues::{QueueError, Served};
 use highwater_queue::api::{self, Delivery, Settle, State};
 use highwater_queue::limits::WAIT_SECONDS_MAX;
@@ -96,7 +95,7 @@ fn system_attributes(delivery: &Delivery, queue: &str, region: &str) -> BTreeMap
         ("DeadLetterQueueSourceArn", delivery.failure.as_ref().map(|failure| queue_arn(region, &failure.queue))),
         (TRACE_HEADER, sqs.and_then(|sqs| sqs.trace_header.clone())),
     ];
-    attributes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect_map()
+    attributes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
 /// Whether an entry of `MessageAttributeNames` selects an attribute.

@@ -6,7 +6,6 @@ use super::error::{ErrorCode, SqsError};
 use super::identifiers::{ReceiptHandle, is_fifo, queue_in_arn, queue_in_url};
 use super::message::{NewMessage, check_label, in_range};
 use crate::queues::input;
-use highwater_base::CollectMap as _;
 use highwater_queue::api::{Manage, Settle};
 use highwater_queue::limits::{LEASE_SECONDS_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, WAIT_SECONDS_MAX};
 use highwater_queue::{Message, Request, Setting};
@@ -247,7 +246,7 @@ impl Parameters {
 
     fn new_tags(self) -> Result<Option<Request>, SqsError> {
         let Some(tags) = self.tags.filter(|tags| !tags.is_empty()) else { return Ok(None) };
-        tag_request(tags.into_iter().map(|(name, value)| (name, Some(value))).collect_map()).map(Some)
+        tag_request(tags.into_iter().map(|(name, value)| (name, Some(value))).collect()).map(Some)
     }
 
     fn create(mut self, queue: &str) -> Result<QueueOperation, SqsError> {
@@ -330,7 +329,7 @@ impl Parameters {
             Action::TagQueue => QueueOperation::Change(required("Tags", self.new_tags()?)?),
             Action::UntagQueue => {
                 let names = required("TagKeys", self.tag_keys.filter(|names| !names.is_empty()))?;
-                QueueOperation::Change(tag_request(names.into_iter().map(|name| (name, None)).collect_map())?)
+                QueueOperation::Change(tag_request(names.into_iter().map(|name| (name, None)).collect())?)
             }
             Action::AddPermission | Action::RemovePermission => {
                 let message = "queue policies are not enforced. Limit access with the scopes and prefixes of API keys";

@@ -1,6 +1,5 @@
 //! Translates the JSON output of an SQS action into the XML response of the Query protocol.
 
-use highwater_base::CollectMap as _;
 use highwater_queue::Content;
 use quick_xml::Writer;
 use quick_xml::escape::escape;
@@ -24,7 +23,7 @@ fn replace_forbidden(text: &str) -> String {
 pub(super) fn adapt(content: &mut Content) {
     content.binary |= str::from_utf8(&content.body).is_ok_and(|text| !text.chars().all(is_allowed));
     let attributes = content.attributes.iter().map(|(name, value)| (replace_forbidden(name), replace_forbidden(value)));
-    content.attributes = attributes.collect_map();
+    content.attributes = attributes.collect();
 }
 
 pub(super) fn response(action: &str, output: Value, request_id: u64) -> Vec<u8> {

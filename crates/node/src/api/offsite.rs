@@ -1,8 +1,8 @@
 //! The status of the off-site backup, and the positions by which it finds what has changed.
 
-use highwater_base::Millis;
+use highwater_base::{Lock as _, Millis};
 use serde::{Deserialize, Serialize};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// The data between two restores. The original has the default value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -122,11 +122,11 @@ pub(crate) struct StatusCell(Mutex<Option<(OffsiteStatus, u64)>>);
 
 impl StatusCell {
     pub fn set(&self, status: OffsiteStatus, now: u64) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((status, now));
+        *self.0.locked() = Some((status, now));
     }
 
     pub fn status(&self, now: u64) -> Option<OffsiteStatus> {
-        let (mut status, set_at) = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let (mut status, set_at) = self.0.locked().clone()?;
         let age_ms = now.saturating_sub(set_at);
         if status.lag_ms > 0 || age_ms > FRESH_MS {
             status.lag_ms += age_ms;

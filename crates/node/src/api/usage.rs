@@ -1,10 +1,11 @@
 //! Tracks each account's usage across nodes, so that its plan's limits apply to the whole cluster.
 
 use super::tally::UsageEstimate;
+use highwater_base::Lock as _;
 use highwater_control::Resource;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use tokio::time::Instant;
 
 /// What an account has used of its rate limits.
@@ -86,7 +87,7 @@ pub(crate) struct Meter {
 
 impl Meter {
     pub fn tally(&self) -> MutexGuard<'_, UsageEstimate> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tally.locked()
     }
 
     pub fn now(&self) -> u64 {
@@ -101,7 +102,7 @@ impl Meter {
 
 impl Meters {
     pub fn get(&self, account: &str, resource: Resource) -> Arc<Meter> {
-        let mut meters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut meters = self.0.locked();
         let meter = meters.entry((account.to_owned(), resource)).or_insert_with(|| {
             let (account, epoch) = (account.to_owned(), Instant::now());
             Arc::new(Meter { account, resource, epoch, tally: Mutex::default(), counting: Arc::default() })

@@ -6,7 +6,7 @@ use super::manifest::{Manifest, ManifestError};
 use super::reader::{Contents, Event, FileRanges, Observer, Reader};
 use crate::api::backup::PREFIX;
 use crate::data_dir::cluster_file::{self, ClusterFile};
-use highwater_base::{CollectMap as _, Digest};
+use highwater_base::Digest;
 use highwater_disk::{Disk, OpenMode};
 use std::collections::BTreeMap;
 use std::io;
@@ -96,7 +96,7 @@ impl Directory {
 impl From<&Manifest> for Contents {
     fn from(manifest: &Manifest) -> Self {
         let Manifest { cluster_id, node, groups, began_ms, absent, files } = manifest.clone();
-        let files = files.into_iter().map(|entry| (entry.path, entry.bytes)).collect_map();
+        let files: BTreeMap<_, _> = files.into_iter().map(|entry| (entry.path, entry.bytes)).collect();
         Self { cluster_id, node, groups, began_ms, absent, incomplete: Vec::new(), files }
     }
 }

@@ -10,7 +10,7 @@ use crate::runtime::error::PartitionError;
 use crate::runtime::meta::Meta;
 use crate::services::streams::machine::delete_offline;
 use bytes::Bytes;
-use highwater_base::{CollectMap as _, Millis};
+use highwater_base::Millis;
 use highwater_cluster::PartitionId;
 use highwater_disk::Disk;
 use highwater_store::{ColdStore, Store};
@@ -64,7 +64,7 @@ impl<'a> Groups<'a> {
 
     /// The groups that were needed so far.
     pub fn into_loaded(self) -> BTreeMap<u32, Machine> {
-        self.loaded.into_iter().filter_map(|(group, machine)| Some((group, machine?))).collect_map()
+        self.loaded.into_iter().filter_map(|(group, machine)| Some((group, machine?))).collect()
     }
 
     /// The fork and those of its ancestors that are forks too, each with the offsets that the first reads through it.

@@ -7,7 +7,6 @@ use super::reader::{Contents, FileRanges, Observer, Reader, is_payload, partitio
 use super::transfer::{copy_files, files_of, write_header};
 use super::verify::Tally;
 use crate::api::route::group_of;
-use highwater_base::CollectMap as _;
 use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode, replace_file};
 use highwater_store::Verified;
@@ -72,7 +71,7 @@ impl Indexes<'_> {
             self.disk.open(&directory.join(name), OpenMode::Read)?.read_exact_at(&mut bytes, offset)?;
             Ok(bytes.into())
         };
-        let index = Source { files: own.collect_map(), read: &read }.read_index(id.owner());
+        let index = Source { files: own.collect(), read: &read }.read_index(id.owner());
         index.and_then(|index| index.excerpt(wanted)).map_err(failed(&directory))
     }
 

@@ -17,11 +17,11 @@ use crate::shard::Export;
 use crate::threads::Shared;
 use crate::threads::backups::{PdsSnapshot, Session};
 use bytes::Bytes;
-use highwater_base::{Digest, NodeId};
+use highwater_base::{Digest, Lock as _, NodeId};
 use highwater_cluster::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 /// Limit on concurrent backups, because each keeps deleted data on disk.
@@ -66,7 +66,7 @@ impl Handle {
         let cluster = cluster_file_of(&shared, &cluster_id)?;
         let used_at = Mutex::new(shared.clock.monotonic());
         let session = Session { cluster, pins, pds: OnceLock::new(), except_damaged, used_at };
-        let draw = shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64();
+        let draw = shared.random.locked().next_u64();
         let id = format!("{draw:016x}");
         let plan = BackupPlan {
             id: id.clone(),

@@ -9,9 +9,9 @@ use crate::shard::ShardCore;
 use crate::threads::{PeerHandler, Reply};
 use bytes::Bytes;
 use highwater_api::copies::{CopyStatus, Exchange, Update};
+use highwater_base::Lock as _;
 use highwater_cluster::version::V8;
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -93,7 +93,7 @@ impl Handle {
 
     /// Sets what serves [`Self::query_database`] on this node.
     pub fn serve_database_queries(&self, handler: PeerHandler) {
-        *self.shared.database_peer.lock().unwrap_or_else(PoisonError::into_inner) = Some(handler);
+        *self.shared.database_peer.locked() = Some(handler);
     }
 
     /// Runs a query on the leader of a database's stream, so that the stream's bytes cross no link.
@@ -107,7 +107,7 @@ impl Handle {
 
     pub(crate) async fn query_database_here(&self, path: String, query: Bytes) -> Result<Chunk, Unavailable> {
         self.route(&path)?;
-        let handler = self.shared.database_peer.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let handler = self.shared.database_peer.locked().clone();
         Ok(Chunk(handler.ok_or(Unavailable::GroupRestarting)?(query).await))
     }
 }

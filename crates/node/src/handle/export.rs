@@ -6,10 +6,11 @@ use crate::api::Unavailable;
 use crate::network::{CallError, CallId, EXPORT_RESUME_WAIT, Network};
 use crate::shard::Export;
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use highwater_cluster::version::V3;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -94,7 +95,7 @@ impl RemoteExport {
 
     /// Returns this read, and begins those after it.
     fn take_read(&self, name: &str, offset: u64, length: u64) -> Read {
-        let mut ahead = self.read_ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ahead = self.read_ahead.locked();
         let expected = ahead.pop_front_if(|read| (&*read.name, read.offset, read.length) == (name, offset, length));
         let read = expected.unwrap_or_else(|| {
             ahead.clear();

@@ -5,10 +5,10 @@ use super::forward::{Request, Retry};
 use crate::api::Unavailable;
 use crate::api::snapshot::{SnapshotAnswer, SnapshotQueryKind};
 use crate::services::streams::Changes;
-use highwater_base::CollectMap as _;
 use highwater_store::Residence;
 use highwater_stream::machine::{Listed, Summary};
 use highwater_stream::tail::{Position, Tail};
+use std::collections::BTreeMap;
 
 impl Handle {
     /// Up to `limit` streams from a group and an object key on, and where the next page begins.
@@ -76,7 +76,7 @@ impl Handle {
         let merged = tokio::task::spawn_blocking(move || {
             let mut read = Ok(());
             let records = lookup.scan(from).map_while(|record| record.map_err(|error| read = Err(error)).ok());
-            let merged = Summary::among(records).take(limit + 1).chain(resident).collect_map();
+            let merged: BTreeMap<_, _> = Summary::among(records).take(limit + 1).chain(resident).collect();
             read.map(|()| merged).map_err(|error| Unavailable::StoredBytesDamaged(error.to_string()))
         });
         let merged = merged.await.map_err(|error| Unavailable::Internal(error.to_string()))??;

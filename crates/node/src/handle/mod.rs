@@ -26,7 +26,7 @@ use crate::shard::request::{self, Call};
 use crate::shard::{Answer, Input, Proposal, ShardCore};
 use crate::threads::{Reply, Shard, ShardMessage, Shared, post_batched};
 use forward::{Request, Retry};
-use highwater_base::{GroupId, Incarnation, Millis};
+use highwater_base::{GroupId, Incarnation, Lock as _, Millis};
 use highwater_cluster::PartitionId;
 use highwater_cluster::version::{V4, V8};
 use highwater_control::View;
@@ -78,14 +78,14 @@ impl Handle {
     /// Generates an incarnation ID for a new stream.
     #[must_use]
     pub fn issue_incarnation(&self) -> Incarnation {
-        let mut random = self.shared.random.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut random = self.shared.random.locked();
         Incarnation::issue(random.as_mut())
     }
 
     /// Random bits. In production they come from the operating system and are suitable for secrets.
     #[must_use]
     pub fn draw(&self) -> u64 {
-        self.shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+        self.shared.random.locked().next_u64()
     }
 
     /// The cluster's time: the one that a majority of the nodes' clocks agrees on. On a single node, its system clock
@@ -98,7 +98,7 @@ impl Handle {
     /// The last known API keys, or those that a member had stored when it started. They may include revoked ones.
     #[must_use]
     pub fn stale_control_view(&self) -> Option<Arc<View>> {
-        self.shared.stale_control.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.stale_control.locked().clone()
     }
 
     /// Watches all keys, accounts and plans. `None` until the control group is known to be current. Includes every
@@ -336,7 +336,7 @@ impl Handle {
         let (sender, receiver) = mpsc::channel();
         self.shard.post(ShardMessage::Status(sender));
         if let Ok(groups) = receiver.recv_timeout(std::time::Duration::from_millis(500)) {
-            *self.shared.groups.lock().unwrap_or_else(PoisonError::into_inner) = groups;
+            *self.shared.groups.locked() = groups;
         }
         self.shared.status()
     }

@@ -2,10 +2,10 @@
 
 use super::watch::WatchedTier;
 use crate::api::ColdStatus;
-use highwater_base::Millis;
+use highwater_base::{Lock as _, Millis};
 use highwater_store::{ColdTier as _, GenerationId};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// How long reads count as failing after one has failed.
 const READS_FAILING_MS: u64 = 10_000;
@@ -29,7 +29,7 @@ impl OffloadStatus {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, ColdStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.locked()
     }
 
     pub fn status(&self, monotonic: u64, wall: Millis) -> ColdStatus {

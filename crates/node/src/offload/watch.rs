@@ -1,10 +1,11 @@
 //! Notices reads of the object store that do not return. A hung network mount never reports an error.
 
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 #[derive(Default)]
 struct Reads {
@@ -25,7 +26,7 @@ impl WatchedTier {
     }
 
     fn reads(&self) -> MutexGuard<'_, Reads> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reads.locked()
     }
 
     /// How long the oldest read has been in flight, counted from the first call that saw it.

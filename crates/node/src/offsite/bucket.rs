@@ -8,7 +8,7 @@ use super::timeout::WithTimeout;
 use crate::api::offsite::History;
 use bytes::Bytes;
 use highwater_base::planted::{Bug, active};
-use highwater_base::{CollectMap as _, Digest, wire};
+use highwater_base::{Digest, wire};
 use highwater_store::{ColdError, ColdTier};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -139,7 +139,7 @@ impl Bucket {
         let parse = |(name, bytes): (String, u64)| {
             Some((u128::from_str_radix(name.trim_end_matches(".tmp"), 16).ok()?.to_be_bytes(), bytes))
         };
-        Ok(self.list(&packs_folder(history))?.into_iter().filter_map(parse).collect_map())
+        Ok(self.list(&packs_folder(history))?.into_iter().filter_map(parse).collect())
     }
 
     pub(super) fn manifest(&self, point: &Point) -> Result<Manifest, Error> {

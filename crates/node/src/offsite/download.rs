@@ -5,7 +5,6 @@ use super::error::Error;
 use super::manifest::{Files, Range, length};
 use crate::api::offsite::History;
 use bytes::Bytes;
-use highwater_base::CollectMap as _;
 use highwater_base::planted;
 use highwater_store::mirror::Source;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -92,7 +91,7 @@ impl Bucket {
         let index =
             self.read_file(history, own().rfind(|(name, _)| is_index(name)).map_or(&[], |(_, ranges)| ranges))?;
         Ok(read(&Source {
-            files: own().map(|(name, ranges)| (name.to_owned(), length(ranges))).collect_map(),
+            files: own().map(|(name, ranges)| (name.to_owned(), length(ranges))).collect(),
             read: &|_, offset, length| Ok(index.slice(offset as usize..(offset + length) as usize)),
         }))
     }

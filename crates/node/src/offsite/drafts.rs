@@ -7,8 +7,9 @@ use super::error::Error;
 use super::manifest::{Files, are_valid, version_of};
 use super::point::history_name;
 use crate::api::offsite::History;
-use highwater_base::{CollectMap as _, Millis};
+use highwater_base::Millis;
 use highwater_cluster::PartitionId;
+use std::collections::BTreeMap;
 
 pub(super) fn folder(history: History) -> String {
     format!("{}/drafts", history_name(history))
@@ -33,7 +34,7 @@ pub(super) fn read(bucket: &Bucket, history: History, after: u64) -> Result<Vec<
     let mut listed = bucket.list(&folder)?;
     listed.sort();
     let partition = |name: &str| PartitionId::from_name(name.strip_prefix(&format!("{after}-"))?.split_once('-')?.0);
-    let newest = listed.iter().filter_map(|object| Some((partition(&object.0)?, object))).collect_map();
+    let newest: BTreeMap<_, _> = listed.iter().filter_map(|object| Some((partition(&object.0)?, object))).collect();
     let mut drafts = Vec::new();
     for (id, (name, bytes)) in newest {
         match bucket.read_object(&format!("{folder}/{name}"), *bytes) {

@@ -10,7 +10,7 @@ use crate::api::offsite::History;
 use crate::backup::reader::store_folder;
 use crate::backup::{self, AbsentGroup, RestoreError};
 use crate::runtime::meta::Meta;
-use highwater_base::{CollectMap as _, Millis, Random};
+use highwater_base::{Millis, Random};
 use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode};
 use highwater_store::mirror::Source;
@@ -117,6 +117,6 @@ fn read_meta(disk: &dyn Disk, folder: &Path, backup: &backup::Manifest, id: Part
         disk.open(&folder.join(&store).join(name), OpenMode::Read)?.read_exact_at(&mut bytes, offset)?;
         Ok(bytes.into())
     };
-    let (meta, _) = Source { files: files.collect_map(), read: &read }.read_index(id.owner()).ok()?.meta();
+    let (meta, _) = Source { files: files.collect(), read: &read }.read_index(id.owner()).ok()?.meta();
     Meta::decode(meta).ok()
 }

@@ -10,7 +10,7 @@ use crate::backup::{self, AbsentGroup, Entry, RestoreError, RestoreOptions};
 use crate::runtime::meta::Meta;
 use crate::services::pds::machine::PdsState;
 use bytes::Bytes;
-use highwater_base::{CollectMap as _, Digest, Random};
+use highwater_base::{Digest, Random};
 use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode};
 use std::path::Path;
@@ -164,7 +164,7 @@ impl Reader for Backup {
             began_ms: self.point.time.0,
             absent: faults(true),
             incomplete: faults(false),
-            files: self.files.iter().map(|(path, ranges)| (path.clone(), length(ranges))).collect_map(),
+            files: self.files.iter().map(|(path, ranges)| (path.clone(), length(ranges))).collect(),
         }
     }
 

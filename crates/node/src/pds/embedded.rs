@@ -7,12 +7,12 @@ use crate::api::config::Config;
 use crate::open::{renew_pds_run, shard_options};
 use crate::shard::{Answer, Input, ShardCore};
 use crate::threadless::ThreadlessNode;
-use highwater_base::{Millis, Random};
+use highwater_base::{Lock as _, Millis, Random};
 use highwater_disk::Disk;
 use highwater_wal::{Log, Metrics, Recovered};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 const TICK_MS: u64 = 100;
@@ -68,7 +68,7 @@ impl Embedded {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Running>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     pub fn inspect<R>(&self, visit: impl FnOnce(&ShardCore<u64>) -> R) -> Option<R> {

@@ -18,13 +18,13 @@ use crate::shard::request::{self, Call};
 use crate::shard::{Answer, Export, Input};
 use crate::threads::{PeerHandler, Reply, ShardMessage};
 use bytes::Bytes;
-use highwater_base::{GroupId, Millis, Random};
+use highwater_base::{GroupId, Lock as _, Millis, Random};
 use highwater_cluster::version::V6;
 use highwater_cluster::{Change, Lineage, PartitionId, Topology};
 use highwater_disk::Disk;
 use highwater_store::{IndexSlice, Pin, ScrubCursor, ScrubSlice, StoreReader};
 use highwater_wal::{Log, Metrics, Recovered};
-use std::sync::{Arc, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// A handle to the PDS partition of a node.
@@ -357,7 +357,7 @@ impl Link {
     /// Sets what serves the requests of other nodes.
     pub fn serve_peers(&self, handler: Option<PeerHandler>) {
         if let Some(handle) = self.handle() {
-            *handle.shared.pds_peer.lock().unwrap_or_else(PoisonError::into_inner) = handler;
+            *handle.shared.pds_peer.locked() = handler;
         }
     }
 

@@ -10,7 +10,6 @@ mod faults;
 mod tests;
 
 use crate::data_dir::copy_marker::CopyMarker;
-use highwater_base::CollectMap as _;
 use highwater_cluster::{Change, Node, Peers, Topology};
 use highwater_peer::claim::{Claim, Objection, Progress, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
@@ -226,7 +225,7 @@ impl Roster {
             let replicas = peer.report.replicas.iter();
             if node == self.node {
                 let opened = replicas.map(|(partition, own)| ((*partition, own.id.0), own.position_at_open));
-                self.opened = opened.collect_map();
+                self.opened = opened.collect();
             } else if let Some((partition, latest)) = replicas.max_by_key(|(_, replica)| replica.position) {
                 let progress = Progress { partition: *partition, replica: latest.id.0, position: latest.position };
                 self.progress.insert(node, (peer.process, progress));
@@ -255,7 +254,7 @@ impl Roster {
         self.unlisted = others.clone().copied().filter(|node| !self.may_dial_known(*node, view)).collect();
         let followed = self.claimants.iter().filter(|(_, claimant)| claimant.is_followed).map(|((node, _), _)| node);
         let new = self.reached.keys().filter(|node| !view.topology.nodes.contains_key(node));
-        plan.candidates = others.chain(followed).chain(new).map(|node| (*node, self.candidates(*node))).collect_map();
+        plan.candidates = others.chain(followed).chain(new).map(|node| (*node, self.candidates(*node))).collect();
         plan
     }
 

@@ -6,12 +6,12 @@
 //! replaced entry is neither replayed nor kept.
 
 use super::error::PartitionError;
-use highwater_base::OwnerId;
+use highwater_base::{Lock as _, OwnerId};
 use highwater_cluster::history::History;
 use highwater_consensus::{Archive, Batch, Entry};
 use highwater_wal::{Frame, Location, LogReader};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(crate) const FRAME_BASE: u8 = 1;
 pub(crate) const FRAME_ENTRY: u8 = 2;
@@ -65,7 +65,7 @@ impl Window {
 
 impl Retained {
     fn window(&self) -> MutexGuard<'_, Window> {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+        self.window.locked()
     }
 }
 

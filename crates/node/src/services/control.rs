@@ -11,7 +11,7 @@ use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::Request;
 use crate::runtime::service::{Applied, Context, Service};
 use bytes::Bytes;
-use highwater_base::{Broken, CollectMap as _, Millis, NodeId};
+use highwater_base::{Broken, Millis, NodeId};
 use highwater_cluster::election::Elections;
 use highwater_cluster::lease::Granter;
 use highwater_cluster::spool::REPLICAS_MAX;
@@ -201,7 +201,7 @@ impl<T> Control<T> {
         };
         let vacated = topology.members().filter(|(id, node)| node.state == NodeState::Draining && is_empty(*id));
         let since = |node: u64| self.vacated_at.get(&node).copied().unwrap_or(now.monotonic);
-        self.vacated_at = vacated.map(|(node, _)| (node, since(node))).collect_map();
+        self.vacated_at = vacated.map(|(node, _)| (node, since(node))).collect();
         // A node deletes a replica only after the leader reports its move, and a removed node receives no more messages.
         let holds_replicas = |node: u64| {
             let reported = peers.get(node).into_iter().flat_map(|peer| peer.report.replicas.keys());

@@ -8,7 +8,6 @@ use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::{ClusterView, LARGE_ENTRY_BYTES, Outgoing};
 use crate::runtime::input::Envelope;
 use bytes::Bytes;
-use highwater_base::CollectMap as _;
 use highwater_cluster::readiness::Readiness;
 use highwater_cluster::report::{Grants, NodeReportV3, ReportedProblem};
 use highwater_cluster::revocation::RevocationWatch;
@@ -366,7 +365,7 @@ impl<T: Token> ShardCore<T> {
             clock: now.monotonic,
             peer_address: self.cluster.address.clone().unwrap_or_default(),
             yielding: self.is_yielding(),
-            replicas: partitions.map(|partition| (partition.id.0, partition.report())).collect_map(),
+            replicas: partitions.map(|partition| (partition.id.0, partition.report())).collect(),
             rolled_back: self.cluster.peers.rolled_back(),
             v3: NodeReportV3 {
                 version: version::NEWEST,
@@ -433,11 +432,10 @@ impl<T: Token> ShardCore<T> {
         let peers = &self.cluster.peers;
         let served = peers.up().flat_map(|(_, peer)| &peer.report.replicas).filter(|(_, replica)| replica.serves);
         let leaders: BTreeMap<u32, u64> =
-            served.filter_map(|(number, _)| Some((*number, peers.leader(*number)?.id.node()))).collect_map();
+            served.filter_map(|(number, _)| Some((*number, peers.leader(*number)?.id.node()))).collect();
         let spools = topology.spools.active().map(|(spool, _)| self.number_of(PartitionId::Spool(spool)));
         let unserved = spools.filter(|number| !leaders.contains_key(number));
-        let last_primaries =
-            unserved.filter_map(|number| Some((number, peers.leader(number)?.id.node()))).collect_map();
+        let last_primaries = unserved.filter_map(|number| Some((number, peers.leader(number)?.id.node()))).collect();
         let up = peers.up().map(|(id, _)| id).collect();
         let addresses = self.cluster.addresses.clone();
         let routes = Routes { topology, control_applied, leaders, last_primaries, up, addresses };

@@ -11,7 +11,7 @@ use crate::runtime::journal::FRAME_BASE;
 use crate::runtime::replay::{Offloading, Opener, Replay, check_no_wal_gap};
 use crate::runtime::stores::Stores;
 use crate::runtime::unloaded::UnloadedSpool;
-use highwater_base::{CollectMap as _, NodeId, OwnerId, Random};
+use highwater_base::{NodeId, OwnerId, Random};
 use highwater_cluster::PartitionId;
 use highwater_cluster::version::V9;
 use highwater_consensus::Base;
@@ -143,7 +143,7 @@ impl<T> ShardCore<T> {
             .map(|bytes_max| find_large_spools(recovery, &opener, &numbers, member, bytes_max))
             .unwrap_or_default();
         let small = numbers.iter().filter(|number| !unloaded.contains_key(number));
-        let mut replays = small.map(open).collect_map();
+        let mut replays: BTreeMap<_, _> = small.map(open).collect();
         let segment_newest = replay(recovery.recovered, &mut replays);
 
         let mut slots = BTreeMap::new();
@@ -187,7 +187,7 @@ impl<T> ShardCore<T> {
             stored_payloads: Default::default(),
             large_entries: Default::default(),
             rebuilds: Rebuilds::new(generation, random.next_u64()),
-            unloaded: unloaded.into_iter().map(|(number, spool)| (number, Arc::new(spool))).collect_map(),
+            unloaded: unloaded.into_iter().map(|(number, spool)| (number, Arc::new(spool))).collect(),
             loading: BTreeSet::new(),
             dirty: BTreeSet::new(),
             next: Pending::default(),
@@ -243,7 +243,8 @@ fn find_large_spools(
         Some(UnloadedSpool { number, directory, index_bytes, released, frames: Vec::new(), is_member })
     };
     let spools = numbers.iter().copied().filter(|number| stores.id(*number).is_spool());
-    let mut spools = spools.filter_map(measure).map(|spool| (stores.owner(spool.number), spool)).collect_map();
+    let mut spools: BTreeMap<_, _> =
+        spools.filter_map(measure).map(|spool| (stores.owner(spool.number), spool)).collect();
     for frame in recovery.recovered.survivors() {
         if let Some(spool) = spools.get_mut(&frame.owner).filter(|spool| frame.position >= spool.released) {
             spool.frames.push(*frame);

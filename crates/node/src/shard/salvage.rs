@@ -6,10 +6,9 @@
 use super::recover::{Recovery, open_group, replay};
 use crate::runtime::error::PartitionError;
 use crate::runtime::replay::Opener;
-use highwater_base::CollectMap as _;
 use highwater_cluster::PartitionId;
 use highwater_wal::{LogReader, ReplayError, ReplayedFrame, Verdict};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Moves the WAL records of a restored member's spools and PDS into their stores, before they are retired. One of them
 /// may be the last replica.
@@ -23,7 +22,7 @@ pub(crate) fn checkpoint_spools(recovery: &Recovery<'_>, log: &LogReader) {
             .filter(|number| matches!(opener.stores.id(*number), PartitionId::Spool(_) | PartitionId::Pds)),
     );
     let open = |number: u32| (opener.stores.owner(number), open_group(recovery, &opener, number, true));
-    let mut replays = spools.into_iter().map(open).collect_map();
+    let mut replays: BTreeMap<_, _> = spools.into_iter().map(open).collect();
     replay(recovery.recovered, &mut replays);
     for (owner, found) in replays {
         let Some(copy) = found.transpose() else { continue };

@@ -5,11 +5,12 @@ use crate::api::offsite::StatusCell;
 use crate::data_dir::cluster_file;
 use crate::shard::Export;
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use highwater_cluster::PartitionId;
 use highwater_store::blank_range;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, mpsc};
 use tokio::sync::oneshot;
 
 /// A backup in progress.
@@ -49,7 +50,7 @@ impl Backups {
     }
 
     pub fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Session>>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.locked()
     }
 
     pub fn count(&self) -> u64 {
@@ -58,16 +59,14 @@ impl Backups {
 
     pub fn get(&self, id: &str, now: u64) -> Option<Arc<Session>> {
         let session = self.all().get(id).cloned()?;
-        *session.used_at.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        *session.used_at.locked() = now;
         Some(session)
     }
 
     /// Ends idle backups. Returns whether any backup remains.
     pub fn expire(&self, now: u64) -> bool {
         let mut all = self.all();
-        let idle = |session: &Session| {
-            now.saturating_sub(*session.used_at.lock().unwrap_or_else(PoisonError::into_inner)) > IDLE_MS_MAX
-        };
+        let idle = |session: &Session| now.saturating_sub(*session.used_at.locked()) > IDLE_MS_MAX;
         let gone: Vec<_> = all.extract_if(.., |_, session| idle(session)).collect();
         let left = !all.is_empty();
         drop(all);

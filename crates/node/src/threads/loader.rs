@@ -3,9 +3,9 @@
 use super::shard::Loads;
 use super::{PanicGuard, Reply, Shard, Shared};
 use crate::shard::{Input, Load};
-use highwater_base::GroupId;
+use highwater_base::{GroupId, Lock as _};
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
@@ -37,7 +37,7 @@ pub(crate) fn pool<W: Send + 'static>(
         let shard = Arc::clone(shard);
         let run = move || {
             let _guard = PanicGuard { shard: Arc::clone(&shard), name };
-            let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
+            let next = || queue.locked().recv().ok();
             while let Some(work) = next() {
                 shard.post_all(perform(shard.shared(), work));
             }

@@ -41,7 +41,7 @@ use crate::scrub::Faults;
 use crate::shard::{Input, Routes, ShardCore};
 use backups::Backups;
 use bytes::Bytes;
-use highwater_base::{Clock, GroupId, Random};
+use highwater_base::{Clock, GroupId, Lock as _, Random};
 use highwater_control::View;
 use highwater_disk::Disk;
 use highwater_store::StoreReader;
@@ -205,7 +205,7 @@ pub(crate) fn rejection_code(rejection: Option<&Unavailable>) -> u8 {
 
 impl Shared {
     pub fn roster(&self) -> MutexGuard<'_, Roster> {
-        self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+        self.roster.locked()
     }
 
     pub fn reader(&self, group: GroupId) -> Option<Arc<StoreReader>> {
@@ -257,7 +257,7 @@ impl Shared {
 
     pub fn status(&self) -> Status {
         let metrics = self.writer.metrics();
-        let (groups, control) = self.groups.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (groups, control) = self.groups.locked().clone();
         Status {
             identity: self.identity.clone(),
             uptime_ms: self.clock.monotonic().saturating_sub(self.opened_ms),
@@ -281,7 +281,7 @@ impl Shared {
             backups: self.backups.count(),
             object_store: self.cold.as_ref().map(|cold| cold.status(self.clock.monotonic(), self.clock.wall())),
             offsite: self.backups.offsite.status(self.clock.monotonic()),
-            health: self.health.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            health: self.health.locked().clone(),
         }
     }
 }

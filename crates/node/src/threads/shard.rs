@@ -9,7 +9,7 @@
 use super::longest_step::LongestStep;
 use super::{PanicGuard, Reply, ShardMessage, Shared, Work, rejection_code};
 use crate::shard::{Answer, Input, Job, Load, Now, Output, ShardCore};
-use highwater_base::GroupId;
+use highwater_base::{GroupId, Lock as _};
 use highwater_peer::Channel;
 use highwater_wal::{Frame, WriterHandle};
 use std::collections::BTreeMap;
@@ -311,7 +311,7 @@ impl Shard {
             engine.core.close(&mut engine.out);
             due.answers.append(&mut self.perform(engine).answers);
             let groups = (engine.core.status(), engine.core.control_status());
-            *self.shared.groups.lock().unwrap_or_else(PoisonError::into_inner) = groups;
+            *self.shared.groups.locked() = groups;
             **slot = None;
             self.wake();
         }
@@ -357,7 +357,7 @@ impl Shard {
                 Output::Cleanup(steps) => drop(self.shared.cleanups.send(steps)),
                 Output::Unpublish => {
                     if let Some(view) = self.shared.control.send_replace(None) {
-                        *self.shared.stale_control.lock().unwrap_or_else(PoisonError::into_inner) = Some(view);
+                        *self.shared.stale_control.locked() = Some(view);
                     }
                 }
                 Output::ClockJump(jump) => self.background(&engine.work, Work::ClockJump(jump)),
@@ -440,7 +440,7 @@ impl Shard {
 
     fn publish_health(&self, core: &ShardCore<Reply>) {
         self.shared.time_offset.store(core.clock().offset(), Ordering::Relaxed);
-        *self.shared.health.lock().unwrap_or_else(PoisonError::into_inner) = core.health();
+        *self.shared.health.locked() = core.health();
     }
 
     fn now(&self) -> Now {
@@ -456,11 +456,11 @@ impl Shard {
     }
 
     fn inbox(&self) -> MutexGuard<'_, Vec<ShardMessage>> {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inbox.locked()
     }
 
     fn engine(&self) -> MutexGuard<'_, Option<Engine>> {
-        self.engine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.engine.locked()
     }
 }
 

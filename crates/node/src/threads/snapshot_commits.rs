@@ -1,8 +1,9 @@
 //! Limits how many snapshot commits run at once.
 
 use crate::api::Unavailable;
+use highwater_base::Lock as _;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The running commits, limited in total and to one per stream.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ impl Commits {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.locked()
     }
 
     pub fn begin(self: &Arc<Self>, path: &str) -> Result<CommitPermit, Unavailable> {

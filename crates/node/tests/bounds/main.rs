@@ -8,10 +8,11 @@ mod payload;
 mod readers;
 mod streams;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use highwater_base::Lock as _;
+use std::sync::{Mutex, MutexGuard};
 
 /// Keeps the other tests of this binary from running concurrently.
 fn run_exclusively() -> MutexGuard<'static, ()> {
     static TEST_LOCK: Mutex<()> = Mutex::new(());
-    TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+    TEST_LOCK.locked()
 }

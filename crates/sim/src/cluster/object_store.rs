@@ -1,12 +1,13 @@
 //! A simulated object store, which all nodes of a cluster share.
 
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
 use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
@@ -31,7 +32,7 @@ impl ObjectStore {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     fn call<R>(&self, effect: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> R) -> Result<R, ColdError> {

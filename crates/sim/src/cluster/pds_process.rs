@@ -2,7 +2,7 @@
 
 use super::fiber::{Fiber, Wait, suspend};
 use super::process::Process;
-use highwater_base::{Clock, Millis};
+use highwater_base::{Clock, Lock as _, Millis};
 use highwater_cluster::{Change, Lineage};
 use highwater_host::{Boot, Host, OpenError, Options};
 use highwater_node::Unavailable;
@@ -11,7 +11,7 @@ use highwater_node::shard::{Answer, Input};
 use highwater_node::threadless::ThreadlessNode;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
 /// A session that has started and is confirmed. Its writer has not run yet.
@@ -40,7 +40,7 @@ pub(super) struct BorrowedNode {
 
 impl BorrowedNode {
     pub(super) fn process(&self) -> MutexGuard<'_, Option<Process>> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner)
+        self.process.locked()
     }
 }
 

@@ -3,10 +3,11 @@
 use super::block::{ALIGNMENT, BlockWriter, Identity, Kind, Layout};
 use super::record::{Head, ObjectEntry, Record};
 use super::scan::{Scan, ScanError, corrupt};
+use highwater_base::Lock as _;
 use highwater_disk::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 const BODY_BYTES: usize = 8 << 10;
 
@@ -82,7 +83,7 @@ struct Tail {
 
 impl Tail {
     fn bytes(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.bytes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bytes.locked()
     }
 }
 

@@ -24,7 +24,7 @@ use crate::index::{self, Head, Identity, ObjectEntry, Record};
 use crate::names;
 use crate::usage::Usage;
 use bytes::Bytes;
-use highwater_base::{CollectMap as _, OwnerId};
+use highwater_base::OwnerId;
 use source::{Change, PayloadReader};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -122,7 +122,7 @@ impl Mirror {
         let Changes { cursor, head, objects, .. } = own.read_index(owner)?;
         let mut mirror = Self::new(owner, file_bytes);
         let data = &mut mirror.data;
-        data.lengths = own.files.iter().filter_map(|(name, bytes)| Some((names::number(name)?, *bytes))).collect_map();
+        data.lengths = own.files.iter().filter_map(|(name, bytes)| Some((names::number(name)?, *bytes))).collect();
         data.holes = data.lengths.iter().find(|(_, bytes)| **bytes == u64::from(PAGE_BYTES)).map(|(file, _)| *file);
         let newest = data.lengths.last_key_value().map(|(file, bytes)| (*file, *bytes));
         data.next = head.file_next.max(newest.map_or(1, |(file, _)| file + 1));

@@ -23,8 +23,8 @@ use crate::recovered::{Recovered, Verdict};
 use crate::types::{
     AppendError, Frame, Location, Metrics, OpenError, Options, Poisoned, ReleaseError, Released, Rollback,
 };
+use highwater_base::OwnerId;
 use highwater_base::planted::{Bug, active};
-use highwater_base::{CollectMap as _, OwnerId};
 use highwater_disk::{Disk, File};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -339,7 +339,7 @@ impl Log {
             first_segment: self.first_segment,
             synced: self.flushed().max(newest_start),
             unlisted: self.unlisted,
-            owners: self.owners.iter().map(|(owner, known)| (*owner, known.state)).collect_map(),
+            owners: self.owners.iter().map(|(owner, known)| (*owner, known.state)).collect(),
         }
     }
 

@@ -14,7 +14,6 @@ use crate::recovered::{LastRun, Recovered, Verdict};
 use crate::scan::{Event, Scan, ScanHints, SegmentImage, scan};
 use crate::types::{Metrics, OpenError, Options, Rollback};
 use crate::verdicts::RecoveryState;
-use highwater_base::CollectMap as _;
 use highwater_base::codec::DecodeError;
 use highwater_disk::{File, OpenMode, create_directory_durably};
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,7 +110,7 @@ pub(super) fn open(
         log.anchor = log.anchor().create(&log.files, path)?.map(|file| (file, path.to_owned()));
     }
     let recovered = Recovered {
-        owners: merged.owners.iter().map(|(owner, tracker)| (*owner, tracker.recovery())).collect_map(),
+        owners: merged.owners.iter().map(|(owner, tracker)| (*owner, tracker.recovery())).collect(),
         unlisted: log.unlisted,
         last_run: prior.last_run,
         cut: newest.and_then(|newest| Some((log.segments.last()?.number, newest.cut?))),
@@ -325,7 +324,7 @@ fn assemble(
         state.mark = tracker.verdict();
         (*owner, Owner { state, next_sequence: tracker.next })
     });
-    let owners = owners.collect_map();
+    let owners: BTreeMap<_, _> = owners.collect();
     let mut log = Log {
         identity: state.identity,
         owners,

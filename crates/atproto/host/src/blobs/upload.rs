@@ -1,6 +1,7 @@
 //! Writes an upload to a temporary file while hashing it.
 
 use super::BlobError;
+use highwater_base::Lock as _;
 use highwater_disk::{Disk, File, OpenMode};
 use highwater_pds::blob::HEAD_BYTES;
 use highwater_pds::{AccountId, Authority};
@@ -8,7 +9,7 @@ use highwater_repo::Cid;
 use highwater_repo::cid::{CID_BYTES, Codec};
 use sha2::{Digest as _, Sha256};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Disk space reserved for the unwritten part of an upload.
 pub(super) struct SpaceReservation {
@@ -26,7 +27,7 @@ impl SpaceReservation {
     fn release(&mut self, bytes: u64) {
         let bytes = bytes.min(self.left);
         self.left -= bytes;
-        *self.reserved_bytes.lock().unwrap_or_else(PoisonError::into_inner) -= bytes;
+        *self.reserved_bytes.locked() -= bytes;
     }
 }
 

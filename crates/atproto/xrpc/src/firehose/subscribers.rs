@@ -1,8 +1,9 @@
 //! Tracks the addresses of firehose subscribers for the status page.
 
+use highwater_base::Lock as _;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Addresses by subscription ID.
 #[derive(Debug, Clone, Default)]
@@ -17,7 +18,7 @@ pub struct AddressGuard {
 
 impl SubscriberAddresses {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, IpAddr>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Registers a subscriber.

@@ -12,10 +12,11 @@ use crate::firehose::socket::Next;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
+use highwater_base::Lock as _;
 use highwater_http::mount::Routers;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{RwLock, mpsc};
 use tokio::task::JoinHandle;
@@ -56,7 +57,7 @@ impl Leader {
     }
 
     fn transfers(&self) -> MutexGuard<'_, Option<BTreeMap<u64, (Transfer, Instant)>>> {
-        self.transfers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.transfers.locked()
     }
 
     fn keep(&self, id: u64, transfer: Transfer) {

@@ -9,10 +9,10 @@ use crate::limits::Limits;
 use crate::options::Options;
 use crate::quota::Pool;
 use crate::services::Services;
-use highwater_base::{Clock, Random};
+use highwater_base::{Clock, Lock as _, Random};
 use highwater_host::Host;
 use highwater_pds::names::Zone;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, watch};
 
 /// The limits on concurrent proxied requests and anonymous lookups. Each holds a socket, and one client gets at most
@@ -126,7 +126,7 @@ impl Context {
 
     /// Returns 64 cryptographically secure random bits.
     pub fn draw(&self) -> u64 {
-        self.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+        self.random.locked().next_u64()
     }
 
     /// Disconnects all firehose subscribers and waits until they are gone. Each socket has its own close timeout.

@@ -21,6 +21,7 @@ use axum::http::header;
 use axum::http::request::Parts;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use highwater_base::Lock as _;
 use highwater_host::{CommitError, Host};
 use highwater_pds::credentials::{Change, Grant, Issued, SessionId};
 use highwater_pds::identity::Update;
@@ -28,7 +29,7 @@ use highwater_pds::{AccessError, Account, Authority, Caller, Fact, lifecycle};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use thiserror::Error as Errors;
 
 /// The administrator's user name.
@@ -162,7 +163,7 @@ impl Auth {
     }
 
     fn admin_digest(&self) -> MutexGuard<'_, Option<[u8; 32]>> {
-        self.admin.lock().unwrap_or_else(PoisonError::into_inner)
+        self.admin.locked()
     }
 
     /// The number of password hashes computed so far.

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use data_encoding::BASE64;
-use highwater_base::CollectMap as _;
 use highwater_base::codec::{Reader, Writer};
 use highwater_host::Host;
 use highwater_pds::Account;
@@ -26,7 +25,7 @@ impl Transfer {
         account.encode(&mut row);
         let private = host.state(|state| {
             let values = state.private.of(account.id);
-            values.map(|(name, value)| (name.clone(), String::from_utf8_lossy(value).into_owned())).collect_map()
+            values.map(|(name, value)| (name.clone(), String::from_utf8_lossy(value).into_owned())).collect()
         });
         Self { row: BASE64.encode(&row.into_vec()), private }
     }

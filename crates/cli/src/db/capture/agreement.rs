@@ -1,5 +1,6 @@
 //! Lets several starts claim their streams only if none of them is refused, and limits how many work at a time.
 
+use highwater_base::Lock as _;
 use std::cell::Cell;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
@@ -37,7 +38,7 @@ impl Agreement {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// Returns whether no start has failed.

@@ -9,12 +9,13 @@ use super::named::Named;
 use super::report;
 use crate::exit;
 use anyhow::Result;
+use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Capture, CaptureError, DirectoryStream, Event, Options, Setup};
 use highwater_sqlite::engine::StopCode;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 /// How often a directory is examined if no response asks for it. A program also has this long to finish deleting a
@@ -64,7 +65,7 @@ pub(super) struct Captures {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.locked()
 }
 
 impl Captures {

@@ -3,7 +3,6 @@
 use super::sqlite::{self, Database};
 use crate::exit::{self, Status};
 use anyhow::{Context as _, Result, bail};
-use highwater_base::CollectMap as _;
 use highwater_xrpc::takeover::env::{self, Doubt, Variable};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,9 +71,10 @@ impl Source {
             check_compose_files(&directory)?;
         }
         let variables = read_variables(&path, &directory)?;
-        let doubts = variables.iter().filter_map(|(name, one)| Some((name.clone(), one.doubt.clone()?))).collect_map();
+        let doubts: BTreeMap<_, _> =
+            variables.iter().filter_map(|(name, one)| Some((name.clone(), one.doubt.clone()?))).collect();
         let env = variables.into_iter().map(|(name, one)| (name, one.value)).filter(|(_, value)| !value.is_empty());
-        Ok(Self { directory, env: env.collect_map(), doubts })
+        Ok(Self { directory, env: env.collect(), doubts })
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {

@@ -10,7 +10,6 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use highwater_api::access;
-use highwater_base::CollectMap as _;
 use highwater_control::{Change, Operation, Outcome, Plan, PlanChanges, Resource};
 use serde_json::{Map, Value};
 
@@ -116,6 +115,6 @@ fn describe(plan: &Plan) -> access::Plan {
         append_bytes_per_second: limits.append_bytes_per_second,
         replicas: limits.replicas,
         created_ms: plan.created.0,
-        counts: Resource::ALL.iter().map(count).collect_map(),
+        counts: Resource::ALL.iter().map(count).collect(),
     }
 }

@@ -14,13 +14,13 @@ use crate::streams::cursor;
 use buffer::{Event, EventBuffer, NextEvent, Position};
 use encode::{EVENT_OVERHEAD_BYTES, Encoder, encode};
 use highwater_base::limits::LONG_POLL_MS_MAX;
-use highwater_base::{Incarnation, Offset};
+use highwater_base::{Incarnation, Lock as _, Offset};
 use highwater_node::read_budget::ClientId;
 use highwater_node::{ReadAnswer, ReadRequest};
 use highwater_stream::ReadFrom;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -98,7 +98,7 @@ impl Fanouts {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, (Arc<Fanout>, usize)>> {
-        self.by_stream.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_stream.locked()
     }
 
     /// Removes a fan-out that accepts no more readers.
@@ -143,7 +143,7 @@ impl Fanout {
 
     fn buffer(&self) -> MutexGuard<'_, EventBuffer> {
         // Poisoning is harmless, because the buffer is consistent between calls.
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.locked()
     }
 
     fn push(&self, event: Event) {

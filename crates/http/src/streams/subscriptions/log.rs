@@ -3,7 +3,7 @@
 
 use crate::error::{Code, Error};
 use bytes::Bytes;
-use highwater_base::Offset;
+use highwater_base::{Lock as _, Offset};
 use highwater_node::api::json::BOUNDARY;
 use highwater_node::{Handle, ReadRequest, SnapshotHasher, Unavailable};
 use highwater_stream::subscription::{Command, Entry, Registry, Rejection, Reply};
@@ -12,7 +12,7 @@ use highwater_stream::{
 };
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 pub(super) const PATH: &str = "__ds/subscriptions";
@@ -51,7 +51,7 @@ impl Log {
     }
 
     pub fn replica(&self) -> MutexGuard<'_, Replica> {
-        self.replica.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replica.locked()
     }
 
     async fn write(&self, operation: Operation) -> Result<Outcome, Error> {

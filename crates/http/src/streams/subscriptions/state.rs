@@ -8,6 +8,7 @@ use crate::core::metrics::{Labels, family};
 use crate::core::network::Network;
 use crate::core::outbound::Outbound;
 use crate::error::Error;
+use highwater_base::Lock as _;
 use highwater_control::{Resource, Scope};
 use highwater_node::Handle;
 use highwater_stream::subscription::{Owner, Rejection, Subscription, Target};
@@ -16,7 +17,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use tokio::sync::{Mutex, Notify};
 
 pub(crate) struct Subscriptions {
@@ -71,7 +72,7 @@ impl Subscriptions {
     }
 
     fn health(&self) -> MutexGuard<'_, Health> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+        self.health.locked()
     }
 
     /// Updates what the status, the metrics and the accounts' usage show. `logs` also logs changes in health, and is

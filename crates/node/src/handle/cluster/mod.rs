@@ -26,9 +26,9 @@ use crate::handle::forward::{Request, Retry};
 use crate::problems::losses;
 use crate::shard::{Input, Proposal, Routes, ShardCore, request};
 use crate::threads::{Reply, ShardMessage};
-use highwater_base::CollectMap as _;
 use highwater_cluster::version::V7;
 use highwater_cluster::{Change, topology};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use thiserror::Error;
 
@@ -202,7 +202,7 @@ impl Handle {
             .map_err(|error| Unavailable::Internal(format!("cannot read the accepted secrets: {error}")))?;
         let routes = self.routes();
         let others = routes.topology.members().map(|(id, node)| (id, node.peer_address.clone()));
-        let addresses = others.chain([(id, listen.clone())]).collect_map();
+        let addresses: BTreeMap<_, _> = others.chain([(id, listen.clone())]).collect();
         let member = Member { secret, listen, addresses, pds_node: routes.topology.pds_node, generation };
         Ok(Invitation {
             cluster_id: self.identity().cluster_id.clone(),

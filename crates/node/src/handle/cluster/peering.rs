@@ -16,7 +16,7 @@ use crate::shard::request::{self, Call as _};
 use crate::shard::{Answer, Export as _, Input, Job, Packet, ShardCore, WriteTarget};
 use crate::threads::{Reply, Respond, ShardMessage, Shared};
 use bytes::Bytes;
-use highwater_base::{GroupId, wire};
+use highwater_base::{GroupId, Lock as _, wire};
 use highwater_cluster::version;
 use highwater_peer::claim::{Claim, Objection, Verdict};
 use highwater_peer::generation::Generations;
@@ -25,7 +25,7 @@ use highwater_queue::format::{Version1, Version4, Version5, Version7};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
@@ -350,7 +350,7 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         Request::Verify(partition) => network.respond(call, &handle.verify_here(partition).await),
         Request::Rotate(step) => network.respond(call, &tokio::task::block_in_place(|| handle.rotate_here(step))),
         Request::Pds(Chunk(request)) => {
-            let handler = handle.shared.pds_peer.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let handler = handle.shared.pds_peer.locked().clone();
             let response = match handler {
                 Some(handler) => Ok(Chunk(handler(request).await)),
                 None => Err(Unavailable::GroupRestarting),

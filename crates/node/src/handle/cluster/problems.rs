@@ -4,7 +4,7 @@ use crate::api::{Problem, Status, Unavailable};
 use crate::handle::Handle;
 use crate::problems::{self, IdentityFault, NodeFacts, ProblemChange, ServiceFacts};
 use crate::shard::Input;
-use std::sync::PoisonError;
+use highwater_base::Lock as _;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ impl Handle {
 
     /// Tells the health model the state of the services that run on top of this node.
     pub fn set_service_facts(&self, facts: ServiceFacts) {
-        *self.shared.service_facts.lock().unwrap_or_else(PoisonError::into_inner) = facts;
+        *self.shared.service_facts.locked() = facts;
     }
 
     /// Has no effect, because the leader of a database's stream counts its claims.
@@ -71,7 +71,7 @@ impl Handle {
     }
 
     pub(super) fn service_facts(&self) -> ServiceFacts {
-        self.shared.service_facts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.service_facts.locked().clone()
     }
 
     /// The problems of this node and of its cluster. A shard that does not respond within `wait` counts as not ready.
@@ -85,7 +85,7 @@ impl Handle {
 
     /// Fills in the start times, and logs the problems that have begun or ended.
     pub(super) fn record_problems(&self, problems: &mut [Problem]) {
-        let mut history = self.shared.problem_history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.shared.problem_history.locked();
         for change in history.observe(problems, self.shared.clock.monotonic(), self.wall().0) {
             match change {
                 ProblemChange::Began(Problem { code, scope, severity, message, command, .. }) => {

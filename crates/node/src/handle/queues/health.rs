@@ -2,11 +2,12 @@
 
 use crate::handle::Handle;
 use crate::problems::{OverdueQueue, SendLimit, ServiceFacts};
+use highwater_base::Lock as _;
 use highwater_control::Resource;
 use highwater_queue::api::{Description, LimitUse};
 use highwater_queue::limits::MESSAGE_BYTES_MAX;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -19,7 +20,7 @@ impl Handle {
     }
 
     fn recent_rejections(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, u64)>> {
-        self.shared.usage.rejected_sends.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.usage.rejected_sends.locked()
     }
 
     /// Adds the queues that stall or have overdue or expired messages, and the limits on sends that are nearly or

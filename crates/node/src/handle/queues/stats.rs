@@ -4,7 +4,6 @@ use super::SpoolStatus;
 use crate::api::usage::Count;
 use crate::api::{GroupStatus, Unavailable};
 use crate::handle::Handle;
-use highwater_base::CollectMap as _;
 use highwater_cluster::PartitionId;
 use highwater_control::{PerResource, Resource};
 use highwater_queue::api::Description;
@@ -104,7 +103,7 @@ impl Handle {
             calls.spawn(async move {
                 let served = tokio::time::timeout(TIMEOUT, handle.in_spool(spool, "", &Request::List, TIMEOUT)).await;
                 let Response::Queues(queues) = served.ok()?.ok()?.response else { return None };
-                Some((spool, queues.into_iter().map(|queue| (queue.name.clone(), queue)).collect_map()))
+                Some((spool, queues.into_iter().map(|queue| (queue.name.clone(), queue)).collect::<BTreeMap<_, _>>()))
             });
         }
         calls.join_all().await.into_iter().flatten().collect()

@@ -3,7 +3,6 @@
 use super::message::{PayloadId, StagingMessage, envelope};
 use crate::runtime::input::Envelope;
 use bytes::Bytes;
-use highwater_base::CollectMap as _;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Smaller payloads are not staged. Both protocols end an append after an entry of this size.
@@ -88,7 +87,7 @@ impl<W: AsRef<[u8]>> StagedWrites<W> {
 
     pub fn add(&mut self, partition: u32, write: W, Quorum { nodes, needed }: Quorum) {
         self.next_number += 1;
-        let followers = nodes.into_iter().map(|node| (node, Progress::Unsent)).collect_map();
+        let followers: BTreeMap<_, _> = nodes.into_iter().map(|node| (node, Progress::Unsent)).collect();
         let staged =
             Staged { length: write.as_ref().len(), write: Some(write), store: Bytes::new(), followers, needed };
         let replaced = self.staged.insert(PayloadId { number: self.next_number, partition }, staged);

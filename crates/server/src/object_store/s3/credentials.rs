@@ -2,11 +2,12 @@
 
 use crate::object_store::profile::{Keys, parse};
 use anyhow::{Context as _, Result};
+use highwater_base::Lock as _;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 #[derive(Debug)]
 pub(super) struct CredentialsFile {
@@ -40,7 +41,7 @@ impl CredentialProvider for CredentialsFile {
     where
         Self: 'b,
     {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.locked();
         if let Ok(current) = read(&self.path, &self.profile) {
             *last = current;
         }

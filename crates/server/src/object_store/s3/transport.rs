@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use highwater_client::settings_file;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body, Frame, SizeHint};
@@ -13,7 +14,7 @@ use reqwest::{Certificate, NoProxy, Proxy};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
@@ -44,14 +45,14 @@ pub(super) struct ProviderClock(Arc<Mutex<Option<(SystemTime, Instant)>>>);
 
 impl ProviderClock {
     pub fn now(&self) -> Option<SystemTime> {
-        let (date, arrived) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let (date, arrived) = (*self.0.locked())?;
         date.checked_add(arrived.elapsed())
     }
 
     fn observe(&self, response: &reqwest::Response) {
         let text = response.headers().get("date").filter(|_| response.status().is_success());
         if let Some(date) = text.and_then(|text| httpdate::parse_http_date(text.to_str().ok()?).ok()) {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((date, Instant::now()));
+            *self.0.locked() = Some((date, Instant::now()));
         }
     }
 }

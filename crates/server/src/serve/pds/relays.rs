@@ -6,6 +6,7 @@
 use crate::config::PdsSettings;
 use highwater_api::pds_status;
 use highwater_base::Clock as _;
+use highwater_base::Lock as _;
 use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Verb};
 use highwater_disk::SystemClock;
 use highwater_host::Host;
@@ -15,7 +16,7 @@ use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
 use serde_json::{Value, json};
 use std::panic::resume_unwind;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -54,7 +55,7 @@ struct Relay {
 
 impl Relay {
     fn lock_state(&self) -> MutexGuard<'_, RelayState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 }
 

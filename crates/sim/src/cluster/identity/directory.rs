@@ -4,11 +4,12 @@ use crate::cluster::fiber::{Wait, suspend};
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use highwater_base::Lock as _;
 use highwater_repo::key::{PublicKey, SigningKey};
 use highwater_repo::{Cid, Codec, data};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -124,7 +125,7 @@ pub(super) struct Directory(Mutex<Contents>);
 
 impl Directory {
     pub fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

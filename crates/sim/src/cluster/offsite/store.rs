@@ -1,10 +1,11 @@
 //! The simulated bucket, in which any one call can fail, and transfers can take time.
 
 use bytes::Bytes;
+use highwater_base::Lock as _;
 use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -44,7 +45,7 @@ pub(super) struct Store(Mutex<State>);
 
 impl Store {
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Its objects, in a bucket without faults.

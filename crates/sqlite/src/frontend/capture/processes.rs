@@ -3,8 +3,7 @@
 //! It cannot see other containers, other users' processes unless it runs as root, or anything on macOS. So finding a
 //! process is evidence, and finding none is not.
 
-use highwater_base::CollectMap as _;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::io::Read as _;
@@ -80,7 +79,7 @@ fn parent_of(process: u32) -> Option<u32> {
 
 /// The processes that this one has started, directly or not.
 pub(super) fn descendants() -> Vec<u32> {
-    let mut parents = others().into_iter().filter_map(|id| Some((id, parent_of(id)?))).collect_map();
+    let mut parents: BTreeMap<_, _> = others().into_iter().filter_map(|id| Some((id, parent_of(id)?))).collect();
     let mut found = Vec::new();
     let mut unvisited = vec![std::process::id()];
     while let Some(next) = unvisited.pop() {

@@ -19,8 +19,9 @@ use crate::local::engine::OpenOptions;
 use crate::sys::ffi::{Api, Vfs, code};
 use crate::sys::permissions::DatabaseDisk;
 use crate::sys::stdio;
+use highwater_base::Lock as _;
 use std::ffi::{CStr, c_int};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 /// The name of the VFS.
 pub const VFS_NAME: &CStr = c"highwater";
@@ -61,7 +62,7 @@ pub const HOSTS_MAX: usize = 8;
 static HOSTS: Mutex<Vec<&'static Host>> = Mutex::new(Vec::new());
 
 fn hosts() -> MutexGuard<'static, Vec<&'static Host>> {
-    HOSTS.lock().unwrap_or_else(PoisonError::into_inner)
+    HOSTS.locked()
 }
 
 impl Host {

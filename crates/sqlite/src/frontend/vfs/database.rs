@@ -24,12 +24,13 @@ use crate::remote::relay::{Outbox, Relay};
 use crate::sys::ffi::code;
 use crate::sys::fork_generation::generation;
 use crate::sys::guard::lock;
+use highwater_base::Lock as _;
 use highwater_disk::{Disk, File};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 /// How long a writer waits while a checkpoint catches up with an oversized `-wal`.
@@ -240,7 +241,7 @@ impl Database {
         if self.is_ours() {
             // The error may be a corrupt page, which the status shows.
             self.engine.status_changed();
-            text.clone_into(&mut self.last_error.lock().unwrap_or_else(PoisonError::into_inner));
+            text.clone_into(&mut self.last_error.locked());
         }
     }
 
@@ -250,7 +251,7 @@ impl Database {
         if !self.is_ours() {
             return FORKED.to_owned();
         }
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_error.locked().clone()
     }
 
     #[doc(hidden)]
@@ -261,7 +262,7 @@ impl Database {
 
     /// Passes the new writer's `synchronous` level to the engine.
     fn update_synchronous(&self, wanted: Synchronous) -> Result<(), Failure> {
-        let mut current = self.synchronous.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.synchronous.locked();
         if *current != wanted {
             let updated = self.engine.set_synchronous(wanted);
             updated.map_err(|error| Failure::io(code::IOERR, "cannot record PRAGMA synchronous", &error))?;
@@ -275,7 +276,7 @@ impl Database {
     /// # Errors
     /// Any I/O error.
     pub fn before_backfill(&self) -> Result<(), Failure> {
-        if *self.synchronous.lock().unwrap_or_else(PoisonError::into_inner) == Synchronous::Off {
+        if *self.synchronous.locked() == Synchronous::Off {
             return Ok(());
         }
         self.engine.sync_log().map_err(|error| Failure::io(code::IOERR_WRITE, "cannot sync the commit log", &error))
@@ -549,11 +550,11 @@ impl Database {
     }
 
     fn names(&self) -> MutexGuard<'_, BTreeMap<ConnectionId, usize>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.locked()
     }
 
     fn detector(&self) -> MutexGuard<'_, CommitDetector> {
-        self.detector.lock().unwrap_or_else(PoisonError::into_inner)
+        self.detector.locked()
     }
 
     pub(super) fn holds(&self, connection: ConnectionId, slot: usize) -> bool {

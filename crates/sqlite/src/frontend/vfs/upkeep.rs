@@ -15,6 +15,7 @@ use crate::sys::ffi::api::background_uri;
 use crate::sys::ffi::{Api, code};
 use crate::sys::fork_generation::generation;
 use crate::sys::spawn::spawn;
+use highwater_base::Lock as _;
 use std::ffi::{CStr, CString};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -79,7 +80,7 @@ pub fn freeze() -> Frozen {
 }
 
 fn queue() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+    QUEUE.locked()
 }
 
 /// Whether the thread has something to do for this database.

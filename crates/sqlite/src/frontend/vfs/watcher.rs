@@ -7,8 +7,9 @@ use crate::remote::replicator::connect::Remote;
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
 use highwater_api::copies::{Cursor, Exchange, Intent, REPORTS_MAX, Report, Update, WAIT_MS_MAX};
-use highwater_base::{CollectMap as _, Random};
+use highwater_base::Random;
 use highwater_disk::SystemRandom;
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -86,7 +87,7 @@ impl Watcher {
             }
             let is_prompt = match result {
                 Ok(Some(update)) => {
-                    let views = update.databases.iter().map(|view| (&view.path, view)).collect_map();
+                    let views: BTreeMap<_, _> = update.databases.iter().map(|view| (&view.path, view)).collect();
                     for database in &databases {
                         database.update(views.get(&database.identity.path).copied(), &update.lost);
                     }

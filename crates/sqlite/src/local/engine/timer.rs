@@ -7,6 +7,7 @@
 use crate::local::engine::Engine;
 use crate::sys::fork_generation::generation;
 use crate::sys::spawn::spawn;
+use highwater_base::Lock as _;
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -59,7 +60,7 @@ impl Timer {
     }
 
     fn due(&self) -> MutexGuard<'_, TimerState> {
-        self.due.lock().unwrap_or_else(PoisonError::into_inner)
+        self.due.locked()
     }
 
     /// Starts another thread if none is idle. If that fails, the existing threads carry on.

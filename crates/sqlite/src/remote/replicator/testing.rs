@@ -2,12 +2,12 @@
 
 use super::machine::tests::model::{CLUSTER, INCARNATION, RawResponse, Server};
 use crate::formats::batch::CONTENT_TYPE;
-use highwater_base::Offset;
+use highwater_base::{Lock as _, Offset};
 use highwater_client::{Outcome, ReadResponse};
 use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl TestServer {
     }
 
     pub(in crate::remote::replicator) fn lock(&self) -> MutexGuard<'_, ServerState> {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+        self.served.locked()
     }
 }
 
@@ -110,7 +110,7 @@ fn receive(connection: &mut TcpStream) -> Option<HttpRequest> {
 fn serve(mut connection: TcpStream, served: &Mutex<ServerState>) -> std::io::Result<()> {
     while let Some(incoming) = receive(&mut connection) {
         let (response, body, stall) = {
-            let mut served = served.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut served = served.locked();
             let query = incoming.target.split_once('?').map_or("", |(_, query)| query);
             served.requests.push(format!("{} {query}", incoming.method).trim().to_owned());
             served.respond(&incoming)

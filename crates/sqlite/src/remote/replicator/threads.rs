@@ -1,6 +1,7 @@
 //! The pools of threads that all databases of a process share. Threads start on demand and exit when idle.
 
 use crate::sys::spawn::spawn;
+use highwater_base::Lock as _;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicPtr, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
@@ -54,7 +55,7 @@ struct TaskState {
 
 impl Schedule {
     fn lock(&self) -> MutexGuard<'_, TaskState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 
@@ -331,7 +332,7 @@ impl Pool {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 }
 

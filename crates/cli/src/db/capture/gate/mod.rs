@@ -9,11 +9,12 @@ use super::arguments::{Arguments, Route};
 use super::captures::Captures;
 use super::metrics::Waits;
 use anyhow::{Context as _, Result};
+use highwater_base::Lock as _;
 use holds::Holds;
 use socket2::{Domain, Socket, Type};
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -126,7 +127,7 @@ impl Gate {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     fn is_closed(&self) -> bool {

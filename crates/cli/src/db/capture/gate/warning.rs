@@ -1,7 +1,8 @@
 //! Keeps a condition that affects every connection from flooding the log.
 
+use highwater_base::Lock as _;
 use std::fmt::Display;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -15,7 +16,7 @@ pub(super) struct Warning {
 impl Warning {
     /// Prints "the gate" and the text, at most once in [`INTERVAL`].
     pub fn print(&self, text: impl Display) {
-        let mut printed_at = self.printed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut printed_at = self.printed_at.locked();
         if printed_at.is_none_or(|at| at.elapsed() >= INTERVAL) {
             *printed_at = Some(Instant::now());
             eprintln!("highwater: the gate {text}");

@@ -1,8 +1,9 @@
 //! Test hooks that run on disk calls.
 
+use highwater_base::Lock as _;
 use highwater_disk::watched::{Call, Watcher};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 type Hook = Box<dyn FnOnce() + Send>;
 
@@ -13,7 +14,7 @@ pub struct Hooks(Mutex<Vec<(Call, PathBuf, Hook)>>);
 impl Hooks {
     /// Calls `hook` at the next such call on this file or directory, once.
     pub fn at(&self, call: Call, path: &Path, hook: impl FnOnce() + Send + 'static) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((call, path.to_path_buf(), Box::new(hook)));
+        self.0.locked().push((call, path.to_path_buf(), Box::new(hook)));
     }
 }
 
@@ -22,7 +23,7 @@ impl Watcher for Hooks {
         // The sync of a directory is hooked like that of a file.
         let call = if call == Call::SyncDirectory { Call::Sync } else { call };
         let hook = {
-            let mut hooks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut hooks = self.0.locked();
             let Some(index) = hooks.iter().position(|(on, at, _)| *on == call && at == path) else { return };
             hooks.remove(index).2
         };

@@ -70,6 +70,7 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         let timeout = Duration::from_secs(arguments.timeout_s);
         let options = CaptureOptions { nodes: nodes.cloned(), adopt: arguments.adopt, timeout, ..Default::default() };
         return capture::run(
+            &Supervisor::start()?,
             &arguments.flags,
             capture::Target::Exec,
             (&arguments.url, &arguments.file),

@@ -66,6 +66,8 @@ fn was_directory(url: &str, path: &Path, options: &Options) -> Result<bool> {
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
+    // First, because a request to a bucket starts threads, which must inherit the blocked signals.
+    let supervisor = super::child::Supervisor::start()?;
     let Arguments { url, file, flags, exclude, command, .. } = arguments;
     let timeout = Duration::from_secs(arguments.timeout_s);
     let options = Options { nodes: arguments.nodes.clone(), adopt: arguments.adopt, timeout, ..Options::default() };
@@ -75,5 +77,5 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let text = format!("--exclude needs a directory; end {} with a slash if it is one", file.display());
         return Err(exit::with(Status::Wrong, text));
     }
-    capture::run(flags, target, (url, file), command, options)
+    capture::run(&supervisor, flags, target, (url, file), command, options)
 }

@@ -65,13 +65,13 @@ struct Ending {
 
 /// Exits with the command's status, unless capture fails or commits stay unsent.
 pub fn run(
+    supervisor: &Supervisor,
     arguments: &Arguments,
     target: Target<'_>,
     (url, path): (&str, &Path),
     command: &[OsString],
     options: Options,
 ) -> Result<()> {
-    let supervisor = Supervisor::start()?;
     // These checks precede the claim, so that a mistake fences no other machine.
     child::exit_if_missing(command);
     for url in [url].into_iter().chain(arguments.also.iter().map(|(url, _)| url.as_str())) {
@@ -123,7 +123,7 @@ pub fn run(
         drop(ended.recv());
         0
     } else {
-        run_command(&supervisor, command, ended, finished)
+        run_command(supervisor, command, ended, finished)
     };
     gates.close(!command.is_empty());
     let list = captures.close();

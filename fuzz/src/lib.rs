@@ -301,11 +301,16 @@ pub fn sqlite_wal(data: &[u8]) {
 /// The root, a snapshot object, the names of objects, and the URL of a database in a bucket.
 pub fn bucket_objects(data: &[u8]) {
     highwater_bucket::fuzz(data);
+    std::hint::black_box(highwater_client::redact::redacted(&String::from_utf8_lossy(data)));
 }
 
 /// An off-site object's frame, a manifest, a restore point's name, a credentials file, and a database's `rejoined`.
 pub fn offsite_objects(data: &[u8]) {
     highwater_node::offsite::fuzz(data);
+    std::hint::black_box(highwater_server::object_store::profile::connection_field(
+        &String::from_utf8_lossy(data),
+        "a",
+    ));
     if let Some(keys) = highwater_server::object_store::profile::parse(&String::from_utf8_lossy(data), "default") {
         assert!(![keys.key_id, keys.secret_key, keys.token.unwrap_or_default()].concat().contains(char::is_control));
     }

@@ -2,7 +2,6 @@
 
 use crate::error::{Error, Result};
 use crate::format::{Root, State as RootState};
-use crate::objects::Fault;
 use crate::protocol::{Log, Manifest};
 use crate::stream::Stream;
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use highwater_client::{
     Answer, Append, Create, From as ReadFrom, Head, Key, Outcome, ProducerRejection, Read, ReadResponse, Receipt,
     Rejection, Written,
 };
+use highwater_objects::Fault;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -234,6 +234,14 @@ impl Backend for Handle {
 
     fn retain(&self, owner: Owner, offset: Offset) -> Answer<Written> {
         self.as_owner(owner, async |log, epoch| log.retain(epoch, offset.0).await).map(|()| Written::Holds)
+    }
+
+    fn needs_repair(&self) -> bool {
+        self.stream.as_ref().is_ok_and(|stream| stream.needs_repair())
+    }
+
+    fn recent_requests(&self) -> (u64, u64) {
+        self.stream.as_ref().map_or((0, 0), |stream| stream.connection.meter.recent())
     }
 
     fn time(&self) -> Option<Millis> {

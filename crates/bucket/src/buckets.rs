@@ -1,21 +1,24 @@
 //! The buckets and streams that a process has open, and the thread that does their background work.
 
 use crate::backend::Handle;
+use crate::connection::Connection;
 use crate::error::{Error, Result};
-use crate::folder::FileSystem;
-use crate::location::{FILE_SYSTEM, Location};
+use crate::litestream;
+use crate::location::StreamLocation;
 use crate::meter::Meter;
-use crate::objects::Store;
 use crate::protocol::Found;
-use crate::stream::{Connection, Stream, lock};
+use crate::stream::Stream;
+use highwater_base::{Lock as _, Random as _};
 use highwater_client::backend::{self, Backend};
 use highwater_client::exchange::PROGRESS_TIMEOUT;
-use highwater_node::offsite::{Key, Sealer};
+use highwater_disk::SystemRandom;
+use highwater_objects::seal::{Key, Sealer};
+use highwater_objects::{FileSystem, Scheme, Store};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// At exit: the timeout of a request, and the streams whose ends are recorded at a time.
@@ -28,7 +31,7 @@ pub struct Settings {
     pub key: Option<(Key, PathBuf)>,
     /// The least time between two appends to a stream while a caller waits for them.
     pub interval: Duration,
-    /// Opens `s3://NAME` without sending a request, or says which setting is wrong.
+    /// Opens `s3://NAME`, `gs://NAME` or `az://NAME` without sending a request, or says which setting is wrong.
     pub open_s3: fn(&str) -> std::result::Result<Arc<dyn Store>, String>,
     /// Shows a line to the operator.
     pub warn: fn(&str),
@@ -40,12 +43,12 @@ pub struct Buckets {
     meter: Arc<Meter>,
     connections: Mutex<BTreeMap<String, Arc<Connection>>>,
     /// All handles on a stream share what the process remembers of it.
-    streams: Arc<Mutex<BTreeMap<Location, Arc<Stream>>>>,
+    streams: Arc<Mutex<BTreeMap<StreamLocation, Arc<Stream>>>>,
     upkeep: Once,
 }
 
 impl Buckets {
-    /// Makes `s3://` and `file://` stream URLs in this process.
+    /// Makes the URLs of buckets and directories stream URLs in this process.
     #[must_use]
     pub fn install(settings: Settings) -> &'static Self {
         let (meter, connections, streams) = Default::default();
@@ -56,30 +59,28 @@ impl Buckets {
     }
 
     fn connection(&self, bucket: &str) -> Result<Arc<Connection>> {
-        let mut connections = lock(&self.connections);
+        let mut connections = self.connections.locked();
         let entry = match connections.entry(bucket.to_owned()) {
             Entry::Occupied(entry) => return Ok(entry.get().clone()),
             Entry::Vacant(entry) => entry,
         };
-        let store: Arc<dyn Store> = match bucket {
-            FILE_SYSTEM => Arc::new(FileSystem),
+        let store: Arc<dyn Store> = match Scheme::of(bucket) {
+            Some(Scheme::File) => Arc::new(FileSystem),
             _ => (self.settings.open_s3)(bucket).map_err(Error::Setup)?,
         };
-        let connection = Connection {
-            store,
-            sealer: Sealer::new(self.settings.key.as_ref().map(|(key, _)| key.clone())),
-            meter: self.meter.clone(),
-            warn: self.settings.warn,
-            is_probed: Mutex::new(false),
-        };
+        let sealer = Sealer::new(self.settings.key.as_ref().map(|(key, _)| key.clone()));
+        let random = Box::new(|| SystemRandom.next_u64());
+        let connection = Connection::new(store, sealer, self.meter.clone(), self.settings.warn, random);
         Ok(entry.insert(Arc::new(connection)).clone())
     }
 
     fn stream(&self, url: &str) -> Result<Arc<Stream>> {
-        let location = Location::parse(url)?;
+        let location = StreamLocation::parse(url)?;
         let connection = self.connection(&location.bucket)?;
         let prefix = location.prefix.clone();
-        Ok(lock(&self.streams)
+        Ok(self
+            .streams
+            .locked()
             .entry(location)
             .or_insert_with(|| Arc::new(Stream::new(url, connection, prefix)))
             .clone())
@@ -91,7 +92,7 @@ impl Buckets {
             loop {
                 let mut has_more = false;
                 for stream in with_upkeep(&streams) {
-                    has_more |= stream.keep_up(PROGRESS_TIMEOUT);
+                    has_more |= stream.keep_up(Instant::now(), PROGRESS_TIMEOUT);
                 }
                 if !has_more {
                     std::thread::sleep(UPKEEP_INTERVAL);
@@ -124,6 +125,24 @@ impl Buckets {
         self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.search().await)
     }
 
+    /// Whether Litestream 0.3 or 0.5 has a replica at or below a URL. It opens the 256 folders that are nearest to it.
+    /// # Errors
+    /// A request failed.
+    pub fn has_litestream_replica(&self, url: &str) -> Result<bool> {
+        self.stream(url)?
+            .run(PROGRESS_TIMEOUT, None, async |log| Ok(litestream::has_replica(log.objects, log.prefix).await?))
+    }
+
+    /// Lets a stream that has [lost its root](Error::RootMissing) be created again, and returns whether it had. It
+    /// deletes nothing.
+    /// # Errors
+    /// A request failed, or the root cannot be read.
+    pub fn abandon_if_root_is_lost(&self, url: &str) -> Result<bool> {
+        let stream = self.stream(url)?;
+        stream.require_conditions(PROGRESS_TIMEOUT)?;
+        stream.run(PROGRESS_TIMEOUT, None, async |log| log.abandon_if_root_is_lost().await)
+    }
+
     /// The size of a stream's objects.
     /// # Errors
     /// The stream cannot be read.
@@ -148,8 +167,8 @@ impl Buckets {
     }
 }
 
-fn with_upkeep(streams: &Mutex<BTreeMap<Location, Arc<Stream>>>) -> Vec<Arc<Stream>> {
-    lock(streams).values().filter(|stream| stream.has_upkeep()).cloned().collect()
+fn with_upkeep(streams: &Mutex<BTreeMap<StreamLocation, Arc<Stream>>>) -> Vec<Arc<Stream>> {
+    streams.locked().values().filter(|stream| stream.has_upkeep()).cloned().collect()
 }
 
 impl backend::Buckets for Buckets {

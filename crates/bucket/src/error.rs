@@ -1,6 +1,6 @@
 //! Why an operation on a stream in a bucket failed.
 
-use crate::objects::Fault;
+use highwater_objects::Fault;
 
 /// Why an operation on a stream in a bucket failed. Objects are named relative to the stream's URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -62,8 +62,9 @@ pub enum Error {
     WentBack,
     /// The root is missing, but the stream's other objects are there.
     #[error(
-        "the object root is missing, but other objects of the database are there. Restore it at the provider, or \
-         remove the whole prefix to start a new database"
+        "the object root is missing, but other objects of the database are there. Restore it at the provider. If that \
+         is impossible, start once with --adopt on a machine that has an intact file, which uploads that file and gives \
+         up the history"
     )]
     RootMissing,
     /// The root fails its checksum.

@@ -8,7 +8,8 @@
 //! # Modules
 //! - `protocol`: every decision, as futures that wait only for [`Objects`]. Production and the simulation poll them
 //! - `format`: the objects and their names; `probe`: whether a provider honors conditions
-//! - `objects`: what a provider must offer; `folder`: a directory as a provider; `location`: URLs
+//! - `location`: a URL's prefix; `litestream`: recognizes that program's replicas
+//! - `connection`: what the streams of a bucket share; `standalone`: one stream for a simulation
 //! - `stream`: one stream of this process; `backend`: its answers to the client
 //! - `buckets`: all streams of this process, and their background work; `meter`: the request rate
 //!
@@ -16,26 +17,29 @@
 //! The format page lists nine. The code names each by its number, and the simulation notices the removal of each.
 //!
 //! # Must not depend on
-//! An S3 client or an async runtime, which the executable passes in as a [`Store`]. Nor on `sqlite`.
+//! An S3 client or an async runtime, which the executable passes in as a [`Store`]. Nor on `sqlite` or `node`.
 
 mod backend;
 mod buckets;
+mod connection;
 mod error;
-mod folder;
 mod format;
+mod litestream;
 mod location;
 mod meter;
-mod objects;
 mod probe;
 mod protocol;
+mod standalone;
 mod stream;
 #[cfg(test)]
 mod tests;
 
 pub use buckets::{Buckets, Settings};
 pub use error::Error;
-pub use objects::{Condition, Fault, Listed, Object, Objects, Pending, Store};
+pub use highwater_objects::{Condition, Fault, Listed, Object, Objects, Pending, Store};
 pub use protocol::Found;
+#[doc(hidden)]
+pub use standalone::Standalone;
 
 /// Runs every decoder on the bytes, for fuzzing.
 #[doc(hidden)]
@@ -46,7 +50,7 @@ pub fn fuzz(bytes: &[u8]) {
     }
     let text = String::from_utf8_lossy(bytes);
     std::hint::black_box((format::parse_slot(&text), format::parse_pack(&text), format::parse_generation(&text)));
-    if let Ok(location) = location::Location::parse(&text) {
+    if let Ok(location) = location::StreamLocation::parse(&text) {
         assert!(location.prefix.split('/').all(|segment| segment != ".."));
     }
 }

@@ -1,7 +1,7 @@
 //! Counts a process's requests to buckets, which its owner pays for.
 
-use crate::objects::{Condition, Listed, Object, Objects, Pending};
 use highwater_base::Lock as _;
+use highwater_objects::{Condition, Listed, Object, Objects, Pending};
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

@@ -101,7 +101,9 @@ fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, Swapped
     }
     let first = text.split('/').next().unwrap_or_default();
     let has_port = first.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    if text.is_empty() || has_port || text.contains("://") || text.contains(STREAM_ROOT) {
+    // With one slash missing, a URL would pass for a path, and its password be sent as one.
+    let has_password = first.ends_with(':') && highwater_client::redact::credentials(&text).is_some();
+    if text.is_empty() || has_port || has_password || text.contains("://") || text.contains(STREAM_ROOT) {
         // The command checks it, and says what is wrong.
         return Ok(text);
     }

@@ -50,10 +50,13 @@ fn main() -> ExitCode {
     secrets::remember_misplaced();
     highwater_client::observe_failovers(nodes::report_failover);
     let command = arguments::command_for(&std::env::args_os().nth(1).unwrap_or_default());
-    let mut matches = command.clone().try_get_matches().unwrap_or_else(|error| help::advise(error).exit());
+    let mut matches =
+        command.clone().try_get_matches().unwrap_or_else(|error| secrets::exit_with(&help::advise(error)));
     let server = addresses::server(&matches);
     if let Some(server) = server.clone() {
-        matches = addresses::resolve(command, server.leak()).get_matches();
+        matches = addresses::resolve(command, server.leak())
+            .try_get_matches()
+            .unwrap_or_else(|error| secrets::exit_with(&error));
     }
     if let Err(error) = confirm::at_terminal(&matches) {
         return exit::report(&error);

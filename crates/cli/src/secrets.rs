@@ -1,5 +1,6 @@
-//! Keeps a secret out of the output if it was given in place of a path or a URL.
+//! Keeps a secret out of the output if it was given in place of a path or a URL, or as part of a URL.
 
+use highwater_client::redact;
 use std::borrow::Cow;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -9,6 +10,8 @@ const KEY_PREFIX: &str = "hw_";
 const SECRET_BYTES_MIN: usize = 32;
 
 static MISPLACED: OnceLock<Vec<String>> = OnceLock::new();
+/// The credentials and the queries of URLs.
+static IN_URLS: OnceLock<Vec<String>> = OnceLock::new();
 
 /// Looks through the command line and the environment.
 pub fn remember_misplaced() {
@@ -19,9 +22,24 @@ pub fn remember_misplaced() {
     });
     let variables =
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let values = flags.chain(variables.filter(|(name, _)| name.starts_with("HIGHWATER_")));
-    let misplaced = values.filter(|(name, value)| is_misplaced(name, value.trim()) && !Path::new(value).exists());
+    let is_read = |name: &str| name.starts_with("HIGHWATER_") || name.starts_with("AWS_ENDPOINT");
+    let values = Vec::from_iter(flags.chain(variables.filter(|(name, _)| is_read(name))));
+    IN_URLS.get_or_init(|| values.iter().flat_map(|(_, value)| secrets_in_url(value.trim())).collect());
+    let misplaced =
+        values.iter().filter(|(name, value)| is_misplaced(name, value.trim()) && !Path::new(value).exists());
     MISPLACED.get_or_init(|| misplaced.map(|(_, value)| value.trim().to_owned()).collect());
+}
+
+/// Each as it was given, and as an error quotes it. The value may be a list of URLs.
+fn secrets_in_url(value: &str) -> Vec<String> {
+    let mut secrets = Vec::new();
+    for url in [value].into_iter().chain(value.split(',')).filter(|url| !url.contains(char::is_whitespace)) {
+        let query = redact::query(url).filter(|query| url.contains(":/") && query.contains('='));
+        for secret in redact::credentials(url).into_iter().chain(query) {
+            secrets.extend([secret.to_owned(), secret.escape_debug().to_string()]);
+        }
+    }
+    secrets
 }
 
 /// `name` is that of the flag or variable, or else the preceding word.
@@ -35,7 +53,24 @@ fn is_misplaced(name: &str, value: &str) -> bool {
 
 pub fn hide(text: &str) -> Cow<'_, str> {
     let found = MISPLACED.get().into_iter().flatten().filter(|secret| text.contains(*secret));
-    found.fold(Cow::Borrowed(text), |text, secret| text.replace(secret, "[hidden: it looks like a secret]").into())
+    found.fold(hide_in_urls(text), |text, secret| text.replace(secret, "[hidden: it looks like a secret]").into())
+}
+
+fn hide_in_urls(text: &str) -> Cow<'_, str> {
+    let found = IN_URLS.get().into_iter().flatten().filter(|secret| text.contains(*secret));
+    found.fold(Cow::Borrowed(text), |text, secret| {
+        text.replace(secret, if secret.ends_with('@') { "[hidden]@" } else { "?[hidden]" }).into()
+    })
+}
+
+/// Ends the process as clap would. Its errors quote arguments, and its help shows the values of variables.
+pub fn exit_with(error: &clap::Error) -> ! {
+    match hide(&error.to_string()) {
+        Cow::Borrowed(_) => error.exit(),
+        Cow::Owned(text) if error.use_stderr() => eprint!("{text}"),
+        Cow::Owned(text) => print!("{text}"),
+    }
+    std::process::exit(error.exit_code())
 }
 
 #[cfg(test)]

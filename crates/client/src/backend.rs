@@ -1,6 +1,6 @@
 //! Lets a bucket hold a stream instead of a server.
 //!
-//! Only the executable links an S3 client. It installs [`Buckets`] at its start, and from then on `s3://` and `file://`
+//! Only the executable links an S3 client. It installs [`Buckets`] at its start, and from then on their URLs
 //! are stream URLs. A [`Backend`] answers as a server would, so its callers need not tell the two apart.
 
 #![allow(missing_docs, reason = "the items are those of `Stream` and `Snapshots`, under the same names")]
@@ -8,6 +8,7 @@
 use crate::classify::{Answer, BUCKET_CODE, Outcome, Rejection, Written};
 use crate::head::{Head, Identity, PROTOCOL};
 use crate::requests::{Append, ChunkId, Create, Read, ReadResponse};
+pub use crate::rules::{Pacing, Transport};
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
 use std::fmt::Debug;
@@ -68,6 +69,18 @@ pub trait Backend: Debug + Send + Sync {
     fn retain(&self, owner: Owner, offset: Offset) -> Answer<Written>;
     /// The bucket's clock, if a response has shown it.
     fn time(&self) -> Option<Millis>;
+    /// As [`Buckets::needs_repair`].
+    fn needs_repair(&self) -> bool {
+        false
+    }
+    /// As [`Buckets::recent_requests`].
+    fn recent_requests(&self) -> (u64, u64) {
+        (0, 0)
+    }
+    /// The end of the last range that this process has found to be lost. A batch begins there.
+    fn damage_end(&self) -> Option<Offset> {
+        None
+    }
 }
 
 /// Only the first call has an effect.
@@ -78,7 +91,20 @@ pub fn install(buckets: &'static dyn Buckets) {
 /// Whether the URL has the scheme of a bucket, or of a directory that serves as one.
 #[must_use]
 pub fn is_bucket(url: &str) -> bool {
-    url.starts_with("s3://") || url.starts_with("file://")
+    // The last two are Litestream's. The parser of these URLs says what to use instead.
+    ["file://", "s3://", "gs://", "az://", "gcs://", "abs://"].iter().any(|scheme| url.starts_with(scheme))
+}
+
+impl Transport {
+    /// The transport that a URL chooses.
+    #[must_use]
+    pub fn of(url: &str) -> Self {
+        if is_bucket(url) {
+            Self::bucket(BUCKETS.get().map_or(Duration::ZERO, |buckets| buckets.interval()))
+        } else {
+            Self::SERVER
+        }
+    }
 }
 
 /// `None` for a server's URL, and in a process that cannot use buckets.

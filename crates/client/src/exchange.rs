@@ -218,6 +218,10 @@ impl Client {
     }
 
     fn send(agent: &Agent, request: &Request<'_>, url: &str, token: Option<&str>) -> Result<Reply, ureq::Error> {
+        // The user would be taken for the host, and the rest of the password for the path.
+        if crate::redact::credentials(url).is_some_and(|credentials| credentials.contains('/')) {
+            return Err(ureq::Error::BadUri("the URL must not contain credentials".to_owned()));
+        }
         let mut builder = http::Request::builder().method(request.method.clone()).uri(url);
         for (name, value) in &request.headers {
             builder = builder.header(*name, value);

@@ -1,5 +1,6 @@
 //! The list of a cluster's node addresses, for failover.
 
+use crate::redact::redacted;
 use std::fmt;
 use std::str::FromStr;
 use thiserror::Error;
@@ -13,7 +14,7 @@ pub const NODES_MAX: usize = 16;
 #[non_exhaustive]
 pub enum NodesError {
     /// An entry is not a node's address.
-    #[error("{0:?} is not a node address: expected http://HOST:PORT or https://HOST:PORT, without a path")]
+    #[error("{:?} is not a node address: expected http://HOST:PORT or https://HOST:PORT, without a path", redacted(.0))]
     Address(String),
     /// The list is too long.
     #[error("a node list has at most {NODES_MAX} addresses")]

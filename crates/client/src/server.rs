@@ -36,6 +36,7 @@ impl Server {
         let base = url.trim().trim_end_matches('/');
         let server = Self { queues: Queues::new(Arc::clone(&client), base), client, url: base.to_owned() };
         if server.stream("any").is_err() || url.contains("/v1/stream") {
+            let url = crate::redact::redacted(url);
             return Err(Error::Setup(format!("{url:?} is not a server URL; use a form such as http://127.0.0.1:4437")));
         }
         Ok(server)

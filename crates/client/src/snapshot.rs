@@ -259,7 +259,7 @@ impl<'a> Snapshots<'a> {
     }
 
     fn send<T>(self, request: &Request<'_>, parse: impl FnOnce(Reply) -> Answer<T>) -> Answer<T> {
-        if backend::is_bucket(&request.url) {
+        if !self.stream.transport().has_server {
             return backend::needs_server();
         }
         self.stream.client().attempt(request).1.map_or_else(Answer::failed, parse)

@@ -3,7 +3,7 @@
 //! An incarnation ID identifies one history of a stream, and changes when the stream is recreated or the server is
 //! restored. A claim is a producer's first write in a new epoch, which fences the previous epoch.
 
-use crate::backend::{self, Backend};
+use crate::backend::{self, Backend, Transport};
 use crate::classify::{Answer, Outcome, WriteKind, Written, classify, read};
 use crate::error_body::ERROR_BODY_BYTES_MAX;
 use crate::exchange::{Client, Reply, Request};
@@ -27,6 +27,7 @@ pub struct Stream {
     pub(crate) owner_epoch: Option<u64>,
     /// Serves the requests instead of a server, if the URL is a bucket's.
     backend: Option<Arc<dyn Backend>>,
+    transport: Transport,
 }
 
 impl Stream {
@@ -35,7 +36,28 @@ impl Stream {
     pub fn new(client: Arc<Client>, url: StreamUrl) -> Self {
         let buckets = backend::buckets_for(url.as_str());
         let backend = buckets.map(|buckets| buckets.open(url.as_str(), client.timeout()));
-        Self { client, url, owner_epoch: None, backend }
+        Self { client, transport: Transport::of(url.as_str()), url, owner_epoch: None, backend }
+    }
+
+    /// A handle whose requests go to `backend`. The URL then only names the stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_backend(self, backend: Arc<dyn Backend>, transport: Transport) -> Self {
+        Self { backend: Some(backend), transport, ..self }
+    }
+
+    /// `None` if the stream is on a server.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn backend(&self) -> Option<&Arc<dyn Backend>> {
+        self.backend.as_ref()
+    }
+
+    /// The rules for its requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn transport(&self) -> Transport {
+        self.transport
     }
 
     /// `None` if the stream is on a server.

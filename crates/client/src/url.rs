@@ -1,11 +1,12 @@
 //! Stream URLs.
 
 use crate::backend::{buckets_for, is_bucket};
+use crate::redact::{credentials, redacted};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::fmt;
 use thiserror::Error;
 
-/// Why a string is not a stream URL.
+/// Why a string is not a stream URL. Its credentials and its query are hidden.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum UrlError {
     /// It starts with neither `http://` nor `https://`.
@@ -50,13 +51,17 @@ impl StreamUrl {
     /// # Errors
     /// [`UrlError`].
     pub fn parse(text: &str) -> Result<Self, UrlError> {
-        let given = || text.to_owned();
+        let given = || redacted(text);
         let rest = text
             .strip_prefix("http://")
             .or_else(|| text.strip_prefix("https://"))
             .or_else(|| buckets_for(text).and(text.split_once("://")).map(|(_, rest)| rest))
             .ok_or_else(|| UrlError::Scheme(given()))?;
-        if rest.contains(['?', '#']) || rest.contains(char::is_control) || rest.ends_with(' ') {
+        if credentials(text).is_some()
+            || rest.contains(['?', '#'])
+            || rest.contains(char::is_control)
+            || rest.ends_with(' ')
+        {
             return Err(UrlError::Extra(given()));
         }
         let (authority, path) = rest.split_once('/').ok_or_else(|| UrlError::Path(given()))?;

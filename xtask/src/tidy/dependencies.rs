@@ -38,10 +38,11 @@ const PURE: [(&str, &[&str]); 11] = [
 ];
 
 /// From lowest to highest. A crate depends only on those listed before it.
-const LAYERS: [&str; 29] = [
+const LAYERS: [&str; 31] = [
     "highwater-api",
     "highwater-base",
     "highwater-disk",
+    "highwater-objects",
     "highwater-stream",
     "highwater-control",
     "highwater-repo",
@@ -56,8 +57,9 @@ const LAYERS: [&str; 29] = [
     "highwater-store",
     "highwater-client",
     "highwater-sqlite",
-    "highwater-node",
     "highwater-bucket",
+    "highwater-protect",
+    "highwater-node",
     "highwater-host",
     "highwater-http",
     "highwater-xrpc",
@@ -127,6 +129,20 @@ fn crates_depend_only_on_lower_layers() {
         let own = rank(name).unwrap_or_else(|| panic!("{name} is not listed in the layers"));
         for (dependency, _) in dependencies {
             assert!(rank(dependency).is_none_or(|other| other < own), "{name} must not depend on {dependency}");
+        }
+    }
+}
+
+/// Also through another crate, so that a database in a bucket builds without the server.
+#[test]
+fn protecting_a_database_needs_no_server() {
+    let edges = edges(metadata());
+    for name in ["highwater-objects", "highwater-bucket", "highwater-protect"] {
+        let mut pending = vec![name];
+        while let Some(next) = pending.pop() {
+            let is_server = ["highwater-node", "highwater-http", "highwater-server"].contains(&next);
+            assert!(!is_server, "{name} must not depend on {next}");
+            pending.extend(edges.get(next).into_iter().flatten().map(|(dependency, _)| *dependency));
         }
     }
 }

@@ -190,8 +190,8 @@ fn the_server_checks_for_a_rehearsal_wherever_it_connects() {
         "Client::builder(",
         "process::Command",
     ];
-    // The first two have their guard in a neighboring file. A rehearsal is never a member, and so has no peers.
-    let exempt = ["http/src/core/outbound.rs", "server/src/object_store/s3", "node/src/handle/cluster"];
+    // The first has its guard in a neighboring file. A rehearsal is never a member, and so has no peers.
+    let exempt = ["http/src/core/outbound.rs", "node/src/handle/cluster"];
     for (path, text) in sources() {
         let is_in = |folder: &&str| path.starts_with(root().join("crates").join(folder));
         let is_server =

@@ -9,7 +9,7 @@ use crate::options::Rates;
 use crate::quota::Party;
 use axum::http::{HeaderName, HeaderValue, header};
 use highwater_base::Millis;
-use highwater_http::limiter::{Bucket, Limiter, Quota, Refill};
+use highwater_http::limiter::{Limiter, Quota, Refill, TokenBucket};
 use highwater_pds::AccountId;
 use std::hash::Hash;
 use std::net::IpAddr;
@@ -88,8 +88,12 @@ impl<K: Hash + Eq> RateLimit<K> {
 
     fn spend(&self, key: K, cost: u64, now: Millis) -> Result<Rate> {
         let Self { limit, window_ms, .. } = *self;
-        let rate =
-            |bucket: Bucket| Rate { limit, remaining: bucket.left as u64, window_ms, reset: Millis(bucket.ready_ms()) };
+        let rate = |bucket: TokenBucket| Rate {
+            limit,
+            remaining: bucket.left as u64,
+            window_ms,
+            reset: Millis(bucket.ready_ms()),
+        };
         self.limiter.take(key, self.quota(), cost, now.0).map(rate).map_err(|bucket| rate(bucket).refuse(now))
     }
 

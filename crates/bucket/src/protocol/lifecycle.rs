@@ -4,10 +4,10 @@ use super::{ATTEMPTS_MAX, CONCURRENT_REQUESTS, Log, Stored};
 use crate::error::{Error, Result};
 use crate::format::{FOLDERS, Root, State, is_incarnation, unescape};
 use crate::location::join;
-use crate::objects::Condition;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use highwater_base::Incarnation;
 use highwater_base::random::SplitMix;
+use highwater_objects::Condition;
 use std::sync::Mutex;
 
 /// Folders that a search for streams opens. It bounds the time and the bill if the prefix holds something else.
@@ -38,7 +38,7 @@ impl Log<'_> {
                 Some(Stored { root, version }) if root.state == State::Deleted => {
                     // Nothing would refer to the objects of an interrupted deletion afterwards.
                     self.purge(&root).await?;
-                    (root.counter + 1, Condition::Version(version))
+                    (root.counter + 1, self.form.condition(&version))
                 }
                 Some(Stored { root, .. }) if root.content_type == content_type => return Ok(root.incarnation),
                 Some(Stored { root, .. }) => return Err(Error::OtherType(root.content_type)),
@@ -79,6 +79,21 @@ impl Log<'_> {
             Err(error) => return Err(error),
         }
         if root.state == State::Deleted { Err(Error::NotFound) } else { Ok(()) }
+    }
+
+    /// If the root is lost, marks the stream as deleted, so that it can be created again. Its objects stay.
+    pub async fn abandon_if_root_is_lost(&self) -> Result<bool> {
+        let mut was_lost = false;
+        for _ in 0..ATTEMPTS_MAX {
+            match self.find_root().await {
+                Err(Error::RootMissing) => was_lost = true,
+                found => return Ok(found?.is_some_and(|stored| was_lost && stored.root.state == State::Deleted)),
+            }
+            // A new incarnation has no objects for the next creation to purge.
+            let incarnation = Incarnation::issue(&mut SplitMix::new((self.random)()));
+            self.put_root(&Root { state: State::Deleted, ..Root::new(incarnation, "", 0) }, Condition::Absent).await?;
+        }
+        Err(Error::Contended)
     }
 
     async fn purge(&self, root: &Root) -> Result<()> {

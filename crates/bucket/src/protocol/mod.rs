@@ -16,12 +16,13 @@ pub(crate) use upkeep::PackLimits;
 use crate::error::{Error, Result};
 use crate::format::{ROOT, Root, Snapshot, State, is_incarnation};
 use crate::location::join;
-use crate::objects::{Condition, Listed, Objects};
+use crate::probe::VersionForm;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Incarnation, Lock as _};
 use highwater_client::snapshot::ChunkId;
-use highwater_node::offsite::{Error as FrameError, Sealer};
+use highwater_objects::seal::{Error as FrameError, Sealer};
+use highwater_objects::{Condition, Listed, Objects};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -63,6 +64,7 @@ pub(crate) struct Log<'a> {
     pub objects: &'a dyn Objects,
     pub prefix: &'a str,
     pub sealer: &'a Sealer,
+    pub form: VersionForm,
     pub memory: &'a Mutex<Memory>,
     pub random: &'a dyn Fn() -> u64,
     /// Operations fail once the stream has another.
@@ -211,7 +213,7 @@ impl Log<'_> {
             changed.counter += 1;
             assert!(changed.epoch >= root.epoch && changed.packed >= root.packed && changed.retained >= root.retained);
             let condition =
-                if active(Bug::BucketOverwritesRoot) { Condition::None } else { Condition::Version(version) };
+                if active(Bug::BucketOverwritesRoot) { Condition::None } else { self.form.condition(&version) };
             if self.put_root(&changed, condition).await? {
                 return Ok(changed);
             }

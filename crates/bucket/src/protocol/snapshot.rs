@@ -6,11 +6,11 @@
 use super::{Log, require_owner};
 use crate::error::{Error, Result};
 use crate::format::{CHUNKS, Published, Root, SNAPSHOTS, Snapshot, generation_name, parse_generation};
-use crate::objects::Condition;
 use bytes::Bytes;
 use highwater_base::Digest;
 use highwater_base::planted::{Bug, active};
 use highwater_client::snapshot::ChunkId;
+use highwater_objects::Condition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@ use super::read::Tail;
 use super::{End, Log, Memory, require_owner};
 use crate::error::{Error, Result};
 use crate::format::{PACKS, Root, SLOTS, pack_name, parse_pack, parse_slot};
-use crate::objects::Condition;
 use highwater_base::planted::{Bug, active};
+use highwater_objects::Condition;
 
 /// A pack is written once either is reached, and exceeds neither unless it has one slot.
 #[derive(Debug, Clone, Copy)]

@@ -3,9 +3,9 @@
 use super::{ATTEMPTS_MAX, End, Log, require_owner};
 use crate::error::{Error, Result};
 use crate::format::Root;
-use crate::objects::Condition;
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Digest, Incarnation};
+use highwater_objects::Condition;
 
 /// A confirmed write.
 #[derive(Debug, Clone, Copy)]

@@ -3,11 +3,11 @@
 use super::provider::{Conditions, PREFIX, Provider, finish};
 use crate::error::{Error, Result};
 use crate::format::{Root, Snapshot};
-use crate::objects::Fault;
-use crate::probe::probe;
+use crate::probe::{VersionForm, probe, remove_probe};
 use crate::protocol::{Log, Manifest, Memory, PackLimits};
 use highwater_base::planted::{Bug, plant};
-use highwater_node::offsite::{Key, Sealer};
+use highwater_objects::Fault;
+use highwater_objects::seal::{Key, Sealer};
 use std::sync::Mutex;
 
 const RECORDS: [&[u8]; 5] = [b"claim", b"packed", b"first", b"second", b"last"];
@@ -60,14 +60,14 @@ async fn read_all(log: &Log<'_>) -> Result<Vec<u8>> {
 }
 
 fn names(provider: &Provider) -> Vec<String> {
-    provider.objects.borrow().keys().cloned().collect()
+    provider.store.contents().keys().cloned().collect()
 }
 
 #[test]
 fn every_missing_or_corrupt_object_is_named_and_never_the_end() {
     let (provider, _) = filled(None);
     assert_eq!(run(&provider, read_all).unwrap(), RECORDS.concat());
-    let intact = provider.objects.borrow().clone();
+    let intact = provider.store.contents().clone();
     assert_eq!(intact.len(), 7);
     for (name, bytes) in &intact {
         let flipped = Vec::from_iter(bytes.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == 36)));
@@ -75,7 +75,7 @@ fn every_missing_or_corrupt_object_is_named_and_never_the_end() {
             let mut objects = intact.clone();
             objects.remove(name);
             objects.extend(damaged.clone().map(|bytes| (name.clone(), bytes)));
-            provider.objects.replace(objects);
+            *provider.store.contents() = objects;
             let error = run(&provider, read_all).unwrap_err().to_string();
             let relative = name.strip_prefix(&format!("{PREFIX}/")).unwrap();
             // Only the listing knows a pack's name.
@@ -89,7 +89,7 @@ fn every_missing_or_corrupt_object_is_named_and_never_the_end() {
 fn taking_a_gap_for_the_end_is_noticed() {
     let (provider, _) = filled(None);
     let middle = names(&provider).into_iter().filter(|name| name.contains("/log/")).nth(1).unwrap();
-    provider.objects.borrow_mut().remove(&middle);
+    provider.store.contents().remove(&middle);
     assert!(matches!(run(&provider, read_all), Err(Error::Missing(_))));
     plant(Some(Bug::BucketEndsAtGap));
     let read = run(&provider, read_all);
@@ -102,14 +102,16 @@ fn probe_accepts_only_a_provider_that_enforces_conditions() {
     use Conditions::{Enforced, IgnoresAbsent, IgnoresVersion, NotAtomic, NotImplemented, RejectsEveryVersion};
     for conditions in [Enforced, IgnoresAbsent, IgnoresVersion, RejectsEveryVersion, NotAtomic, NotImplemented] {
         let provider = Provider::new(1, conditions);
-        let result = finish(probe(&provider, "probe"));
+        let result = finish(probe(&&provider.store, "probe"));
         assert_eq!(matches!(result, Err(Fault::Unsupported(_))), conditions != Enforced, "{conditions:?}");
+        finish(remove_probe(&&provider.store, &["probe".to_owned()])).unwrap();
         assert_eq!(names(&provider), [""; 0]);
     }
+    assert_eq!(finish(probe(&&Provider::new(1, Conditions::Unquoted).store, "probe")), Ok(VersionForm::Unquoted));
     for seed in 0..200 {
         let provider = Provider::new(seed, Enforced);
-        provider.fault_percent.set(10);
-        assert!(!matches!(finish(probe(&provider, "probe")), Err(Fault::Unsupported(_))), "seed {seed}");
+        provider.store.set_fault_percent(10);
+        assert!(!matches!(finish(probe(&&provider.store, "probe")), Err(Fault::Unsupported(_))), "seed {seed}");
     }
 }
 
@@ -117,7 +119,7 @@ fn probe_accepts_only_a_provider_that_enforces_conditions() {
 fn key_hides_contents_and_names_and_a_wrong_one_is_named() {
     let (mut provider, _) = filled(Some(1));
     assert_eq!(run(&provider, read_all).unwrap(), RECORDS.concat());
-    for bytes in provider.objects.borrow().values() {
+    for bytes in provider.store.contents().values() {
         for secret in RECORDS.into_iter().chain([CHUNK_BYTES, b"manifest", b"epoch"]) {
             assert!(!bytes.windows(secret.len()).any(|window| window == secret));
         }
@@ -156,16 +158,16 @@ fn owner_confirms_nothing_after_its_stream_is_closed_deleted_or_emptied() {
     assert_eq!(append(&provider, &owner), Error::Replaced);
 
     let (provider, owner) = filled(None);
-    provider.objects.take();
+    provider.store.contents().clear();
     assert_eq!(append(&provider, &owner), Error::RootMissing);
 }
 
 #[test]
 fn idle_owner_checks_its_stream_with_two_requests() {
     let (provider, owner) = filled(None);
-    provider.requests.set(0);
+    provider.store.take_requests();
     assert_eq!(finish(provider.run(&owner, async |log| log.head().await)).unwrap().1, RECORDS.concat().len() as u64);
-    assert_eq!(provider.requests.get(), 2);
+    assert_eq!(provider.store.take_requests(), 2);
 }
 
 #[test]
@@ -197,9 +199,9 @@ fn objects_of_format_version_1_decode() {
 #[test]
 fn owner_confirms_nothing_in_a_bucket_that_was_rolled_back_and_claimed_again() {
     let (provider, _) = filled(None);
-    let (earlier, owner) = (provider.objects.borrow().clone(), Mutex::default());
+    let (earlier, owner) = (provider.store.contents().clone(), Mutex::default());
     let start = finish(provider.run(&owner, async |log| log.claim(2, b"one").await)).unwrap().start;
-    provider.objects.replace(earlier);
+    *provider.store.contents() = earlier;
     run(&provider, async |log| log.claim(2, b"other").await).unwrap();
     assert_eq!(
         finish(provider.run(&owner, async |log| log.append(2, start + 3, b"late").await)).unwrap_err(),
@@ -217,7 +219,7 @@ fn owner_finds_a_lost_slot_and_packs_past_it_once_a_snapshot_covers_it() {
         let needs_repair = || log.memory.lock().unwrap().needs_repair();
         log.append(1, lost, b"lost").await?;
         log.append(1, lost + 4, b"kept").await?;
-        provider.objects.borrow_mut().retain(|name, _| !name.ends_with(&format!("log/{lost:016x}")));
+        provider.store.contents().retain(|name, _| !name.ends_with(&format!("log/{lost:016x}")));
         let written = log.memory.lock().unwrap().unrecorded_end().unwrap();
         log.check_slots(written).await?;
         assert!(needs_repair());
@@ -232,4 +234,16 @@ fn owner_finds_a_lost_slot_and_packs_past_it_once_a_snapshot_covers_it() {
     };
     assert_eq!(finish(provider.run(&owner, repair)).unwrap().bytes, b"kept");
     assert!(names(&provider).iter().all(|name| !name.contains("/log/")));
+}
+
+#[test]
+fn only_a_stream_without_its_root_is_abandoned_and_its_objects_stay() {
+    let (provider, _) = filled(Some(1));
+    let before = names(&provider);
+    assert_eq!(run(&provider, async |log| log.abandon_if_root_is_lost().await), Ok(false));
+    provider.store.contents().remove("app/root");
+    assert_eq!(run(&provider, async |log| log.abandon_if_root_is_lost().await), Ok(true));
+    run(&provider, async |log| log.create("test").await).unwrap();
+    assert_eq!(run(&provider, async |log| log.head().await).unwrap().1, 0);
+    assert_eq!(names(&provider), before);
 }

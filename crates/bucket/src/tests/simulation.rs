@@ -249,7 +249,7 @@ impl World {
                 tasks[index].0 = now + [30, 150, 500][self.provider.below(3) as usize];
             }
             if self.provider.below(200) == 0 {
-                self.provider.apply_late_write();
+                self.provider.store.apply_late_write();
             }
         }
         self.require(false, Violation::NoProgress);
@@ -273,7 +273,7 @@ fn simulate(seed: u64, conditions: Conditions) -> (BTreeSet<Violation>, u64) {
         spawned,
     });
     finish(world.retry(&Process::default(), async |log| log.create("test").await)).unwrap();
-    world.provider.fault_percent.set(2);
+    world.provider.store.set_fault_percent(2);
     for _ in 0..WRITERS {
         let machine = world.clone();
         world.spawn(async move {
@@ -286,11 +286,11 @@ fn simulate(seed: u64, conditions: Conditions) -> (BTreeSet<Violation>, u64) {
     }
     world.spawn(world.clone().follow());
     world.run_tasks();
-    while world.provider.apply_late_write() {}
-    world.provider.fault_percent.set(0);
+    while world.provider.store.apply_late_write() {}
+    world.provider.store.set_fault_percent(0);
     let checked = finish(world.clone().check());
     world.require(checked.is_ok(), Violation::Unreadable);
-    (world.violations.take(), world.provider.requests.get())
+    (world.violations.take(), world.provider.store.take_requests())
 }
 
 #[test]

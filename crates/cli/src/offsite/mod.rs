@@ -14,7 +14,7 @@ pub use highwater_server::bucket::{failure, open, open_for_writing};
 
 /// Whether a command's argument names a bucket, and not a backup directory or a server.
 pub fn is_url(text: &str) -> bool {
-    text.starts_with("s3://") || text.starts_with("file://")
+    highwater_client::backend::is_bucket(text)
 }
 
 /// The restore point that a command's arguments select.

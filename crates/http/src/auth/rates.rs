@@ -1,7 +1,7 @@
 //! Per-account rate limits on requests and appended bytes, as two token buckets.
 
 use super::recent::Recent;
-use crate::core::limiter::{Bucket, Limiter, Quota, Refill};
+use crate::core::limiter::{Limiter, Quota, Refill, TokenBucket};
 use axum::body::Body;
 use bytes::Bytes;
 use highwater_api::usage::RateUsage;
@@ -96,7 +96,7 @@ impl Rates {
 
     fn take_at(&self, account: &str, limits: &PlanLimits, writes: bool, now: Instant) -> Result<Option<Meter>, u64> {
         let now_ms = self.millis(now);
-        let wait_s = |bucket: Bucket| bucket.ready_ms().saturating_sub(now_ms).div_ceil(1_000).clamp(1, 3_600);
+        let wait_s = |bucket: TokenBucket| bucket.ready_ms().saturating_sub(now_ms).div_ceil(1_000).clamp(1, 3_600);
         // A body is accepted whole and paid for afterwards, so any positive balance admits it.
         let bytes = quota(limits.append_bytes_per_second.filter(|_| writes), None);
         let balance = bytes.map(|quota| self.0.bytes.charge(account.to_owned(), quota, 0.0, now_ms));

@@ -27,14 +27,18 @@ pub struct Quota {
 
 /// The state of one key.
 #[derive(Debug, Clone, Copy)]
-pub struct Bucket {
+pub struct TokenBucket {
     /// Tokens left; negative after a charge that exceeded them.
     pub left: f64,
     quota: Quota,
     since_ms: u64,
 }
 
-impl Bucket {
+#[doc(hidden)]
+#[deprecated = "renamed to `TokenBucket`"]
+pub use self::TokenBucket as Bucket;
+
+impl TokenBucket {
     /// When an empty bucket has a token again.
     #[must_use]
     pub fn ready_ms(&self) -> u64 {
@@ -61,7 +65,7 @@ impl Bucket {
 #[derive(Debug)]
 pub struct Limiter<K> {
     keys_max: usize,
-    buckets: Mutex<HashMap<K, Bucket>>,
+    buckets: Mutex<HashMap<K, TokenBucket>>,
 }
 
 impl<K: Hash + Eq> Limiter<K> {
@@ -74,7 +78,7 @@ impl<K: Hash + Eq> Limiter<K> {
     /// Takes `cost` tokens.
     /// # Errors
     /// The unchanged bucket, if it has too few.
-    pub fn take(&self, key: K, quota: Quota, cost: u64, now_ms: u64) -> Result<Bucket, Bucket> {
+    pub fn take(&self, key: K, quota: Quota, cost: u64, now_ms: u64) -> Result<TokenBucket, TokenBucket> {
         self.update(key, quota, now_ms, |bucket| {
             if bucket.left < cost as f64 {
                 return Err(*bucket);
@@ -85,23 +89,23 @@ impl<K: Hash + Eq> Limiter<K> {
     }
 
     /// Takes `cost` tokens even if that leaves a debt. Zero only reads, and a negative cost is a refund.
-    pub fn charge(&self, key: K, quota: Quota, cost: f64, now_ms: u64) -> Bucket {
+    pub fn charge(&self, key: K, quota: Quota, cost: f64, now_ms: u64) -> TokenBucket {
         self.update(key, quota, now_ms, |bucket| {
             bucket.left -= cost;
             *bucket
         })
     }
 
-    fn update<T>(&self, key: K, quota: Quota, now_ms: u64, change: impl FnOnce(&mut Bucket) -> T) -> T {
+    fn update<T>(&self, key: K, quota: Quota, now_ms: u64, change: impl FnOnce(&mut TokenBucket) -> T) -> T {
         let mut buckets = self.buckets.locked();
         if buckets.len() >= self.keys_max && !buckets.contains_key(&key) {
-            let spent = |bucket: &Bucket| bucket.quota.limit as f64 - bucket.refilled(now_ms).left;
+            let spent = |bucket: &TokenBucket| bucket.quota.limit as f64 - bucket.refilled(now_ms).left;
             let mut all: Vec<f64> = buckets.values().map(spent).collect();
             let median = *all.select_nth_unstable_by(self.keys_max / 2, f64::total_cmp).1;
             buckets.retain(|_, bucket| spent(bucket) > median);
         }
-        let bucket = buckets.entry(key).or_insert(Bucket { left: quota.limit as f64, quota, since_ms: now_ms });
-        *bucket = Bucket { quota, ..*bucket }.refilled(now_ms);
+        let bucket = buckets.entry(key).or_insert(TokenBucket { left: quota.limit as f64, quota, since_ms: now_ms });
+        *bucket = TokenBucket { quota, ..*bucket }.refilled(now_ms);
         change(bucket)
     }
 }

@@ -1,6 +1,7 @@
 //! The errors of off-site backups and restores.
 
 use crate::backup::{BackupError, RestoreError};
+use highwater_objects::seal;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -82,6 +83,20 @@ pub enum Error {
     /// Another restore is writing to this directory.
     #[error("another restore into {} is running", .0.display())]
     InUse(PathBuf),
+}
+
+impl From<seal::Error> for Error {
+    fn from(error: seal::Error) -> Self {
+        match error {
+            seal::Error::ShortKey => Self::ShortKey,
+            seal::Error::Version(version) => Self::Version(version),
+            seal::Error::WrongKey => Self::WrongKey,
+            seal::Error::KeyNeeded => Self::KeyNeeded,
+            seal::Error::NotEncrypted => Self::NotEncrypted,
+            seal::Error::Corrupt(name) => Self::Corrupt(name),
+            other => Self::Corrupt(format!("({other})")),
+        }
+    }
 }
 
 impl Error {

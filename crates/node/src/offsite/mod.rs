@@ -7,7 +7,6 @@
 //! the production [`Service`] run the same code.
 
 mod bucket;
-mod cipher;
 mod cleanup;
 mod databases;
 mod download;
@@ -32,8 +31,9 @@ mod uploader;
 
 pub use crate::api::offsite::{OffsiteStatus, Position};
 pub use bucket::Bucket;
-pub use cipher::{Key, Sealer};
 pub use error::Error;
+use highwater_objects::seal as cipher;
+pub use highwater_objects::seal::{Key, Sealer};
 pub use manual::upload_backup;
 pub use packer::Sizes;
 pub use point::{Kind, Point, choose, lines_after};

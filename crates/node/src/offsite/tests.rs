@@ -64,12 +64,12 @@ fn version_1_matches_its_golden_file_and_rejects_changes() {
     assert_eq!(std::fs::read(golden).unwrap(), object);
     let as_saved_on_windows = cipher(&format!("\u{feff}{KEY}\r\n"));
     assert_eq!(wire::decode(&as_saved_on_windows.open_object("name", &object).unwrap()), Ok(manifest));
-    assert!(matches!(cipher(KEY).open_object("renamed", &object), Err(Error::Corrupt(_))));
+    assert!(matches!(cipher(KEY).open_object("renamed", &object).map_err(Error::from), Err(Error::Corrupt(_))));
     for at in 0..object.len() - 32 {
         let mut forged = object[..object.len() - 32].to_vec();
         forged[at] ^= 2;
         forged.extend(Digest::of(&forged).0);
-        let error = cipher(KEY).open_object("name", &forged).unwrap_err();
+        let error = Error::from(cipher(KEY).open_object("name", &forged).unwrap_err());
         assert!(at != 8 || matches!(error, Error::Version(3)), "{error}");
         assert!(cipher(KEY).open_object("name", &object[..at]).is_err());
     }

@@ -1,19 +1,21 @@
 //! Opens the object store at a configured URL.
 
-mod guard;
-#[doc(hidden)]
-pub mod profile;
 #[cfg(feature = "s3")]
-mod s3;
+mod cloud;
+mod guard;
 
-use anyhow::{Result, bail};
+#[doc(hidden)]
+pub use highwater_objects::profile;
+
+use anyhow::Result;
 use highwater_disk::OsDisk;
+use highwater_objects::{Location, Scheme, Store};
 use highwater_store::{ColdTier, Folder};
 use std::path::Path;
 use std::sync::Arc;
 
 #[cfg(not(feature = "s3"))]
-const WITHOUT_S3: &str = "this binary was built without S3; rebuild with `--features s3`, or use a file:// URL";
+const WITHOUT_S3: &str = "this binary was built without S3, Google Cloud Storage and Azure; rebuild with `--features s3`, or use a file:// URL";
 
 /// Who uses a bucket.
 #[derive(Debug, Clone, Copy, Default)]
@@ -41,46 +43,35 @@ pub fn open_for(location: &str, purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
 }
 
 fn connect(location: &str, purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
-    if location.split_once("://").is_some_and(|(_, rest)| rest.contains('@')) {
-        // Do not echo the URL: the part before the at sign may be a secret.
-        bail!("the URL must not contain credentials; set them in the environment");
+    let location = Location::literal(location)?;
+    if location.scheme != Scheme::File {
+        return bucket(&location, purpose);
     }
-    if let Some(path) = location.strip_prefix("file://") {
-        return folder(path);
-    }
-    if location.starts_with("s3://") {
-        return bucket(location, purpose);
-    }
-    bail!("{location} is not an object store URL; use file:///srv/archive or s3://bucket/prefix")
+    let path = format!("/{}", location.path);
+    Ok(Arc::new(Folder::new(Arc::new(OsDisk::private_in(Path::new(&path))), path.as_str())))
 }
 
-/// Opens `s3://bucket` for databases that are kept in it, without sending a request.
+/// Opens a URL such as `s3://bucket` for databases that are kept in it, without sending a request.
 ///
 /// # Errors
 /// If the name or the connection settings are invalid.
 #[doc(hidden)]
-pub fn open_for_databases(bucket: &str) -> Result<Arc<dyn highwater_bucket::Store>> {
+pub fn open_for_databases(bucket: &str) -> Result<Arc<dyn Store>> {
     #[cfg(feature = "s3")]
-    return s3::open_for_databases(bucket);
+    return Ok(Arc::new(cloud::open(&Location::literal(bucket)?, "HIGHWATER_BUCKET_", true)?));
     #[cfg(not(feature = "s3"))]
-    bail!("cannot use {bucket}: {WITHOUT_S3}")
-}
-
-fn folder(path: &str) -> Result<Arc<dyn ColdTier>> {
-    if !Path::new(path).is_absolute() {
-        bail!("file://{path} is not an absolute path; use three slashes, as in file:///srv/archive");
-    }
-    Ok(Arc::new(Folder::new(Arc::new(OsDisk::private_in(Path::new(path))), path)))
+    anyhow::bail!("cannot use {bucket}: {WITHOUT_S3}")
 }
 
 #[cfg(feature = "s3")]
-fn bucket(location: &str, purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
-    s3::open(location, purpose.is_offsite, purpose.is_command)
+fn bucket(location: &Location, purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
+    let variable_prefix = if purpose.is_offsite { "HIGHWATER_OFFSITE_" } else { "HIGHWATER_OBJECT_STORE_" };
+    Ok(Arc::new(cloud::CloudTier(cloud::open(location, variable_prefix, purpose.is_command)?)))
 }
 
 #[cfg(not(feature = "s3"))]
-fn bucket(_location: &str, _purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
-    bail!(WITHOUT_S3)
+fn bucket(_location: &Location, _purpose: Purpose) -> Result<Arc<dyn ColdTier>> {
+    anyhow::bail!(WITHOUT_S3)
 }
 
 #[cfg(test)]

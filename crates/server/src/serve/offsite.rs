@@ -42,11 +42,11 @@ pub fn probe(settings: &Settings) -> Result<Option<String>> {
     Ok(Some(bucket.url()))
 }
 
-/// For `check-config`: a warning if an S3 bucket rejects a write. A directory is not tried, because the write would
+/// For `check-config`: a warning if a bucket rejects a write. A directory is not tried, because the write would
 /// create it for the wrong user.
 #[must_use]
 pub fn write_warning(settings: &Settings) -> Option<String> {
-    let (bucket, _) = settings.offsite().ok()?.filter(|(bucket, _)| bucket.url().starts_with("s3://"))?;
+    let (bucket, _) = settings.offsite().ok()?.filter(|(bucket, _)| !bucket.url().starts_with("file://"))?;
     let error = bucket.with_timeout(NEW_BUCKET_TIMEOUT).check_writable().err()?;
     Some(format!("warning: the off-site backup will not work with these credentials: {error}"))
 }

@@ -21,6 +21,7 @@ use crate::remote::restore::finish_bound;
 use crate::remote::restore::source::{READ_BYTES, Rebuilt, Report, Source};
 use highwater_base::Incarnation;
 use highwater_client::Head;
+use highwater_client::backend::Transport;
 use highwater_disk::Disk;
 use std::io;
 use std::path::Path;
@@ -77,7 +78,9 @@ pub(super) fn catch_up(
         Some(reason) => reason.clone(),
         None => {
             let mut quick = client().or_remembered(&**disk, &layout)?;
-            quick.client.patience = CHECK_TIMEOUT;
+            // A slow bucket must not pass for an absent one, or the new instance of a deploy would not take over.
+            let is_prompt = Transport::of(&meta.binding.url).is_prompt;
+            quick.client.patience = if is_prompt { CHECK_TIMEOUT } else { timeout.max(CHECK_TIMEOUT) };
             let remote = Remote::new(&meta.binding.url, quick)?.until(Some(Instant::now() + timeout));
             match has_other_writer(&remote, &meta, &Recovery { disk: &**disk, layout: &layout }) {
                 Ok(true) => StopReason::new(StopCode::Fenced, "another machine has written to the stream"),

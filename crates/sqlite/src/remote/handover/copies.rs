@@ -66,7 +66,7 @@ pub(crate) fn report(engine: &Engine, identity: &Report) -> Report {
 
 /// Returns `None` for a bucket, and if the server or a proxy before it does not serve this request.
 pub(crate) fn exchange(remote: &Remote, exchange: &Exchange) -> Result<Option<Update>, StreamError> {
-    if remote.is_bucket() {
+    if !remote.transport().has_server {
         return Ok(None);
     }
     let url = remote.url();

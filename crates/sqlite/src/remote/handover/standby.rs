@@ -19,6 +19,7 @@ use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::remote::restore::source::READ_BYTES;
 use crate::sys::guard::lock;
 use highwater_base::{Backoff, Offset};
+use highwater_client::backend::Transport;
 use highwater_client::{From as ReadFrom, Head, Options, Read, ReadResponse};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -400,7 +401,9 @@ impl Standby {
         let remote = match cached.take().filter(|remote| remote.url() == url) {
             Some(remote) => remote,
             None => {
-                let client = ConnectOptions::from(Options { patience: REQUEST_TIMEOUT, ..(self.client)() });
+                let options = (self.client)();
+                let patience = if Transport::of(&url).is_prompt { REQUEST_TIMEOUT } else { options.patience };
+                let client = ConnectOptions::from(Options { patience, ..options });
                 Remote::new(&url, client.or_remembered(self.engine.disk(), self.engine.layout())?)?
             }
         };

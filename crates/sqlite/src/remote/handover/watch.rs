@@ -11,7 +11,7 @@ use crate::sys::spawn::spawn;
 use highwater_api::copies::{Intent, Report};
 use highwater_base::Offset;
 use highwater_client::Options;
-use highwater_client::backend::is_bucket;
+use highwater_client::backend::Transport;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
@@ -19,10 +19,6 @@ use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(copies::INTERVAL_MS);
-/// What each database of the process adds to the interval.
-const INTERVAL_SHARE: Duration = Duration::from_secs(2);
-/// A bucket charges for each request, so many databases make no more than one does.
-const BUCKET_INTERVAL_SHARE: Duration = INTERVAL_MIN;
 
 /// A process that ends sooner sends no report, unless it is a capture that has claimed its stream.
 const FIRST_REPORT: Duration = Duration::from_secs(2);
@@ -108,7 +104,7 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         if last.0 != stream_end || is_watched || self.engine.is_standby() {
             *last = (stream_end, Instant::now());
         }
-        let share = if is_bucket(&self.engine.meta().binding.url) { BUCKET_INTERVAL_SHARE } else { INTERVAL_SHARE };
+        let share = Transport::of(&self.engine.meta().binding.url).idle_check_share;
         let interval = INTERVAL_MIN.max(share * DATABASES.load(SeqCst));
         let mut next_report = lock(&self.next_report);
         let checks = last.1.elapsed() >= interval;

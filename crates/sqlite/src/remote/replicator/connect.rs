@@ -10,6 +10,7 @@ use crate::remote::replicator::nodes::ConnectOptions;
 use crate::sys::guard::lock;
 use highwater_api::Code;
 use highwater_base::{Backoff, Incarnation, Millis, Offset, Random};
+use highwater_client::backend::Transport;
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{
     Answer, From, Head, Identity, Outcome, PROTOCOL, Read, ReadResponse, Rejection, Stream, StreamUrl,
@@ -92,8 +93,8 @@ impl Remote {
         Self { deadline, ..self }
     }
 
-    pub(crate) fn is_bucket(&self) -> bool {
-        highwater_client::backend::is_bucket(self.stream.url().as_str())
+    pub(crate) fn transport(&self) -> Transport {
+        self.stream.transport()
     }
 
     pub(crate) fn url(&self) -> String {
@@ -233,8 +234,7 @@ impl Remote {
         reports_max: u32,
         attempt: impl Fn() -> Answer<T>,
     ) -> Result<Option<T>, StreamError> {
-        // A bucket has no other replica that a retry could reach.
-        let reports_max = if self.is_bucket() { 1 } else { reports_max };
+        let reports_max = if self.transport().has_replicas { reports_max } else { 1 };
         let mut reports = 0;
         self.request(|| {
             let mut answer = attempt().map(Some);
@@ -292,7 +292,9 @@ impl Remote {
                 *lock(&self.retry_at) = Instant::now() + Duration::from_millis(requested_delay_ms);
             }
             let is_past_deadline = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
-            if is_past_deadline || attempts >= self.attempts_max {
+            let is_outage = answer.code != Code::StoredBytesDamaged.name();
+            let waits_for_deadline = is_outage && self.deadline.is_some() && self.transport().outlasts_outages;
+            if is_past_deadline || (attempts >= self.attempts_max && !waits_for_deadline) {
                 return Err(match answer.status {
                     0 => StreamError::Unreachable { url: self.url(), found: answer.describe() },
                     _ => self.rejection(&answer),

@@ -15,7 +15,6 @@ use crate::local::settings;
 use crate::local::shared::{Lock, Text, Word};
 use crate::sys::guard::lock;
 use highwater_base::{Clock, Offset};
-use highwater_client::backend::buckets_for;
 use highwater_client::{Stream, StreamUrl, TokenId};
 use highwater_disk::{SystemClock, SystemRandom};
 use std::collections::VecDeque;
@@ -38,8 +37,6 @@ const LOCK_RETRY_MS: u64 = 25;
 const LINGER_MS: u64 = 2;
 /// Time between appends while no caller waits. Each costs a sync here and one on the server, which compete with commits.
 const INTERVAL_MS: u64 = 25;
-/// The same for a bucket, which charges for each request.
-const BUCKET_INTERVAL_MS: u64 = 1_000;
 /// Pending bytes that are sent without waiting.
 const EAGER_BYTES: u64 = 2 << 20;
 /// Pending bytes above which a batch counts as large.
@@ -61,6 +58,8 @@ pub(super) struct Driver {
     /// Send without lingering.
     pub urgent: AtomicBool,
     pub has_sent: AtomicBool,
+    /// This process has found the stream closed to writes.
+    pub is_stream_closed: AtomicBool,
     /// The HTTP status of the last response, or 0.
     pub last_status: AtomicU16,
     pub poll: OnceLock<Poll>,
@@ -107,15 +106,12 @@ struct DriverState {
 }
 
 impl DriverState {
-    /// For a bucket, the least time between two batches while a caller waits.
-    fn bucket_interval_ms(&self) -> Option<u64> {
-        buckets_for(self.performer.stream.url().as_str()).map(|buckets| buckets.interval().as_millis() as u64)
-    }
-
     /// The earliest time of the next small batch. Only a bucket has a limit.
     fn paced_until(&self, is_awaited: bool) -> u64 {
-        let Some((interval_ms, appended_at)) = self.bucket_interval_ms().zip(self.appended_at) else { return 0 };
-        appended_at + if is_awaited { interval_ms } else { interval_ms.max(BUCKET_INTERVAL_MS) }
+        let Some((pacing, appended_at)) = self.performer.stream.transport().pacing.zip(self.appended_at) else {
+            return 0;
+        };
+        appended_at + if is_awaited { pacing.awaited_ms } else { pacing.background_ms }
     }
 }
 
@@ -155,7 +151,7 @@ fn start(engine: &Engine) -> Start {
 
 impl Driver {
     pub fn new(engine: Arc<Engine>, stream: Stream) -> Arc<Self> {
-        let machine = Machine::new(start(&engine)).without_idle_claims();
+        let machine = Machine::new(start(&engine)).without_idle_claims().with_transport(stream.transport());
         let last_snapshot = Mutex::new(machine.snapshot());
         let performer = Performer { stream, incarnation: engine.binding().incarnation };
         let core = DriverState {
@@ -180,6 +176,7 @@ impl Driver {
             active,
             urgent,
             has_sent,
+            is_stream_closed: AtomicBool::new(false),
             last_status: AtomicU16::new(0),
             poll: OnceLock::new(),
             last_snapshot,
@@ -447,10 +444,10 @@ impl Driver {
     }
 
     fn send(&self, core: &mut DriverState, request: &Request, prepared: io::Result<super::perform::Body>) {
-        let is_bucket = core.bucket_interval_ms().is_some();
+        let transport = core.performer.stream.transport();
         // Calls made during the syncs before an append can still use it as their round trip. Their newer commits would
         // follow at once, which a bucket's interval forbids.
-        let request_meanwhile = if is_bucket { None } else { self.next_request(core) };
+        let request_meanwhile = if transport.pacing.is_some() { None } else { self.next_request(core) };
         if let Some((id, target_lsn)) = request_meanwhile {
             core.machine.synced_before_send(id, target_lsn);
         }
@@ -473,9 +470,10 @@ impl Driver {
         };
         self.last_status.store(reply.status(), SeqCst);
         self.step(core, Event::Answered { token, reply: Box::new(reply) });
+        self.is_stream_closed.store(core.machine.is_stream_closed(), SeqCst);
         let was_quick = self.clock.monotonic() < sent_at + DIRECT_RESPONSE_MS_MAX;
         // A bucket's requests do not end at a caller's deadline, so only sender threads make them.
-        self.responsive.store(was_quick && !is_bucket && core.machine.deadline().is_none(), SeqCst);
+        self.responsive.store(was_quick && transport.is_prompt && core.machine.deadline().is_none(), SeqCst);
         // A stop is shown only once it is in force.
         if !core.pending_actions.iter().any(|action| matches!(action, Action::Stop(_))) {
             self.publish_status(core.machine.snapshot());
@@ -495,7 +493,8 @@ impl Driver {
                 self.engine.save_acknowledged(*acknowledged)?;
             }
             Action::Stop(reason) if reason.code == StopCode::Fenced && self.engine.step_down() => {
-                core.machine = Machine::new(start(&self.engine)).without_idle_claims();
+                let transport = core.performer.stream.transport();
+                core.machine = Machine::new(start(&self.engine)).without_idle_claims().with_transport(transport);
                 core.pending_actions.clear();
                 *lock(&self.last_snapshot) = core.machine.snapshot();
             }

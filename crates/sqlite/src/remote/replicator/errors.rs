@@ -4,7 +4,7 @@ use super::machine::Condition;
 use super::setup::{key_advice, path_advice};
 use crate::local::bind::BindError;
 use crate::local::engine::{OpenError, StopCode, StopReason};
-use highwater_client::backend::is_bucket;
+use highwater_client::backend::Transport;
 use highwater_client::{SetupError, UrlError};
 use thiserror::Error;
 
@@ -204,7 +204,7 @@ pub(crate) enum ErrorKind {
 }
 
 fn describe_refusal(code: &str, url: &str, found: &str) -> String {
-    if is_bucket(url) {
+    if !Transport::of(url).has_server {
         return format!("{url}: {found}");
     }
     let separator = if url.is_empty() { "" } else { ": " };

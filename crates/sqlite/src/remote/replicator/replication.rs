@@ -5,7 +5,7 @@
 
 use super::driver::{DIRECT, Driver, Poll};
 use super::errors::{StreamError, SyncedError};
-use super::machine::{STREAM_CLOSED, Snapshot};
+use super::machine::Snapshot;
 use super::nodes::ConnectOptions;
 use super::report::Report;
 use super::threads::{Pool, Task};
@@ -13,7 +13,7 @@ use crate::local::engine::{Engine, StatusParts, StopCode, StopReason};
 use crate::local::shared::{Text, Word};
 use crate::sys::guard::lock;
 use highwater_base::Random;
-use highwater_client::backend::{Buckets, buckets_for};
+use highwater_client::backend::Backend;
 use highwater_client::{Stream, StreamUrl};
 use highwater_disk::{SystemRandom, memory};
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ pub struct Replication {
     driver: Arc<Driver>,
     pub(crate) client: Arc<highwater_client::Client>,
     /// Present if the stream is in a bucket.
-    buckets: Option<&'static dyn Buckets>,
+    backend: Option<Arc<dyn Backend>>,
     process: u32,
     /// Distinguishes this handle's sync points from those of an earlier handle.
     nonce: u32,
@@ -75,12 +75,13 @@ impl Replication {
         let client = client.or_remembered(engine.disk(), engine.layout())?.connect()?;
         let stream = Stream::new(Arc::new(client.with_cluster_id(&binding.cluster_id)), url);
         let client = stream.client().clone();
+        let backend = stream.backend().cloned();
         let driver = Driver::new(engine, stream);
         let nonce = SystemRandom.next_u64() as u32;
         let replication = Arc::new(Self {
             driver,
             client,
-            buckets: buckets_for(&binding.url),
+            backend,
             process: std::process::id(),
             nonce,
             waiting: AtomicUsize::new(0),
@@ -163,12 +164,12 @@ impl Replication {
 
     /// Whether a restore would stop at damage in the bucket, until the next snapshot.
     pub(crate) fn needs_repair(&self) -> bool {
-        self.buckets.is_some_and(|buckets| buckets.needs_repair(&self.driver.engine.binding().url))
+        self.backend.as_deref().is_some_and(Backend::needs_repair)
     }
 
     /// Whether the stream will never take another commit.
     pub(crate) fn is_stream_closed(&self) -> bool {
-        self.trouble().ends_with(STREAM_CLOSED)
+        self.driver.is_stream_closed.load(SeqCst)
     }
 
     /// Why commits are not getting through; empty if they are.
@@ -344,7 +345,7 @@ impl Replication {
             parts.replication["condition"] = DAMAGED.into();
             parts.replication["last_error"] = DAMAGE_TEXT.into();
         }
-        if let Some((all, put_or_list)) = self.buckets.map(Buckets::recent_requests) {
+        if let Some((all, put_or_list)) = self.backend.as_deref().map(Backend::recent_requests) {
             parts.replication["bucket_requests_per_minute"] =
                 serde_json::json!({ "all": all, "put_or_list": put_or_list });
         }

@@ -357,7 +357,7 @@ impl<'a> Source<'a> {
             Ok(reader.is_done())
         })?;
         if let Some(Offset(at)) = corrupt_at.filter(|_| !reader.is_done()) {
-            let holder = if self.remote.is_bucket() { "bucket" } else { "server" };
+            let holder = self.remote.transport().holder;
             return Err(corrupt(&self.remote.url(), reader, format!("the {holder} has lost the bytes at offset {at}")));
         }
         if !reader.is_done() && !has_more && reader.next() != reader.offset() {

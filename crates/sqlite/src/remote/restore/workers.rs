@@ -7,11 +7,6 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::sync_channel;
 
-/// Enough to keep the link, the server's disk and the local one busy together.
-const WORKERS_MAX: u64 = 4;
-/// A bucket takes tens of milliseconds for each request.
-const BUCKET_WORKERS_MAX: u64 = 16;
-
 /// Bytes of pages that all workers hold. Each also holds them compressed, and once more while it verifies them.
 const HELD_BYTES_MAX: u64 = 32 << 20;
 
@@ -24,8 +19,7 @@ pub(crate) fn for_each<I: Copy + Send + Sync, T: Send>(
     job: impl Fn(I) -> Result<T, StreamError> + Sync,
     mut done: impl FnMut(I, T),
 ) -> Result<(), StreamError> {
-    let workers_max = if remote.is_bucket() { BUCKET_WORKERS_MAX } else { WORKERS_MAX };
-    let workers = (HELD_BYTES_MAX / item_bytes.max(1)).clamp(1, workers_max) as usize;
+    let workers = (HELD_BYTES_MAX / item_bytes.max(1)).clamp(1, remote.transport().workers_max) as usize;
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let (sender, results) = sync_channel(0);

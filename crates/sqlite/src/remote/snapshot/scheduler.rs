@@ -14,7 +14,7 @@ use crate::sys::json_file::read_json;
 use crate::sys::spawn::spawn;
 use highwater_base::Offset;
 use highwater_base::planted::{Bug, active};
-use highwater_client::backend::{buckets_for, is_bucket};
+use highwater_client::backend::{Transport, buckets_for};
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,9 +27,6 @@ const EXIT_BYTES_MAX: u64 = 64 << 20;
 
 /// An idle database is checked at every this many polls.
 const IDLE_POLLS: u64 = 10;
-
-/// The least time between two background attempts on a bucket, which charges for each of their requests.
-const BUCKET_PAUSE_MS: u64 = 60_000;
 
 /// This process's ID while it runs an attempt: one at a time bounds its memory and disk use.
 static RUNNING: AtomicU32 = AtomicU32::new(0);
@@ -89,7 +86,8 @@ impl Scheduler {
     }
 
     fn is_paced(&self) -> bool {
-        wall().0.abs_diff(self.started_ms.load(SeqCst)) < BUCKET_PAUSE_MS && is_bucket(&self.engine.meta().binding.url)
+        wall().0.abs_diff(self.started_ms.load(SeqCst))
+            < Transport::of(&self.engine.meta().binding.url).snapshot_pause_ms
     }
 
     fn is_due(&self, quiet: bool, may_examine: bool) -> bool {

@@ -4,7 +4,7 @@
 //! the claim, and whatever arrived just ahead of the claim is checked afterwards.
 
 use super::gap::{ForeignWrite, Gap};
-use super::types::{Condition, Reply, Request, STREAM_CLOSED};
+use super::types::{Condition, Reply, Request};
 use super::{Action, Environment, Machine, State};
 use crate::formats::batch::{Claim, HEADER_BYTES, NONCE_BYTES, Opening, opening};
 use crate::local::engine::{ClaimWon, StopCode};
@@ -96,8 +96,9 @@ impl Machine {
 
     /// Handles metadata that matches our stream and cluster.
     pub(super) fn on_matching_head(&mut self, head: &Head, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
+        self.retries.is_stream_closed = head.closed;
         if head.closed {
-            return self.block(Condition::Rejected, STREAM_CLOSED.to_owned(), None, environment);
+            return self.block(Condition::Rejected, "the stream is closed to writes".to_owned(), None, environment);
         }
         if head.next < self.stream_end {
             let text = format!(

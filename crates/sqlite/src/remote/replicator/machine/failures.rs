@@ -190,7 +190,7 @@ impl Machine {
         self.record_failure(Condition::Retrying, cause, attempts, wait, environment.now_ms);
     }
 
-    /// Retries the request every 30 seconds, for a condition that needs an operator.
+    /// Retries the request slowly, for a condition that needs an operator.
     pub(super) fn block(
         &mut self,
         condition: Condition,
@@ -199,7 +199,9 @@ impl Machine {
         environment: &mut Environment<'_>,
     ) {
         let attempts = self.retries.attempts.saturating_add(1);
-        self.record_failure(condition, cause, attempts, pace::blocked_ms(retry_after_ms), environment.now_ms);
+        let wait = pace::blocked_ms(self.transport, self.retries.refusals, retry_after_ms);
+        self.retries.refusals = self.retries.refusals.saturating_add(1);
+        self.record_failure(condition, cause, attempts, wait, environment.now_ms);
         self.reread_head_unless_claimed();
     }
 

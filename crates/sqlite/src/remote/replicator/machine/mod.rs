@@ -30,6 +30,7 @@ use claim::ClaimAttempt;
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Incarnation, Offset, Random};
 use highwater_client::TokenId;
+use highwater_client::backend::Transport;
 use owner::InFlight;
 use pace::BatchSizer;
 use synced::Waiters;
@@ -73,6 +74,7 @@ pub struct Machine {
     waiters: Waiters,
     batch_sizer: BatchSizer,
     retries: RetryState,
+    transport: Transport,
 }
 
 #[derive(Debug)]
@@ -98,6 +100,9 @@ struct RetryState {
     retry_at: Option<u64>,
     last_error: String,
     redirects: u32,
+    /// Failures that may need an operator.
+    refusals: u32,
+    is_stream_closed: bool,
     /// The credential that the last response rejected.
     rejected_token: Option<TokenId>,
 }
@@ -127,6 +132,7 @@ impl Machine {
             waiters: Waiters::default(),
             batch_sizer: BatchSizer::default(),
             retries: RetryState::default(),
+            transport: Transport::SERVER,
         }
     }
 
@@ -135,6 +141,18 @@ impl Machine {
     #[must_use]
     pub fn without_idle_claims(self) -> Self {
         Self { claims_when_idle: active(Bug::IdleClaim), ..self }
+    }
+
+    /// Sets the rules for retries. The default is a server's.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_transport(self, transport: Transport) -> Self {
+        Self { transport, ..self }
+    }
+
+    /// Whether the stream will never take another commit.
+    pub(crate) fn is_stream_closed(&self) -> bool {
+        self.retries.is_stream_closed
     }
 
     /// Whether the next step may create a claim.

@@ -2,6 +2,7 @@
 
 use crate::formats::batch::BATCH_BYTES_MAX;
 use highwater_base::{Backoff, Random};
+use highwater_client::backend::Transport;
 
 /// The first wait's bound, in milliseconds; it doubles with each failed attempt.
 const BACKOFF_MS_MIN: u64 = 25;
@@ -27,9 +28,9 @@ pub(super) fn backoff_ms(attempts: u32, retry_after_ms: Option<u64>, random: &mu
     random.below(bound).max(requested_delay_ms(retry_after_ms))
 }
 
-/// The wait while blocked.
-pub(super) fn blocked_ms(retry_after_ms: Option<u64>) -> u64 {
-    BLOCKED_MS.max(requested_delay_ms(retry_after_ms))
+/// The wait while blocked, after this many `earlier` refusals.
+pub(super) fn blocked_ms(transport: Transport, earlier: u32, retry_after_ms: Option<u64>) -> u64 {
+    Backoff { min: transport.refusal_pause_ms, max: BLOCKED_MS }.delay(earlier).max(requested_delay_ms(retry_after_ms))
 }
 
 fn requested_delay_ms(retry_after_ms: Option<u64>) -> u64 {
@@ -119,8 +120,14 @@ mod tests {
         assert!(backoff_ms(1, Some(0), &mut random) < 25);
         assert_eq!(backoff_ms(1, Some(60_000), &mut random), 60_000);
         assert_eq!(backoff_ms(1, Some(3_600_000), &mut random), 60_000);
-        assert_eq!(blocked_ms(None), 30_000);
-        assert_eq!(blocked_ms(Some(u64::MAX)), 60_000);
+        assert_eq!(blocked_ms(Transport::SERVER, 0, None), 30_000);
+        assert_eq!(blocked_ms(Transport::SERVER, 0, Some(u64::MAX)), 60_000);
+    }
+
+    #[test]
+    fn refusals_of_a_bucket_back_off_from_a_moment_to_30_s() {
+        let wait = |earlier| blocked_ms(Transport::bucket(std::time::Duration::ZERO), earlier, None);
+        assert_eq!([0, 1, 6, 7, u32::MAX].map(wait), [250, 500, 16_000, 30_000, 30_000]);
     }
 
     #[test]

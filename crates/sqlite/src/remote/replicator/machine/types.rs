@@ -258,9 +258,6 @@ pub struct Snapshot {
     pub waiters: usize,
 }
 
-/// The last error once the stream is closed, which is permanent.
-pub(crate) const STREAM_CLOSED: &str = "the stream is closed to writes";
-
 impl Snapshot {
     /// The condition and the last error; empty while replication is healthy.
     #[must_use]

@@ -1,12 +1,14 @@
 //! A directory as a bucket. An object is a file, which is synced before it gets its name.
+//!
+//! Only their owner can read new files and directories. Those that exist keep their modes.
 
-use crate::objects::{Condition, Fault, Listed, Object, Objects, Pending, Store};
+use crate::store::{Condition, Fault, Listed, Object, Objects, Pending, Store};
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use highwater_base::{Digest, Millis};
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -16,7 +18,7 @@ const LOCK_FILE: &str = "_0000000000000000";
 const LOCK_RETRY: Duration = Duration::from_millis(2);
 
 /// The whole file system. An object's name is its absolute path without the first slash.
-pub(crate) struct FileSystem;
+pub struct FileSystem;
 
 impl Store for FileSystem {
     fn objects(&self, patience: Duration) -> Box<dyn Objects + '_> {
@@ -106,7 +108,7 @@ fn entries(path: &Path, is_wanted: impl Fn(&str, fs::FileType) -> bool) -> io::R
 
 impl Files {
     fn lock(&self, directory: &Path) -> io::Result<File> {
-        let file = File::options().create(true).append(true).open(directory.join(LOCK_FILE))?;
+        let file = File::options().create(true).append(true).mode(0o600).open(directory.join(LOCK_FILE))?;
         let started = Instant::now();
         loop {
             match file.try_lock() {
@@ -175,5 +177,26 @@ impl Objects for Files {
 
     fn delete<'a>(&'a self, name: &'a str) -> Pending<'a, ()> {
         request(name, |path| unless_missing(fs::remove_file(path)).map(drop))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    #[test]
+    fn new_files_are_private_and_a_shared_directory_stays_shared() {
+        let shared = tempfile::tempdir().unwrap();
+        fs::set_permissions(&shared, fs::Permissions::from_mode(0o775)).unwrap();
+        let folder = shared.path().join("app");
+        for condition in [Condition::Absent, Condition::Version(version(b"a"))] {
+            assert!(Files { patience: Duration::ZERO }.write(&folder.join("root"), b"a", &condition).unwrap());
+        }
+        let paths = [folder.join("root"), folder.join(LOCK_FILE), folder, shared.path().to_owned()];
+        assert_eq!(
+            paths.map(|path| path.metadata().unwrap().permissions().mode() & 0o777),
+            [0o600, 0o600, 0o700, 0o775]
+        );
     }
 }

@@ -1,7 +1,6 @@
 //! Encrypts objects with ChaCha20-Poly1305. Each has its own key, derived from a random salt, so an offset is a safe
 //! nonce.
 
-use super::error::Error;
 use highwater_base::planted::{Bug, active};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 
@@ -12,16 +11,42 @@ const KEY_BYTES_MIN: usize = 32;
 /// The key ID of an object that is not encrypted.
 const NO_KEY: [u8; 8] = [0; 8];
 
+/// Why a key cannot be used, or an object cannot be opened.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The key is too short.
+    #[error("an off-site key needs at least 32 bytes; create one with `openssl rand -hex 32`")]
+    ShortKey,
+    /// The object with this name fails verification.
+    #[error("the object {0} is corrupt")]
+    Corrupt(String),
+    /// The object has this unknown format version.
+    #[error("the object has format version {0}")]
+    Version(u16),
+    /// The object has another key.
+    #[error("the object was encrypted with another key")]
+    WrongKey,
+    /// The object is encrypted, and no key was given.
+    #[error("the object is encrypted")]
+    KeyNeeded,
+    /// A key was given, and the object is not encrypted.
+    #[error("the object is not encrypted")]
+    NotEncrypted,
+}
+
 /// A format version of framed objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Version {
+#[non_exhaustive]
+pub enum Version {
+    /// The first.
     One = 1,
     /// Its ranges may be compressed.
     Two = 2,
 }
 
 /// Random, and never used for two objects.
-pub(super) type Salt = [u8; 16];
+pub type Salt = [u8; 16];
 
 /// The operator's key.
 #[derive(Clone)]
@@ -45,7 +70,7 @@ impl Key {
 
 /// Without a key, it leaves the bytes as they are.
 #[derive(Clone)]
-pub(super) struct Cipher(pub Option<Key>);
+pub struct Cipher(pub Option<Key>);
 
 fn nonce(offset: u32) -> Nonce {
     let mut bytes = [0; 12];
@@ -83,6 +108,7 @@ impl Cipher {
         }
     }
 
+    /// Decrypts in place what [`Self::append`] wrote at `offset`.
     pub fn decrypt<'a>(&self, salt: &Salt, context: &str, offset: u32, stored: &'a mut [u8]) -> Option<&'a [u8]> {
         let Some(key) = self.object_key(salt) else { return Some(stored) };
         Some(key.open_in_place(nonce(offset), Aad::from(context), stored).ok()?)
@@ -97,6 +123,9 @@ impl Cipher {
         object
     }
 
+    /// The body of a framed object.
+    /// # Errors
+    /// The object is corrupt, or has another key or version.
     pub fn open_object(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Error> {
         let corrupt = || Error::Corrupt(name.to_owned());
         let (framed, digest) = object.split_last_chunk::<DIGEST_BYTES>().ok_or_else(corrupt)?;
@@ -120,12 +149,12 @@ impl Cipher {
     }
 }
 
-pub(super) fn draw_salt(draw: &mut dyn FnMut() -> u64) -> Salt {
+/// `draw` must return unpredictable numbers.
+pub fn draw_salt(draw: &mut dyn FnMut() -> u64) -> Salt {
     (u128::from(draw()) << 64 | u128::from(draw())).to_be_bytes()
 }
 
 /// Frames and encrypts the objects of a database in a bucket, as the backup's are.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct Sealer(Cipher);
 

@@ -5,7 +5,7 @@
 //! client of its own, which shares the credentials and the connections.
 
 use base64::Engine as _;
-use hyper::header::{HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{HeaderName, HeaderValue};
 use md5::{Digest as _, Md5};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::client::{HttpClient, HttpConnector};
@@ -40,7 +40,9 @@ impl Md5Uploads {
         let digest = payload.iter().fold(Md5::new(), |digest, chunk| digest.chain_update(chunk)).finalize();
         let text = base64::engine::general_purpose::STANDARD.encode(digest);
         let value = HeaderValue::try_from(text).expect("base64 is valid in a header");
-        let options = self.options.clone().with_default_headers(HeaderMap::from_iter([(CONTENT_MD5, value)]));
+        let mut headers = self.options.get_default_headers().cloned().unwrap_or_default();
+        headers.insert(CONTENT_MD5, value);
+        let options = self.options.clone().with_default_headers(headers);
         self.builder.clone().with_client_options(options).build()
     }
 }

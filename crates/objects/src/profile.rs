@@ -1,4 +1,4 @@
-//! Parses the AWS credentials file.
+//! Parses the AWS credentials file, and the connection string of Azure.
 
 /// The keys of one profile. None has a character that is invalid in a header.
 pub struct Keys {
@@ -19,6 +19,12 @@ pub fn parse(text: &str, profile: &str) -> Option<Keys> {
     };
     let token = value("aws_session_token");
     Some(Keys { key_id: value("aws_access_key_id")?, secret_key: value("aws_secret_access_key")?, token })
+}
+
+/// A field of a connection string such as `AccountName=shop;AccountKey=a2V5`.
+pub fn connection_field<'a>(text: &'a str, wanted: &str) -> Option<&'a str> {
+    let mut fields = text.split(';').filter_map(|field| field.split_once('='));
+    fields.find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The standard credentials file. It is read for each request, so that keys can be rotated without a restart.
 
-use crate::object_store::profile::{Keys, parse};
+use crate::cloud::provider::Options;
+use crate::profile::{Keys, parse};
 use anyhow::{Context as _, Result};
 use highwater_base::Lock as _;
 use object_store::CredentialProvider;
@@ -13,12 +14,13 @@ use std::sync::{Arc, Mutex};
 pub(super) struct CredentialsFile {
     path: PathBuf,
     profile: String,
+    options: Options,
     /// Used while the file is being replaced.
     last: Mutex<Arc<AwsCredential>>,
 }
 
-fn read(path: &Path, profile: &str) -> Result<Arc<AwsCredential>> {
-    let text = highwater_client::settings_file::read(path)
+fn read(path: &Path, profile: &str, options: Options) -> Result<Arc<AwsCredential>> {
+    let text = (options.read_file)(path)
         .and_then(highwater_base::text::decode)
         .with_context(|| format!("cannot read the credentials file {}", path.display()))?;
     let lacks = || format!("{} lacks aws_access_key_id or aws_secret_access_key under [{profile}]", path.display());
@@ -27,8 +29,8 @@ fn read(path: &Path, profile: &str) -> Result<Arc<AwsCredential>> {
 }
 
 impl CredentialsFile {
-    pub fn open(path: PathBuf, profile: &str) -> Result<Self> {
-        Ok(Self { last: read(&path, profile)?.into(), path, profile: profile.to_owned() })
+    pub fn open(path: PathBuf, profile: &str, options: Options) -> Result<Self> {
+        Ok(Self { last: read(&path, profile, options)?.into(), options, path, profile: profile.to_owned() })
     }
 }
 
@@ -42,7 +44,7 @@ impl CredentialProvider for CredentialsFile {
         Self: 'b,
     {
         let mut last = self.last.locked();
-        if let Ok(current) = read(&self.path, &self.profile) {
+        if let Ok(current) = read(&self.path, &self.profile, self.options) {
             *last = current;
         }
         Box::pin(std::future::ready(Ok(Arc::clone(&last))))

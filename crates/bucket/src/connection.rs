@@ -1,0 +1,74 @@
+//! What the streams of one bucket share: the store, the key, and the result of the probe.
+
+use crate::error::{Error, Result};
+use crate::location::join;
+use crate::meter::{Meter, Metered};
+use crate::probe::{VersionForm, probe, remove_probe};
+use highwater_base::Lock as _;
+use highwater_objects::seal::Sealer;
+use highwater_objects::{Fault, Objects, Store};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+/// Failed probes whose objects are deleted later. In a longer outage, the further ones have stored nothing.
+const FAILED_PROBES_MAX: usize = 4;
+
+pub(crate) type Entropy = Box<dyn Fn() -> u64 + Send + Sync>;
+
+pub(crate) struct Connection {
+    pub store: Arc<dyn Store>,
+    pub sealer: Sealer,
+    pub meter: Arc<Meter>,
+    pub warn: fn(&str),
+    pub random: Entropy,
+    /// Set once the probe has passed.
+    form: OnceLock<VersionForm>,
+    /// Their names. Held during a probe, so that no write passes it.
+    failed_probes: Mutex<Vec<String>>,
+}
+
+impl Connection {
+    pub fn new(store: Arc<dyn Store>, sealer: Sealer, meter: Arc<Meter>, warn: fn(&str), random: Entropy) -> Self {
+        Self { store, sealer, meter, warn, random, form: OnceLock::new(), failed_probes: Mutex::default() }
+    }
+
+    pub fn form(&self) -> VersionForm {
+        self.form.get().copied().unwrap_or_default()
+    }
+
+    /// Blocks until the requests of `task` have ended.
+    pub fn run<T>(&self, patience: Duration, task: impl AsyncFnOnce(&dyn Objects) -> T) -> T {
+        let objects = Metered { objects: self.store.objects(patience), meter: &self.meter };
+        let mut result = None;
+        self.store.block_on(Box::pin(async { result = Some(task(&objects).await) }));
+        result.expect("the task has ended")
+    }
+
+    /// Probes the provider below `prefix`, unless that has succeeded before. Every write needs it.
+    pub fn require_conditions(&self, prefix: &str, patience: Duration) -> Result<()> {
+        let mut failed = self.failed_probes.locked();
+        if self.form.get().is_some() {
+            return Ok(());
+        }
+        let name = join(prefix, &format!("probe-{:016x}", (self.random)()));
+        let verdict = match self.run(patience, async |objects| probe(objects, &name).await) {
+            Ok(form) => Ok(form),
+            Err(Fault::Unsupported(finding)) => Err(Error::Unsafe { provider: self.store.provider(), finding }),
+            Err(fault @ Fault::Denied(_)) => Err(fault.into()),
+            Err(fault) => {
+                failed.push(name);
+                failed.truncate(FAILED_PROBES_MAX);
+                return Err(fault.into());
+            }
+        };
+        failed.push(name);
+        let names = std::mem::take(&mut *failed);
+        let removed = self.run(patience, async |objects| remove_probe(objects, &names).await);
+        let form = verdict?;
+        if let Err(fault) = removed {
+            (self.warn)(&format!("cannot delete objects, so the bucket will keep growing while this lasts: {fault}"));
+        }
+        self.form.get_or_init(|| form);
+        Ok(())
+    }
+}

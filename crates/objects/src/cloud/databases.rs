@@ -1,0 +1,175 @@
+//! The requests that a database in a bucket needs: whole objects, conditional PUTs and ordered listings.
+
+use super::CloudStore;
+use super::attempt;
+use super::failure::{Failure, FailureKind};
+use super::link::BYTES_PER_SECOND_MIN;
+use super::provider::{Provider, Versions};
+use super::retry::Retries;
+use crate::store::{Condition, Fault, Listed, Object, Objects, Pending, Store};
+use futures_util::future::LocalBoxFuture;
+use futures_util::{FutureExt as _, TryStreamExt as _};
+use highwater_base::Millis;
+use object_store::path::Path;
+use object_store::{Error, ObjectStoreExt as _, PutMode, PutPayload, UpdateVersion};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+impl Store for CloudStore {
+    fn objects(&self, patience: Duration) -> Box<dyn Objects + '_> {
+        Box::new(Requests { provider: &self.provider, patience })
+    }
+
+    fn block_on(&self, task: LocalBoxFuture<'_, ()>) {
+        self.runtime().block_on(task);
+    }
+
+    fn time(&self) -> Option<Millis> {
+        Some(Millis(self.observed.time()?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64))
+    }
+
+    fn provider(&self) -> String {
+        self.provider.name.clone()
+    }
+}
+
+struct Requests<'a> {
+    provider: &'a Provider,
+    /// How long a response may take to begin.
+    patience: Duration,
+}
+
+fn fault(Failure { kind, message }: Failure) -> Fault {
+    if kind == FailureKind::Denied { Fault::Denied(message) } else { Fault::Unavailable(message) }
+}
+
+/// Unlike `Path::from`, this encodes nothing, so a listing returns the same names.
+fn path(name: &str) -> Result<Path, Fault> {
+    Path::parse(name).map_err(|error| Fault::Denied(error.to_string()))
+}
+
+async fn within<T>(limit: Duration, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    tokio::time::timeout(limit, request).await.unwrap_or_else(|_| {
+        let source = format!("the bucket did not respond within {} s", limit.as_secs()).into();
+        Err(Error::Generic { store: "timeout", source })
+    })
+}
+
+impl Requests<'_> {
+    async fn with_retries<T>(&self, call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Failure> {
+        let started = Instant::now();
+        let mut retries = Retries::FIRST;
+        loop {
+            let failure = match attempt::run(retries.mode, call()).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            let time_left = self.patience.saturating_sub(started.elapsed());
+            tokio::time::sleep(retries.pause_after(failure.kind, time_left).ok_or(failure)?).await;
+        }
+    }
+
+    async fn download(&self, path: &Path) -> Result<Object, Error> {
+        let response = within(self.patience, self.provider.client.get(path)).await?;
+        let version = match self.provider.versions {
+            Versions::ETag => response.meta.e_tag.clone(),
+            Versions::Generation => response.meta.version.clone(),
+        };
+        Ok(Object { bytes: response.bytes().await?, version: version.unwrap_or_default() })
+    }
+
+    fn put_mode(&self, condition: Condition) -> PutMode {
+        match (condition, self.provider.versions) {
+            (Condition::None, _) => PutMode::Overwrite,
+            (Condition::Absent, _) => PutMode::Create,
+            (Condition::Version(tag), Versions::ETag) => {
+                PutMode::Update(UpdateVersion { e_tag: Some(tag), version: None })
+            }
+            (Condition::Version(number), Versions::Generation) => {
+                PutMode::Update(UpdateVersion { e_tag: None, version: Some(number) })
+            }
+        }
+    }
+
+    async fn list_pages(&self, folder: &Path, after: Option<&Path>, limit: usize) -> Result<Vec<Listed>, Error> {
+        let mut objects = match after {
+            Some(after) => self.provider.client.list_with_offset(Some(folder), after),
+            None => self.provider.client.list(Some(folder)),
+        };
+        let mut listed = Vec::new();
+        while listed.len() < limit {
+            let Some(object) = within(self.patience, objects.try_next()).await? else { break };
+            // Azure's emulator ignores the offset.
+            if Some(&object.location) > after {
+                listed.extend(
+                    object.location.filename().map(|name| Listed { name: name.to_owned(), bytes: object.size }),
+                );
+            }
+        }
+        Ok(listed)
+    }
+}
+
+impl Objects for Requests<'_> {
+    fn get<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Object>> {
+        async move {
+            let path = path(name)?;
+            match self.with_retries(async || self.download(&path).await).await {
+                // A proxy's 404, or that for a missing bucket, must not look like the end of a stream.
+                Err(failure) if failure.kind == FailureKind::NoSuchObject => Ok(None),
+                object => object.map(Some).map_err(fault),
+            }
+        }
+        .boxed_local()
+    }
+
+    fn put<'a>(&'a self, name: &'a str, bytes: Vec<u8>, condition: Condition) -> Pending<'a, bool> {
+        async move {
+            let path = path(name)?;
+            let limit = self.patience + Duration::from_secs(bytes.len() as u64 / BYTES_PER_SECOND_MIN);
+            let is_conditional = condition != Condition::None;
+            let mode = self.put_mode(condition);
+            let payload = PutPayload::from(bytes);
+            let upload = async || {
+                let client = self.provider.uploader(&payload)?;
+                within(limit, client.put_opts(&path, payload.clone(), mode.clone().into())).await
+            };
+            let Err(failure) = self.with_retries(upload).await else { return Ok(true) };
+            match failure.kind {
+                FailureKind::Conflict | FailureKind::NoSuchObject if is_conditional => Ok(false),
+                FailureKind::Unsupported if is_conditional => Err(Fault::Unsupported(failure.message)),
+                _ => Err(fault(failure)),
+            }
+        }
+        .boxed_local()
+    }
+
+    fn list<'a>(&'a self, folder: &'a str, after: Option<&'a str>, limit: usize) -> Pending<'a, Vec<Listed>> {
+        async move {
+            let after = after.map(|after| path(&format!("{folder}/{after}"))).transpose()?;
+            let folder = path(folder)?;
+            self.with_retries(async || self.list_pages(&folder, after.as_ref(), limit).await).await.map_err(fault)
+        }
+        .boxed_local()
+    }
+
+    fn folders<'a>(&'a self, folder: &'a str) -> Pending<'a, Vec<String>> {
+        async move {
+            let folder = path(folder)?;
+            let list = async || within(self.patience, self.provider.client.list_with_delimiter(Some(&folder))).await;
+            let folders = self.with_retries(list).await.map_err(fault)?.common_prefixes;
+            Ok(folders.iter().filter_map(|folder| folder.filename().map(str::to_owned)).collect())
+        }
+        .boxed_local()
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Pending<'a, ()> {
+        async move {
+            let path = path(name)?;
+            match self.with_retries(async || within(self.patience, self.provider.client.delete(&path)).await).await {
+                Err(failure) if failure.is_not_found() => Ok(()),
+                deleted => deleted.map_err(fault),
+            }
+        }
+        .boxed_local()
+    }
+}

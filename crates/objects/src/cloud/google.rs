@@ -1,0 +1,30 @@
+//! Google Cloud Storage, configured by `GOOGLE_` variables and the application default credentials.
+
+use super::environment::{check_line, is_name};
+use super::provider::{Provider, Setup, Versions};
+use anyhow::{Context as _, Result, ensure};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Key};
+use object_store::{ClientConfigKey, ClientOptions};
+use std::sync::Arc;
+
+const FAMILY: &str = "GOOGLE_";
+
+pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
+    let Setup { bucket, mut environment, connector, retry, .. } = setup;
+    ensure!(is_name(bucket), "the name of a bucket has only letters, digits, dots, hyphens and underscores");
+    environment.isolate(|name| name.starts_with(FAMILY));
+    // The builder's own options would allow connections without TLS.
+    let mut builder = GoogleCloudStorageBuilder::new().with_client_options(ClientOptions::new());
+    for (key, name, value) in environment.settings(FAMILY) {
+        let checked = match key {
+            Key::BaseUrl => environment.check_endpoint(value, "GOOGLE_ALLOW_HTTP"),
+            Key::ServiceAccountKey | Key::Client(ClientConfigKey::ProxyCaCertificate) => Ok(()),
+            _ => check_line(value),
+        };
+        checked.with_context(|| name.to_owned())?;
+        builder = builder.with_config(key, if key == Key::BaseUrl { value.trim_end_matches('/') } else { value });
+    }
+    let builder = builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(connector);
+    let client = Arc::new(builder.build().context("cannot configure the client of Google Cloud Storage")?);
+    Ok(Provider { name: "Google Cloud Storage".to_owned(), client, uploads: None, versions: Versions::Generation })
+}

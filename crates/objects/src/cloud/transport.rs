@@ -1,0 +1,346 @@
+//! The library's HTTP client. Its own limits the time of a whole request; this one limits the time without progress.
+
+use super::attempt::{self, Mode};
+use super::environment::is_true;
+use super::failure::{ErrorBody, Seen};
+use super::link::{BUFFERED_BYTES_MAX, BYTES_PER_SECOND_MIN, Link};
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use highwater_base::Lock as _;
+use http_body_util::BodyExt as _;
+use hyper::StatusCode;
+use hyper::body::{Body, Frame, SizeHint};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+};
+use object_store::{ClientConfigKey as Key, ClientOptions};
+use reqwest::{Certificate, NoProxy, Proxy};
+use rustls::pki_types::CertificateDer;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, SystemTime};
+use tokio::sync::watch;
+use tokio::time::{Instant, Sleep, sleep};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request or a response may make no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+const FRAME_BYTES: usize = 32 << 10;
+/// The rest of an error's body is not read.
+const ERROR_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Debug, Clone)]
+pub(super) struct Connector {
+    roots: Vec<Certificate>,
+    pub observed: Arc<Observed>,
+}
+
+/// What the requests to one bucket have shown.
+#[derive(Debug, Default)]
+pub(super) struct Observed {
+    /// The `Date` of the last successful response, and when that arrived.
+    date: Mutex<Option<(SystemTime, Instant)>>,
+    link: Mutex<Link>,
+    /// Rises when a connection fails. The idle ones are then dropped too: a router that forgot one has forgotten all.
+    generation: AtomicU64,
+}
+
+impl Observed {
+    /// The provider's clock.
+    pub fn time(&self) -> Option<SystemTime> {
+        let (date, arrived) = (*self.date.locked())?;
+        date.checked_add(arrived.elapsed())
+    }
+
+    fn record_date(&self, response: &reqwest::Response) {
+        let text = response.headers().get("date").filter(|_| response.status().is_success());
+        if let Some(date) = text.and_then(|text| httpdate::parse_http_date(text.to_str().ok()?).ok()) {
+            *self.date.locked() = Some((date, Instant::now()));
+        }
+    }
+}
+
+/// A request from its start to the end of its response.
+struct InFlight {
+    observed: Arc<Observed>,
+    generation: u64,
+    buffered_bytes: u64,
+    mode: Mode,
+}
+
+impl InFlight {
+    fn begin(observed: Arc<Observed>, bytes: u64) -> Self {
+        let buffered_bytes = bytes.min(BUFFERED_BYTES_MAX);
+        observed.link.locked().buffered_bytes += buffered_bytes;
+        Self { generation: observed.generation.load(Relaxed), observed, buffered_bytes, mode: attempt::mode() }
+    }
+
+    /// How long it may make no progress.
+    fn silence_max(&self, at_most: Duration) -> Duration {
+        if self.mode == Mode::Impatient { self.observed.link.locked().silence_max().min(at_most) } else { at_most }
+    }
+
+    fn drop_connections(&self) {
+        self.observed.generation.fetch_max(self.generation + 1, Relaxed);
+    }
+
+    fn failed(&self, error: reqwest::Error) -> HttpError {
+        if !error.is_connect() {
+            self.drop_connections();
+        }
+        // Every request can be repeated, so the kind need not say whether it was sent.
+        let kind = if error.is_builder() { HttpErrorKind::Unknown } else { HttpErrorKind::Request };
+        HttpError::new_boxed(kind, format!("{:#}", anyhow::Error::new(error.without_url())).into())
+    }
+
+    fn stalled(&self, timeout: Duration) -> HttpError {
+        self.drop_connections();
+        attempt::report(Some(Seen::Silence));
+        // The library does not repeat a request after an error of an unknown kind.
+        let kind = if self.mode == Mode::Impatient { HttpErrorKind::Unknown } else { HttpErrorKind::Timeout };
+        HttpError::new_boxed(kind, format!("no response within {} s", timeout.as_secs()).into())
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.observed.link.locked().buffered_bytes -= self.buffered_bytes;
+    }
+}
+
+impl Connector {
+    pub fn new(roots: Vec<CertificateDer<'static>>) -> Self {
+        let usable = roots.into_iter().filter(|root| rustls::RootCertStore::empty().add(root.clone()).is_ok());
+        Self { roots: usable.filter_map(|root| Certificate::from_der(&root).ok()).collect(), observed: Arc::default() }
+    }
+
+    /// Also trusts the certificate authorities in a PEM file.
+    pub fn trust(&mut self, bundle: &[u8]) -> Result<()> {
+        let roots = Certificate::from_pem_bundle(bundle)?;
+        ensure!(!roots.is_empty(), "it has no PEM certificate");
+        self.roots.extend(roots);
+        Ok(())
+    }
+
+    fn transport(&self, options: &ClientOptions, stall_timeout: Duration) -> reqwest::Result<Transport> {
+        let pool = Mutex::new((0, self.client(options)?));
+        Ok(Transport { connector: self.clone(), options: options.clone(), pool, stall_timeout })
+    }
+
+    fn client(&self, options: &ClientOptions) -> reqwest::Result<reqwest::Client> {
+        let value = |key| options.get_config_value(&key);
+        let is_set = |key| value(key).is_some_and(|value| is_true(&value));
+        let of_proxy = Certificate::from_pem_bundle(value(Key::ProxyCaCertificate).unwrap_or_default().as_bytes())?;
+        let mut builder = reqwest::Client::builder()
+            .user_agent(
+                value(Key::UserAgent).unwrap_or_else(|| concat!("highwater/", env!("CARGO_PKG_VERSION")).to_owned()),
+            )
+            .connect_timeout(CONNECT_TIMEOUT)
+            .default_headers(options.get_default_headers().cloned().unwrap_or_default())
+            .http1_only()
+            .https_only(!is_set(Key::AllowHttp))
+            .tls_certs_only(self.roots.iter().cloned().chain(of_proxy))
+            .danger_accept_invalid_certs(is_set(Key::AllowInvalidCertificates));
+        if let Some(url) = value(Key::ProxyUrl) {
+            builder = builder.proxy(
+                Proxy::all(url)?.no_proxy(value(Key::ProxyExcludes).and_then(|list| NoProxy::from_string(&list))),
+            );
+        }
+        builder.build()
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let transport = self.transport(options, STALL_TIMEOUT);
+        transport
+            .map(HttpClient::new)
+            .map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })
+    }
+}
+
+#[derive(Debug)]
+struct Transport {
+    connector: Connector,
+    options: ClientOptions,
+    /// The open connections, and their [`Observed::generation`].
+    pool: Mutex<(u64, reqwest::Client)>,
+    stall_timeout: Duration,
+}
+
+/// Reports the code of an error, and leaves the library a summary of its body to quote.
+async fn read_refusal(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (head, mut body) = response.into_parts();
+    let mut bytes = Vec::new();
+    while bytes.len() < ERROR_BYTES_MAX
+        && let Some(frame) = body.frame().await
+    {
+        bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+    }
+    let text = String::from_utf8_lossy(&bytes).into_owned();
+    let ErrorBody { code, summary } =
+        ErrorBody::parse(&text).unwrap_or(ErrorBody { code: String::new(), summary: text });
+    attempt::report(Some(Seen::Refusal { status: head.status.as_u16(), code }));
+    if head.status == StatusCode::TOO_MANY_REQUESTS && attempt::mode() != Mode::Plain {
+        return Err(HttpError::new_boxed(HttpErrorKind::Unknown, format!("{}: {summary}", head.status).into()));
+    }
+    Ok(HttpResponse::from_parts(head, summary.into()))
+}
+
+impl Transport {
+    fn client(&self, generation: u64) -> reqwest::Result<reqwest::Client> {
+        let mut pool = self.pool.locked();
+        if pool.0 < generation {
+            *pool = (generation, self.connector.client(&self.options)?);
+        }
+        Ok(pool.1.clone())
+    }
+
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (head, mut body) = request.into_parts();
+        let left = body.content_length() as u64;
+        let mut chunks = VecDeque::new();
+        while let Some(frame) = body.frame().await {
+            chunks.extend(frame?.into_data().ok().filter(|chunk| !chunk.is_empty()));
+        }
+        attempt::report(None);
+        let in_flight = InFlight::begin(self.connector.observed.clone(), left);
+        let client = self.client(in_flight.generation).map_err(|error| in_flight.failed(error))?;
+        // The request is signed already, so add no header here. The HTTP client adds only `Host`, which the signature
+        // covers, and `Accept`, `User-Agent`, `Content-Length` and the default headers, which it need not cover.
+        let request = client.request(head.method, head.uri.to_string());
+        let (sent, mut progress) = watch::channel(0);
+        let body = if left == 0 { Bytes::new().into() } else { reqwest::Body::wrap(Upload { chunks, left, sent }) };
+        let mut response = pin!(request.headers(head.headers).body(body).send());
+        let started = Instant::now();
+        let mut progressed = started;
+        let response = loop {
+            let buffered = BUFFERED_BYTES_MAX.min(*progress.borrow_and_update());
+            // Computed again after each wait, because other uploads may have begun to share the link.
+            let timeout =
+                in_flight.silence_max(self.stall_timeout + Duration::from_secs(buffered / BYTES_PER_SECOND_MIN));
+            let Some(wait) = timeout.checked_sub(progressed.elapsed()) else { return Err(in_flight.stalled(timeout)) };
+            tokio::select! {
+                biased;
+                response = &mut response => break response.map_err(|error| in_flight.failed(error))?,
+                Ok(()) = progress.changed() => progressed = Instant::now(),
+                () = sleep(wait) => {}
+            }
+        };
+        let is_success = response.status().is_success();
+        // A refusal can arrive before the upload has ended.
+        if is_success || left == 0 {
+            in_flight.observed.link.locked().record(left, started.elapsed());
+        }
+        in_flight.observed.record_date(&response);
+        let timeout = in_flight.silence_max(self.stall_timeout);
+        let deadline = Box::pin(sleep(timeout));
+        let watched = |body| HttpResponseBody::new(Download { body, in_flight, timeout, deadline });
+        let response = hyper::Response::from(response).map(watched);
+        if is_success { Ok(response) } else { read_refusal(response).await }
+    }
+}
+
+impl HttpService for Transport {
+    fn call<'a: 'b, 'b>(
+        &'a self,
+        request: HttpRequest,
+    ) -> Pin<Box<dyn Future<Output = Result<HttpResponse, HttpError>> + Send + 'b>>
+    where
+        Self: 'b,
+    {
+        Box::pin(self.send(request))
+    }
+}
+
+/// A request's body, which counts the bytes that the connection has taken.
+struct Upload {
+    chunks: VecDeque<Bytes>,
+    left: u64,
+    sent: watch::Sender<u64>,
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let Some(mut chunk) = self.chunks.pop_front() else { return Poll::Ready(None) };
+        if chunk.len() > FRAME_BYTES {
+            self.chunks.push_front(chunk.split_off(FRAME_BYTES));
+        }
+        self.left -= chunk.len() as u64;
+        self.sent.send_modify(|sent| *sent += chunk.len() as u64);
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.left)
+    }
+}
+
+/// A response's body, which fails when it stalls.
+struct Download {
+    body: reqwest::Body,
+    in_flight: InFlight,
+    timeout: Duration,
+    deadline: Pin<Box<Sleep>>,
+}
+
+impl Body for Download {
+    type Data = Bytes;
+    type Error = HttpError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
+        let timeout = self.timeout;
+        if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
+            self.deadline.as_mut().reset(Instant::now() + timeout);
+            return Poll::Ready(frame.map(|frame| frame.map_err(|error| self.in_flight.failed(error))));
+        }
+        ready!(self.deadline.as_mut().poll(context));
+        Poll::Ready(Some(Err(self.in_flight.stalled(timeout))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    /// Downloads 40 bytes, of which the server sends `count`, one every 50 ms. The timeout is half of that time.
+    async fn download(count: usize) -> Result<Bytes, HttpError> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 40\r\n\r\n").await.unwrap();
+            for _ in 0..count {
+                sleep(Duration::from_millis(50)).await;
+                stream.write_u8(1).await.unwrap();
+            }
+            std::future::pending::<()>().await;
+        });
+        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+        let connector = Connector::new(Vec::new());
+        let transport = connector.transport(&ClientOptions::new(), Duration::from_secs(1)).unwrap();
+        transport.pool.locked().1 = client;
+        transport.send(hyper::Request::get(url).body(Bytes::new().into()).unwrap()).await?.into_body().bytes().await
+    }
+
+    #[tokio::test]
+    async fn only_a_stalled_download_times_out() {
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let (slow, stalled) = tokio::join!(download(40), download(2));
+        assert_eq!(slow.unwrap().len(), 40);
+        assert_eq!(stalled.unwrap_err().kind(), HttpErrorKind::Timeout);
+    }
+}

@@ -1,5 +1,5 @@
-//! `cargo xtask test`, which changes no source file. Its first tier is the product's tests and a short simulation.
-//! With `--all` it is the *gate*, and also runs the second: lints, packages, clients and the remaining simulations.
+//! `cargo xtask test`, which changes no source file. Its first tier is the unit tests, with a short simulation, and the
+//! main process tests. With `--all` it is the *gate*, and also runs the second: all other tests, lints and packages.
 //!
 //! Both tiers are one schedule, so that the second uses the cores that are idle while the first one's tests wait.
 
@@ -7,7 +7,6 @@ use crate::demo::Demo;
 use crate::process::{self, run};
 use crate::schedule::Concurrency::{Background, Exclusive, Shared};
 use crate::schedule::{self, State, Step};
-use crate::workspace::{Linter, Simulations, report_warnings, simulate};
 use crate::{console, dist, interop, packages, sqlite, tools, workspace};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use std::io::{BufRead as _, BufReader};
@@ -21,8 +20,8 @@ pub const ERROR_PREFIX: &str = "xtask: ";
 /// Lines of a step's error that the final report repeats.
 const ERROR_LINES_MAX: usize = 40;
 
-/// The steps that run without `--all`.
-const FIRST_TIER: [&str; 3] = ["build", "tests", "simulator-short"];
+/// The steps that run without `--all`, one after the other.
+const FIRST_TIER: [&str; 2] = ["build", "tests"];
 
 /// Defaults for the steps' builds. In a single build, incremental state, debug information and splitting crates into
 /// units only cost time and space.
@@ -38,23 +37,23 @@ const STEPS: &[Step] = &[
     Step { name: "tests", concurrency: Exclusive, needs: BUILD, run: workspace::test },
     // Its tests of expiry leave the server only half a second.
     Step { name: "suite", concurrency: Exclusive, needs: BUILD, run: || interop::suite(&[]) },
-    Step { name: "simulator-short", concurrency: Background, needs: BUILD, run: || simulate(Simulations::Short) },
     Step { name: "build-rest", concurrency: Background, needs: BUILD, run: workspace::build_rest },
+    Step { name: "tests-rest", concurrency: Exclusive, needs: BUILD_REST, run: workspace::test_rest },
     Step { name: "packages", concurrency: Shared, needs: BUILD, run: packages::test },
     Step { name: "clients", concurrency: Shared, needs: BUILD, run: || interop::clients(&[]) },
     Step { name: "console", concurrency: Shared, needs: BUILD, run: console::test },
     Step { name: "bench", concurrency: Shared, needs: BUILD_REST, run: bench },
     Step { name: "demo-full", concurrency: Shared, needs: BUILD, run: || Demo::Quick.test() },
     Step { name: "haproxy", concurrency: Shared, needs: BUILD, run: crate::failover::haproxy },
-    Step { name: "sqlite", concurrency: Shared, needs: BUILD, run: sqlite::test },
+    Step { name: "sqlite", concurrency: Shared, needs: BUILD_REST, run: sqlite::test },
     Step { name: "demo-short", concurrency: Shared, needs: BUILD, run: || Demo::Short.test() },
     Step { name: "format", concurrency: Background, needs: &[], run: || run("cargo", &["fmt", "--all", "--check"]) },
     Step { name: "downloads", concurrency: Background, needs: &[], run: downloads },
-    Step { name: "lints", concurrency: Background, needs: BUILD_REST, run: || report_warnings(Linter::Clippy) },
-    Step { name: "docs", concurrency: Background, needs: BUILD_REST, run: || report_warnings(Linter::Rustdoc) },
+    Step { name: "lints", concurrency: Background, needs: BUILD, run: workspace::lints },
+    Step { name: "docs", concurrency: Background, needs: BUILD, run: workspace::docs },
     Step { name: "scripts", concurrency: Background, needs: &["downloads"], run: lint_scripts },
     Step { name: "doctests", concurrency: Background, needs: BUILD, run: workspace::doctests },
-    Step { name: "simulator-rest", concurrency: Background, needs: BUILD, run: || simulate(Simulations::Rest) },
+    Step { name: "simulator", concurrency: Background, needs: BUILD_REST, run: workspace::simulate },
 ];
 
 /// Runs the named steps, or else the first tier, or with `--all` both tiers.
@@ -102,7 +101,7 @@ fn unknown_step(name: &str) -> anyhow::Error {
 fn select(arguments: &[&str]) -> Result<Vec<&'static Step>> {
     let mut wanted = Vec::new();
     for name in arguments.iter().copied().filter(|word| !["--install", "--all"].contains(word)) {
-        // `simulator` selects `simulator-short` and `simulator-rest`.
+        // `tests` selects `tests` and `tests-rest`.
         let matches = |step: &&str| *step == name || step.split('-').next() == Some(name);
         let parts = Vec::from_iter(STEPS.iter().map(|step| step.name).filter(matches));
         ensure!(!parts.is_empty(), unknown_step(name));
@@ -159,6 +158,9 @@ fn run_in_child(xtask: &Path, step: &Step, gate_started: Instant) -> Result<()> 
     let verdict = if status.success() { "passed" } else { "FAILED" };
     let (seconds, total_seconds) = (started.elapsed().as_secs(), gate_started.elapsed().as_secs());
     println!("== {name} {verdict} in {seconds} s, {total_seconds} s after the start");
+    if FIRST_TIER.last() == Some(&name) {
+        println!("== the first tier {verdict} in {total_seconds} s");
+    }
     ensure!(status.success(), "{}", if error.is_empty() { status.to_string() } else { error });
     Ok(())
 }
@@ -205,7 +207,7 @@ mod tests {
     fn build_is_added_only_for_steps_that_need_it() {
         assert_eq!(selected(&["demo"]), ["build", "demo-full", "demo-short"]);
         assert_eq!(selected(&["downloads", "format"]), ["format", "downloads"]);
-        assert_eq!(selected(&["lints"]), ["build", "build-rest", "lints"]);
+        assert_eq!(selected(&["sqlite"]), ["build", "build-rest", "sqlite"]);
         for typo in ["typo", "sim", "--al"] {
             assert!(select(&[typo]).is_err(), "{typo}");
         }
@@ -220,8 +222,8 @@ mod tests {
 
     #[test]
     fn first_word_selects_all_parts_of_a_step() {
-        assert_eq!(selected(&["simulator"]), ["build", "simulator-short", "simulator-rest"]);
-        assert_eq!(selected(&["simulator-rest"]), ["build", "simulator-rest"]);
+        assert_eq!(selected(&["tests"]), ["build", "tests", "build-rest", "tests-rest"]);
+        assert_eq!(selected(&["tests-rest"]), ["build", "build-rest", "tests-rest"]);
         assert_eq!(selected(&["build"]), ["build", "build-rest"]);
     }
 

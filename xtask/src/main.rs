@@ -11,6 +11,7 @@ mod demo;
 mod dist;
 mod dist_test;
 mod failover;
+mod first_tier;
 mod fuzz;
 mod gate;
 mod interop;

@@ -22,12 +22,12 @@ enum Source {
 /// The oldest supported version, and the first one that writes a page before its frame header.
 const PINNED: [(&str, Source); 2] = [("3.40.1", Source::Npm("8.1.0")), ("3.55.0", Source::Crate("=0.41.0"))];
 
-/// The `sqlite` step of `cargo xtask test`. The `tests` step has already covered the system's version.
+/// The `sqlite` step of `cargo xtask test`. The `tests-rest` step covers the system's version.
 pub fn test() -> Result<()> {
     let system = checked(command("/usr/bin/sqlite3").arg("--version"))?;
     for (version, source) in PINNED {
         if system.split(' ').next() == Some(version) {
-            println!("SQLite {version} is the system's version, which the step `tests` covers");
+            println!("SQLite {version} is the system's version, which the step `tests-rest` covers");
             continue;
         }
         let folder = root().join(target()).join("sqlite").join(version);
@@ -41,7 +41,7 @@ pub fn test() -> Result<()> {
 
 /// Runs the VFS and capture tests on the SQLite of the newest better-sqlite3 and libsqlite3-sys, and the host tests on the newest apsw.
 pub fn newest() -> Result<()> {
-    workspace::build()?;
+    workspace::build_rest()?;
     for source in [Source::Npm("latest"), Source::Crate("*")] {
         let folder = tempfile::tempdir()?;
         let version = compile(source, folder.path())?;

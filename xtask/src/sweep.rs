@@ -22,7 +22,7 @@ const TEST_BINARIES: [(&str, &[&str]); 6] = [
 
 /// Runs every binary, even after a failure.
 pub fn run() -> Result<()> {
-    workspace::build()?;
+    workspace::build_rest()?;
     let mut failed = Vec::new();
     for (binary, filters) in TEST_BINARIES {
         println!("== {binary}");

@@ -26,7 +26,7 @@ use Source::{Debian, Rustup};
 /// A command that must succeed, what provides it, and the steps that need it.
 const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["cargo", "fmt", "--version"], Rustup("rustfmt"), &["format"]),
-    (&["cargo", "clippy", "--version"], Rustup("clippy"), &["build"]),
+    (&["cargo", "clippy", "--version"], Rustup("clippy"), &["lints", "tests"]),
     (&["test", "-f", "/usr/include/sqlite3.h"], Debian("libsqlite3-dev"), &["build"]),
     (&["curl", "--version"], Debian("curl"), &["tests"]),
     (&["git", "--version"], Debian("git"), &["tests"]),
@@ -61,7 +61,8 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
 ];
 
 fn needed(by: &[&str], steps: &[&str]) -> bool {
-    by.iter().any(|step| steps.contains(step))
+    // `tests-rest` needs the same tools as `tests`.
+    steps.iter().any(|step| by.contains(&step.trim_end_matches("-rest")))
 }
 
 /// The probes that fail, each with what provides its tool.

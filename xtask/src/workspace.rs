@@ -1,8 +1,8 @@
-//! Builds and lints the workspace once for all steps of `cargo xtask test`, and runs its test binaries in parallel.
+//! Builds and lints the workspace for `cargo xtask test`, and runs its test binaries in parallel.
 
 use crate::interop::target;
-use crate::process::{self, command, root};
-use crate::tmpfs;
+use crate::process::{self, checked, command, root};
+use crate::{first_tier, tmpfs};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -25,44 +25,24 @@ const END_TO_END_SPARE_THREADS: usize = 2;
 /// The simulator uses virtual time, so its tests have no timeouts and can run whenever a core is idle.
 const SIMULATOR: &str = "sim";
 
-/// Selects the short simulation: random faults on a cluster, for each service and for capture.
-const SHORT_SIMULATION: &str = "::random_faults_";
-
 /// Test binaries that start many servers. Those of the storage crates always use the disk.
 const IN_MEMORY: [&str; 3] = [END_TO_END, "http", "xrpc"];
 
-/// The fuzz targets are behind a feature because they have no `main`. Here they only have to compile.
+/// The fuzz targets are behind a feature because they have no `main`. Only clippy checks them.
 const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
 
 /// What the gate builds. Any other selection resolves other features and compiles again.
-const WORKSPACE: [&str; 4] =
-    ["--locked", "--workspace", "--features=highwater/s3,highwater/system-tools", FUZZ_TARGETS];
+const WORKSPACE: [&str; 3] = ["--locked", "--workspace", "--features=highwater/s3,highwater/system-tools"];
 
-/// The targets that the tests need. Choosing targets instead of packages keeps the features of [`WORKSPACE`].
-const TEST_TARGETS: [&str; 3] = ["--lib", "--bin=highwater", "--tests"];
+/// The cluster simulator is slow to compile. It turns on no feature of its own, so leaving it out changes no other crate.
+const WITHOUT_SIMULATOR: &str = "--exclude=highwater-sim";
 
-/// Adds the benchmarks, the fuzz targets, the examples and xtask.
 const ALL_TARGETS: [&str; 4] = ["--lib", "--bins", "--tests", "--examples"];
 
 /// The files that keep cargo's messages from [`build`] and from [`build_rest`]. A step may read the first while the
 /// second is written.
 const TEST_MESSAGES: &str = "build-messages.json";
 const ALL_MESSAGES: &str = "build-rest-messages.json";
-
-/// A part of the simulator's tests. Each test is in exactly one.
-#[derive(Debug, Clone, Copy)]
-pub enum Simulations {
-    Short,
-    Rest,
-}
-
-/// A tool whose warnings the build collects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Linter {
-    /// Includes the compiler's own warnings.
-    Clippy,
-    Rustdoc,
-}
 
 /// A compiled test harness.
 struct TestBinary {
@@ -128,19 +108,48 @@ fn slowest(output: &str) -> Vec<(u64, &str)> {
     tests
 }
 
-/// Builds the executable, the extension and the tests together.
+/// Builds the executable, the extension and the first tier's tests.
 pub fn build() -> Result<()> {
-    store_messages(TEST_MESSAGES, &compile(&WORKSPACE, &TEST_TARGETS)?)
+    let selection = [&WORKSPACE[..], &[WITHOUT_SIMULATOR], &first_tier::TEST_PROGRAMS].concat();
+    // Only `cargo test` can select the unit tests without every other test program.
+    let tests = messages(cargo().args(["test", "--no-run"]).args(&selection).args(first_tier::UNIT_TESTS))?;
+    // That leaves the extension in `deps`. This puts it beside the executable.
+    compile(&selection, &["--lib", "--bin=highwater"])?;
+    store_messages(TEST_MESSAGES, &tests)
 }
 
-/// Builds what [`build`] left out. Cargo repeats the warnings of the crates that were already built.
+/// Builds every target that is not built yet.
 pub fn build_rest() -> Result<()> {
     store_messages(ALL_MESSAGES, &compile(&WORKSPACE, &ALL_TARGETS)?)
 }
 
-/// Fails if `linter` had warnings in the last [`build_rest`].
-pub fn report_warnings(linter: Linter) -> Result<()> {
-    ensure_no_warnings(&last_messages(ALL_MESSAGES)?, linter)
+/// Fails on any warning of clippy or the compiler.
+pub fn lints() -> Result<()> {
+    clippy(&[&WORKSPACE[..], &[FUZZ_TARGETS]].concat())
+}
+
+/// Fails on any warning of rustdoc.
+pub fn docs() -> Result<()> {
+    rustdoc(&WORKSPACE)
+}
+
+fn clippy(selection: &[&str]) -> Result<()> {
+    let mut cargo = process::cargo();
+    cargo.args(["clippy", "--keep-going"]).args(selection).args(ALL_TARGETS);
+    ensure_no_warnings(&messages(&mut cargo)?)
+}
+
+fn rustdoc(selection: &[&str]) -> Result<()> {
+    let mut cargo = process::cargo();
+    // Rustdoc needs every crate checked. It reuses clippy's results if it has the same compiler, and the features of the
+    // tests, which `--examples` turns on.
+    cargo.args(["doc", "--no-deps", "--keep-going", "--lib", "--bins", "--examples"]).args(selection);
+    let sysroot = checked(command("rustc").arg("--print=sysroot"))?;
+    let driver = Path::new(sysroot.trim()).join("bin/clippy-driver");
+    if driver.exists() {
+        cargo.env("RUSTC_WORKSPACE_WRAPPER", driver).env("CLIPPY_ARGS", "");
+    }
+    ensure_no_warnings(&messages(&mut cargo)?)
 }
 
 pub fn doctests() -> Result<()> {
@@ -149,28 +158,40 @@ pub fn doctests() -> Result<()> {
     Ok(())
 }
 
-/// Runs the test binaries of the last [`build`], except the simulator's.
+/// Runs the first tier's tests, from the last [`build`].
 ///
 /// It does not call cargo, which another step may have locked.
 pub fn test() -> Result<()> {
-    let mut binaries = test_binaries(&last_messages(TEST_MESSAGES)?);
-    binaries.retain(|binary| binary.name != SIMULATOR);
+    let messages = last_messages(TEST_MESSAGES)?;
+    let chosen = first_tier::process_tests();
+    run_tests(test_binaries(&messages), &first_tier::only(&chosen))?;
+    let listing = checked(test_command_in(&messages, END_TO_END)?.arg("--list"))?;
+    first_tier::ensure_listed(&chosen, &listing)
+}
+
+/// Runs every test of the last [`build_rest`] that neither [`test()`] nor [`simulate`] runs.
+pub fn test_rest() -> Result<()> {
+    let first = test_binaries(&last_messages(TEST_MESSAGES)?);
+    let all = test_binaries(&last_messages(ALL_MESSAGES)?);
+    run_tests(remaining(all, &first), &first_tier::except(&first_tier::process_tests()))
+}
+
+fn remaining(mut all: Vec<TestBinary>, first: &[TestBinary]) -> Vec<TestBinary> {
+    let is_first = |binary: &TestBinary| first.iter().any(|other| other.executable == binary.executable);
+    all.retain(|binary| binary.name == END_TO_END || (binary.name != SIMULATOR && !is_first(binary)));
+    all
+}
+
+/// Runs the cluster simulator's tests from the last [`build_rest`].
+pub fn simulate() -> Result<()> {
+    let mut binaries = test_binaries(&last_messages(ALL_MESSAGES)?);
+    binaries.retain(|binary| binary.name == SIMULATOR);
     run_tests(binaries, &[])
 }
 
-/// Runs the simulator's tests from the last [`build`].
-pub fn simulate(part: Simulations) -> Result<()> {
-    let mut binaries = test_binaries(&last_messages(TEST_MESSAGES)?);
-    binaries.retain(|binary| binary.name == SIMULATOR);
-    match part {
-        Simulations::Short => run_tests(binaries, &[SHORT_SIMULATION]),
-        Simulations::Rest => run_tests(binaries, &["--skip", SHORT_SIMULATION]),
-    }
-}
-
-/// The command that runs one integration test binary of the last [`build`].
+/// The command that runs one integration test binary of the last [`build_rest`].
 pub fn test_command(name: &str) -> Result<Command> {
-    test_command_in(&last_messages(TEST_MESSAGES)?, name)
+    test_command_in(&last_messages(ALL_MESSAGES)?, name)
 }
 
 /// As [`test_command`], for the build that returned `messages`.
@@ -195,10 +216,9 @@ pub fn check_crates(directories: &BTreeSet<&Path>) -> Result<()> {
 
 /// Builds and lints the crates that these cargo arguments select, and returns cargo's messages.
 pub fn build_selection(selection: &[&str]) -> Result<Vec<Value>> {
-    let messages = compile(selection, &ALL_TARGETS)?;
-    ensure_no_warnings(&messages, Linter::Clippy)?;
-    ensure_no_warnings(&messages, Linter::Rustdoc)?;
-    Ok(messages)
+    clippy(selection)?;
+    rustdoc(selection)?;
+    compile(selection, &ALL_TARGETS)
 }
 
 fn messages_path(file: &str) -> PathBuf {
@@ -214,50 +234,38 @@ fn last_messages(file: &str) -> Result<Vec<Value>> {
     Ok(serde_json::from_slice(&stored)?)
 }
 
-/// Cargo, with the compiler wrapper that runs clippy and rustdoc.
+/// Cargo, with the compiler wrapper that leaves test harnesses unoptimized.
 fn cargo() -> Command {
     let mut cargo = process::cargo();
     cargo.env("RUSTC_WORKSPACE_WRAPPER", root().join("xtask/rustc-wrapper.sh"));
     cargo
 }
 
-/// Returns cargo's JSON messages, which name the test binaries and hold the warnings, also of unchanged crates.
 fn compile(selection: &[&str], targets: &[&str]) -> Result<Vec<Value>> {
-    let output = cargo()
-        .args(["build", "--keep-going", "--message-format=json"])
-        .args(selection)
-        .args(targets)
-        .stderr(Stdio::inherit())
-        .output()
-        .context("cargo could not be started")?;
+    messages(cargo().args(["build", "--keep-going"]).args(selection).args(targets))
+}
+
+/// Runs cargo and returns its JSON messages, which name the test binaries and hold the warnings, also of unchanged crates.
+fn messages(cargo: &mut Command) -> Result<Vec<Value>> {
+    cargo.arg("--message-format=json").stderr(Stdio::inherit());
+    let output = cargo.output().context("cargo could not be started")?;
     let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter().collect::<Result<Vec<_>, _>>()?;
-    ensure!(output.status.success(), "the build failed\n{}", String::from_iter(diagnostics(&messages, Linter::Clippy)));
+    ensure!(output.status.success(), "cargo failed\n{}", String::from_iter(diagnostics(&messages)));
     Ok(messages)
 }
 
-fn ensure_no_warnings(messages: &[Value], linter: Linter) -> Result<()> {
-    let warnings = diagnostics(messages, linter);
-    ensure!(warnings.is_empty(), "{linter:?} has {} warnings\n{}", warnings.len(), String::from_iter(warnings));
+fn ensure_no_warnings(messages: &[Value]) -> Result<()> {
+    let warnings = diagnostics(messages);
+    ensure!(warnings.is_empty(), "there are {} warnings\n{}", warnings.len(), String::from_iter(warnings));
     Ok(())
 }
 
-/// The distinct warnings and errors of `linter` in cargo's messages.
-fn diagnostics(messages: &[Value], linter: Linter) -> BTreeSet<&str> {
-    let mut found = BTreeSet::new();
-    for message in messages {
-        let diagnostic = &message["message"];
-        let code = diagnostic["code"]["code"].as_str().unwrap_or_default();
-        let source = if code.starts_with("rustdoc::") { Linter::Rustdoc } else { Linter::Clippy };
-        if source == linter
-            && let Some(text) = diagnostic["rendered"].as_str()
-        {
-            found.insert(text);
-        }
-    }
-    found
+/// The distinct warnings and errors in cargo's messages.
+fn diagnostics(messages: &[Value]) -> BTreeSet<&str> {
+    messages.iter().filter_map(|message| message["message"]["rendered"].as_str()).collect()
 }
 
-/// Runs all test binaries, even after a failure.
+/// Runs all test binaries, even after a failure. `filters` apply only to the end-to-end tests.
 fn run_tests(mut binaries: Vec<TestBinary>, filters: &[&str]) -> Result<()> {
     ensure!(!binaries.is_empty(), "cargo reported no test binaries");
     // The slowest start first.
@@ -271,7 +279,8 @@ fn run_tests(mut binaries: Vec<TestBinary>, filters: &[&str]) -> Result<()> {
 fn run_all(binaries: &[TestBinary], filters: &[&str]) -> Vec<String> {
     let queue = Mutex::new(binaries.iter());
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
-    let work = || std::iter::from_fn(next).filter_map(|binary| binary.run(filters).err()).collect::<Vec<_>>();
+    let run = |binary: &TestBinary| binary.run(if binary.name == END_TO_END { filters } else { &[] });
+    let work = || std::iter::from_fn(next).filter_map(|binary| run(binary).err()).collect::<Vec<_>>();
     std::thread::scope(|scope| {
         let workers = [(); PARALLEL_BINARIES].map(|()| scope.spawn(work));
         let errors = workers.into_iter().flat_map(|worker| worker.join().expect("the runner does not panic"));
@@ -288,26 +297,25 @@ mod tests {
     fn warning_of_two_targets_is_reported_once() {
         let warning = json!({"reason": "compiler-message", "message": {"level": "warning", "rendered": "unused"}});
         let messages = [warning.clone(), json!({"reason": "compiler-artifact"}), warning];
-        assert_eq!(diagnostics(&messages, Linter::Clippy), BTreeSet::from(["unused"]));
+        assert_eq!(diagnostics(&messages), BTreeSet::from(["unused"]));
     }
 
     #[test]
-    fn build_reports_warnings_of_clippy_and_rustdoc_even_for_an_unchanged_crate() {
+    fn warnings_of_clippy_and_rustdoc_fail_even_for_an_unchanged_crate() {
         let package = tempfile::tempdir().expect("a directory");
         let manifest = package.path().join("Cargo.toml");
         let settings = "[package]\nname = 'planted'\nedition = '2024'\n[lib]\npath = 'lib.rs'\n[workspace]\n";
         std::fs::write(&manifest, settings).expect("the manifest is written");
-        let source = "/// See [`Missing`].\npub fn same(a: u8) -> bool { a == a }\n#[test]\nfn t() { let unused = 1; }";
+        let source =
+            "/// See [`Missing`].\npub fn same(a: u8) -> bool { return a == 1; }\n#[test]\nfn t() { let unused = 1; }";
         std::fs::write(package.path().join("lib.rs"), source).expect("the source is written");
         let manifest = format!("--manifest-path={}", manifest.display());
         let target = format!("--target-dir={}", package.path().join("target").display());
         for _ in 0..2 {
-            let messages =
-                compile(&[&manifest, &target, "--quiet"], &ALL_TARGETS).expect("lints do not stop the build");
-            let error = |linter| ensure_no_warnings(&messages, linter).expect_err("warnings").to_string();
-            assert!(error(Linter::Clippy).contains("eq_op"), "{}", error(Linter::Clippy));
-            assert!(error(Linter::Clippy).contains("unused variable"), "{}", error(Linter::Clippy));
-            assert!(error(Linter::Rustdoc).contains("unresolved link"), "{}", error(Linter::Rustdoc));
+            let lints = clippy(&[&manifest, &target, "--quiet"]).expect_err("warnings").to_string();
+            assert!(lints.contains("needless_return") && lints.contains("unused variable"), "{lints}");
+            let docs = rustdoc(&[&manifest, &target, "--quiet"]).expect_err("warnings").to_string();
+            assert!(docs.contains("unresolved link"), "{docs}");
         }
     }
 
@@ -325,14 +333,17 @@ mod tests {
         binary.run(&["slow_tests_are_listed_slowest_first"]).expect("it passes");
     }
 
-    /// A filter that matches no test passes.
     #[test]
-    fn short_simulation_has_tests_of_every_service() {
-        let definition = SHORT_SIMULATION.replace("::", "fn ");
-        for module in ["cluster", "databases", "pds"] {
-            let source = std::fs::read_to_string(root().join(format!("crates/sim/tests/sim/{module}.rs")));
-            assert!(source.expect("the module exists").contains(&definition), "{module} has no `{definition}`");
-        }
+    fn second_tier_runs_the_process_tests_and_every_binary_that_the_first_lacks() {
+        let binary = |name: &str| TestBinary {
+            name: name.to_owned(),
+            executable: name.to_owned(),
+            package: root(),
+            integration: true,
+        };
+        let all = [END_TO_END, "log", "new", SIMULATOR].map(binary);
+        let second = remaining(all.into(), &[END_TO_END, "log"].map(binary));
+        assert_eq!(Vec::from_iter(second.iter().map(|binary| &binary.name)), [END_TO_END, "new"]);
     }
 
     #[test]

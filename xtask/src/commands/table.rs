@@ -33,7 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "test",
         arguments: "[--install] [--all] [STEP...]",
-        summary: "unit and end-to-end tests, and a short simulation; --all runs the whole gate, as CI does",
+        summary: "unit tests, a short simulation and the main process tests; --all runs the whole gate, as CI does",
         tools: &[],
         run: gate::test,
     },

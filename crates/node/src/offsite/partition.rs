@@ -1,6 +1,6 @@
 //! Brings the bucket's copy of one partition up to a checkpoint.
 //!
-//! The partition's store is kept as a [`Mirror`]. The PDS's other files are copied as they are.
+//! The partition's store is kept as a [`StoreMirror`]. The PDS's other files are copied as they are.
 
 use super::databases::Databases;
 use super::error::Error;
@@ -14,7 +14,7 @@ use crate::shard::Export;
 use bytes::Bytes;
 use highwater_base::planted::{Bug, active};
 use highwater_cluster::PartitionId;
-use highwater_store::mirror::{Mirror, Source, TailLimits};
+use highwater_store::mirror::{Source, StoreMirror, TailLimits};
 use std::collections::BTreeSet;
 use std::io;
 
@@ -35,7 +35,7 @@ pub(super) struct PartitionCopy {
     id: PartitionId,
     /// It includes what failed rounds uploaded, so that the next one continues.
     pub files: Files,
-    mirror: Option<Mirror>,
+    mirror: Option<StoreMirror>,
     /// The replica that the mirror follows.
     origin: Option<Origin>,
     /// Empty unless it is a stream group.
@@ -60,7 +60,7 @@ impl PartitionCopy {
     /// Uploads what the bucket lacks. Returns the number of bytes that are corrupt in the checkpoint and not in the bucket.
     pub fn update(&mut self, position: &Position, export: &dyn Export, packer: &mut Packer) -> Result<u64, Error> {
         let updated = self.update_files(position, export, packer);
-        let lost_bytes = self.mirror.as_ref().map_or(0, Mirror::lost_bytes);
+        let lost_bytes = self.mirror.as_ref().map_or(0, StoreMirror::lost_bytes);
         self.is_source_corrupt =
             updated.as_ref().map_or_else(|error| error.kind() == io::ErrorKind::InvalidData, |()| lost_bytes > 0);
         let of_source = |error: io::Error| Error::partition(&self.id.owner().to_string(), error);
@@ -111,20 +111,20 @@ impl PartitionCopy {
     }
 
     /// Downloads the index. If that is lost, the partition is uploaded again.
-    fn load_mirror(&mut self, packer: &Packer) -> io::Result<Mirror> {
+    fn load_mirror(&mut self, packer: &Packer) -> io::Result<StoreMirror> {
         let store = store_folder(self.id);
         let file_bytes = packer.sizes.pack_bytes as u64;
         let load = |own: &Source<'_>| {
             if matches!(self.id, PartitionId::Streams(_)) {
                 self.databases.apply(&own.read_index(self.id.owner())?);
             }
-            Mirror::load(self.id.owner(), file_bytes, own)
+            StoreMirror::load(self.id.owner(), file_bytes, own)
         };
         match packer.bucket.with_index(packer.history, &self.files, &store, load) {
             Ok(Ok(mirror)) => Ok(mirror),
             Ok(Err(_)) | Err(Error::Corrupt(_) | Error::Missing(_)) => {
                 self.files.retain(|path, _| !path.starts_with(&store));
-                Ok(Mirror::new(self.id.owner(), file_bytes))
+                Ok(StoreMirror::new(self.id.owner(), file_bytes))
             }
             Err(error) => Err(io::Error::other(error)),
         }
@@ -132,7 +132,7 @@ impl PartitionCopy {
 
     fn update_mirror(
         &mut self,
-        mirror: &mut Mirror,
+        mirror: &mut StoreMirror,
         origin: Origin,
         source: &Source<'_>,
         packer: &mut Packer,

@@ -5,23 +5,19 @@
 //! an address that it may dial. A process that connects without that is a *claimant*: a member that has just started,
 //! one that has moved, or a copy.
 
+mod decision;
 mod faults;
 #[cfg(test)]
 mod tests;
 
 use crate::data_dir::copy_marker::CopyMarker;
+use decision::{Decision, Facts, LONE_MOVE_MS, Membership};
 use highwater_cluster::{Change, Node, Peers, Topology};
 use highwater_peer::claim::{Claim, Objection, Progress, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long two processes must be heard side by side. The packets of one that has ended arrive sooner.
 const OVERLAP_MS: u64 = 2_000;
-
-/// How long a member must be silent beside a claimant before it counts as moved.
-const MOVE_MS: u64 = 3_000;
-
-/// The same for a node that sees no control leader, and so decides alone.
-const LONE_MOVE_MS: u64 = 10_000;
 
 /// The time between two proposals of one move.
 const PROPOSAL_PAUSE_MS: u64 = 2_000;
@@ -78,6 +74,15 @@ struct Claimant {
 impl Claimant {
     fn is_copy(&self) -> bool {
         self.has_overlapped || self.claim.is_copy
+    }
+
+    /// Whether it and another process of the same member have been heard side by side.
+    fn overlaps(&self, node: u64, peers: &Peers) -> bool {
+        let Some(member) = peers.get(node) else { return false };
+        let Some(up_since) = member.up_since else { return false };
+        let both_since = up_since.max(self.first_at);
+        let both_until = member.heard_at.min(self.last_at);
+        member.process != self.claim.process && both_until >= both_since + OVERLAP_MS
     }
 }
 
@@ -259,47 +264,16 @@ impl Roster {
     }
 
     fn review_claimant(&mut self, key: (u64, u64), view: &View<'_>) -> Option<Change> {
-        let (node, process) = key;
-        let claimant = &self.claimants[&key];
-        let member = view.peers.get(node);
-        let recorded = view.topology.nodes.get(&node);
-        let known = self.addresses.get(&node);
-        let is_running = view.now < claimant.last_at + CLAIMANT_PAUSE_MS;
-
-        // The control group breaks a tie, so that all members count the same machine.
-        let is_recorded = view.is_current && recorded.is_some_and(|recorded| recorded.peer_address == claimant.address);
-        if is_running && is_recorded && known != Some(&claimant.address) && !claimant.claim.is_copy {
-            self.reached.remove(&node);
-            let claimant = self.claimants.get_mut(&key)?;
-            (claimant.is_followed, claimant.has_overlapped) = (true, false);
-            return None;
-        }
-        let overlaps = member.filter(|member| member.process != process).is_some_and(|member| {
-            let since = member.up_since.map(|up_since| up_since.max(claimant.first_at));
-            since.is_some_and(|since| member.heard_at.min(claimant.last_at) >= since + OVERLAP_MS)
-        });
-        let may_have_moved = is_running
-            && !claimant.is_copy()
-            && !self.up.contains(&node)
-            && known != Some(&claimant.address)
-            && self.agrees(node, &claimant.claim);
-        // Up to its latest claim, which then says whether a verdict has shown it to be a copy.
-        let silent_since = claimant.first_at.max(member.map_or(0, |member| member.heard_at));
-        let silent_ms = claimant.last_at.saturating_sub(silent_since);
-        let is_new = known.is_none() && recorded.is_none();
-        let is_followed = may_have_moved
-            && if is_new {
-                self.listed.is_empty() || self.listed.contains(&claimant.address) || is_heard(node, view.peers)
-            } else {
-                silent_ms >= LONE_MOVE_MS && self.may_follow_alone(node, view)
-            };
-        let is_due = claimant.proposed_at.is_none_or(|at| view.now >= at + PROPOSAL_PAUSE_MS);
-        let proposes =
-            may_have_moved && view.is_current && silent_ms >= MOVE_MS && is_due && !is_heard(node, view.peers);
-
+        let (node, _) = key;
+        let decision = decision::decide(&self.facts(node, &self.claimants[&key], view));
         let claimant = self.claimants.get_mut(&key)?;
-        claimant.has_overlapped |= overlaps;
-        if is_followed && !is_new && !claimant.is_followed {
+        if decision == Decision::FollowRecorded {
+            self.reached.remove(&node);
+            claimant.has_overlapped = false;
+        } else {
+            claimant.has_overlapped |= claimant.overlaps(node, view.peers);
+        }
+        if decision == Decision::FollowAlone && !claimant.is_followed {
             tracing::warn!(
                 event = "move_accepted_alone",
                 node,
@@ -307,10 +281,40 @@ impl Roster {
                 "a member's new address is accepted without a majority; if its old machine still runs, stop one of them"
             );
         }
-        claimant.is_followed = is_followed;
-        let recorded = recorded.filter(|_| proposes)?;
+        claimant.is_followed = decision.follows();
+        assert!(!(claimant.is_followed && claimant.claim.is_copy), "a marked copy is never dialed");
+        let is_due = claimant.proposed_at.is_none_or(|at| view.now >= at + PROPOSAL_PAUSE_MS);
+        if decision != Decision::ProposeMove || !is_due {
+            return None;
+        }
+        let recorded = view.topology.nodes.get(&node)?;
         claimant.proposed_at = Some(view.now);
         Some(Change::Replace(node, Node { peer_address: claimant.address.clone(), ..recorded.clone() }))
+    }
+
+    fn facts(&self, node: u64, claimant: &Claimant, view: &View<'_>) -> Facts {
+        let known = self.addresses.get(&node);
+        let membership = match (known, view.topology.nodes.get(&node)) {
+            (Some(known), _) if *known == claimant.address => Membership::KnownThere,
+            (_, Some(recorded)) if recorded.peer_address == claimant.address => Membership::RecordedThere,
+            (None, None) => Membership::Unknown,
+            _ => Membership::Elsewhere,
+        };
+        let heard_at = view.peers.get(node).map_or(0, |member| member.heard_at);
+        Facts {
+            membership,
+            is_running: view.now < claimant.last_at + CLAIMANT_PAUSE_MS,
+            is_marked_copy: claimant.claim.is_copy,
+            has_overlapped: claimant.has_overlapped,
+            agrees_on_members: self.agrees(node, &claimant.claim),
+            is_listed: self.listed.is_empty() || self.listed.contains(&claimant.address),
+            member_is_up: self.up.contains(&node),
+            member_is_heard: is_heard(node, view.peers),
+            // Up to its latest claim, which then says whether a verdict has shown it to be a copy.
+            member_silent_ms: claimant.last_at.saturating_sub(claimant.first_at.max(heard_at)),
+            has_control_leader: view.is_current,
+            may_follow_alone: self.may_follow_alone(node, view),
+        }
     }
 
     /// Whether a claimant takes the same machines for the running members. If not, it has joined up with other copies,
@@ -351,7 +355,7 @@ impl Roster {
         if let Some(claimant) = self.claimants_of(node).find(|claimant| claimant.is_followed) {
             return vec![claimant.address.clone()];
         }
-        let known = self.addresses.get(&node).filter(|_| !self.unlisted.contains(&node));
+        let known = if self.unlisted.contains(&node) { None } else { self.addresses.get(&node) };
         // Its first report, which changes the known address, comes after it is reached.
         let unreported =
             self.reached.get(&node).filter(|reached| !reached.has_reported).map(|reached| &reached.address);

@@ -66,17 +66,26 @@ impl Packet {
     /// Encodes it for a peer. `version` gives the protocol version of the connection; only a report depends on it.
     #[must_use]
     pub fn encode(&self, version: impl FnOnce() -> Option<u16>) -> Vec<u8> {
-        let bytes = wire::encode_exact(self);
+        let mut bytes = wire::encode_exact(self);
         let Some(report) = &self.report else { return bytes };
-        let up_to_v7 = || report.encode_v7(&report.encode_v6(&report.encode_v4(&report.encode_v3(&bytes))));
-        match version() {
-            Some(V9..) => report.encode_v9(up_to_v7()),
-            Some(V7..) => up_to_v7(),
-            Some(V6) => report.encode_v6(&report.encode_v4(&report.encode_v3(&bytes))),
-            Some(V4..) => report.encode_v4(&report.encode_v3(&bytes)),
-            Some(V3) => report.encode_v3(&bytes),
-            _ => bytes,
+        let Some(version) = version() else { return bytes };
+        // Each version appends its fields to those of the earlier ones.
+        if version >= V3 {
+            bytes = report.encode_v3(&bytes);
         }
+        if version >= V4 {
+            bytes = report.encode_v4(&bytes);
+        }
+        if version >= V6 {
+            bytes = report.encode_v6(&bytes);
+        }
+        if version >= V7 {
+            bytes = report.encode_v7(&bytes);
+        }
+        if version >= V9 {
+            bytes = report.encode_v9(bytes);
+        }
+        bytes
     }
 
     /// Queues it for a peer of this protocol version, and returns whether all of it fit.

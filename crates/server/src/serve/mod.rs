@@ -22,6 +22,7 @@ use crate::exit::{self, Status};
 use crate::stderr;
 use anyhow::{Context as _, Result, bail};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
+use highwater_http::outbound::Outbound;
 use highwater_http::{ConnectionThreads, HttpOptions, Server, Tls};
 use highwater_node::data_dir::rehearsal;
 use highwater_node::{Config, Handle, Node};
@@ -100,21 +101,33 @@ async fn serve(settings: &Settings) -> Result<()> {
     // A certificate renewal must not kill a server that is starting.
     let hang_up = signal(SignalKind::hangup())?;
     let early_exit = exit_on_signal_as_init()?;
-    // Opening the directory reports an error here.
-    let is_rehearsal = rehearsal::enter(&OsDisk::new(), &settings.data()).unwrap_or(false);
-    if is_rehearsal {
-        tracing::warn!(
-            event = "rehearsal",
-            "this server is a rehearsal: it calls nothing outside, and ignores offsite and peers"
-        );
-    }
+    let started = start(settings).await?;
+    // Until here SIGTERM and SIGINT end the process at once, so that a long recovery can be interrupted.
+    let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let signals = Signals { terminate, interrupt, hang_up };
+    drop(early_exit);
+    announce_ready(&started.listeners, &settings.data(), &started.node.handle(), settings.log_is_json()?)?;
+    serve_until_stopped(started, signals).await
+}
+
+/// The parts of a server that is ready for requests.
+struct Started {
+    node: Node,
+    accounts: Option<pds::PdsService>,
+    offsite: Option<highwater_node::offsite::Service>,
+    listeners: Vec<highwater_http::Listener>,
+    certificates: Vec<Tls>,
+    options: HttpOptions,
+    webhooks: Outbound,
+}
+
+/// Checks the settings, binds the listeners, and opens the data directory and its services.
+async fn start(settings: &Settings) -> Result<Started> {
+    let is_rehearsal = enter_rehearsal(settings);
     let mut config = config(settings).map_err(exit::usage_error)?;
     config.spool_preload_bytes_max = Some(SPOOL_PRELOAD_BYTES_MAX);
-    let mut options =
-        HttpOptions { requests_logged: settings.log_requests().map_err(exit::usage_error)?, ..HttpOptions::default() };
-    options.answer_bytes_held_max = settings.memory()?.scale(options.answer_bytes_held_max);
-    let options = descriptors::fit_to_file_limit(options, &mut config);
-    let webhooks = highwater_http::outbound::Outbound::new(settings.webhook_allow().map_err(exit::usage_error)?);
+    let options = descriptors::fit_to_file_limit(http_options(settings)?, &mut config);
+    let webhooks = Outbound::new(settings.webhook_allow().map_err(exit::usage_error)?);
     let planned = plan(settings).await?;
     let cluster = if is_rehearsal { None } else { settings.cluster().map_err(exit::usage_error)? };
     let admin_key = settings.admin_key().map_err(exit::usage_error)?;
@@ -131,15 +144,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     let refused = |keys| planned.iter().find_map(|listener| listener.check_keys(keys).err()).map(exit::usage_error);
     let (refused_without_keys, certificates) = (refused(false), certificates(&planned));
     let local = local(&planned);
-    let mut inherited = activation::inherited_sockets(&planned)?;
-    let mut listeners = Vec::new();
-    for listener in planned {
-        if let Some(proxy_warning) = listener.settings.proxy_warning() {
-            tracing::warn!(event = "proxies_wide", "{proxy_warning}");
-        }
-        let socket = inherited.remove(&listener.address);
-        listeners.push(listener.bind(socket).await?);
-    }
+    let listeners = bind(planned).await?;
     let mut declared = None;
     if let Some(cluster) = &cluster {
         let formation = formation::Formation {
@@ -159,26 +164,12 @@ async fn serve(settings: &Settings) -> Result<()> {
     let node = open_declared(config.clone(), &data, peers).await?;
     let handle = node.handle();
     if let Some(key) = admin_key {
-        let created = tokio::spawn(admin_key::create_if_first(handle.clone(), key));
-        // A member's majority may come later.
-        if !handle.is_member()
-            && let Ok(created) = tokio::time::timeout(KEYS_TIMEOUT, created).await
-        {
-            created??;
-        }
+        create_admin_key(&handle, key).await?;
     }
     if let Some(warning) = data::permissions_warning(&data) {
         tracing::warn!(event = "data_exposed", "{warning}");
     }
-    // A member learns its keys from a majority, which may come later. Until then it rejects requests.
-    if let Some(refused) = refused_without_keys
-        && !handle.is_member()
-        && !keys_configured(&handle).await
-    {
-        stop(node).await?;
-        return Err(refused);
-    }
-    if let Some(Err(refused)) = offsite.as_ref().map(|offsite| offsite.claim(&handle)) {
+    if let Err(refused) = admit(&handle, refused_without_keys, offsite.as_ref()).await {
         stop(node).await?;
         return Err(refused);
     }
@@ -194,12 +185,71 @@ async fn serve(settings: &Settings) -> Result<()> {
         formation::complete(&handle, &data, declared, waiting).await?;
     }
     let offsite = offsite.map(|offsite| offsite.start(&handle)).transpose()?;
-    // Until here SIGTERM and SIGINT end the process at once, so that a long recovery can be interrupted.
-    let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let signals = Signals { terminate, interrupt, hang_up };
-    drop(early_exit);
-    announce_ready(&listeners, &data, &handle, settings.log_is_json()?)?;
+    Ok(Started { node, accounts, offsite, listeners, certificates, options, webhooks })
+}
 
+fn enter_rehearsal(settings: &Settings) -> bool {
+    // Opening the directory reports an error here.
+    let is_rehearsal = rehearsal::enter(&OsDisk::new(), &settings.data()).unwrap_or(false);
+    if is_rehearsal {
+        tracing::warn!(
+            event = "rehearsal",
+            "this server is a rehearsal: it calls nothing outside, and ignores offsite and peers"
+        );
+    }
+    is_rehearsal
+}
+
+fn http_options(settings: &Settings) -> Result<HttpOptions> {
+    let mut options =
+        HttpOptions { requests_logged: settings.log_requests().map_err(exit::usage_error)?, ..HttpOptions::default() };
+    options.answer_bytes_held_max = settings.memory()?.scale(options.answer_bytes_held_max);
+    Ok(options)
+}
+
+async fn bind(planned: Vec<PlannedListener>) -> Result<Vec<highwater_http::Listener>> {
+    let mut inherited = activation::inherited_sockets(&planned)?;
+    let mut listeners = Vec::new();
+    for listener in planned {
+        if let Some(proxy_warning) = listener.settings.proxy_warning() {
+            tracing::warn!(event = "proxies_wide", "{proxy_warning}");
+        }
+        let socket = inherited.remove(&listener.address);
+        listeners.push(listener.bind(socket).await?);
+    }
+    Ok(listeners)
+}
+
+async fn create_admin_key(handle: &Handle, key: highwater_control::Credential) -> Result<()> {
+    let created = tokio::spawn(admin_key::create_if_first(handle.clone(), key));
+    // A member's majority may come later.
+    if !handle.is_member()
+        && let Ok(created) = tokio::time::timeout(KEYS_TIMEOUT, created).await
+    {
+        created??;
+    }
+    Ok(())
+}
+
+/// Makes the checks that need the open data directory.
+async fn admit(
+    handle: &Handle,
+    refused_without_keys: Option<anyhow::Error>,
+    offsite: Option<&offsite::Offsite>,
+) -> Result<()> {
+    // A member learns its keys from a majority, which may come later. Until then it rejects requests.
+    if let Some(refused) = refused_without_keys
+        && !handle.is_member()
+        && !keys_configured(handle).await
+    {
+        return Err(refused);
+    }
+    offsite.map_or(Ok(()), |offsite| offsite.claim(handle))
+}
+
+async fn serve_until_stopped(started: Started, signals: Signals) -> Result<()> {
+    let Started { node, mut accounts, offsite, listeners, certificates, options, webhooks } = started;
+    let handle = node.handle();
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
     let connection_threads = ConnectionThreads::start().context("cannot start the connection threads")?;
     let mut server = Server::new(handle.clone(), options).over(connection_threads).with_webhooks(webhooks);

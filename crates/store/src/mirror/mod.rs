@@ -80,8 +80,11 @@ impl States {
     }
 }
 
+/// Another name for [`StoreMirror`].
+pub type Mirror = StoreMirror;
+
 /// See the [module](self).
-pub struct Mirror {
+pub struct StoreMirror {
     objects: BTreeMap<u64, Object>,
     usage: Usage,
     data: DataFiles,
@@ -97,7 +100,7 @@ pub struct Mirror {
     uncompactable: BTreeSet<u32>,
 }
 
-impl Mirror {
+impl StoreMirror {
     /// An empty mirror, whose data files grow to `file_bytes`.
     #[must_use]
     pub fn new(owner: OwnerId, file_bytes: u64) -> Self {
@@ -240,10 +243,10 @@ impl Mirror {
     /// As [`Source::read_index`].
     pub fn read_changes(&self, source: &Source<'_>) -> io::Result<Changes> {
         let is_whole_due = self.small_states.as_ref().is_some_and(|states| states.updates >= SMALL_UPDATES_MAX);
-        match self.followed.filter(|_| !is_whole_due && self.appendable_index().is_some() && self.victims().is_empty())
-        {
-            Some(cursor) => source.read_index_after(cursor, &self.head),
-            None => source.read_index(self.data.owner),
+        let deltas_suffice = !is_whole_due && self.appendable_index().is_some() && self.victims().is_empty();
+        match self.followed {
+            Some(cursor) if deltas_suffice => source.read_index_after(cursor, &self.head),
+            _ => source.read_index(self.data.owner),
         }
     }
 
@@ -272,7 +275,7 @@ impl Mirror {
         // After an election or a failure, only what is missing is copied, because new writes have waited.
         let followed = self.followed.take();
         let is_steady = followed.is_some();
-        if let Some(earlier) = followed.filter(|_| !is_whole) {
+        if !is_whole && let Some(earlier) = followed {
             let continues = cursor.identity.generation == earlier.identity.generation && cursor.end >= earlier.end;
             assert!(continues, "deltas never go back in the source's index");
         }
@@ -281,33 +284,21 @@ impl Mirror {
         self.index = None;
         let has_same_head = self.meta() == (head.meta.clone(), head.applied);
         self.head = head;
-        for key in self.objects.keys().take_while(|_| is_whole) {
-            objects.entry(*key).or_insert(None);
+        if is_whole {
+            self.mark_missing_as_removed(&mut objects);
         }
-        let earlier = self.small_states.take().map(|states| States { updates: states.updates + 1, ..states });
-        let mut states = if is_whole { Some(States::default()) } else { earlier };
-        if let Some(states) = &mut states {
-            states.apply(&objects);
-        }
+        let states = self.take_states(&objects, is_whole);
         let mut pass = Pass { reader: PayloadReader::new(source), write, victims, is_steady, is_whole };
-        let mut changed = Changed::new();
         self.data.tail.begin_update(limits);
-        for (key, change) in &objects {
-            let old = self.objects.get(key).cloned();
-            match change {
-                Some(change) => self.copy_object(*key, change, &mut pass)?,
-                None => self.set(*key, None),
-            }
-            if old.as_ref() != self.objects.get(key) {
-                changed.insert(*key, old);
-            }
-        }
+        let mut changed = self.copy_objects(&objects, &mut pass)?;
         self.merge_tail(&mut changed, pass.write)?;
         let delta = self.delta_records(&changed, &objects);
-        index.take_if(|_| delta.is_none());
-        let mut records = delta.unwrap_or_default();
         let has_changed = !changed.is_empty() || !has_same_head;
-        index.take_if(|index| has_changed && states.is_some() && index.end <= SMALL_INDEX_BYTES);
+        let is_small = states.is_some() && index.is_some_and(|index| index.end <= SMALL_INDEX_BYTES);
+        if delta.is_none() || (has_changed && is_small) {
+            index = None;
+        }
+        let mut records = delta.unwrap_or_default();
         let mut index = match (index, &states) {
             (Some(index), _) => index,
             (None, Some(states)) => {
@@ -324,27 +315,64 @@ impl Mirror {
         if index.end == 0 || has_changed {
             self.head.file_next = self.data.next;
             let position = index.end;
-            (pass.write)(
-                &index::file_name(self.generation),
-                position,
-                &memory::encode(&mut index, &records, &self.head)?,
-            )?;
+            let bytes = memory::encode(&mut index, &records, &self.head)?;
+            (pass.write)(&index::file_name(self.generation), position, &bytes)?;
         }
         self.index = Some(index);
         self.followed = Some(cursor);
-        self.small_states = states.filter(|_| index.end <= SMALL_INDEX_BYTES).map(States::detached);
+        if index.end <= SMALL_INDEX_BYTES {
+            self.small_states = states.map(States::detached);
+        }
         self.uncompactable.extend(pass.victims);
         self.drop_dead_files();
         Ok(())
     }
 
+    /// A whole index records a removal only by leaving the object out.
+    fn mark_missing_as_removed(&self, objects: &mut BTreeMap<u64, Option<Change>>) {
+        for key in self.objects.keys() {
+            objects.entry(*key).or_insert(None);
+        }
+    }
+
+    /// The state of every object after these changes, if all are known.
+    fn take_states(&mut self, objects: &BTreeMap<u64, Option<Change>>, is_whole: bool) -> Option<States> {
+        let earlier = self.small_states.take().map(|states| States { updates: states.updates + 1, ..states });
+        let mut states = if is_whole { States::default() } else { earlier? };
+        states.apply(objects);
+        Some(states)
+    }
+
+    fn copy_objects(
+        &mut self,
+        objects: &BTreeMap<u64, Option<Change>>,
+        pass: &mut Pass<'_, '_>,
+    ) -> io::Result<Changed> {
+        let mut changed = Changed::new();
+        for (key, change) in objects {
+            let old = self.objects.get(key).cloned();
+            match change {
+                Some(change) => self.copy_object(*key, change, pass)?,
+                None => self.set(*key, None),
+            }
+            if old.as_ref() != self.objects.get(key) {
+                changed.insert(*key, old);
+            }
+        }
+        Ok(changed)
+    }
+
     fn copy_object(&mut self, key: u64, change: &Change, pass: &mut Pass<'_, '_>) -> io::Result<()> {
-        let old = self.objects.get(&key).filter(|_| !change.is_recreated);
-        let unchanged = old.filter(|_| !change.has_state);
-        let state_digest = unchanged.map_or_else(|| digest(&change.entry.state), |old| old.state_digest);
+        let old = if change.is_recreated { None } else { self.objects.get(&key) };
+        let state_digest = match old {
+            Some(old) if !change.has_state => old.state_digest,
+            _ => digest(&change.entry.state),
+        };
         let mut needed = plan::still_needed(old.map_or(&[], |old| &old.extents), change);
-        // This replica may have the bytes.
-        needed.retain(|extent| !(pass.is_whole && self.data.is_hole(extent)));
+        if pass.is_whole {
+            // This replica may have the bytes.
+            needed.retain(|extent| !self.data.is_hole(extent));
+        }
         let wanted = &change.entry.extents;
         let mut kept = needed.clone();
         if pass.is_steady {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
 use highwater_disk::{Disk, OpenMode, create_directory_durably};
-use highwater_store::mirror::{Mirror, Source, TailLimits};
+use highwater_store::mirror::{Source, StoreMirror, TailLimits};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -14,14 +14,14 @@ use std::sync::Arc;
 const FILE_BYTES: u64 = 300 << 10;
 
 struct Copy {
-    mirror: Mirror,
+    mirror: StoreMirror,
     files: BTreeMap<String, Vec<u8>>,
     limits: TailLimits,
 }
 
 impl Copy {
     fn new() -> Self {
-        Self { mirror: Mirror::new(owner(), FILE_BYTES), files: BTreeMap::new(), limits: TailLimits::default() }
+        Self { mirror: StoreMirror::new(owner(), FILE_BYTES), files: BTreeMap::new(), limits: TailLimits::default() }
     }
 
     fn merging(batch_bytes: u64, batches: usize) -> Self {
@@ -56,7 +56,7 @@ impl Copy {
         let files = self.files.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect();
         let read =
             |name: &str, at, length| Ok(Bytes::copy_from_slice(&self.files[name][at as usize..][..length as usize]));
-        self.mirror = Mirror::load(owner(), FILE_BYTES, &Source { files, read: &read }).expect("an intact store");
+        self.mirror = StoreMirror::load(owner(), FILE_BYTES, &Source { files, read: &read }).expect("an intact store");
     }
 
     /// Opens its files as a store, which compares every state and byte with the model.

@@ -4,8 +4,8 @@
 //! vanished cannot, so `handle::capture_reports` repeats its report.
 
 mod database;
+mod registry;
 mod requests;
-mod roster;
 mod takeovers;
 #[cfg(test)]
 mod tests;
@@ -14,13 +14,13 @@ use crate::api::Unavailable;
 use crate::runtime::answer::Answer;
 use crate::runtime::input::{Now, Output};
 use highwater_api::copies::Exchange;
-use roster::Roster;
+use registry::CopyRegistry;
 
 /// Ticks between two sweeps: one second.
 const SWEEP_TICKS: u64 = 10;
 
 pub(super) struct Copies<T> {
-    roster: Roster,
+    registry: CopyRegistry,
     /// Requests whose streams are being loaded.
     loading: Vec<(T, Exchange)>,
     /// Requests that wait for news, with their deadlines.
@@ -30,11 +30,11 @@ pub(super) struct Copies<T> {
 
 impl<T> Copies<T> {
     pub fn new() -> Self {
-        Self { roster: Roster::default(), loading: Vec::new(), waiting: Vec::new(), ticked_at: 0 }
+        Self { registry: CopyRegistry::default(), loading: Vec::new(), waiting: Vec::new(), ticked_at: 0 }
     }
 
     pub fn lead(&mut self, group: u32, term: u64, now: Now) {
-        self.roster = Roster::new(group, term, now.monotonic);
+        self.registry = CopyRegistry::new(group, term, now.monotonic);
     }
 
     pub fn step_down(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
@@ -46,22 +46,23 @@ impl<T> Copies<T> {
     pub fn tick(&mut self, ticks: u64, now: Now, out: &mut Vec<Output<T>>) {
         self.ticked_at = now.monotonic;
         if ticks.is_multiple_of(SWEEP_TICKS) {
-            self.roster.sweep(now.monotonic);
+            self.registry.sweep(now.monotonic);
         }
-        self.roster.has_news = true;
+        self.registry.has_news = true;
         self.respond(now, out);
     }
 
     /// Ends the waits that are over.
     pub fn respond(&mut self, Now { monotonic: now, .. }: Now, out: &mut Vec<Output<T>>) {
-        if !std::mem::take(&mut self.roster.has_news) {
+        if !std::mem::take(&mut self.registry.has_news) {
             return;
         }
-        let roster = &self.roster;
-        let over =
-            self.waiting.extract_if(.., |(_, exchange, deadline)| *deadline <= now || roster.is_urgent(exchange, now));
+        let registry = &self.registry;
+        let over = self
+            .waiting
+            .extract_if(.., |(_, exchange, deadline)| *deadline <= now || registry.is_urgent(exchange, now));
         out.extend(
-            over.map(|(token, exchange, _)| Output::Answer(token, Answer::Copies(Ok(roster.update(&exchange, now))))),
+            over.map(|(token, exchange, _)| Output::Answer(token, Answer::Copies(Ok(registry.update(&exchange, now))))),
         );
     }
 }

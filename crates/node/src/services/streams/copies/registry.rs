@@ -13,7 +13,7 @@ const DATABASES_MAX: usize = 8_192;
 
 struct Entry {
     database: Database,
-    /// The roster's version at its last change.
+    /// The registry's version at its last change.
     version: u64,
     liveness: (usize, usize, bool, bool),
 }
@@ -29,7 +29,7 @@ struct Watcher {
 
 /// Times are monotonic milliseconds.
 #[derive(Default)]
-pub(super) struct Roster {
+pub(super) struct CopyRegistry {
     group: u32,
     term: u64,
     began_at: u64,
@@ -42,7 +42,7 @@ pub(super) struct Roster {
     pub has_news: bool,
 }
 
-impl Roster {
+impl CopyRegistry {
     pub fn new(group: u32, term: u64, now: u64) -> Self {
         Self { group, term, began_at: now, swept_at: now, ..Self::default() }
     }

@@ -15,22 +15,22 @@ impl<T> Streams<T> {
     pub fn exchange_copies(&mut self, token: T, mut exchange: Exchange, now: Now, out: &mut Vec<Output<T>>) {
         let mut is_loaded = true;
         for report in &exchange.reports {
-            if self.copies.roster.has(&report.path) {
+            if self.copies.registry.has(&report.path) {
                 continue;
             }
             if self.must_load(&report.path) {
                 is_loaded = false;
             } else if let Some(head) = self.state.machine.database(&report.path, now.wall) {
-                self.copies.roster.add(&report.path, head, now.monotonic);
+                self.copies.registry.add(&report.path, head, now.monotonic);
             }
         }
-        let Copies { roster, loading, waiting, .. } = &mut self.copies;
+        let Copies { registry, loading, waiting, .. } = &mut self.copies;
         if !is_loaded && loading.len() < WAITING_MAX {
             return loading.push((token, exchange));
         }
-        roster.record(&exchange, now.monotonic);
-        if exchange.wait_ms == 0 || waiting.len() >= WAITING_MAX || roster.is_urgent(&exchange, now.monotonic) {
-            out.push(Output::Answer(token, Answer::Copies(Ok(roster.update(&exchange, now.monotonic)))));
+        registry.record(&exchange, now.monotonic);
+        if exchange.wait_ms == 0 || waiting.len() >= WAITING_MAX || registry.is_urgent(&exchange, now.monotonic) {
+            out.push(Output::Answer(token, Answer::Copies(Ok(registry.update(&exchange, now.monotonic)))));
         } else {
             exchange.reports.truncate(1);
             let deadline = now.monotonic + exchange.wait_ms;
@@ -47,31 +47,31 @@ impl<T> Streams<T> {
 
     /// Called on the leader for each command that has had an effect.
     pub fn notify_copies(&mut self, command: &Command, now: Now) {
-        let roster = &mut self.copies.roster;
+        let registry = &mut self.copies.registry;
         let claim = owner::claim(&command.operation);
         if let Some((epoch, lineage)) = claim {
-            roster.record_claim(&command.path, epoch, lineage, now.monotonic);
+            registry.record_claim(&command.path, epoch, lineage, now.monotonic);
         }
-        if roster.has(&command.path) {
+        if registry.has(&command.path) {
             let head = self.state.machine.database(&command.path, command.at);
-            roster.advance(&command.path, head, claim.map(|(_, lineage)| lineage), now.monotonic);
+            registry.advance(&command.path, head, claim.map(|(_, lineage)| lineage), now.monotonic);
         }
     }
 
     pub fn copies_of(&self, path: &str) -> Option<View> {
-        self.copies.roster.view(path, self.copies.ticked_at)
+        self.copies.registry.view(path, self.copies.ticked_at)
     }
 
     /// The term since which this leader has collected reports.
     pub fn copies_term(&self) -> u64 {
-        self.copies.roster.term()
+        self.copies.registry.term()
     }
 
     pub fn open_captures(&self) -> Vec<Exchange> {
-        self.copies.roster.open_captures()
+        self.copies.registry.open_captures()
     }
 
     pub fn add_database_facts(&self, facts: &mut DatabaseFacts) {
-        self.copies.roster.add_facts(facts);
+        self.copies.registry.add_facts(facts);
     }
 }

@@ -5,10 +5,9 @@
 
 use super::code::is_outage;
 use super::context::{CaptureError, Context, Options, Result};
+use super::lines::LineStream;
 use crate::formats::layout::CAPTURE_SUFFIX;
-use crate::remote::replicator::connect::{Remote, StreamInfo};
-use highwater_base::Offset;
-use highwater_client::Append;
+use highwater_client::exchange::PROGRESS_TIMEOUT;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Metadata, Permissions};
 use std::io;
@@ -19,13 +18,13 @@ use std::time::{Duration, Instant};
 
 const STREAM_SUFFIX: &str = "/file-access";
 const CONTENT_TYPE: &str = "application/vnd.highwater.file-access.v1";
-/// More than the longest line.
-const TAIL_BYTES: u64 = 256;
 const DEFAULT_MODE: u32 = 0o644;
 const ROOT: u32 = 0;
 /// The worker waits this long for the server, and then tries again after the interval.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(60);
+/// Later attempts wait longer, or a slow bucket would never get the record.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Access {
@@ -58,10 +57,17 @@ impl Access {
     /// Only root can change the owner, and some file systems have no modes.
     pub fn apply(self, file: &fs::File) {
         drop(fchown(file, Some(self.uid), Some(self.gid)).or_else(|_| fchown(file, None, Some(self.gid))));
-        // Another group must not get what was meant for this one.
-        let has_group = file.metadata().is_ok_and(|file| file.gid() == self.gid);
-        let mode = if has_group { self.mode } else { self.mode & 0o606 | (self.mode & 0o006) << 3 };
+        let mode = file.metadata().map_or(0, |file| self.mode_in_group(file.gid()));
         drop(file.set_permissions(Permissions::from_mode(mode & 0o666 | 0o600)));
+    }
+
+    /// Another group must not get what was meant for this one.
+    fn mode_in_group(self, gid: u32) -> u32 {
+        if gid == self.gid { self.mode } else { self.mode & 0o606 | (self.mode & 0o006) << 3 }
+    }
+
+    pub fn is_more_readable_than(self, other: Self) -> bool {
+        self.mode & !other.mode_in_group(self.gid) & 0o044 != 0
     }
 
     /// Gives a directory that came back empty and as root's to the database's owner, who must create files in it.
@@ -110,69 +116,61 @@ pub fn create_directories(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-struct AccessStream(Remote);
+fn stream(url: &str, options: &Options, patience: Duration) -> Result<LineStream> {
+    LineStream::new(&format!("{}{STREAM_SUFFIX}", url.trim_end_matches('/')), CONTENT_TYPE, options, patience)
+}
 
-impl AccessStream {
-    fn new(context: &Context, url: &str, timeout: Duration) -> Result<Self> {
-        let mut client = context.client();
-        client.client.patience = timeout;
-        Ok(Self(Remote::new(&format!("{url}{STREAM_SUFFIX}"), client)?.until(Some(Instant::now()))))
-    }
-
-    /// Another application's stream of that name counts as missing.
-    fn find(&self) -> Result<Option<StreamInfo>> {
-        Ok(self.0.find()?.filter(|found| found.head.content_type == CONTENT_TYPE))
-    }
-
-    fn last(&self) -> Result<Option<Access>> {
-        let Some(StreamInfo { head, .. }) = self.find()? else { return Ok(None) };
-        let from = Offset(head.next.0.saturating_sub(TAIL_BYTES)).max(head.retained);
-        let body = self.0.read(from, TAIL_BYTES, head.incarnation)?.body;
-        Ok(body.rsplit(|byte| *byte == b'\n').find_map(|line| serde_json::from_slice(line).ok()))
-    }
-
-    fn record(&self, access: Access) -> Result<()> {
-        let Self(remote) = self;
-        if self.last()?.map_or(access.is_default(), |last| last == access) {
-            return Ok(());
-        }
-        let line = serde_json::to_string(&access).map_err(io::Error::from)? + "\n";
-        remote.request(|| remote.stream.create(CONTENT_TYPE, None, false).1)?;
-        let append =
-            Append { body: line.as_bytes(), content_type: CONTENT_TYPE, incarnation: None, key: None, close: false };
-        remote.request(|| remote.stream.append(&append).1)?;
-        Ok(())
-    }
+fn record(stream: &LineStream, access: Access) -> Result<()> {
+    let is_recorded = stream.last()?.map_or(access.is_default(), |last: Access| last == access);
+    if is_recorded { Ok(()) } else { stream.append(&access) }
 }
 
 /// What was recorded for the database at `url`. `None` also if the key may not read it.
-pub(super) fn fetch(context: &Context, url: &str) -> Result<Option<Access>> {
-    let AccessStream(remote) = AccessStream::new(context, url, context.client().client.patience)?;
-    match AccessStream(remote.until(Instant::now().checked_add(context.options.timeout))).last() {
+pub(super) fn fetch(url: &str, options: &Options) -> Result<Option<Access>> {
+    match stream(url, options, PROGRESS_TIMEOUT)?.retrying_for(options.timeout).last() {
         Err(error) if !is_outage(&error) => Ok(None),
         found => found,
     }
+}
+
+/// Records a private file's mode before anything of it can be restored. Only an outage is an error.
+pub(super) fn record_before_upload(context: &Context, url: &str) -> Result<()> {
+    let Some(access) = Access::at(&context.source.database).filter(|access| !access.is_default()) else {
+        return Ok(());
+    };
+    match record(&stream(url, &context.options, PROGRESS_TIMEOUT)?, access) {
+        Err(error) if is_outage(&error) => Err(error),
+        // The publisher reports other failures.
+        _ => Ok(()),
+    }
+}
+
+/// The permission bits that a copy of the database at `url` in `directory` must lack, so that it is no more readable
+/// than its original.
+/// # Errors
+/// The server or the bucket is unavailable.
+pub fn umask_for_restore(url: &str, directory: &Path, options: &Options) -> std::result::Result<u32, CaptureError> {
+    let Some(access) = fetch(url, options)? else { return Ok(0) };
+    let gives_its_group = |directory: &Metadata| directory.mode() & 0o2000 != 0 || cfg!(target_os = "macos");
+    // SAFETY: the call takes no argument, and cannot fail.
+    let own_gid = unsafe { libc::getegid() };
+    let gid = directory.metadata().ok().filter(gives_its_group).map_or(own_gid, |directory| directory.gid());
+    Ok(!access.mode_in_group(gid) & 0o066)
 }
 
 /// Deletes the record of a deleted database's mode and owner, if there is one.
 /// # Errors
 /// The server did not delete it.
 pub fn forget_access(url: &str, options: Options) -> std::result::Result<(), CaptureError> {
-    let stream = AccessStream::new(&Context::new(Path::new("."), options), url, PUBLISH_TIMEOUT)?;
-    if let Some(found) = stream.find()? {
-        let AccessStream(remote) = stream;
-        remote.request(|| remote.stream.delete(Some(found.head.incarnation)).1)?;
-    }
-    Ok(())
+    stream(url, &options, PROGRESS_TIMEOUT)?.delete()
 }
 
 /// Gives the database at `to` the mode and owner that were recorded for the one at `from`.
 /// # Errors
 /// They could not be read or recorded.
 pub fn copy_access(from: &str, to: &str, options: Options) -> std::result::Result<(), CaptureError> {
-    let context = Context::new(Path::new("."), options.clone());
-    match fetch(&context, from)? {
-        Some(access) => AccessStream::new(&context, to, options.timeout)?.record(access),
+    match fetch(from, &options)? {
+        Some(access) => record(&stream(to, &options, options.timeout)?, access),
         None => forget_access(to, options),
     }
 }
@@ -182,11 +180,12 @@ pub(super) struct Publisher {
     url: String,
     published: Option<Access>,
     retry_at: Instant,
+    patience: Duration,
 }
 
 impl Publisher {
     pub fn new(url: &str) -> Self {
-        Self { url: url.to_owned(), published: None, retry_at: Instant::now() }
+        Self { url: url.to_owned(), published: None, retry_at: Instant::now(), patience: PUBLISH_TIMEOUT }
     }
 
     pub fn will_retry(&self) -> bool {
@@ -199,8 +198,11 @@ impl Publisher {
         if self.published == Some(access) || self.will_retry() {
             return None;
         }
-        match AccessStream::new(context, &self.url, PUBLISH_TIMEOUT).and_then(|stream| stream.record(access)) {
-            Err(error) if is_outage(&error) => self.retry_at = Instant::now() + PUBLISH_INTERVAL,
+        match stream(&self.url, &context.options, self.patience).and_then(|stream| record(&stream, access)) {
+            Err(error) if is_outage(&error) => {
+                self.retry_at = Instant::now() + PUBLISH_INTERVAL;
+                self.patience = RETRY_TIMEOUT;
+            }
             Err(error) if !access.is_default() => {
                 context.notice(format!("a restore on another machine will not keep its mode and owner: {error}"));
                 self.published = Some(access);

@@ -1,4 +1,6 @@
 //! What capture's messages recommend. Each command is complete, so that it can be pasted, and a test runs it.
+//!
+//! The choice that loses nothing comes first, and any other says what it replaces.
 
 use super::context::Context;
 use crate::local::engine::StopCode;
@@ -6,7 +8,8 @@ use highwater_client::backend::{Buckets, buckets_for};
 use std::fmt::Display;
 
 /// One word of a shell's command line.
-fn quoted(word: impl Display) -> String {
+#[must_use]
+pub fn quoted(word: impl Display) -> String {
     let word = word.to_string();
     if word.chars().all(|letter| letter.is_alphanumeric() || "/._-:+@%=,".contains(letter)) {
         return word;
@@ -14,14 +17,19 @@ fn quoted(word: impl Display) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// Without it, a command would fail on an encrypted stream, or create a new one unencrypted.
-fn key_flag(url: &str) -> String {
+/// ` --key-file FILE`, if `url` needs it. Without it, a command would fail on an encrypted stream, or create a new one
+/// unencrypted.
+#[must_use]
+pub fn key_flag(url: &str) -> String {
     let file = buckets_for(url).and_then(Buckets::key_file);
     file.map(|file| format!(" --key-file {}", quoted(file.display()))).unwrap_or_default()
 }
 
 fn start(context: &Context, flags: &str, url: &str) -> String {
-    format!("`highwater db exec --capture {flags}{} {}{} -- true`", quoted(url), quoted(context.name()), key_flag(url))
+    let deployment = context.setup.as_ref().and_then(|setup| setup.deployment.as_ref());
+    let deployment = deployment.map(|name| format!(" --deployment {}", quoted(name))).unwrap_or_default();
+    let (file, key) = (quoted(context.name()), key_flag(url));
+    format!("`highwater db exec --capture {flags}{} {file}{key}{deployment} -- true`", quoted(url))
 }
 
 /// The command that runs a start, and nothing else.
@@ -51,31 +59,62 @@ pub(super) fn leave_wal(context: &Context) -> String {
 /// For a file and a stream of which either may be the wanted one.
 pub(super) fn both_choices(context: &Context, url: &str) -> String {
     format!(
-        "To use the stream's database, move the file away and start again. To use the file, which undoes whatever only \
-         the stream has, run {}",
+        "To use the stream's database, move the file away, with any -wal, and start again. To replace the stream's \
+         database with the file, which undoes whatever only the stream has, run {}",
+        adopt(context, url)
+    )
+}
+
+/// What has stopped a mirror, if its stream is the cause. The engine's own text has advice for the extension.
+#[must_use]
+pub fn describe_stop(code: StopCode) -> Option<&'static str> {
+    match code {
+        StopCode::Fenced | StopCode::Expired => Some("another machine has taken its stream over"),
+        StopCode::History => Some("its server was restored from a backup"),
+        StopCode::Recreated => Some("its stream was deleted or recreated, or has gone back to older data"),
+        StopCode::ForeignWrite => Some("another program has written to its stream or to capture's private copy"),
+        StopCode::LogFailed | StopCode::Closed => None,
+    }
+}
+
+/// For a mirror that its stream does not continue, when that stream is known to hold no database. Moving the file away
+/// would then start the application on nothing.
+pub(super) fn for_empty_stream(context: &Context, url: &str) -> String {
+    let what = if context.is_source_empty() {
+        "restore the file from capture's copy and upload it"
+    } else {
+        "upload the file"
+    };
+    format!(
+        "There is no database at {url}, so check that URL and any mount. If they are right, run {} to {what}, which \
+         replaces nothing",
         adopt(context, url)
     )
 }
 
 /// For a mirror that its stream does not continue. With `History`, the server was restored from a backup.
 pub(super) fn after_stop(context: &Context, url: &str, code: StopCode) -> String {
-    let keep = match code {
-        StopCode::History => {
-            format!("{}, or {}, which downloads nothing", adopt(context, url), on_file(context, "rejoin", &[]))
-        }
-        StopCode::Recreated => adopt(context, url),
-        _ => return "The next start continues from the stream, and keeps any commits that the stream lacks".to_owned(),
-    };
+    if !matches!(code, StopCode::History | StopCode::Recreated) {
+        return "The next start continues from the stream, and keeps any commits that the stream lacks".to_owned();
+    }
+    let (adopt, folder) = (adopt(context, url), context.folder.display());
     if context.is_source_empty() {
         return format!(
-            "The file is missing. To restore it, run {}. That uses the server's database if it has one, and sets \
-             capture's copy aside. Otherwise it uses that copy",
-            adopt(context, url)
+            "The file is missing. To restore it, run {adopt}. That uses the stream's database if it has one, and sets \
+             capture's copy aside. Otherwise it uses that copy"
+        );
+    }
+    if code == StopCode::History {
+        return format!(
+            "The file may have commits that the backup lacks. To keep them, run {}, which refuses if another machine \
+             has written since. To use only the backup, move the file, any -wal and {folder} away and start again. To \
+             replace whatever the stream has with the file, run {adopt}",
+            on_file(context, "rejoin", &[])
         );
     }
     format!(
-        "The file may have commits that the server lacks. To continue from the file, run {keep}. To use only what the \
-         server has, move the file and {} away and start again",
-        context.folder.display()
+        "To use the database at {url}, move the file, any -wal and {folder} away and start again. Keep them, because \
+         they may have commits that it lacks. To replace that database with the file, which undoes whatever only it \
+         has, run {adopt}"
     )
 }

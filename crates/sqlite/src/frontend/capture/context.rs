@@ -1,7 +1,7 @@
 //! What every part of capture shares: the options, the paths and the reporting of events.
 
 use super::code::Code;
-use super::setup::Setup;
+use super::setup::{ClaimGuard, Setup};
 use crate::formats::layout::{CAPTURE_SUFFIX, MIRROR};
 use crate::local::bind::BindError;
 use crate::local::engine::{Layout, OpenError};
@@ -58,6 +58,12 @@ impl Default for Options {
     }
 }
 
+impl Options {
+    pub(super) fn client(&self) -> ConnectOptions {
+        ConnectOptions { client: highwater_client::Options::from_environment(), nodes: self.nodes.clone() }
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Context {
     pub disk: Arc<dyn Disk>,
@@ -84,7 +90,11 @@ impl Context {
     }
 
     pub fn client(&self) -> ConnectOptions {
-        ConnectOptions { client: highwater_client::Options::from_environment(), nodes: self.options.nodes.clone() }
+        self.options.client()
+    }
+
+    pub fn claim_guard(&self) -> Option<&dyn ClaimGuard> {
+        self.setup.as_ref()?.claim_guard.as_deref()
     }
 
     pub fn notice(&self, text: impl Display) {

@@ -6,7 +6,6 @@
 use super::context::{CaptureError, Options};
 use super::handle::Capture;
 use crate::remote::handover::copies;
-use crate::remote::replicator::ConnectOptions;
 use crate::remote::replicator::connect::{Remote, StreamInfo};
 use crate::sys::guard::lock;
 use highwater_api::copies::{Exchange, REPORTS_MAX};
@@ -15,7 +14,6 @@ use highwater_client::{Append, Written};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-const STREAM_SUFFIX: &str = "/.protect";
 const CONTENT_TYPE: &str = "application/vnd.highwater.directory.v1";
 /// A claim is rejected if an earlier attempt, or another start, has come first.
 const CLAIMS_MAX: u32 = 3;
@@ -51,6 +49,8 @@ pub struct DirectoryStream {
 }
 
 impl DirectoryStream {
+    /// Follows the URL of the directory.
+    pub const SUFFIX: &str = "/.protect";
     /// How often [`Self::report`] must be called.
     pub const REPORT_INTERVAL: Duration = Duration::from_millis(copies::INTERVAL_MS);
 
@@ -58,9 +58,9 @@ impl DirectoryStream {
     /// # Errors
     /// The URL or the client's settings are invalid.
     pub fn new(url: &str, options: &Options) -> Result<Self, CaptureError> {
-        let url = format!("{}{STREAM_SUFFIX}", url.trim_end_matches('/'));
-        let remote = Remote::new(&url, client(options))?;
-        let mut impatient = client(options);
+        let url = format!("{}{}", url.trim_end_matches('/'), Self::SUFFIX);
+        let remote = Remote::new(&url, options.client())?;
+        let mut impatient = options.client();
         impatient.client.patience = REPORT_TIMEOUT;
         let reporter = Remote::new(&url, impatient)?.until(Some(Instant::now()));
         Ok(Self { remote, reporter, timeout: options.timeout, known: Mutex::new(End::Unknown) })
@@ -71,7 +71,7 @@ impl DirectoryStream {
     /// The server did not say.
     pub fn exists(url: &str, options: &Options) -> Result<bool, CaptureError> {
         let stream = Self::new(url, options)?;
-        Ok(stream.end(options.timeout)? != End::Missing && Remote::new(url, client(options))?.find()?.is_none())
+        Ok(stream.end(options.timeout)? != End::Missing && Remote::new(url, options.client())?.find()?.is_none())
     }
 
     /// Fences every earlier start.
@@ -136,10 +136,6 @@ impl DirectoryStream {
         let found = self.remote_for(timeout).find()?.filter(|found| found.head.content_type == CONTENT_TYPE);
         Ok(found.map_or(End::Missing, |StreamInfo { head, .. }| End::At(head.incarnation, head.next)))
     }
-}
-
-fn client(options: &Options) -> ConnectOptions {
-    ConnectOptions { client: highwater_client::Options::from_environment(), nodes: options.nodes.clone() }
 }
 
 #[cfg(test)]

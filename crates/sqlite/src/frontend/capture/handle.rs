@@ -2,7 +2,7 @@
 
 use super::code::Code;
 use super::context::{Context, Options, Result};
-use super::health::Health;
+use super::health::{Condition, Health};
 use super::hold::{Decision, Hold, Progress};
 use super::image::Image;
 use super::machine::{Input, Machine, Outcome};
@@ -10,8 +10,8 @@ use super::mirror::Mirror;
 use super::queue::{Queue, Shared};
 use super::setup::Setup;
 use super::sleep::Thread;
-use super::start::Prepared;
 use super::start::undo::Undo;
+use super::start::{Prepared, Started};
 use super::worker::{Exit, Worker};
 use super::{access, advice, lock_thread, offline, start};
 use crate::local::bind::BindError;
@@ -38,6 +38,7 @@ pub struct Capture {
     pub(super) shared: Arc<Shared>,
     pub(super) worker: Mutex<Thread>,
     first_lsn: u64,
+    started: Started,
     /// The last commit that the replicator was told to send without delay.
     requested_lsn: AtomicU64,
     hold_reported_at: Mutex<Option<Instant>>,
@@ -84,16 +85,22 @@ impl Capture {
         if let Err(error) = &prepared {
             undo.after_failure(&context, error);
         }
-        let ready = match prepared.map_err(|error| context.naming_file(error))? {
+        let (ready, started) = match prepared.map_err(|error| context.naming_file(error))? {
             Prepared::Declined => return Ok(None),
             Prepared::Absent if skips_missing => {
                 undo.remove_folder(&context);
                 return Ok(None);
             }
-            Prepared::Absent => None,
-            Prepared::Ready(ready) => Some(*ready),
+            Prepared::Absent => (None, Started::Empty),
+            Prepared::Ready(ready, started) => (Some(*ready), started),
         };
-        Self::run(context, url, folder_lock, ready).map(Some)
+        Ok(Some(Self { started, ..Self::run(context, url, folder_lock, ready)? }))
+    }
+
+    /// What its start did.
+    #[must_use]
+    pub fn started(&self) -> Started {
+        self.started
     }
 
     /// Captures a database that a running application has just created. It waits for neither the server nor a lock.
@@ -131,6 +138,7 @@ impl Capture {
             shared,
             worker,
             first_lsn,
+            started: Started::Empty,
             requested_lsn: AtomicU64::new(0),
             hold_reported_at: Mutex::new(None),
             _lock: folder_lock,
@@ -140,13 +148,25 @@ impl Capture {
     /// What monitoring needs. It makes no request.
     #[must_use]
     pub fn health(&self) -> Health {
-        let condition = lock(&self.shared.queue).condition.clone();
-        let Some(mirror) = self.shared.mirror.get() else { return Health { condition, ..Health::default() } };
-        let progress = mirror.engine.progress();
-        Health {
-            condition: condition.or(Some(mirror.replication.trouble()).filter(|trouble| !trouble.is_empty())),
-            pending_commits: progress.last_lsn - progress.acknowledged_lsn,
-            oldest_pending: mirror.oldest_pending(),
+        let cause = lock(&self.shared.queue).condition.clone();
+        let mut health = Health { cause, ..Health::default() };
+        if let Some(mirror) = self.shared.mirror.get() {
+            let progress = mirror.engine.progress();
+            health.cause = health.cause.or_else(|| mirror.condition());
+            health.pending_commits = progress.last_lsn - progress.acknowledged_lsn;
+            health.oldest_pending = mirror.oldest_pending();
+            health.acknowledged_commit = progress.acknowledged_lsn;
+        } else {
+            health.is_missing = self.context.is_source_empty();
+        }
+        health.condition = health.cause.as_ref().map(|Condition { message, .. }| message.clone());
+        health
+    }
+
+    /// Has it check soon that its stream can be reached, and show a lasting failure as its condition.
+    pub fn check_contact(&self) {
+        if let Some(mirror) = self.shared.mirror.get() {
+            mirror.owner.check_soon();
         }
     }
 
@@ -361,9 +381,13 @@ impl Capture {
                 pending = mirror.engine.pending_bytes();
                 progressed_at = Instant::now();
                 self.context.progress("sending", total.saturating_sub(pending), total);
+            } else if self.context.claim_guard().is_some_and(|guard| guard.has_refused()) {
+                let text = "has unsent commits, which stay in the file, because it may not claim its stream";
+                return Err(self.context.error(Code::SyncedTimeout, text));
             } else if mirror.replication.is_stream_closed() {
                 let text = "has unsent commits, and its stream is closed to writes. After `highwater db move`, a start \
-                    with the new URL and --adopt keeps them, unless another machine has started there";
+                    with the new URL and --adopt keeps them, unless another machine has started there: it would \
+                    replace that machine's writes";
                 return Err(self.context.error(Code::SyncedTimeout, text));
             } else if progressed_at.elapsed() >= self.context.options.timeout {
                 let cause = cause_suffix(&mirror.replication.trouble());

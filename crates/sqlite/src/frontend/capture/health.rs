@@ -1,10 +1,39 @@
 //! What a running capture tells monitoring.
 
+use super::context::CaptureError;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// Commits within this time share one entry, so that a long outage needs little memory.
 const AGE_RESOLUTION: Duration = Duration::from_millis(100);
+
+/// Why commits are not being replicated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Condition {
+    /// For decisions and metrics.
+    pub code: String,
+    /// For a person. It starts with the code.
+    pub message: String,
+}
+
+impl Condition {
+    /// `text` follows the code in the message.
+    #[must_use]
+    pub fn new(code: &str, text: impl std::fmt::Display) -> Self {
+        Self { code: code.to_owned(), message: format!("{code}: {text}") }
+    }
+
+    /// For a message that is complete.
+    #[must_use]
+    pub fn with_message(code: &str, message: impl ToString) -> Self {
+        Self { code: code.to_owned(), message: message.to_string() }
+    }
+
+    pub(super) fn of(error: &CaptureError) -> Self {
+        Self::with_message(error.code(), error)
+    }
+}
 
 /// The state of a running capture.
 #[derive(Debug, Clone, Default)]
@@ -16,6 +45,12 @@ pub struct Health {
     pub pending_commits: u64,
     /// How long ago the oldest of them was captured, or capture started.
     pub oldest_pending: Duration,
+    /// The same as `condition`, with its code.
+    pub cause: Option<Condition>,
+    /// The stream's last commit. With 0, nothing can be restored.
+    pub acknowledged_commit: u64,
+    /// The application has yet to create the database.
+    pub is_missing: bool,
 }
 
 /// When the pending commits were logged. Each entry has the last commit of an interval, and when that began.

@@ -1,14 +1,14 @@
 //! The mirror: a bound database that gets its commits from capture instead of a SQLite connection.
 
-use super::advice;
 use super::code::Code;
 use super::context::{CaptureError, Context, Result};
 use super::frames::Span;
-use super::health::Ages;
+use super::health::{Ages, Condition};
 use super::history::{Entry, History, Past};
 use super::image::{Difference, Image};
 use super::setup::Setup;
 use super::state::State;
+use super::{access, advice};
 use crate::formats::meta::Meta;
 use crate::formats::record::{Event, page_hash};
 use crate::local::engine::open::{Observer, open_meta, recover_closed, remove_if_exists};
@@ -114,14 +114,24 @@ pub(super) fn verify(context: &Context, meta: &Meta) -> Result<()> {
 
 /// Why a mirror is no longer replicated, with capture's advice in place of the extension's.
 pub(super) fn stopped(context: &Context, url: &str, StopReason { code, text }: StopReason) -> CaptureError {
-    let text = match text.split_once("; ") {
-        Some((what, _)) if code.is_reset() => format!("{what}. {}", advice::after_stop(context, url, code)),
-        Some((what, _)) if code == StopCode::LogFailed => {
-            format!("capture's private copy has failed: {what}. The next start repairs or rebuilds it")
+    let text = match advice::describe_stop(code) {
+        Some(what) => format!("{what}. {}", advice::after_stop(context, url, code)),
+        None if code == StopCode::LogFailed => {
+            format!("capture's private copy has failed ({text}). The next start repairs or rebuilds it")
         }
-        _ => text,
+        None => text,
     };
     context.error(Code::Stopped(code), format!("is no longer replicated: {text}"))
+}
+
+fn before_claim(context: &Context, engine: &Engine) -> std::result::Result<(), String> {
+    if let Some(guard) = context.claim_guard() {
+        guard.check()?;
+    }
+    if engine.progress().acknowledged_lsn == 0 {
+        access::record_before_upload(context, &engine.binding().url).map_err(|error| error.to_string())?;
+    }
+    Ok(())
 }
 
 impl Mirror {
@@ -135,6 +145,8 @@ impl Mirror {
             attached => attached?,
         };
         engine.copy_id_suffix.get_or_init(|| context.setup.as_ref().map_or("", Setup::id_suffix));
+        let guarded = context.clone();
+        engine.before_claim.get_or_init(|| Box::new(move |engine| before_claim(&guarded, engine)));
         engine.keep_recent_pages(RECENT_BYTES);
         let replication = Replication::start_with(engine.clone(), context.client())?;
         let owner = Arc::new(OwnerWatch::new(engine.clone(), ClientOptions::from_environment as fn() -> ClientOptions));
@@ -150,6 +162,18 @@ impl Mirror {
         let mut ages = Ages::default();
         ages.logged(engine.last_lsn(), Instant::now());
         Ok(Self { engine, replication, snapshots, owner, context: context.clone(), ages: Mutex::new(ages), history })
+    }
+
+    /// What the mirror's own status shows as wrong.
+    pub fn condition(&self) -> Option<Condition> {
+        if let Err(error) = self.require_running() {
+            return Some(Condition::of(&error));
+        }
+        if let Some(message) = self.engine.disk_error() {
+            return Some(Condition::with_message(Code::DiskFull.as_str(), message));
+        }
+        let trouble = self.replication.trouble();
+        (!trouble.is_empty()).then(|| Condition::with_message(&self.replication.trouble_code(), trouble))
     }
 
     /// How long ago the oldest commit that the stream lacks was logged.

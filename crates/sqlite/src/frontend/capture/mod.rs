@@ -19,6 +19,7 @@ mod history;
 pub mod hold;
 mod image;
 mod index;
+mod lines;
 mod lock_thread;
 pub mod locks;
 pub mod machine;
@@ -35,13 +36,21 @@ mod start;
 mod state;
 mod tail;
 mod worker;
+mod writer;
 
-pub use access::{copy_access, create_directories, forget_access};
+pub use crate::remote::handover::copies::host_name;
+pub use access::{copy_access, create_directories, forget_access, umask_for_restore};
+pub use advice::{describe_stop, key_flag, quoted};
 pub use context::{CaptureError, Event, Options};
 pub use directory::DirectoryStream;
 pub use frames::read_published;
 pub use handle::{Capture, Finished};
-pub use health::Health;
+pub use health::{Condition, Health};
 pub use history::recode_history;
-pub use offline::{differing_pages, explain_stop, log_changes, mirror_of, move_to_extension, source_of, status};
-pub use setup::{Setup, Usage};
+pub use offline::{
+    awaits_first_upload, differing_pages, explain_stop, log_changes, mirror_of, move_to_extension, source_of, status,
+};
+pub use setup::{ClaimGuard, Setup, Usage};
+pub use start::Started;
+pub use start::stream::holds_database;
+pub use writer::{WriterRecord, WriterStream};

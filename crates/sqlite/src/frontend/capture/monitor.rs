@@ -2,12 +2,14 @@
 //! large `-wal`.
 
 use super::context::{Context, Options};
+use super::health::Condition;
 use super::mirror::Mirror;
 use super::processes;
 use super::setup::Usage;
 use super::source::Source;
 use crate::formats::layout::captured_by;
 use crate::frontend::vfs::notices::{NoticeTracker, Observation};
+use crate::local::engine::LogPosition;
 use crate::remote::replicator::report::Report;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -18,6 +20,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// When an application that has not responded is first checked, and how often that and a warning are repeated.
 const SILENT_TIMEOUT: Duration = Duration::from_secs(8);
 const UNUSED_INTERVAL: Duration = Duration::from_secs(60);
+/// Longer than the longest interval between two uploads to a bucket.
+const STALLED: Duration = Duration::from_secs(11);
 const NAMES_MAX: usize = 8;
 /// A `-wal` with this much that is not checkpointed is reported after [`LARGE_WAL_TICKS`] ticks with commits.
 const LARGE_WAL_BYTES: u64 = 64 << 20;
@@ -31,7 +35,11 @@ pub(super) struct Monitor {
     is_reporter: bool,
     use_checked_at: Option<Instant>,
     /// Why the database seems to be the wrong one.
-    pub warning: Option<String>,
+    pub warning: Option<Condition>,
+    /// Why commits do not reach the stream, although the replicator has no error.
+    pub silence: Option<Condition>,
+    /// Since when commits have waited without an acknowledgement, and at which position.
+    waiting: Option<(Instant, LogPosition)>,
     wal_checked_at: Instant,
     large_wal_ticks: u32,
     notices: NoticeTracker,
@@ -45,6 +53,8 @@ impl Monitor {
             usage,
             use_checked_at: None,
             warning: None,
+            silence: None,
+            waiting: None,
             wal_checked_at: Instant::now(),
             large_wal_ticks: 0,
             notices: NoticeTracker::default(),
@@ -78,10 +88,12 @@ impl Monitor {
         let command = processes::descendants();
         // Without a response, only the command's own files say anything.
         let others = if command.is_empty() && responded_at.is_none() { Vec::new() } else { uncaptured(&command) };
-        let finding = match (is_missing, suspect_at) {
-            (true, _) => "database_missing: it is still missing or empty, so nothing is replicated",
+        let (code, finding) = match (is_missing, suspect_at) {
+            (true, _) => ("database_missing", "it is still missing or empty, so nothing is replicated"),
             (false, None) if others.is_empty() => return,
-            (false, _) => "database_unused: the application has never opened it, so none of its writes is replicated",
+            (false, _) => {
+                ("database_unused", "the application has never opened it, so none of its writes is replicated")
+            }
         };
         let mut warning = format!("{finding}. Check that the application uses this path");
         if !others.is_empty() {
@@ -89,7 +101,8 @@ impl Monitor {
             let user = if command.is_empty() { "Other processes have" } else { "It has" };
             warning += &format!(". {user} these SQLite files open: {names}");
         }
-        context.notice(&warning);
+        let warning = Condition::new(code, warning);
+        context.notice(&warning.message);
         self.warning = Some(warning);
     }
 
@@ -120,6 +133,24 @@ impl Monitor {
         if let Some(line) = self.notices.observe(self.started.elapsed().as_millis() as u64, &seen) {
             context.notice(line);
         }
+        self.silence = self.find_silence(mirror, &seen);
+    }
+
+    /// A request that hangs has no error for a long time, and an idle database makes none that the replicator sees.
+    fn find_silence(&mut self, mirror: &Mirror, seen: &Observation) -> Option<Condition> {
+        self.waiting = match self.waiting {
+            _ if seen.pending_commits == 0 => None,
+            Some((_, position)) if position == seen.acknowledged => self.waiting,
+            _ => Some((Instant::now(), seen.acknowledged)),
+        };
+        if !seen.trouble.is_empty() {
+            return None;
+        }
+        if self.waiting.is_some_and(|(since, _)| since.elapsed() >= STALLED) {
+            let text = format!("nothing that it sent has been acknowledged for {} s or more", STALLED.as_secs());
+            return Some(Condition::new("stalled", text));
+        }
+        mirror.owner.lasting_failure().map(|error| Condition::with_message(error.code(), &error))
     }
 
     /// Called while commits arrive.

@@ -38,6 +38,13 @@ pub fn mirror_of(file: &Path) -> Option<PathBuf> {
     is_captured.then_some(context.mirror.database)
 }
 
+/// Whether `file` has a mirror of which the stream has no commit yet.
+#[must_use]
+pub fn awaits_first_upload(file: &Path) -> bool {
+    let context = Context::new(file, Options::default());
+    open_meta(&*context.disk, &context.mirror).is_ok_and(|(_, meta)| meta.acknowledged_lsn == 0)
+}
+
 /// The captured database whose mirror has this path.
 #[must_use]
 pub fn source_of(mirror: &Path) -> Option<PathBuf> {
@@ -90,7 +97,7 @@ pub fn log_changes(file: &Path, options: Options) -> Result<()> {
         Plan::Replace(Replacement { keep: None, .. }) => {}
         Plan::Replace(_) => {
             let text = format!(
-                "does not continue its stream. {} sets it aside and restores the database; {} replicates it anyway",
+                "does not continue its stream. {} sets it aside and restores the database; {} replaces that database with the file",
                 advice::plain_start(&context, &meta.binding.url),
                 advice::on_file(&context, "adopt", &["--force"])
             );

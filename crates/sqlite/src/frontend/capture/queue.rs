@@ -32,7 +32,7 @@ pub(super) struct Queue {
     /// When the gate first relayed a response.
     pub responded_at: Option<Instant>,
     /// Why capture has paused or stopped, or a warning.
-    pub condition: Option<String>,
+    pub condition: Option<super::health::Condition>,
     /// The deadline that the worker sleeps for, or 0 while it is awake.
     pub worker_wakes_at_ms: u64,
     /// How many maintenance jobs in a row have found nothing to do or to wait for.

@@ -16,6 +16,23 @@ pub struct Setup {
     pub usage: Option<Usage>,
     /// A start that finds no database, here or in the stream, captures nothing. The caller watches for its creation.
     pub skips_missing: bool,
+    /// The server or bucket has just responded. If it is slow, the start waits for it instead of going on without a claim.
+    pub has_responded: bool,
+    /// The deployment's name, which the commands in capture's advice need.
+    pub deployment: Option<String>,
+    /// Is asked before each claim.
+    pub claim_guard: Option<Arc<dyn ClaimGuard>>,
+}
+
+/// Keeps a capture from taking over a stream that belongs to another application.
+pub trait ClaimGuard: std::fmt::Debug + Send + Sync {
+    /// It may make requests.
+    /// # Errors
+    /// Why the stream may not be claimed now. The replicator asks again later.
+    fn check(&self) -> Result<(), String>;
+
+    /// Whether no later check will succeed.
+    fn has_refused(&self) -> bool;
 }
 
 impl Setup {

@@ -107,6 +107,7 @@ impl Capture {
             && mirror.engine.pending_bytes() == 0
             && mirror.require_running().is_ok()
             && mirror.replication.trouble().is_empty()
+            && mirror.owner.lasting_failure().is_none()
             && !self.context.flush_request().exists()
     }
 }

@@ -4,6 +4,7 @@ use super::access::Publisher;
 use super::code::{Code, is_temporary};
 use super::context::{CaptureError, Context, Event, Result};
 use super::evidence::Evidence;
+use super::health::Condition;
 use super::image::Image;
 use super::lock_thread;
 use super::machine::{Comparison, Input, Job, Obstacle, Outcome};
@@ -65,7 +66,7 @@ pub(super) struct Worker {
     /// Why capture is paused, until it resumes.
     pause: Option<CaptureError>,
     /// What the status shows.
-    saved_condition: Option<String>,
+    saved_condition: Option<Condition>,
     /// The next start has been told to distrust the source.
     saved_overwritten: bool,
     /// No connection is left, so the mirror gets the last commit.
@@ -124,7 +125,7 @@ impl Worker {
         // At once, so that the old `-wal` is not applied to a file that has replaced the database. If this fails, the
         // `-wal` stays for the next connection.
         drop(close());
-        self.show_condition(Some(error.to_string()));
+        self.show_condition(Some(Condition::of(&error)));
         (self.context.options.report)(Event::Stopped);
         drop(State::update(&self.context, |state| {
             state.condition = Some(error.to_string());
@@ -354,7 +355,7 @@ impl Worker {
         let is_wal = path == self.context.source.sidecar("-wal");
         let text = format!(
             "is no longer captured, because {} was deleted or replaced{}. The next start restores the stream's \
-             database if necessary; with --adopt it replicates the new file instead",
+             database if necessary; with --adopt, the new file replaces that database",
             path.display(),
             if is_wal { ", as a driver without POSIX locks does when it closes" } else { "" }
         );
@@ -368,23 +369,24 @@ impl Worker {
         }
     }
 
-    fn show_condition(&self, condition: Option<String>) {
+    fn show_condition(&self, condition: Option<Condition>) {
         if let Some(mirror) = self.shared.mirror.get() {
             // The server gets only the code, because the text names local files.
-            mirror.owner.set_condition(condition.as_deref().and_then(|text| text.split(": ").next()));
+            mirror.owner.set_condition(condition.as_ref().map(|condition| condition.code.as_str()));
         }
         lock(&self.shared.queue).condition = condition;
     }
 
     fn save_condition(&mut self) {
-        let condition = self.pause.as_ref().map(ToString::to_string).or_else(|| self.monitor.warning.clone());
+        let observed = self.monitor.silence.as_ref().or(self.monitor.warning.as_ref());
+        let condition = self.pause.as_ref().map(Condition::of).or_else(|| observed.cloned());
         let overwritten = self.is_overwritten();
         self.show_condition(condition.clone());
         if condition == self.saved_condition && overwritten == self.saved_overwritten {
             return;
         }
         let saved = State::update(&self.context, |state| {
-            state.condition.clone_from(&condition);
+            state.condition = condition.as_ref().map(|condition| condition.message.clone());
             state.overwritten = overwritten;
         });
         // The disk may be full. The next job tries again.

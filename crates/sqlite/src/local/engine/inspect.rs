@@ -68,6 +68,11 @@ pub fn has_foreign_write(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     Ok(inspect(disk, path, true)?.status["ownership"]["reason"] == "foreign_write")
 }
 
+pub(super) fn lack_of_space(disk: &dyn Disk, layout: &Layout) -> Option<String> {
+    let free_bytes = disk.free_bytes(&layout.folder).ok().filter(|bytes| *bytes < FREE_BYTES_MIN)?;
+    Some(format!("disk_full: this database's disk has {free_bytes} bytes free"))
+}
+
 /// Builds the status document from the database's files and `parts`, with defaults for the other fields.
 pub(super) fn page(
     disk: &dyn Disk,
@@ -77,7 +82,6 @@ pub(super) fn page(
     parts: StatusParts,
 ) -> Value {
     let outbox = outbox::state::read(disk, &layout.outbox(), &Stamp::source_of(meta.binding.lineage));
-    let free_bytes = disk.free_bytes(&layout.folder).ok().filter(|bytes| *bytes < FREE_BYTES_MIN);
     let configured_role = Role::read(disk, layout).ok();
     let role = match parts.role.as_str() {
         "" | "unclaimed" if configured_role == Some(Role::Replica) => "replica",
@@ -117,7 +121,7 @@ pub(super) fn page(
             "checkpoint_lag_bytes": end.since(meta.checkpoint.position),
             "synchronous": "normal",
         },
-        "disk_error": free_bytes.map(|bytes| format!("disk_full: this database's disk has {bytes} bytes free")),
+        "disk_error": lack_of_space(disk, layout),
         "processes": 0,
         "standby": meta.epoch == 0 && meta.stop.is_none() && lsn == meta.acknowledged_lsn,
         "lost": super::lost::list(disk, layout),

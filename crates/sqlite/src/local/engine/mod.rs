@@ -149,6 +149,7 @@ impl Engine {
             status: Mutex::default(),
             scheduled: AtomicBool::new(false),
             copy_id_suffix: Default::default(),
+            before_claim: Default::default(),
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),
             plain_bytes: AtomicU64::new(plain_bytes),

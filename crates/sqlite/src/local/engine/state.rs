@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+type BeforeClaim = Box<dyn Fn(&Engine) -> Result<(), String> + Send + Sync>;
+
 /// How a database is opened.
 #[derive(Debug, Clone)]
 pub struct OpenOptions {
@@ -72,6 +74,8 @@ pub struct Engine {
     pub(super) scheduled: AtomicBool,
     /// Ends the ID under which the server knows this copy, if capture writes it.
     pub(crate) copy_id_suffix: std::sync::OnceLock<&'static str>,
+    /// Runs before the replicator sends a claim. After an error, the claim is tried again later.
+    pub(crate) before_claim: std::sync::OnceLock<BeforeClaim>,
     /// The time that commits carry if there is no timer.
     pub(super) simulated_time: Mutex<Option<Millis>>,
     /// SQLite synced the last confirmed commit, as under `synchronous=FULL`.

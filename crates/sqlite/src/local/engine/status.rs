@@ -1,6 +1,6 @@
 //! Builds the status page, a JSON document, and publishes it in `status.json` for other processes to read.
 
-use super::inspect::{WRITE_FAILED, page};
+use super::inspect::{WRITE_FAILED, lack_of_space, page};
 use super::{Engine, Role, StatusParts, StatusSource, StopCode, StopReason, Synchronous};
 use crate::local::shared::{Lock, Word};
 use crate::sys::guard::lock;
@@ -74,6 +74,12 @@ impl Engine {
             Synchronous::Normal | Synchronous::Full => "full",
         });
         page
+    }
+
+    /// The field `disk_error` of the status page.
+    pub(crate) fn disk_error(&self) -> Option<String> {
+        let has_failed = self.shared.get(Word::DiskFull) != 0;
+        if has_failed { Some(WRITE_FAILED.to_owned()) } else { lack_of_space(&*self.disk, &self.layout) }
     }
 
     /// Something worth showing changed: the status page is published soon.

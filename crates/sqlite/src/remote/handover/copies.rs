@@ -17,7 +17,9 @@ use std::io;
 /// The least time between two reports of a file with the role `single`.
 pub(crate) const INTERVAL_MS: u64 = 10_000;
 
-pub(crate) fn host_name() -> String {
+/// The name under which this machine appears as a writer.
+#[must_use]
+pub fn host_name() -> String {
     let mut name = [0_u8; 256];
     // SAFETY: the buffer is one byte longer than the given length, so it ends in NUL.
     unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len() - 1) };

@@ -191,16 +191,21 @@ impl Standby {
     ///
     /// Returns whether the stream was seen to have no other writer.
     pub fn check_ownership(&self) -> bool {
+        self.try_check_ownership().unwrap_or(false)
+    }
+
+    /// Like [`Self::check_ownership`], with the error that would keep a commit from the stream.
+    pub(super) fn try_check_ownership(&self) -> Result<bool, StreamError> {
         let before = self.engine.progress();
         let is_idle = || {
             let now = self.engine.progress();
             now.acknowledged == now.confirmed_end && now.in_flight.is_none() && now.stream_end == before.stream_end
         };
         if !is_idle() {
-            return false;
+            return Ok(false);
         }
-        match self.remote(Duration::ZERO).and_then(|remote| self.find_other_writer(&remote)) {
-            Err(NotFollowing::Failed(_)) => false,
+        Ok(match self.remote(Duration::ZERO).and_then(|remote| self.find_other_writer(&remote)) {
+            Err(NotFollowing::Failed(error)) => return Err(error),
             // What followed may have been a commit of this database.
             _ if !is_idle() => false,
             Err(NotFollowing::Stale(Staleness::Overtaken)) if self.engine.role() == Role::Failover => {
@@ -217,14 +222,15 @@ impl Standby {
                 self.failing.store(Report::load(&self.engine.shared).staleness().is_some(), Relaxed);
                 self.record(result).is_some()
             }
-        }
+        })
     }
 
     fn find_other_writer(&self, remote: &Remote) -> Result<(), NotFollowing> {
         let mut gap = Gap::after(&self.engine.meta());
         let head = self.continued_head(remote)?;
         if head.next <= gap.next() {
-            return Ok(());
+            let is_moved_capture = head.closed && self.engine.copy_id_suffix.get().is_some();
+            return if is_moved_capture { Err(StreamError::Closed { url: remote.url() }.into()) } else { Ok(()) };
         }
         if head.retained > gap.next() {
             return Err(NotFollowing::Stale(Staleness::Overtaken));

@@ -6,6 +6,7 @@ use super::copies;
 use super::standby::Standby;
 use crate::local::engine::{Engine, Role, wall};
 use crate::local::shared::Word;
+use crate::remote::replicator::StreamError;
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
 use highwater_api::copies::{Intent, Report};
@@ -25,6 +26,10 @@ const FIRST_REPORT: Duration = Duration::from_secs(2);
 /// A server that hangs must not keep a process from ending.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A capture repeats a check that has failed after this time. One failure may be a change of leader.
+const RECHECK: Duration = Duration::from_secs(3);
+const LASTING_FAILURES: u32 = 2;
+
 static DATABASES: AtomicU32 = AtomicU32::new(0);
 /// This process's ID while it runs a check.
 static RUNNING: AtomicU32 = AtomicU32::new(0);
@@ -41,6 +46,25 @@ pub(crate) struct OwnerWatch<C> {
     condition: Mutex<Option<String>>,
     /// Set once the database is reported together with others.
     joint_identity: OnceLock<Report>,
+    failures: Arc<Mutex<Failures>>,
+}
+
+/// The checks that have failed since the last contact with the stream.
+#[derive(Default)]
+struct Failures {
+    count: u32,
+    last: Option<Arc<StreamError>>,
+    /// The next check is due after [`RECHECK`].
+    is_suspect: bool,
+}
+
+impl Failures {
+    fn record(&mut self, check: Result<bool, StreamError>) {
+        *self = match check {
+            Ok(_) => Self::default(),
+            Err(error) => Self { count: self.count.saturating_add(1), last: Some(error.into()), is_suspect: true },
+        };
+    }
 }
 
 struct NextReport {
@@ -62,7 +86,26 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         let last = Mutex::new((engine.progress().stream_end, Instant::now()));
         let next_report = Mutex::new(NextReport { at: Instant::now() + FIRST_REPORT, epoch: engine.progress().epoch });
         let (condition, joint_identity) = (Mutex::default(), OnceLock::new());
-        Self { is_closed: Arc::default(), engine, client, last, next_report, condition, joint_identity }
+        Self {
+            is_closed: Arc::default(),
+            engine,
+            client,
+            last,
+            next_report,
+            condition,
+            joint_identity,
+            failures: Arc::default(),
+        }
+    }
+
+    pub fn check_soon(&self) {
+        lock(&self.failures).is_suspect = true;
+    }
+
+    /// Why a commit could not be replicated now, although none is waiting.
+    pub fn lasting_failure(&self) -> Option<Arc<StreamError>> {
+        let failures = lock(&self.failures);
+        if failures.count >= LASTING_FAILURES { failures.last.clone() } else { None }
     }
 
     pub fn set_condition(&self, condition: Option<&str>) {
@@ -103,12 +146,14 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
             && wall().0.abs_diff(self.engine.shared.get(Word::ContactAt)) < copies::INTERVAL_MS;
         if last.0 != stream_end || is_watched || self.engine.is_standby() {
             *last = (stream_end, Instant::now());
+            *lock(&self.failures) = Failures::default();
         }
         let share = Transport::of(&self.engine.meta().binding.url).idle_check_share;
         let interval = INTERVAL_MIN.max(share * DATABASES.load(SeqCst));
         let mut next_report = lock(&self.next_report);
-        let checks = last.1.elapsed() >= interval;
         let is_capture = self.engine.copy_id_suffix.get().is_some_and(|suffix| !suffix.is_empty());
+        let is_suspect = is_capture && lock(&self.failures).is_suspect;
+        let checks = last.1.elapsed() >= if is_suspect { RECHECK } else { interval };
         let reports =
             self.engine.role() == Role::Single && next_report.is_due(Instant::now(), progress.epoch, is_capture);
         if !(checks || reports) || RUNNING.swap(std::process::id(), SeqCst) == std::process::id() {
@@ -126,6 +171,7 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         // Its connection is closed afterwards, so that an idle database holds no socket.
         let checker = Standby::new(self.engine.clone(), Box::new(self.client.clone()));
         let is_closed = self.is_closed.clone();
+        let failures = self.failures.clone();
         let check = move || {
             drop(catch_unwind(AssertUnwindSafe(|| {
                 if let Some(identity) = &identity {
@@ -134,7 +180,10 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
                         checker.announce(identity);
                     }
                 }
-                checks && checker.check_ownership()
+                if checks {
+                    let check = checker.try_check_ownership();
+                    lock(&failures).record(check);
+                }
             })));
             RUNNING.store(0, SeqCst);
         };

@@ -412,6 +412,13 @@ impl Driver {
         core.pending_actions.extend(out);
     }
 
+    fn may_perform(&self, request: &Request) -> io::Result<()> {
+        match (request, self.engine.before_claim.get()) {
+            (Request::Claim(_), Some(before_claim)) => before_claim(&self.engine).map_err(io::Error::other),
+            _ => Ok(()),
+        }
+    }
+
     /// Performs actions in order, and stops before a second request.
     fn perform_actions(&self, core: &mut DriverState) {
         let mut sent = false;
@@ -430,6 +437,7 @@ impl Driver {
                 }
                 let prepared = core.performer.prepare(request, &self.engine);
                 drop(holds_lock);
+                let prepared = self.may_perform(request).and(prepared);
                 self.send(core, request, prepared);
                 sent = true;
             } else if let Err(error) = self.save(core, &action) {

@@ -19,7 +19,7 @@ pub(crate) mod threads;
 pub use bind::{bind, bind_with};
 pub use errors::{StreamError, SyncedError};
 pub use nodes::ConnectOptions;
-pub use perform::batch_bytes;
+pub use perform::{Performer, batch_bytes};
 pub use replication::{Replication, SyncPoint};
 
 #[cfg(test)]

@@ -77,9 +77,10 @@ pub fn batch_bytes(
 pub(super) type Body = Option<(Vec<u8>, Digest)>;
 
 /// Sends requests for one database.
-pub(super) struct Performer {
-    pub(super) stream: Stream,
-    pub(super) incarnation: Incarnation,
+#[doc(hidden)]
+pub struct Performer {
+    pub stream: Stream,
+    pub incarnation: Incarnation,
 }
 
 impl Performer {
@@ -106,7 +107,8 @@ impl Performer {
         }
     }
 
-    pub(super) fn perform(&self, request: &Request, body: Body, now_ms: &dyn Fn() -> u64) -> (TokenId, Reply) {
+    /// Sends one request, and waits for its end.
+    pub fn perform(&self, request: &Request, body: Body, now_ms: &dyn Fn() -> u64) -> (TokenId, Reply) {
         let (epoch, seq, end) = match request {
             Request::Head => {
                 let (token, answer) = self.stream.head();

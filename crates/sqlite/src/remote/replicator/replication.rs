@@ -189,6 +189,11 @@ impl Replication {
         trouble
     }
 
+    /// The code with which a [trouble](Self::trouble) begins.
+    pub(crate) fn trouble_code(&self) -> String {
+        if self.needs_repair() { DAMAGED.to_owned() } else { Report::load(&self.driver.engine.shared).code() }
+    }
+
     /// Waits until the stream has every commit logged before the call. It also waits for a round trip, started after
     /// the call, that proves that no other writer has written to the stream since those commits.
     ///

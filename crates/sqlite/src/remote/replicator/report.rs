@@ -135,6 +135,11 @@ impl Report {
         condition.into_iter().chain(self.last_error).collect::<Vec<_>>().join(": ")
     }
 
+    /// Only a failure of the local files has no condition.
+    pub fn code(self) -> String {
+        self.condition.unwrap_or_else(|| "local".to_owned())
+    }
+
     pub fn parts(&self, stopped: bool, waiting: usize) -> StatusParts {
         let state = if stopped { "stopped" } else { self.state.as_deref().unwrap_or("unclaimed") };
         StatusParts {

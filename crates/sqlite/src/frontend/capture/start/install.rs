@@ -43,7 +43,7 @@ impl Reason {
 pub(super) fn in_use(context: &Context, meta: &Meta) -> CaptureError {
     let text = format!(
         "must be restored from its stream, but another program has it open. Stop that program, and start it after \
-         capture. To use the file instead, stop the program and run {}",
+         capture. To replace the stream's database with the file instead, stop the program and run {}",
         advice::adopt(context, &meta.binding.url)
     );
     context.error(Code::InUse, text)
@@ -127,13 +127,23 @@ pub(in crate::frontend::capture) fn replace_source(
         }
         _ => exchange(context, meta, old.as_ref(), replacement.keep)?,
     }
-    context.notice(format!("restored to commit {}", meta.checkpoint.lsn));
+    // The caller of a start reports what that did.
+    if context.setup.is_none() {
+        context.notice(format!("restored to commit {}", meta.checkpoint.lsn));
+    }
     Ok(())
 }
 
 fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option<Reason>) -> Result<()> {
     let Context { disk, source: layout, .. } = context;
-    let access = if old.is_some() { None } else { earlier_access(context, meta)? };
+    let access = match FileAccess::at(&layout.database) {
+        None => earlier_access(context, meta)?,
+        // An empty file in its place must not expose a private database.
+        Some(placeholder) if context.is_source_empty() => {
+            earlier_access(context, meta)?.filter(|earlier| placeholder.is_more_readable_than(*earlier))
+        }
+        Some(_) => None,
+    };
     let new = context.folder.join("source.new");
     let file = copy(context, &context.mirror.database, &new)?;
     if let Some(access) = access {
@@ -167,7 +177,7 @@ fn earlier_access(context: &Context, meta: &Meta) -> Result<Option<FileAccess>> 
         return Ok(state.access);
     }
     let directory = context.source.parent().metadata()?;
-    Ok(access::fetch(context, &meta.binding.url)?.map(|access| access.adapted_to(&directory)))
+    Ok(access::fetch(&meta.binding.url, &context.options)?.map(|access| access.adapted_to(&directory)))
 }
 
 /// Restores a file that cannot be renamed or deleted.
@@ -208,8 +218,8 @@ fn vacate(context: &Context, meta: &Meta, keep: Option<Reason>, old: &Path) -> i
         let record = SetAside { path, reason: code.to_owned(), acknowledged, commit: acknowledged + 1 };
         handover::keep(&**disk, &context.mirror, old, &record)?;
         context.notice(format!(
-            "{code}: {text}, so it is kept in {}. To use it instead, stop capture, copy it back, delete any -wal \
-             beside it and run {}",
+            "{code}: {text}, so it is kept in {}, and the stream's database is used. To replace that with the kept \
+             file, stop capture, copy it back, delete any -wal beside it and run {}",
             record.path.display(),
             advice::adopt(context, &meta.binding.url)
         ));

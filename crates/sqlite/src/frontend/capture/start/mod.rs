@@ -9,7 +9,7 @@ pub(super) mod install;
 pub(super) mod rebuild;
 pub(super) mod reconcile;
 mod replay;
-mod stream;
+pub(super) mod stream;
 pub(super) mod undo;
 
 use super::advice;
@@ -37,10 +37,24 @@ use stream::CatchUp;
 /// The first claim fences a running owner, and the second follows its last commits.
 const CLAIMS_MIN: u32 = 3;
 
+/// What a start did with its database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Started {
+    /// It wrote the file, up to this commit.
+    Restored(u64),
+    /// It kept the file, which has this commit.
+    Continued(u64),
+    /// It kept the file, of which the stream has nothing yet.
+    Uploading,
+    /// There is no database, here or in the stream.
+    Empty,
+}
+
 pub(super) enum Prepared {
     /// There is no database yet. The application creates it, because some skip their setup if the file exists.
     Absent,
-    Ready(Box<(Mirror, Image)>),
+    Ready(Box<(Mirror, Image)>, Started),
     /// The caller did not allow the claim.
     Declined,
 }
@@ -68,7 +82,7 @@ pub(super) fn prepare(context: &mut Context, url: &str, may_claim: &dyn Fn() -> 
     let result = start.run();
     if let Some(retired) = start.retired {
         let checksum = match &result {
-            Ok(Prepared::Ready(ready)) => Some(ready.0.engine.last_commit().checksum),
+            Ok(Prepared::Ready(ready, _)) => Some(ready.0.engine.last_commit().checksum),
             _ => None,
         };
         retired.settle(start.context, checksum);
@@ -235,8 +249,16 @@ impl Start<'_> {
             if may_have_outbox(&*mirror.engine.database(), meta.binding.page_size).unwrap_or(false) {
                 context.notice("outbox: its jobs stay in their table, because only the extension sends them");
             }
+            let restores = matches!(plan, reconcile::Plan::Replace(_));
             let image = reconcile::apply(context, &mirror, plan)?;
-            return Ok(Next::Done(Prepared::Ready(Box::new((mirror, image)))));
+            let started = if meta.acknowledged_lsn == 0 {
+                Started::Uploading
+            } else if restores {
+                Started::Restored(mirror.engine.last_lsn())
+            } else {
+                Started::Continued(mirror.engine.last_lsn())
+            };
+            return Ok(Next::Done(Prepared::Ready(Box::new((mirror, image)), started)));
         }
         if !handover::needs_restart(&*context.disk, &context.mirror.database) {
             mirror.require_running()?;
@@ -253,24 +275,26 @@ impl Start<'_> {
 
     fn refuse(&self, survey: Survey, refusal: Refusal) -> CaptureError {
         let context = &*self.context;
+        let choices = |cause| match survey.stream {
+            Stream::Empty => advice::for_empty_stream(context, self.url),
+            Stream::Database | Stream::Unreadable => advice::after_stop(context, self.url, cause),
+        };
         match (refusal, survey.meta, survey.found) {
             (Refusal::Orphaned, Some(meta), _) if meta.binding.url != self.url => {
                 let text = format!(
-                    "is captured to {}. If that server has moved, run {}. To continue the file on the new stream, run {}",
+                    "is captured to {}. If that URL is the right one, start with it. If only its address has changed, \
+                     run {}. {}",
                     meta.binding.url,
                     advice::on_file(context, "set-url", &[self.url]),
-                    advice::adopt(context, self.url)
+                    choices(StopCode::Recreated)
                 );
                 context.error(Code::BoundElsewhere, text)
             }
             (Refusal::Orphaned, meta, found) => {
                 let cause = found.and_then(|found| found.ok()?.mismatch).unwrap_or(StopCode::Recreated);
-                let what = match cause {
-                    StopCode::History => "its server was restored from a backup",
-                    _ => "its stream was deleted or recreated, or the server is new or has gone back to older data",
-                };
+                let what = advice::describe_stop(cause).unwrap_or_default();
                 let code = meta.and_then(|meta| meta.stop).map_or(StopCode::Recreated, |stop| stop.code);
-                let text = format!("cannot be captured: {what}. {}", advice::after_stop(context, self.url, cause));
+                let text = format!("cannot be captured: {what}. {}", choices(cause));
                 context.error(Code::Stopped(code), text)
             }
             (Refusal::NoServer, _, Some(Err(error))) => {

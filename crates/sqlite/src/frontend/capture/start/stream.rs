@@ -2,7 +2,7 @@
 
 use crate::formats::batch::{HEADER_BYTES, Header};
 use crate::formats::meta::Meta;
-use crate::frontend::capture::context::{Context, Result};
+use crate::frontend::capture::context::{CaptureError, Context, Options, Result};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::state::State;
 use crate::local::bind::BoundStream;
@@ -21,6 +21,22 @@ const UPLOAD_PAUSE: Duration = Duration::from_millis(500);
 
 fn remote(context: &Context, url: &str) -> Result<Remote> {
     Ok(Remote::new(url, context.client())?.until(Instant::now().checked_add(context.options.timeout)))
+}
+
+/// A start that goes on without its claim is fenced by the instance that it should replace. So it gives up early only
+/// if nothing has responded.
+fn server_timeout(context: &Context) -> Duration {
+    let has_responded = context.setup.as_ref().is_some_and(|setup| setup.has_responded);
+    if has_responded { context.options.timeout } else { context.options.timeout.min(SERVER_TIMEOUT) }
+}
+
+/// Whether anything of a database was written to `url`. It only reads.
+/// # Errors
+/// The stream cannot be read, or holds something else.
+pub fn holds_database(url: &str, options: &Options) -> std::result::Result<bool, CaptureError> {
+    let remote = Remote::new(url, options.client())?.until(Instant::now().checked_add(options.timeout));
+    let Some(found) = remote.find()? else { return Ok(false) };
+    Ok(remote.holds_database(&found.head)?)
 }
 
 /// The stream at a URL.
@@ -60,7 +76,7 @@ pub(super) enum CatchUp {
 
 /// Restores the mirror, or catches it up from `before`.
 pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> Result<CatchUp> {
-    let options = PrepareOptions { timeout: context.options.timeout.min(SERVER_TIMEOUT), ..PrepareOptions::default() };
+    let options = PrepareOptions { timeout: server_timeout(context), ..PrepareOptions::default() };
     let started = Instant::now();
     loop {
         let path = &context.mirror.database;
@@ -69,7 +85,7 @@ pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> R
         });
         match (prepared, before) {
             // Another machine has claimed a new stream, and is sending the database.
-            (Err(StreamError::Empty { .. }), _) if started.elapsed() < options.timeout => {
+            (Err(StreamError::Empty { .. }), _) if started.elapsed() < options.timeout.min(SERVER_TIMEOUT) => {
                 std::thread::sleep(UPLOAD_PAUSE);
                 continue;
             }
@@ -110,13 +126,15 @@ fn stream_has(context: &Context, before: &Meta) -> Result<bool> {
 /// machine has written by then, that fences this one.
 pub(super) fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> bool {
     let engine = &mirror.engine;
+    // A standby claims without the replicator, which would ask the guard.
+    let is_reachable = is_reachable && context.claim_guard().is_none_or(|guard| guard.check().is_ok());
     let standby = Standby::new(engine.clone(), Box::new(highwater_client::Options::from_environment));
     if is_reachable && engine.is_standby() && standby.take_over().is_err() {
         return false;
     }
     engine.leave_standby();
     mirror.replication.push();
-    let deadline = Instant::now() + context.options.timeout.min(SERVER_TIMEOUT);
+    let deadline = Instant::now() + server_timeout(context);
     while is_reachable
         && Instant::now() < deadline
         && mirror.replication.wait_until(RACE_PAUSE, |_| mirror.is_claimed()) == Ok(false)

@@ -1,0 +1,73 @@
+//! What a URL records of its writer: the host, the deployment, and unfinished transfers (`docs/formats/capture.md`).
+
+use super::context::{CaptureError, Options};
+use super::lines::LineStream;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const CONTENT_TYPE: &str = "application/vnd.highwater.writer.v1";
+
+/// The record at the URL of a database or a directory.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct WriterRecord {
+    /// The host of the last start.
+    pub host: Option<String>,
+    /// Only a capture with this name may claim.
+    pub deployment: Option<String>,
+    /// Existing databases whose first upload has begun and is not known to have ended. Each is a path in the
+    /// directory, or empty for the database at the URL itself.
+    pub transfers: BTreeSet<String>,
+}
+
+/// The stream that holds a [`WriterRecord`].
+pub struct WriterStream(LineStream);
+
+impl WriterStream {
+    /// Follows the URL of the database or the directory.
+    pub const SUFFIX: &str = "/.protect/writer";
+
+    /// It makes no request. Later ones fail after `patience` without progress, and are retried for the options' timeout.
+    /// # Errors
+    /// The URL or the client's settings are invalid.
+    pub fn new(url: &str, options: &Options, patience: Duration) -> Result<Self, CaptureError> {
+        let url = format!("{}{}", url.trim_end_matches('/'), Self::SUFFIX);
+        Ok(Self(LineStream::new(&url, CONTENT_TYPE, options, patience)?.retrying_for(options.timeout)))
+    }
+
+    /// The record, which is empty if none was written.
+    /// # Errors
+    /// It could not be read.
+    pub fn read(&self) -> Result<WriterRecord, CaptureError> {
+        Ok(self.0.last()?.unwrap_or_default())
+    }
+
+    /// Replaces the record.
+    /// # Errors
+    /// It may not have been stored.
+    pub fn write(&self, record: &WriterRecord) -> Result<(), CaptureError> {
+        self.0.append(record)
+    }
+
+    /// Deletes the record, if there is one.
+    /// # Errors
+    /// It may not have been deleted.
+    pub fn delete(&self) -> Result<(), CaptureError> {
+        self.0.delete()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_of_version_1_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(record.deployment.as_deref(), Some("production"));
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+}

@@ -174,6 +174,14 @@ pub enum Bug {
     AcceptStaleSession,
     /// The PDS sends an event to subscribers before the group has committed it.
     PublishUncommitted,
+    /// A protected directory does not notice that a plain file becomes a database.
+    ProtectIgnoresWrites,
+    /// A protected directory skips an application's folder that is named like capture's.
+    ProtectTrustsFolderName,
+    /// A protected directory claims the streams of another one below its URL.
+    ProtectClaimsNested,
+    /// `protect` stops its program, and keeps no reason for its exit status.
+    ProtectForgetsWhyItStopped,
 }
 
 #[cfg(feature = "planted")]

@@ -7,7 +7,7 @@
 use crate::values;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Arg, ArgMatches, Command};
-use highwater_client::queue::segment;
+pub use highwater_protect::names::below;
 use std::path::{Path, PathBuf};
 
 const STREAM_ROOT: &str = "/v1/stream/";
@@ -116,12 +116,6 @@ fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, Swapped
 /// The URL of the stream at a path.
 pub fn stream_url(path: &str, server: &str) -> String {
     below(&format!("{server}{STREAM_ROOT}"), path)
-}
-
-/// The URL of a path below another URL.
-pub fn below(url: &str, path: &str) -> String {
-    let segments = Vec::from_iter(path.trim_matches('/').split('/').map(segment));
-    format!("{}/{}", url.trim_end_matches('/'), segments.join("/"))
 }
 
 /// Like [`stream`], but a final slash limits the prefix to whole segments.

@@ -53,7 +53,7 @@ pub fn report(error: &anyhow::Error) -> ExitCode {
 }
 
 /// Leaves out each cause that the error above it has already quoted.
-fn with_causes(error: &anyhow::Error) -> String {
+pub fn with_causes(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(|cause| format!(": {cause}")) {
         if !text.contains(&cause) {

@@ -24,7 +24,6 @@ mod mark_restored;
 mod nodes;
 mod offsite;
 mod pds;
-mod platform;
 mod queue;
 mod response;
 mod restore;
@@ -39,6 +38,7 @@ mod values;
 
 use arguments::{Arguments, ServeArguments, Tool};
 use clap::FromArgMatches as _;
+use highwater_protect::platform;
 use highwater_server::{config, object_store, serve, stderr};
 use std::process::ExitCode;
 

@@ -7,16 +7,28 @@ use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::io::{IsTerminal as _, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 macro_rules! println {
     () => { std::println!() };
-    ($($format:tt)+) => { std::println!("{}", $crate::output::escape_lines(&format!($($format)+))) };
+    ($($format:tt)+) => { std::println!("{}", $crate::output::escape_message(&format!($($format)+))) };
 }
 
 macro_rules! eprintln {
     ($($format:tt)+) => {
-        $crate::stderr::write_line(($crate::output::escape_lines(&$crate::secrets::hide(&format!($($format)+))) + "\n").as_bytes())
+        $crate::stderr::write_line(($crate::output::escape_message(&$crate::secrets::hide(&format!($($format)+))) + "\n").as_bytes())
     };
+}
+
+static IS_ONE_LINE: AtomicBool = AtomicBool::new(false);
+
+/// From now on those macros escape line breaks too, so that no name in a message can forge a line.
+pub fn keep_messages_on_one_line() {
+    IS_ONE_LINE.store(true, Ordering::Relaxed);
+}
+
+pub fn escape_message(text: &str) -> String {
+    if IS_ONE_LINE.load(Ordering::Relaxed) { escape(text) } else { escape_lines(text) }
 }
 
 /// Escapes what could control a terminal, begin a line or reverse the text. The escapes are also valid in JSON strings.

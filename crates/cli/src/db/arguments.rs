@@ -39,6 +39,8 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Show or change the name that `protect --deployment` has given a URL
+    Deployment(super::deployment::Arguments),
     /// Stop reporting a capture that has vanished as a problem; deletes nothing
     Dismiss {
         /// Stream URL of the database, or of a protected directory

@@ -4,6 +4,7 @@ use crate::exit::{self, Status};
 use anyhow::{Context as _, Result};
 use highwater_bucket::{Buckets, Error, Fault, Settings};
 use highwater_client::backend::is_bucket;
+use highwater_protect::Contact;
 use highwater_server::bucket::read_key;
 use highwater_server::object_store;
 use std::path::PathBuf;
@@ -36,6 +37,9 @@ fn interval(text: &str) -> Result<Duration> {
 
 impl<A: clap::Args> WithBucket<A> {
     pub fn run(self, run: impl FnOnce(A) -> Result<()>) -> Result<()> {
+        // These commands print the names of files, which a program's users may choose.
+        crate::output::keep_messages_on_one_line();
+        highwater_protect::log_to(|line| eprintln!("highwater: {line}"));
         let read = |file: PathBuf| match read_key(&file) {
             Ok(key) => Ok((key, std::path::absolute(&file).unwrap_or(file))),
             Err(error) => {
@@ -86,24 +90,36 @@ fn unless_mistaken(url: &str, result: Result<(), Error>) -> Result<bool> {
     }
 }
 
-/// Checks the settings and the key, if the URL is a bucket's.
-pub(super) fn check(url: &str) -> Result<()> {
-    if is_bucket(url) { unless_mistaken(url, buckets().check_key(url)).map(drop) } else { Ok(()) }
+/// `None` for a server's URL.
+pub(super) fn holding(url: &str) -> Option<&'static Buckets> {
+    is_bucket(url).then(buckets)
 }
 
-/// Like [`check`], for the URL that a database is about to be replicated to. It also probes the provider.
+/// Checks the settings and the key, if the URL is a bucket's.
+pub(super) fn contact(url: &str) -> Result<Contact> {
+    let Some(buckets) = holding(url) else { return Ok(Contact::Untried) };
+    let responds = unless_mistaken(url, buckets.check_key(url))?;
+    Ok(if responds { Contact::Responded } else { Contact::Failed })
+}
+
+pub(super) fn check(url: &str) -> Result<()> {
+    contact(url).map(drop)
+}
+
+/// Checks that the provider of a bucket that has responded enforces conditions.
+pub(super) fn probe(url: &str) -> Result<()> {
+    unless_mistaken(url, buckets().probe(url)).map(drop)
+}
+
+/// Like [`check`], for the URL that a database is about to be replicated to.
 pub(super) fn check_target(url: &str) -> Result<()> {
-    if !is_bucket(url) {
-        return Ok(());
-    }
-    let responds = unless_mistaken(url, buckets().check_key(url))?;
-    if responds { unless_mistaken(url, buckets().probe(url)).map(drop) } else { Ok(()) }
+    if contact(url)? == Contact::Responded { probe(url) } else { Ok(()) }
 }
 
 /// A user who gives a key expects encryption, which a server's stream does not have.
 pub(super) fn refuse_unused_key(url: &str) -> Result<()> {
     use highwater_client::backend::Buckets as _;
-    if is_bucket(url) || buckets().key_file().is_none() {
+    if holding(url).is_some() || buckets().key_file().is_none() {
         return Ok(());
     }
     Err(exit::with(Status::Wrong, format!("--key-file encrypts a database in a bucket, but {url} is on a server")))
@@ -111,7 +127,7 @@ pub(super) fn refuse_unused_key(url: &str) -> Result<()> {
 
 /// `what` names a feature that a bucket lacks, and `instead` is a sentence about the alternative.
 pub(super) fn require_server(url: &str, what: &str, instead: &str) -> Result<()> {
-    if is_bucket(url) {
+    if holding(url).is_some() {
         Err(exit::with(Status::Wrong, format!("{what} needs a server, not a bucket. {instead}")))
     } else {
         Ok(())

@@ -16,10 +16,18 @@ const WORKERS: usize = 16;
 
 /// The databases at and below a URL, without their contents. Paths are relative to it, and empty for the URL itself.
 pub(super) fn find(url: &str) -> Result<Vec<Database>> {
+    Ok(search(url)?.0)
+}
+
+/// Like [`find`], and also the paths of the other streams.
+pub(super) fn search(url: &str) -> Result<(Vec<Database>, Vec<String>)> {
     let found = buckets().search(url).map_err(|error| failure(url, &error))?;
     // A stream whose type is hidden by damage may be a database, and must not be left out of a restore.
-    let databases =
-        found.into_iter().filter(|stream| stream.content_type.as_ref().map_or(true, |it| it == CONTENT_TYPE));
+    let is_database = |stream: &highwater_bucket::Found| match &stream.content_type {
+        Ok(content_type) => content_type == CONTENT_TYPE,
+        Err(_) => !format!("/{}", stream.path).ends_with(highwater_sqlite::capture::WriterStream::SUFFIX),
+    };
+    let (databases, others): (Vec<_>, Vec<_>) = found.into_iter().partition(is_database);
     let undescribed = |stream: highwater_bucket::Found| Database {
         path: stream.path,
         owner: None,
@@ -31,7 +39,7 @@ pub(super) fn find(url: &str) -> Result<Vec<Database>> {
         copies: Vec::new(),
         contents: None,
     };
-    Ok(databases.map(undescribed).collect())
+    Ok((databases.into_iter().map(undescribed).collect(), others.into_iter().map(|stream| stream.path).collect()))
 }
 
 /// The URL of a database that was found below `url`.

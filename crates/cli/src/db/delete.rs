@@ -8,8 +8,8 @@ use crate::{confirm, nodes, output, response, stream};
 use anyhow::Result;
 use highwater_api::databases::{Database, DatabasePage};
 use highwater_base::Incarnation;
-use highwater_client::backend::is_bucket;
 use highwater_client::{Nodes, Verb};
+use highwater_sqlite::capture::{Options, forget_access};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 
@@ -17,7 +17,7 @@ use serde_json::json;
 const NAMES_MAX: usize = 20;
 
 pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()> {
-    if is_bucket(url) {
+    if super::bucket::holding(url).is_some() {
         return from_bucket(url, yes, json);
     }
     let nodes = nodes::or_from_environment(nodes)?;
@@ -56,9 +56,7 @@ pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()>
         ask(url, &database)?;
     }
     stream::into_result(&stream, stream.delete(Some(incarnation)).1)?;
-    let options = highwater_sqlite::capture::Options { nodes: Some(nodes.clone()), ..Default::default() };
-    // A record that stays is harmless, and the next capture to this URL corrects it.
-    drop(highwater_sqlite::capture::forget_access(url, options));
+    forget_records(url, Options { nodes: Some(nodes.clone()), ..Options::default() });
 
     // If the server has gone since, the deletion still succeeded.
     let remaining = describe().unwrap_or(Some(database));
@@ -90,13 +88,20 @@ fn from_bucket(url: &str, yes: bool, json: bool) -> Result<()> {
         own.iter().try_for_each(|database| ask(url, database))?;
     }
     stream::into_result(&stream, stream.delete(Some(incarnation)).1)?;
-    // A record that stays is harmless, and the next capture to this URL corrects it.
-    drop(highwater_sqlite::capture::forget_access(url, Default::default()));
+    forget_records(url, Options::default());
     if json {
         return output::json(&json!({ "url": url, "branches": [], "data_kept": false }));
     }
     println!("{url} is deleted");
     Ok(())
+}
+
+/// A record that stays loses nothing. The next start at this URL corrects it, or says how to.
+fn forget_records(url: &str, options: Options) {
+    if let Ok(record) = highwater_protect::ownership::record_at(url, &options) {
+        drop(record.delete());
+    }
+    drop(forget_access(url, options));
 }
 
 fn ask(url: &str, database: &Database) -> Result<()> {

@@ -4,13 +4,13 @@
 //! it. To adopt is to replicate changes that were made without the SQLite extension. A standby is a file that follows
 //! its stream, and takes it over at its first write.
 
-use super::child::{STOP_GRACE, Supervisor};
 use super::local::disk;
 use super::{bypass, capture, captured, push, repair};
 use crate::exit::{self, Status};
 use crate::output::Progress;
 use anyhow::{Result, bail};
 use highwater_client::{Nodes, Options};
+use highwater_protect::supervisor::{STOP_GRACE, Supervisor};
 use highwater_sqlite::bind::Bound;
 use highwater_sqlite::capture::Options as CaptureOptions;
 use highwater_sqlite::engine::{Engine, Layout, OpenError, OpenOptions, Role, inspect};
@@ -72,7 +72,7 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         return capture::run(
             &Supervisor::start()?,
             &arguments.flags,
-            capture::Target::Exec,
+            highwater_protect::Target::Exec,
             (&arguments.url, &arguments.file),
             &arguments.command,
             options,

@@ -1,8 +1,9 @@
 //! `highwater db follow`: keeps a read-only replica of a database up to date from its stream.
 
 use super::local::disk;
+use super::privacy::Privacy;
 use super::times;
-use crate::exit;
+use crate::exit::{self, Status};
 use crate::output::Progress;
 use anyhow::Result;
 use highwater_sqlite::follow::{Event, follow_with};
@@ -33,6 +34,13 @@ pub fn run(url: &str, file: &Path, client: ConnectOptions, json: bool) -> Result
             if json {
                 println!("{}", json!({ "commit": at.lsn, "time": times::show(at.time) }));
             }
+        }
+    };
+    // A follower waits for its stream.
+    let _privacy = loop {
+        match Privacy::of_original(url, file, client.nodes.clone()) {
+            Err(error) if exit::is(&error, Status::Later) => eprintln!("retrying: {error}"),
+            privacy => break privacy?,
         }
     };
     let Err(error) = follow_with(&disk(), url, file, client, &mut report, &mut kept);

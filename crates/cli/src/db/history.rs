@@ -64,7 +64,8 @@ pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptio
         &points
             .map(|(name, point)| (name, point.map_or("-".into(), |(lsn, at)| format!("commit {lsn}, {}", time(at))))),
     )?;
-    println!("\n{:>10}  {:24}  {:>7}  SIZE", "COMMIT", "TIME", "PAGES");
+    println!();
+    println!("{:>10}  {:24}  {:>7}  SIZE", "COMMIT", "TIME", "PAGES");
     for commit in history.commits {
         println!("{:>10}  {:24}  {:>7}  {}", commit.lsn, time(commit.time), commit.pages, output::bytes(commit.bytes));
     }

@@ -1,7 +1,7 @@
 //! `highwater db list`: lists the databases on a server or in a bucket.
 
-use super::bucket_catalog;
 use super::times::show_window;
+use super::{bucket, bucket_catalog};
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
@@ -9,9 +9,9 @@ use crate::{nodes, output, response, values};
 use anyhow::{Result, ensure};
 use highwater_api::databases::{Database, DatabasePage, Point};
 use highwater_client::Nodes;
-use highwater_client::backend::is_bucket;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// Explains a 404, which means that the server has no route for listing databases.
 fn explain(error: anyhow::Error) -> anyhow::Error {
@@ -36,6 +36,8 @@ pub struct Below {
     pub is_database: bool,
     /// Each with the relative path of its file.
     pub databases: Vec<(String, Database)>,
+    /// The relative paths of all other streams. A server lists only databases.
+    pub other_streams: Option<BTreeSet<String>>,
 }
 
 /// The advice of a command that takes one database.
@@ -51,11 +53,13 @@ pub(super) fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<N
 }
 
 pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
-    if is_bucket(url) {
-        let (own, others): (Vec<_>, Vec<_>) = bucket_catalog::find(url)?.into_iter().partition(|it| it.path.is_empty());
+    if bucket::holding(url).is_some() {
+        let (databases, other_streams) = bucket_catalog::search(url)?;
+        let (own, others): (Vec<_>, Vec<_>) = databases.into_iter().partition(|it| it.path.is_empty());
         let databases =
             others.into_iter().map(|database| (super::names::file_name(&database.path), database)).collect();
-        return Ok(Below { is_database: !own.is_empty(), databases });
+        let other_streams = Some(other_streams.iter().map(|path| super::names::file_name(path)).collect());
+        return Ok(Below { is_database: !own.is_empty(), databases, other_streams });
     }
     let (server, path) = connect(url, nodes)?;
     let path = path.trim_end_matches('/');
@@ -65,7 +69,7 @@ pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
             format!("{url} names no stream; add a path such as /v1/stream/apps/site"),
         ));
     }
-    let mut below = Below { is_database: false, databases: Vec::new() };
+    let mut below = Below { is_database: false, databases: Vec::new(), other_streams: None };
     for database in fetch(&server, path)?.into_iter().filter(|database| !database.deleted) {
         below.is_database |= database.path == path;
         let Some(name) = database.path.strip_prefix(path).and_then(|rest| rest.strip_prefix('/')) else { continue };
@@ -97,7 +101,7 @@ pub fn fetch(server: &Server, prefix: &str) -> Result<Vec<Database>> {
 
 /// A bucket's databases have their whole URLs as paths.
 fn described(url: &str, nodes: Option<Nodes>) -> Result<Vec<Database>> {
-    if !is_bucket(url) {
+    if bucket::holding(url).is_none() {
         let (server, prefix) = connect(url, nodes)?;
         return fetch(&server, &prefix);
     }

@@ -8,9 +8,8 @@ mod bucket_catalog;
 mod bypass;
 mod capture;
 mod captured;
-mod child;
 mod delete;
-mod descendants;
+mod deployment;
 mod directory;
 mod dismiss;
 mod exec;
@@ -18,7 +17,7 @@ mod follow;
 mod history;
 mod list;
 mod local;
-mod names;
+mod privacy;
 mod promote;
 pub mod protect;
 mod push;
@@ -33,8 +32,8 @@ mod verify;
 use crate::exit::{self, Status};
 use anyhow::{Context as _, Result};
 use arguments::DbCommand;
-use highwater_client::backend::is_bucket;
 use highwater_client::{Nodes, Options};
+use highwater_protect::names;
 use highwater_sqlite::branch::{BranchOptions, BranchPoint};
 use highwater_sqlite::engine::Layout;
 use highwater_sqlite::replicator::ConnectOptions;
@@ -52,6 +51,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Exec(arguments) => exec::run(&arguments, client.nodes.as_ref()),
         DbCommand::Status { file, check, json } if file.is_dir() => directory::status(&file, check, json),
         DbCommand::Status { file, check, json } => status::run(&absolute(&file)?, check, json),
+        DbCommand::Deployment(arguments) => deployment::run(&arguments, client.nodes),
         DbCommand::Dismiss { url } => dismiss::run(&url, client.nodes),
         DbCommand::Push { file, timeout_s, json } if file.is_dir() => {
             directory::push(&file, timeout_s, client.nodes.as_ref(), json)
@@ -63,7 +63,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             if protect::is_directory(&file) && commit.is_none() {
                 match list::below(&url, client.nodes.clone()) {
                     Ok(mut below) if !below.is_database && !below.databases.is_empty() => {
-                        if is_bucket(&url) {
+                        if bucket::holding(&url).is_some() {
                             bucket_catalog::describe(&url, below.databases.iter_mut().map(|(_, database)| database));
                         }
                         return restore::directory(&url, below, &file, at, client.nodes.as_ref(), json);
@@ -74,7 +74,8 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                 }
             }
             // A bound file is for the extension, which cannot use a bucket.
-            let latest = if detached || is_bucket(&url) { RestoreMode::Detached } else { RestoreMode::Bound };
+            let latest =
+                if detached || bucket::holding(&url).is_some() { RestoreMode::Detached } else { RestoreMode::Bound };
             restore::run(
                 &url,
                 &absolute(&file)?,

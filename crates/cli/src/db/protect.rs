@@ -1,11 +1,13 @@
 //! `highwater protect`: captures a database, or all the databases in a directory.
 
-use super::capture::{self, Target};
+use super::capture;
 use crate::addresses::has_database_extension;
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_client::Nodes;
-use highwater_sqlite::capture::{CaptureError, DirectoryStream, Options};
+use highwater_protect::Target;
+use highwater_protect::supervisor::Supervisor;
+use highwater_sqlite::capture::{CaptureError, DirectoryStream, Options, key_flag, quoted};
 use highwater_sqlite::engine::Layout;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -53,11 +55,12 @@ fn was_directory(url: &str, path: &Path, options: &Options) -> Result<bool> {
         Ok(false) | Err(_) => Ok(false),
         // A database at that URL would keep the directory from starting again.
         Ok(true) if path.exists() || has_database_extension(&path.to_string_lossy()) => {
-            let group = if highwater_client::backend::is_bucket(url) { "db" } else { "stream" };
+            let group = if super::bucket::holding(url).is_some() { "db" } else { "stream" };
             let text = format!(
                 "{url} belongs to a directory, so PATH must be that directory. One database needs another URL. If the \
-                 directory is no longer used, run `highwater {group} delete {}/.protect`",
-                url.trim_end_matches('/')
+                 directory is no longer used, run `highwater {group} delete {}{}`",
+                quoted(format!("{}{}", url.trim_end_matches('/'), DirectoryStream::SUFFIX)),
+                key_flag(url)
             );
             Err(exit::with(Status::Wrong, text))
         }
@@ -67,15 +70,19 @@ fn was_directory(url: &str, path: &Path, options: &Options) -> Result<bool> {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     // First, because a request to a bucket starts threads, which must inherit the blocked signals.
-    let supervisor = super::child::Supervisor::start()?;
+    let supervisor = Supervisor::start()?;
     let Arguments { url, file, flags, exclude, command, .. } = arguments;
     let timeout = Duration::from_secs(arguments.timeout_s);
     let options = Options { nodes: arguments.nodes.clone(), adopt: arguments.adopt, timeout, ..Options::default() };
     let is_directory = is_directory(file) || was_directory(url, file, &options)?;
-    let target = if is_directory { Target::Directory { excluded: exclude } } else { Target::File };
+    let target = if is_directory { Target::Directory { excluded: exclude.clone() } } else { Target::File };
     if matches!(target, Target::File) && !exclude.is_empty() {
         let text = format!("--exclude needs a directory; end {} with a slash if it is one", file.display());
         return Err(exit::with(Status::Wrong, text));
+    }
+    if is_directory {
+        // Otherwise the arenas of many threads keep the buffers of the start.
+        highwater_allocator::share_large_blocks();
     }
     capture::run(&supervisor, flags, target, (url, file), command, options)
 }

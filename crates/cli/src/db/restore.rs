@@ -2,6 +2,7 @@
 
 use super::list::{Below, explain_directory};
 use super::local::disk;
+use super::privacy::Privacy;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
@@ -24,6 +25,7 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
     let mut progress = Progress::new("restoring");
     let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
     let nodes = client.nodes.clone();
+    let _privacy = Privacy::of_original(url, file, nodes.clone())?;
     let restored = restore::restore_as(&disk(), url, file, mode, client, &mut report)
         .map_err(|error| explain_directory(exit::of(StreamError::code)(error), url, nodes, RESTORE_ALL))?;
     drop(progress);
@@ -60,7 +62,8 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
         );
     } else {
         println!(
-            "it is a plain SQLite file; copy it over the closed database and run `highwater db adopt` (with --force if that is captured), or bind it to a new stream"
+            "it is a plain SQLite file, which you can protect at a new URL. To replace the database at the old one, copy it over \
+             the closed database and run `highwater db adopt` (with --force if that is captured)"
         );
     }
     Ok(())
@@ -83,6 +86,7 @@ pub fn directory(
         let mut progress = Progress::new("restoring");
         let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
         let url = super::names::stream_url(url, name);
+        let _privacy = Privacy::of_original(&url, file, nodes.cloned())?;
         Ok(restore::restore_as(&disk(), &url, file, mode, client, &mut report)?.lsn)
     };
     let mut results = Vec::new();

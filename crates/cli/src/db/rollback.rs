@@ -100,7 +100,8 @@ fn explain(url: &str, rollback: &Rollback) {
     }
     eprintln!("{WRITER}");
     if rollback.has_outbox {
-        eprintln!("{JOBS}\n{}", if rollback.cancels_jobs() { JOBS_CANCELLED } else { JOBS_REMAIN });
+        eprintln!("{JOBS}");
+        eprintln!("{}", if rollback.cancels_jobs() { JOBS_CANCELLED } else { JOBS_REMAIN });
     }
     if let Some(count @ 1..) = rollback.undone_job_effects {
         eprintln!(

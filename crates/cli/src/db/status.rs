@@ -6,8 +6,10 @@ use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_api::copies::CopyStatus;
-use highwater_sqlite::engine::{Engine, StatusRead, inspect};
+use highwater_protect::verdict::{self, Published};
+use highwater_sqlite::engine::{Engine, StatusRead, StopCode, inspect};
 use highwater_sqlite::push::OutboxState;
+use serde::Deserialize as _;
 use serde_json::Value;
 use std::path::Path;
 
@@ -28,15 +30,17 @@ pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
         return Err(exit::with(Status::NotFound, message));
     }
     let report = read(file)?;
-    let reason = report.unprotected_reason();
+    let reason = report.unprotected_reason.clone();
     if json {
         output::json(&report.page())?
     } else {
         print(&report)?
     }
-    match reason.filter(|_| check) {
-        Some(reason) => Err(exit::with(Status::Later, format!("{} is not protected: {reason}", file.display()))),
-        None => Ok(()),
+    match reason {
+        Some(reason) if check => {
+            Err(exit::with(Status::Later, format!("{} is not protected: {reason}", file.display())))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -45,46 +49,35 @@ pub struct Report {
     read: StatusRead,
     /// No process has it open, and its last commits may have inserted outbox rows that `outbox` does not count.
     outbox_unread: bool,
+    /// Why a commit that is made now, or was made earlier, could not be restored.
+    pub unprotected_reason: Option<String>,
 }
 
 pub fn read(file: &Path) -> Result<Report> {
     let mut read = inspect(&*disk(), &captured::bound(file), true).context("cannot read the database's status")?;
     if captured::is_captured(file) {
         read.status["path"] = file.display().to_string().into();
-        // The rest of the explanation is the extension's advice.
-        if let Some((what, _)) = read.status["ownership"]["text"].as_str().and_then(|text| text.split_once("; ")) {
+        let code = StopCode::ALL.into_iter().find(|code| read.status["ownership"]["reason"] == code.as_str());
+        if let Some(what) = code.and_then(highwater_sqlite::capture::describe_stop) {
             read.status["ownership"]["text"] =
                 format!("{what}; the next start of capture continues, or names the choices").into();
         }
         read.status["capture"] = highwater_sqlite::capture::status(file)?;
-        return Ok(Report { read, outbox_unread: false });
+        return Report::new(read, false);
     }
     let outbox_unread = !read.owner_lives && push::outbox_state(file, &read.status)? == OutboxState::Unread;
-    Ok(Report { read, outbox_unread })
+    Report::new(read, outbox_unread)
 }
 
 impl Report {
-    /// Why a commit that is made now, or was made earlier, would not reach the stream.
-    fn unprotected_reason(&self) -> Option<String> {
-        let status = &self.read.status;
-        let text = |pointer: &str| status.pointer(pointer)?.as_str().map(str::to_owned);
-        let trouble = || {
-            let condition = text("/replication/condition").filter(|_| self.read.owner_lives)?;
-            Some(text("/replication/last_error").map_or(condition.clone(), |error| format!("{condition}: {error}")))
-        };
-        let unsent = || {
-            let pending =
-                status["commits"]["pending"].as_u64().filter(|pending| *pending > 0 && !self.read.owner_lives)?;
-            Some(format!("{pending} commit(s) are unsent, and no process is sending them"))
-        };
-        let stopped = text("/ownership/reason").map(|reason| format!("stopped: {reason}"));
-        let uncaptured = (status["capture"]["running"] == false).then(|| "capture is not running".to_owned());
-        stopped.or(uncaptured).or(text("/capture/condition")).or(text("/disk_error")).or_else(trouble).or_else(unsent)
+    fn new(read: StatusRead, outbox_unread: bool) -> Result<Self> {
+        let published = Published::deserialize(&read.status).context("cannot read the database's status")?;
+        Ok(Self { unprotected_reason: verdict::of_published(&published, read.owner_lives), read, outbox_unread })
     }
 
     /// The published status page, plus the verdict, its age and whether its process is still running.
     pub fn page(self) -> Value {
-        let reason = self.unprotected_reason();
+        let reason = self.unprotected_reason;
         let mut page = self.read.status;
         if let Some(object) = page.as_object_mut() {
             object.insert("protected".to_owned(), reason.is_none().into());
@@ -98,7 +91,7 @@ impl Report {
 }
 
 fn print(report: &Report) -> Result<()> {
-    let Report { read, outbox_unread } = report;
+    let Report { read, outbox_unread, .. } = report;
     let at = |pointer: &str| match read.status.pointer(pointer) {
         None | Some(Value::Null) => "-".to_owned(),
         Some(Value::String(text)) => text.clone(),
@@ -109,7 +102,10 @@ fn print(report: &Report) -> Result<()> {
     let lost = read.status["lost"].as_array().into_iter().flatten().filter_map(|file| file["path"].as_str());
     let lost = Vec::from_iter(lost).join(", ");
     let mut rows = vec![
-        ("verdict", report.unprotected_reason().map_or("protected".into(), |why| format!("not protected: {why}"))),
+        (
+            "verdict",
+            report.unprotected_reason.clone().map_or("protected".into(), |why| format!("not protected: {why}")),
+        ),
         ("path", at("/path")),
         ("stream", at("/url")),
         (

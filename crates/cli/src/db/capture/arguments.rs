@@ -1,12 +1,17 @@
 //! The flags of `protect` and `db exec --capture`.
 
 use anyhow::{Context as _, bail};
+use highwater_protect::{Config, IfEmpty, Route};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
+use std::time::Duration;
+
+const DEPLOYMENT_BYTES_MAX: usize = 128;
 
 /// Makes the flags of [`Arguments`] depend on `--capture`.
 pub fn require_capture(argument: clap::Arg) -> clap::Arg {
-    let is_captures = ["also", "gate", "metrics", "max_pending_bytes"].contains(&argument.get_id().as_str());
+    let is_captures = ["also", "gate", "metrics", "max_pending_bytes", "deployment", "must_exist", "start_empty"]
+        .contains(&argument.get_id().as_str());
     if is_captures { argument.requires("capture") } else { argument }
 }
 
@@ -31,13 +36,42 @@ pub struct Arguments {
     /// Bytes of unsent commits at which capture pauses; what the program commits meanwhile becomes one commit
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = clap::value_parser!(u64).range(1..))]
     pub max_pending_bytes: u64,
+    /// Mark the URL with this name. A start with another name, or with none, is then refused
+    #[arg(long, value_name = "NAME", value_parser = deployment_name)]
+    deployment: Option<String>,
+    /// Refuse to start if there is no database, here or at the URL
+    #[arg(long)]
+    must_exist: bool,
+    /// Start without a database even if the URL holds a Litestream replica or an unfinished transfer
+    #[arg(long, conflicts_with = "must_exist")]
+    start_empty: bool,
 }
 
-#[derive(Debug, Clone)]
-pub struct Route {
-    pub listen: SocketAddr,
-    /// Resolved for each connection, because another container may start later.
-    pub target: String,
+impl Arguments {
+    pub(super) fn configure(&self, config: &mut Config) {
+        config.also.clone_from(&self.also);
+        config.gate.routes.clone_from(&self.gate);
+        config.gate.timeout = Duration::from_secs(self.gate_timeout_s.into());
+        config.gate.connections = self.gate_connections;
+        config.metrics = self.metrics;
+        config.options.max_pending_bytes = self.max_pending_bytes;
+        config.deployment.clone_from(&self.deployment);
+        if self.must_exist {
+            config.if_empty = IfEmpty::Refuse;
+        } else if self.start_empty {
+            config.if_empty = IfEmpty::Start;
+        }
+    }
+}
+
+/// A variable that is not set, or that ends with a line break, must not give another name.
+pub fn deployment_name(text: &str) -> anyhow::Result<String> {
+    let name = text.trim();
+    let is_plain = !name.starts_with('-') && !name.contains(char::is_control);
+    if !is_plain || !(1..=DEPLOYMENT_BYTES_MAX).contains(&name.len()) {
+        bail!("expected a name such as production: 1 to {DEPLOYMENT_BYTES_MAX} bytes on one line, with no - in front");
+    }
+    Ok(name.to_owned())
 }
 
 fn route(text: &str) -> anyhow::Result<Route> {

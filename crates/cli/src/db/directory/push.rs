@@ -1,0 +1,121 @@
+//! `highwater db push` for a directory.
+
+use super::{complete_inventory, error_json};
+use crate::db::local::disk;
+use crate::db::push::{self, Sent};
+use crate::db::{captured, status};
+use crate::exit::{self, Status};
+use crate::output;
+use anyhow::Result;
+use highwater_base::Lock as _;
+use highwater_client::{Nodes, Options};
+use highwater_sqlite::engine::inspect;
+use highwater_sqlite::replicator::ConnectOptions;
+use serde_json::json;
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Databases that are pushed at the same time.
+const WORKERS: usize = 8;
+/// The time that a database gets before the others are tried, so that blocked ones do not keep them waiting.
+const FIRST_TURN: Duration = Duration::from_secs(10);
+
+struct Turn {
+    file: PathBuf,
+    is_first: bool,
+}
+
+/// Sends what each database has pending. One that fails does not stop the others.
+pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, json: bool) -> Result<()> {
+    let inventory = complete_inventory(directory)?;
+    let new = Vec::from_iter(inventory.without_stream().cloned());
+    let files = inventory.replicated;
+    if let Some(first) = new.first()
+        && files.iter().any(|file| captured::is_captured(file))
+    {
+        eprintln!(
+            "highwater: warning: {} database(s) have no stream and are not sent, such as {}. `highwater protect` uploads them",
+            new.len(),
+            first.display()
+        );
+    }
+    let total = files.len();
+    let deadline = timeout_s.and_then(|seconds| Instant::now().checked_add(Duration::from_secs(seconds)));
+    let turns = Mutex::new(VecDeque::from_iter(files.into_iter().map(|file| Turn { file, is_first: true })));
+    let results = Mutex::new(Vec::new());
+    let next_turn = || turns.locked().pop_front();
+    let work = || {
+        while let Some(Turn { file, is_first }) = next_turn() {
+            let started = Instant::now();
+            let left = deadline.map(|deadline| deadline.saturating_duration_since(started));
+            let is_short = is_first && left.is_none_or(|left| left > FIRST_TURN);
+            let Some(result) = push_one(&file, if is_short { Some(FIRST_TURN) } else { left }, nodes).transpose()
+            else {
+                continue;
+            };
+            match &result {
+                Err(error) if is_short && started.elapsed() >= FIRST_TURN && exit::is(error, Status::Later) => {
+                    eprintln!("highwater: {}: will try again after the others: {error:#}", file.display());
+                    turns.locked().push_back(Turn { file, is_first: false });
+                    continue;
+                }
+                Err(error) => eprintln!("highwater: {}: {error:#}", file.display()),
+                Ok(sent) if !json => println!("{}: {}", file.display(), sent.summary()),
+                Ok(_) => {}
+            }
+            results.locked().push((file, result));
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..WORKERS {
+            scope.spawn(work);
+        }
+    });
+    report_push(results.into_inner().unwrap_or_else(PoisonError::into_inner), total, json)
+}
+
+/// Returns `None`, without a request, if nothing is pending.
+fn push_one(file: &Path, timeout: Option<Duration>, nodes: Option<&Nodes>) -> Result<Option<Sent>> {
+    if captured::is_captured(file) {
+        let page = status::read(file)?.page();
+        if page["commits"]["pending"] == 0 && page["capture"]["condition"].is_null() {
+            return Ok(None);
+        }
+    } else {
+        let status = inspect(&*disk(), file, false)?.status;
+        if !push::has_unsent(file, &status)? {
+            push::checkpoint(file, &status);
+            return Ok(None);
+        }
+    }
+    if timeout.is_some_and(|timeout| timeout.is_zero()) {
+        return Err(exit::with(Status::Later, "has unsent work, but the time ran out before its turn"));
+    }
+    let client = ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
+    match push::send_all(file, timeout, client, None)? {
+        Sent { outbox_error: Some(error), .. } => Err(error),
+        sent => Ok(Some(sent)),
+    }
+}
+
+fn report_push(mut results: Vec<(PathBuf, Result<Sent>)>, total: usize, json: bool) -> Result<()> {
+    results.sort_by(|(a, _), (b, _)| a.cmp(b));
+    let errors = Vec::from_iter(results.iter().filter_map(|(_, result)| result.as_ref().err()));
+    let unchanged = total - results.len();
+    if json {
+        let entry = |(file, result): &(PathBuf, Result<Sent>)| match result {
+            Ok(sent) => sent.json(file),
+            Err(error) => error_json(file, error),
+        };
+        output::json(&json!({ "databases": Vec::from_iter(results.iter().map(entry)), "nothing_pending": unchanged }))?;
+    } else {
+        println!("{} database(s) pushed, {unchanged} had nothing pending", results.len() - errors.len());
+    }
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let status = if errors.iter().all(|error| exit::is(error, Status::Later)) { Status::Later } else { Status::Failed };
+    Err(exit::with(status, format!("{} of {total} database(s) still have unsent work", errors.len())))
+}

@@ -1,0 +1,235 @@
+//! `highwater db move`: closes a database's stream, and starts another with its last state.
+
+mod records;
+
+use super::capture::report;
+use super::local::disk;
+use super::names::stream_url;
+use super::privacy::Privacy;
+use super::{bucket, list, rollback};
+use crate::exit::{self, Status};
+use crate::stream_requests::{fetch_head, into_result, open};
+use crate::{confirm, nodes, output, scratch};
+use anyhow::{Context as _, Result};
+use highwater_client::{Append, Key, Nodes, Options, Stream};
+use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID, Until};
+use highwater_sqlite::capture::{self, Capture, CaptureError, DirectoryStream};
+use highwater_sqlite::replicator::{ConnectOptions, StreamError};
+use highwater_sqlite::restore::{self, RestoreMode, RestoreProgress};
+use highwater_sqlite::{push, settings};
+use serde_json::json;
+use std::fs::File;
+use std::io::{Seek as _, SeekFrom};
+use std::num::NonZeroU64;
+use std::path::Path;
+use std::time::Duration;
+
+/// How long the new stream may make no progress.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// SQLite's header, which capture may change when it takes a file over.
+const HEADER_BYTES: u64 = 100;
+/// Above the epoch of any owner.
+const LAST_EPOCH: u64 = 1 << 48;
+const UNFINISHED: &str = "the old stream may be closed already, and keeps its data; run the command again";
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub struct Arguments {
+    /// The database's URL, or that of a protected directory. It is closed to writes, and keeps its history
+    #[arg(value_name = "OLD_URL")]
+    source: String,
+    /// Its new URL, which must hold no database
+    #[arg(value_name = "NEW_URL")]
+    destination: String,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// The move of one database.
+struct Move<'a> {
+    from: String,
+    to: String,
+    nodes: &'a Nodes,
+}
+
+pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
+    let (from, to) = (arguments.source.trim_end_matches('/'), arguments.destination.trim_end_matches('/'));
+    let nodes = nodes::or_from_environment(nodes.cloned())?;
+    bucket::refuse_unused_key(from).or_else(|_| bucket::refuse_unused_key(to))?;
+    bucket::check_target(from)?;
+    bucket::check_target(to)?;
+    let mut moves = plan(from, to, &nodes)?;
+    let scratch = scratch::directory("highwater-move-", UNFINISHED)?;
+    // No stream is closed unless all can move.
+    for one in &moves {
+        one.require_free_destination(scratch.path())?;
+    }
+    if !arguments.yes {
+        eprintln!(
+            "This closes {from} for good. Its application confirms no write until you start it with the new URL."
+        );
+        let name = from.rsplit('/').next().unwrap_or(from);
+        confirm::by_typing(&format!("Type {name} to move it:"), name, "nothing was moved")?;
+    }
+    let options = capture::Options { nodes: Some(nodes.clone()), timeout: TIMEOUT, ..Default::default() };
+    records::begin(from, to, &options)?;
+    if moves.iter().all(|one| one.from != from) {
+        // Closing the streams would not keep the old machine from creating further databases.
+        // After an interrupted run, the application may be using the new URL already.
+        let is_new = list::below(to, Some(nodes.clone()))?.databases.is_empty();
+        for url in [Some(from), is_new.then_some(to)].into_iter().flatten() {
+            DirectoryStream::new(url, &options).and_then(|it| it.claim()).map_err(exit::of(CaptureError::code))?;
+        }
+        moves = plan(from, to, &nodes)?;
+    }
+    let mut moved = Vec::new();
+    for one in &moves {
+        one.perform(scratch.path()).with_context(|| format!("{} was not moved; {UNFINISHED}", one.from))?;
+        moved.push(json!({ "from": one.from, "to": one.to }));
+        if !arguments.json {
+            println!("{} has moved to {}", one.from, one.to);
+        }
+    }
+    records::end(to, &options)?;
+    if arguments.json {
+        return output::json(&json!({ "databases": moved }));
+    }
+    println!(
+        "Start the application with the new URL, without its database files. If the machine that wrote last is the first to \
+         start, it can keep them and add --adopt once, which replaces the moved database with its file. Each old stream keeps its history until `highwater db delete`"
+    );
+    Ok(())
+}
+
+fn plan<'a>(from: &str, to: &str, nodes: &'a Nodes) -> Result<Vec<Move<'a>>> {
+    if format!("{to}/").starts_with(&format!("{from}/")) {
+        return Err(exit::with(Status::Wrong, "the new URL must not be the old one, or lie below it"));
+    }
+    let below = list::below(from, Some(nodes.clone()))?;
+    if below.is_database {
+        return Ok(vec![Move { from: from.to_owned(), to: to.to_owned(), nodes }]);
+    }
+    if below.databases.is_empty() {
+        return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {from}")));
+    }
+    let names = below.databases.iter().map(|(name, _)| name);
+    Ok(names.map(|name| Move { from: stream_url(from, name), to: stream_url(to, name), nodes }).collect())
+}
+
+/// The hash of a database file without its header.
+fn contents(file: &Path) -> Result<blake3::Hash> {
+    let mut file = File::open(file)?;
+    file.seek(SeekFrom::Start(HEADER_BYTES))?;
+    Ok(blake3::Hasher::new().update_reader(file)?.finalize())
+}
+
+impl Move<'_> {
+    fn client(&self) -> ConnectOptions {
+        ConnectOptions { client: Options::from_environment(), nodes: Some(self.nodes.clone()) }
+    }
+
+    fn old_stream(&self) -> Result<Stream> {
+        open(&self.from, self.nodes)
+    }
+
+    /// Restores into a new directory, which is removed with the result.
+    fn restore(&self, url: &str, mode: RestoreMode, scratch: &Path) -> Result<Restored> {
+        let directory = tempfile::tempdir_in(scratch)?;
+        // The upload records this copy's mode, which stays if the move is interrupted.
+        let _privacy = Privacy::of_original(url, &directory.path().join(COPY), Some(self.nodes.clone()))?;
+        let mut progress = rollback::progress();
+        let mut report = |at: RestoreProgress| progress("reading", at.bytes, at.bytes_total);
+        restore::restore_as(&disk(), url, &directory.path().join(COPY), mode, self.client(), &mut report)
+            .map_err(exit::of(StreamError::code))?;
+        Ok(Restored(directory))
+    }
+
+    fn has_commit(&self, url: &str) -> Result<bool> {
+        match restore::history(url, self.client(), Until::commit(1), 1, &mut |_| ()) {
+            Ok(history) => Ok(history.oldest.is_some()),
+            Err(StreamError::NotFound { .. } | StreamError::Empty { .. }) => Ok(false),
+            Err(error) => Err(exit::of(StreamError::code)(error)),
+        }
+    }
+
+    /// The destination may hold a database only if an earlier run of this move has put it there.
+    fn require_free_destination(&self, scratch: &Path) -> Result<()> {
+        if !self.has_commit(&self.to)? {
+            return Ok(());
+        }
+        if fetch_head(&self.old_stream()?)?.closed {
+            let last = self.restore(&self.from, RestoreMode::Detached, scratch)?;
+            let first = self.restore(&self.to, RestoreMode::Commit(NonZeroU64::MIN), scratch);
+            if first.is_ok_and(|first| {
+                contents(&first.file()).ok().is_some_and(|it| contents(&last.file()).ok() == Some(it))
+            }) {
+                return Ok(());
+            }
+        }
+        let text = format!("not_empty: {} already holds a database; nothing was moved", self.to);
+        Err(exit::with(Status::Failed, text))
+    }
+
+    fn perform(&self, scratch: &Path) -> Result<()> {
+        let old = self.old_stream()?;
+        let before = fetch_head(&old)?;
+        if before.closed && self.has_commit(&self.to)? {
+            return Ok(());
+        }
+        // A database that cannot be restored stays open.
+        let mut copy = if self.has_commit(&self.from)? {
+            Some(self.restore(&self.from, RestoreMode::Detached, scratch)?)
+        } else {
+            None
+        };
+        let incarnation = Some(before.incarnation);
+        // A server lets only an owner close a database's stream, so the request is also a claim.
+        let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch: LAST_EPOCH, seq: 0 });
+        let close = Append { body: &[], content_type: CONTENT_TYPE, incarnation, key, close: true };
+        if !before.closed {
+            into_result(&old, old.append(&close).1)?;
+        }
+        // The old owner may have confirmed more writes until now.
+        if fetch_head(&old)?.next != before.next && self.has_commit(&self.from)? {
+            drop(copy.take());
+            copy = Some(self.restore(&self.from, RestoreMode::Detached, scratch)?);
+        }
+        copy.map_or(Ok(()), |copy| self.upload(&copy.file()))
+    }
+
+    fn upload(&self, file: &Path) -> Result<()> {
+        let options = capture::Options { nodes: Some(self.nodes.clone()), timeout: TIMEOUT, ..report::options() };
+        let report = options.report.clone();
+        // Notices are about the temporary file.
+        let only_progress = move |event| {
+            if !matches!(event, capture::Event::Notice(..)) {
+                report(event);
+            }
+        };
+        let options = capture::Options { report: std::sync::Arc::new(only_progress), ..options };
+        let sent = Capture::start(&self.to, file, options.clone()).and_then(|capture| capture.finish());
+        sent.and_then(|_| capture::copy_access(&self.from, &self.to, options)).map_err(exit::of(CaptureError::code))?;
+        let window = list::retention_ms(&self.from, self.nodes)?;
+        if window != Some(settings::RETENTION_MS_DEFAULT) {
+            let mirror = super::captured::bound(file);
+            settings::set_retention_ms(&*disk(), &mirror, window)?;
+            push::record_retention(disk(), &mirror, self.client(), TIMEOUT)?;
+        }
+        Ok(())
+    }
+}
+
+const COPY: &str = "copy.db";
+
+/// A restored database in a directory of its own.
+struct Restored(tempfile::TempDir);
+
+impl Restored {
+    fn file(&self) -> std::path::PathBuf {
+        self.0.path().join(COPY)
+    }
+}

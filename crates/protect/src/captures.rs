@@ -1,0 +1,194 @@
+//! The running captures: gives the driver its clock, its lock and its threads, and does the waits of a round.
+
+use crate::driver::Driver;
+use crate::error::{Error, Result};
+use crate::machine::{Decision, Input, Member, Origin, TICK_MS};
+use crate::member::{Database, Launcher, Registry};
+use crate::ownership::Ownership;
+use crate::start::Ready;
+use crate::tree::files::OsFiles;
+use crate::verdict;
+use highwater_base::Lock as _;
+use highwater_sqlite::capture::{Condition, DirectoryStream};
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Leaves new databases the time to claim their streams.
+const FIRST_REPORT: Duration = Duration::from_secs(2);
+
+/// The driver's state after its last step.
+#[derive(Clone, Default)]
+pub(crate) struct View {
+    pub asleep: usize,
+    pub failure: Option<Error>,
+    /// The first path of the directory that may take commits and is not replicated.
+    pub gap: Option<Condition>,
+    has_ended: bool,
+}
+
+pub(crate) struct Captures {
+    driver: Mutex<Driver<OsFiles, Launcher>>,
+    view: Mutex<View>,
+    registry: Arc<Registry>,
+    stream: Option<DirectoryStream>,
+    pub ownerships: Vec<Arc<Ownership>>,
+    started: Instant,
+}
+
+impl Captures {
+    /// Follows the members until [`Self::close`]. `alarms` is the other end of the launcher's.
+    pub fn follow(ready: Ready, launcher: Launcher, alarms: Receiver<()>) -> Result<Arc<Self>> {
+        let captures = Arc::new(Self {
+            registry: launcher.registry.clone(),
+            driver: Mutex::new(Driver::new(ready.tree, launcher)),
+            view: Mutex::default(),
+            stream: ready.stream,
+            ownerships: ready.ownerships,
+            started: Instant::now(),
+        });
+        for database in captures.list() {
+            let origin = if database.name.is_in_directory() { Origin::Found } else { Origin::Named };
+            captures.step(Input::Joined(database.name.file.clone(), origin, database));
+        }
+        let (follower, reporter) = (captures.clone(), captures.clone());
+        std::thread::Builder::new().name("members".into()).spawn(move || follower.follow_members(&alarms))?;
+        std::thread::Builder::new().name("reports".into()).spawn(move || reporter.follow_streams())?;
+        Ok(captures)
+    }
+
+    pub fn list(&self) -> Vec<Arc<Database>> {
+        self.registry.databases.locked().clone()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.registry.databases.locked().is_empty()
+    }
+
+    pub fn view(&self) -> View {
+        self.view.locked().clone()
+    }
+
+    fn step(&self, input: Input<Arc<Database>>) -> Decision<Arc<Database>> {
+        let mut driver = self.driver.locked();
+        let decision = driver.step(self.started.elapsed().as_millis() as u64, input);
+        let gap = driver.tree.as_ref().and_then(|tree| tree.gaps().next());
+        *self.view.locked() = View {
+            asleep: driver.machine.count_asleep(),
+            failure: driver.machine.failure().cloned(),
+            gap: gap.map(|(path, reason)| verdict::of_gap(path, reason)),
+            has_ended: driver.machine.has_ended(),
+        };
+        decision
+    }
+
+    fn follow_members(&self, alarms: &Receiver<()>) {
+        // Named files need attention only when they stop.
+        let interval = if self.stream.is_some() { Duration::from_millis(TICK_MS) } else { Duration::MAX };
+        while !self.view().has_ended {
+            _ = alarms.recv_timeout(interval);
+            self.step(Input::Tick);
+            let awake = Vec::from_iter(self.driver.locked().machine.awake().cloned());
+            // One step for each, so that responses pass in between.
+            for member in awake {
+                if let Some(reason) = member.handle.stop_reason() {
+                    self.step(Input::Stopped(member, reason));
+                } else if member.handle.capture.is_idle() {
+                    self.step(Input::Idle(member.file));
+                }
+            }
+        }
+    }
+
+    /// Records the end of first uploads. In a directory it also reports the databases, and notices another machine's
+    /// start while no response asks for that.
+    fn follow_streams(&self) {
+        std::thread::sleep(FIRST_REPORT);
+        while self.report() {
+            self.is_last_start(Duration::ZERO);
+            self.record_transfers();
+            std::thread::sleep(DirectoryStream::REPORT_INTERVAL);
+        }
+    }
+
+    /// Returns `false` once the run ends.
+    fn report(&self) -> bool {
+        let _reporting = self.registry.reporting.locked();
+        if self.view().has_ended {
+            return false;
+        }
+        if let Some(stream) = &self.stream {
+            stream.report(self.list().iter().filter(|it| it.name.is_in_directory()).map(|it| &it.capture));
+        }
+        true
+    }
+
+    pub fn record_transfers(&self) {
+        for ownership in self.ownerships.iter().filter(|ownership| ownership.has_transfers()) {
+            let mut unsent = self.list();
+            unsent.retain(|it| {
+                Arc::ptr_eq(&it.name.ownership, ownership) && it.capture.health().acknowledged_commit == 0
+            });
+            ownership.end_transfers_except(&unsent.iter().map(|database| database.name.relative.clone()).collect());
+        }
+    }
+
+    /// Asks the server, and ends the run if another machine has started on the directory.
+    fn is_last_start(&self, timeout: Duration) -> bool {
+        match self.stream.as_ref().map(|stream| stream.is_taken_over(timeout)) {
+            None | Some(Ok(false)) => return true,
+            Some(Ok(true)) if self.view().has_ended => {}
+            Some(Ok(true)) => drop(self.step(Input::Failed(Error::TakenOver))),
+            // Each of many idle databases checks its stream only rarely. One is enough to show a lasting outage.
+            Some(Err(_)) => {
+                if let Some(database) = self.list().iter().find(|database| database.name.is_in_directory()) {
+                    database.capture.check_contact();
+                    self.step(Input::Unsettled(database.name.file.clone()));
+                }
+            }
+        }
+        false
+    }
+
+    /// The last list, which has every database that the program has created.
+    pub fn close(&self) -> Vec<Arc<Database>> {
+        self.step(Input::Close);
+        let _reporting = self.registry.reporting.locked();
+        self.list()
+    }
+
+    /// Whether [`Self::await_replication`] would return `true` at once. This never waits, and is `false` if in doubt.
+    pub fn has_nothing_pending(&self) -> bool {
+        self.driver.try_lock().is_ok_and(|driver| driver.has_nothing_pending())
+    }
+
+    /// Waits until the streams have every commit so far. `false` after `timeout` without progress, or a stop.
+    pub fn await_replication(&self, timeout: Duration) -> bool {
+        let mut input = Input::Responses;
+        loop {
+            input = match self.step(input) {
+                Decision::Release => return true,
+                Decision::Reset => return false,
+                Decision::AwaitReplication(round, members) => Input::Replicated(round, await_all(members, timeout)),
+                Decision::AwaitOwnership(round, oldest) => {
+                    let is_owner = self.is_last_start(timeout)
+                        && oldest.is_none_or(|member| member.handle.capture.confirm_ownership(timeout));
+                    Input::Owned(round, is_owner)
+                }
+            };
+        }
+    }
+}
+
+/// Returns the member for which the wait failed.
+fn await_all(members: Vec<Member<Arc<Database>>>, timeout: Duration) -> Option<Member<Arc<Database>>> {
+    // All tickets first, so that the databases replicate at the same time.
+    let tickets = Vec::from_iter(members.iter().map(|member| member.handle.capture.ticket()));
+    for (member, ticket) in members.into_iter().zip(tickets) {
+        let is_replicated = member.handle.capture.wait(ticket, timeout);
+        if !is_replicated {
+            return Some(member);
+        }
+    }
+    None
+}

@@ -1,0 +1,115 @@
+//! Performs the outputs of the state machine. Production and the simulation differ only in their files and their host.
+
+use crate::config::DATABASES_MAX;
+use crate::error::{Error, Result};
+use crate::machine::{Decision, Input, Machine, Origin, Output};
+use crate::tree::Tree;
+use crate::tree::files::Files;
+use std::path::Path;
+
+/// Runs the captures and the program.
+pub(crate) trait Host {
+    type Handle: Clone;
+
+    /// Captures a database that the program has created. It waits for no request.
+    fn start(&mut self, file: &Path) -> Result<Self::Handle>;
+    fn wake(&mut self, member: &Self::Handle) -> Result<()>;
+    /// Returns whether the stream has all its commits, and it now sleeps.
+    fn try_sleep(&mut self, member: &Self::Handle) -> bool;
+    /// Returns whether it may go on sleeping.
+    fn check_sleep(&mut self, member: &Self::Handle) -> bool;
+    /// Ends its capture if its file is gone and closed. Returns whether it did.
+    fn remove_if_deleted(&mut self, member: &Self::Handle) -> Result<bool>;
+    /// It never waits, and is `false` if in doubt.
+    fn has_nothing_pending(&self, member: &Self::Handle) -> bool;
+    fn stop_program(&mut self);
+}
+
+pub(crate) struct Driver<F, H: Host> {
+    pub machine: Machine<H::Handle>,
+    pub tree: Option<Tree<F>>,
+    pub host: H,
+}
+
+impl<F: Files, H: Host> Driver<F, H> {
+    pub fn new(tree: Option<Tree<F>>, host: H) -> Self {
+        Self { machine: Machine::new(tree.is_some()), tree, host }
+    }
+
+    /// Whether a round would be released without a wait.
+    pub fn has_nothing_pending(&self) -> bool {
+        self.machine.may_release_at_once()
+            && self.tree.as_ref().is_none_or(Tree::is_unchanged)
+            && self.machine.awake().all(|member| self.host.has_nothing_pending(&member.handle))
+    }
+
+    /// Performs all that follows from `input`. If that is a round's, the result is its next step.
+    ///
+    /// Nothing else runs meanwhile, so no round passes a member whose event was read but not yet acted on.
+    pub fn step(&mut self, now_ms: u64, input: Input<H::Handle>) -> Decision<H::Handle> {
+        let mut outputs = self.machine.step(now_ms, input);
+        outputs.reverse();
+        while let Some(output) = outputs.pop() {
+            let result = match output {
+                Output::Decide(decision) => return decision,
+                output => self.perform(output),
+            };
+            let input = match result {
+                Ok(None) => continue,
+                Ok(Some(input)) => input,
+                Err(error) => {
+                    outputs.clear();
+                    Input::Failed(error)
+                }
+            };
+            outputs.extend(self.machine.step(now_ms, input).into_iter().rev());
+        }
+        // A round that fails in any way confirms nothing.
+        Decision::Reset
+    }
+
+    fn perform(&mut self, output: Output<H::Handle>) -> Result<Option<Input<H::Handle>>> {
+        let Self { machine, tree, host } = self;
+        Ok(match (output, tree) {
+            (Output::StopProgram, _) => {
+                host.stop_program();
+                None
+            }
+            (Output::Decide(_), _) | (_, None) => unreachable!("only a directory's members change"),
+            (Output::Examine { purpose, rechecks }, Some(tree)) => {
+                let mut changes = tree.changes(machine.members())?;
+                if rechecks {
+                    changes.created.extend(tree.recheck(machine.members())?);
+                }
+                Some(Input::Examined(purpose, changes))
+            }
+            (Output::Wake(member), _) => host.wake(&member.handle).map(|()| None)?,
+            (Output::RemoveIfDeleted(member), _) => {
+                let is_removed = host.remove_if_deleted(&member.handle)?;
+                is_removed.then_some(Input::Removed(member.file))
+            }
+            (Output::Start(_), Some(tree)) if !machine.has_room() => return Err(too_many_databases(&tree.root)),
+            (Output::Start(file), _) => {
+                let handle = host.start(&file)?;
+                Some(Input::Joined(file, Origin::Created, handle))
+            }
+            (Output::Settle(purpose), _) => Some(Input::Settled(purpose)),
+            // The watch precedes the capture's last look at its files. So each commit is either in the stream by then,
+            // or wakes the member before a response can follow it.
+            (Output::TrySleep(member), Some(tree)) => {
+                let is_watched = tree.watch_member(&member.file);
+                let is_asleep = is_watched && host.try_sleep(&member.handle);
+                is_asleep.then_some(Input::Slept(member.file))
+            }
+            (Output::CheckSleep(member), _) => {
+                let is_settled = host.check_sleep(&member.handle);
+                (!is_settled).then_some(Input::Unsettled(member.file))
+            }
+        })
+    }
+}
+
+pub(crate) fn too_many_databases(root: &Path) -> Error {
+    let advice = "protect its subdirectories apart, or use --exclude";
+    Error::Other(format!("{} has more than {DATABASES_MAX} databases; {advice}", root.display()))
+}

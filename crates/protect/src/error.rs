@@ -1,0 +1,91 @@
+//! Why a start is refused, or a run ends.
+
+use highwater_sqlite::capture::{CaptureError, Condition};
+use highwater_sqlite::engine::StopCode;
+use std::fmt::Display;
+use std::path::PathBuf;
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// A failure of `protect`. Its message says what to do.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// One database cannot be captured.
+    #[error("{}", .0.message)]
+    Capture(Condition),
+    /// The command line or a setting is wrong.
+    #[error("{0}")]
+    Usage(String),
+    /// The server or the bucket does not respond.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The program would start without a database that is known to exist, or that must.
+    #[error("database_missing: {0}")]
+    EmptyStart(String),
+    /// The URL is marked for another deployment.
+    #[error("wrong_deployment: {0}")]
+    WrongDeployment(String),
+    /// The program uses a database whose stream belongs to another application.
+    #[error(
+        "other_owner: {} is not replicated, because another application is protected at its URL, below this directory's. \
+         Give one of them another URL with `highwater db move`, or leave the file out with --exclude",
+        .0.display()
+    )]
+    OtherOwner(PathBuf),
+    /// Another machine has started on the directory.
+    #[error("fenced: another machine has started on this directory's URL")]
+    TakenOver,
+    /// The directory itself is gone.
+    #[error("file_replaced: {} was deleted or replaced. The next start restores it", .0.display())]
+    DirectoryReplaced(PathBuf),
+    /// Anything else, such as an error of the operating system.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Error {
+    /// The code in the manual and in the metrics.
+    #[must_use]
+    pub fn code(&self) -> &str {
+        match self {
+            Self::Capture(condition) => &condition.code,
+            Self::Unavailable(_) => "unavailable",
+            Self::EmptyStart(_) => "database_missing",
+            Self::WrongDeployment(_) => "wrong_deployment",
+            Self::OtherOwner(_) => "other_owner",
+            Self::TakenOver => StopCode::Fenced.as_str(),
+            Self::DirectoryReplaced(_) => "file_replaced",
+            Self::Usage(_) | Self::Other(_) => "other",
+        }
+    }
+
+    /// Whether another machine has taken over.
+    #[must_use]
+    pub fn is_fenced(&self) -> bool {
+        self.code() == StopCode::Fenced.as_str()
+    }
+
+    /// Whether the same request may succeed later.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        matches!(self.code(), "unavailable" | "unreachable")
+    }
+
+    /// Says what failed.
+    pub(crate) fn io(what: impl Display) -> impl Fn(std::io::Error) -> Self {
+        move |error| Self::Other(format!("{what}: {error}"))
+    }
+}
+
+impl From<CaptureError> for Error {
+    fn from(error: CaptureError) -> Self {
+        Self::Capture(Condition::with_message(error.code(), &error))
+    }
+}
+
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        Self::Other(error.to_string())
+    }
+}

@@ -1,0 +1,201 @@
+//! The gates: each accepts connections up to a limit, and connects them to the application. All run on one event loop.
+
+mod holds;
+mod limit;
+mod relay;
+mod warning;
+
+use crate::captures::Captures;
+use crate::config::{Config, Route};
+use crate::error::{Error, Result};
+use crate::metrics::Waits;
+use highwater_base::Lock as _;
+use holds::Holds;
+use socket2::{Domain, Socket, Type};
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use warning::Warning;
+
+/// Connections that the kernel queues while the gate is at its limit. The kernel may allow fewer.
+const BACKLOG: i32 = 4_096;
+const RETRY: Duration = Duration::from_millis(20);
+
+pub(crate) struct Gates {
+    gates: Vec<Arc<Gate>>,
+    timeout: Duration,
+}
+
+struct Gate {
+    socket: Socket,
+    route: Route,
+    timeout: Duration,
+    connections_max: usize,
+    has_connected: AtomicBool,
+    state: Mutex<State>,
+    /// Notified once a closed gate has nothing more to relay.
+    drained: Condvar,
+    limit_warning: Warning,
+    target_warning: Warning,
+}
+
+#[derive(Default)]
+struct State {
+    /// Connections on which the application may have more to say.
+    responding: u64,
+    is_closed: bool,
+}
+
+/// Counts a connection in [`State::responding`].
+struct Responding<'a>(&'a Gate);
+
+impl Gates {
+    /// Reserves the ports without listening, so that a probe succeeds only once the databases are ready.
+    pub fn bind(config: &Config) -> Result<Self> {
+        let timeout = config.gate.timeout;
+        let mut gates = Vec::new();
+        if !config.gate.routes.is_empty() {
+            let connections_max = limit::connections_max(config);
+            for route in &config.gate.routes {
+                gates.push(Arc::new(Gate::bind(route, timeout, connections_max)?));
+            }
+        }
+        Ok(Self { gates, timeout })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.gates.is_empty()
+    }
+
+    pub fn open(&self, captures: Arc<Captures>, waits: Arc<Waits>) -> Result<()> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_name("gate-wait").build()?;
+        let entered = runtime.enter();
+        let holds = Arc::new(Holds::start(captures, waits, self.timeout));
+        for gate in &self.gates {
+            tokio::spawn(gate.clone().accept(gate.listen()?, holds.clone()));
+        }
+        drop(entered);
+        std::thread::Builder::new()
+            .name("gate".into())
+            .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+        Ok(())
+    }
+
+    /// Refuses new connections. With `drains`, it waits for the last responses of an application that has exited.
+    pub fn close(&self, drains: bool) {
+        for gate in &self.gates {
+            let mut state = gate.state();
+            state.is_closed = true;
+            // Ends the listening on Linux. Elsewhere, further connections are accepted and reset.
+            drop(gate.socket.shutdown(std::net::Shutdown::Read));
+            drop(gate.drained.wait_timeout_while(state, self.timeout, |state| drains && state.responding > 0));
+        }
+    }
+}
+
+impl Gate {
+    fn bind(route: &Route, timeout: Duration, connections_max: usize) -> Result<Self> {
+        let socket = Socket::new(Domain::for_address(route.listen), Type::STREAM, None)?;
+        socket.set_reuse_address(true)?;
+        socket.set_nonblocking(true)?;
+        relay::configure(&socket)?;
+        socket.bind(&route.listen.into()).map_err(Error::io(format!("the gate cannot listen on {}", route.listen)))?;
+        Ok(Self {
+            socket,
+            route: route.clone(),
+            timeout,
+            connections_max,
+            has_connected: AtomicBool::new(false),
+            state: Mutex::default(),
+            drained: Condvar::new(),
+            limit_warning: Warning::default(),
+            target_warning: Warning::default(),
+        })
+    }
+
+    fn listen(&self) -> Result<TcpListener> {
+        self.socket.listen(BACKLOG).map_err(Error::io(format!("the gate cannot listen on {}", self.route.listen)))?;
+        let listener = TcpListener::from_std(self.socket.try_clone()?.into())?;
+        log!("the gate relays {} to {}", listener.local_addr()?, self.route.target);
+        Ok(listener)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.locked()
+    }
+
+    fn is_closed(&self) -> bool {
+        self.state().is_closed
+    }
+
+    async fn accept(self: Arc<Self>, listener: TcpListener, holds: Arc<Holds>) {
+        let permits = Arc::new(Semaphore::new(self.connections_max));
+        loop {
+            if permits.available_permits() == 0 {
+                let text = format!("has {} connections, so others wait; see --gate-connections", self.connections_max);
+                self.limit_warning.print(text);
+            }
+            let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+            match listener.accept().await {
+                Ok((client, _)) => drop(tokio::spawn(self.clone().serve(client, holds.clone(), permit))),
+                Err(_) if self.is_closed() => return,
+                Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    self.limit_warning.print(format!("cannot accept connections: {error}"));
+                    tokio::time::sleep(RETRY).await;
+                }
+            }
+        }
+    }
+
+    /// Dropping the client's socket resets its connection.
+    async fn serve(self: Arc<Self>, client: TcpStream, holds: Arc<Holds>, _permit: OwnedSemaphorePermit) {
+        let Some(application) = self.connect().await else { return };
+        relay::run(client, application, &holds, Responding::new(&self)).await;
+    }
+
+    /// Waits for an application that is still starting.
+    async fn connect(&self) -> Option<TcpStream> {
+        let started = Instant::now();
+        while !self.is_closed() {
+            let is_starting = !self.has_connected.load(Ordering::Relaxed) && started.elapsed() < self.timeout;
+            match TcpStream::connect(&self.route.target).await {
+                Ok(application) => {
+                    self.has_connected.store(true, Ordering::Relaxed);
+                    return application.set_nodelay(true).ok().map(|()| application);
+                }
+                Err(_) if is_starting => tokio::time::sleep(RETRY).await,
+                Err(error) => {
+                    let lacks_ports = error.kind() == ErrorKind::AddrNotAvailable;
+                    let advice = if lacks_ports { "; widen net.ipv4.ip_local_port_range" } else { "" };
+                    self.target_warning.print(format!("cannot connect to {}: {error}{advice}", self.route.target));
+                    break;
+                }
+            }
+        }
+        None
+    }
+}
+
+impl<'a> Responding<'a> {
+    fn new(gate: &'a Gate) -> Self {
+        gate.state().responding += 1;
+        Self(gate)
+    }
+}
+
+impl Drop for Responding<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.responding -= 1;
+        if state.is_closed && state.responding == 0 {
+            self.0.drained.notify_all();
+        }
+    }
+}

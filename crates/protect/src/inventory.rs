@@ -1,0 +1,132 @@
+//! What a directory holds, for commands that look at it from outside. They walk it as `protect` does.
+
+use crate::error::Error;
+use crate::tree::classify::{CAPTURE_SUFFIX, DIRECTORY_RECORD, with_suffix};
+use crate::tree::exclude::is_excluded;
+use crate::tree::files::OsFiles;
+use crate::tree::{Tree, Uncovered};
+use highwater_sqlite::capture;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Tells those commands that a database belongs to a protected directory, and what that leaves out. It is in the
+/// database's capture folder, since a file of ours in the program's own directory could disturb the program.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DirectoryRecord {
+    /// How many levels the root is above the database. A container may see it under another path.
+    depth: usize,
+    excluded: Vec<String>,
+}
+
+impl DirectoryRecord {
+    fn path(file: &Path) -> PathBuf {
+        with_suffix(file, CAPTURE_SUFFIX).join(DIRECTORY_RECORD)
+    }
+
+    fn load(file: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(Self::path(file)).ok()?).ok()
+    }
+
+    pub fn store(file: &Path, root: &Path, excluded: &[String]) {
+        let record = Self { depth: file.iter().count() - root.iter().count(), excluded: excluded.to_vec() };
+        if Self::load(file).as_ref() == Some(&record) {
+            return;
+        }
+        // A new file, so that no link leads the write elsewhere.
+        Self::remove(file);
+        // Without the record, the status only lists more. A full disk is reported by capture itself.
+        if let Ok(created) = fs::File::create_new(Self::path(file)) {
+            drop(serde_json::to_writer(std::io::BufWriter::new(created), &record));
+        }
+    }
+
+    pub fn remove(file: &Path) {
+        // Most files have none.
+        drop(fs::remove_file(Self::path(file)));
+    }
+}
+
+/// The paths below a directory.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Inventory {
+    /// The databases that have a stream, through capture or the extension.
+    pub replicated: BTreeSet<PathBuf>,
+    /// Those of them that `protect` has been told to leave out since.
+    pub excluded: BTreeSet<PathBuf>,
+    /// Every other path, unless it is excluded.
+    pub uncovered: BTreeMap<PathBuf, Uncovered>,
+    /// Those of them that keep a protected directory from being protected.
+    pub gaps: BTreeSet<PathBuf>,
+}
+
+impl Inventory {
+    /// Walks the directory. Symbolic links are not followed.
+    /// # Errors
+    /// It cannot be read.
+    pub fn of(directory: &Path) -> Result<Self, Error> {
+        let found = Tree::new(OsFiles::default(), directory.canonicalize()?, &[]).scan(&|_| false)?;
+        let roots = protected_roots(found.captured.union(&found.databases));
+        // `None` outside any protected directory.
+        let is_left_out = |path: &Path| {
+            let (root, patterns) = path.ancestors().find_map(|root| roots.get_key_value(root))?;
+            Some(is_excluded(patterns, path.strip_prefix(root).ok()?))
+        };
+        let mut inventory = Self { replicated: &found.captured | &found.bound, ..Self::default() };
+        let is_excluded = |file: &PathBuf| is_left_out(file) == Some(true) && !is_running(file);
+        inventory.excluded = found.captured.into_iter().filter(is_excluded).collect();
+        let databases = found.databases.into_iter().map(|file| (file, Uncovered::NoStream));
+        for (path, mut reason) in found.uncovered.into_iter().chain(databases) {
+            match is_left_out(&path) {
+                _ if inventory.replicated.contains(&path) => continue,
+                Some(true) => continue,
+                Some(false) if reason.is_gap() => _ = inventory.gaps.insert(path.clone()),
+                None if reason == Uncovered::NoStream => reason = Uncovered::NotNamed,
+                _ => {}
+            }
+            inventory.uncovered.insert(path, reason);
+        }
+        Ok(inventory)
+    }
+
+    /// The uncovered paths that are databases.
+    pub fn without_stream(&self) -> impl Iterator<Item = &PathBuf> {
+        let databases = self.uncovered.iter().filter(|(_, it)| matches!(it, Uncovered::NoStream | Uncovered::NotNamed));
+        databases.map(|(file, _)| file)
+    }
+}
+
+fn is_running(file: &Path) -> bool {
+    capture::status(file).is_ok_and(|status| status["running"] == true)
+}
+
+/// The protected directories that these files belong to, each with its patterns.
+fn protected_roots<'a>(files: impl Iterator<Item = &'a PathBuf>) -> BTreeMap<PathBuf, Vec<String>> {
+    let mut files = Vec::from_iter(files);
+    // A database that is excluded now still has the record of an earlier run, so the newest counts.
+    let written_at = |file: &Path| DirectoryRecord::path(file).metadata().and_then(|record| record.modified()).ok();
+    files.sort_by_cached_key(|file| (is_running(file), written_at(file)));
+    let mut roots = BTreeMap::new();
+    for file in files {
+        if let Some(record) = DirectoryRecord::load(file)
+            && let Some(root) = file.ancestors().nth(record.depth)
+        {
+            roots.insert(root.to_owned(), record.excluded);
+        }
+    }
+    roots
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_of_version_1_is_read() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1.json"));
+        let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(record, DirectoryRecord { depth: 2, excluded: vec!["*.bak".to_owned()] });
+    }
+}

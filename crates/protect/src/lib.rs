@@ -1,0 +1,52 @@
+//! `highwater protect`: replicates the databases of an unchanged program (`docs/internals/capture.md`).
+//!
+//! # Purpose
+//! `sqlite` captures one database. This crate is everything around that: it finds the databases of a directory, starts
+//! them together, runs the program, holds its responses, and says whether all is protected. Begin at [`run()`].
+//!
+//! # Modules
+//! - `run`: one run from its start to its end; `config`, `error`, `log`: what the executable passes in and gets back
+//! - `start`: what precedes the program; [`ownership`]: which deployment may claim a URL; [`names`]: a file's stream
+//! - `machine`: the state machine of the members and the gate's rounds; `driver` performs its outputs
+//! - `tree`: the one walker of a directory; `member`: one captured database; `captures`: the driver's threads
+//! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals
+//! - [`verdict`]: protected or not, for `metrics` and for [`inventory`], which looks at a directory from outside
+//! - [`platform`]: the calls that differ between Linux and macOS
+//!
+//! # Invariants
+//! No response passes the gate before the commits that precede it are replicated. Every path of a directory is
+//! protected, excluded or reported. A start that is refused has claimed no stream. The simulation in `tests` checks the
+//! first two on `machine`, `driver` and `tree`, which do no I/O of their own.
+//!
+//! # Must not depend on
+//! `node`, `http` or `server`.
+
+// First, so that its macro applies in every other module.
+#[macro_use]
+mod log;
+
+mod captures;
+mod config;
+mod driver;
+mod error;
+mod gate;
+pub mod inventory;
+mod machine;
+mod member;
+mod metrics;
+pub mod names;
+pub mod ownership;
+pub mod platform;
+mod run;
+mod start;
+pub mod supervisor;
+#[cfg(test)]
+mod tests;
+mod tree;
+pub mod verdict;
+
+pub use config::{Catalog, Config, Contact, GateConfig, IfEmpty, Listing, Route, Target};
+pub use error::Error;
+pub use log::log_to;
+pub use run::{Ending, run};
+pub use tree::Uncovered;

@@ -1,0 +1,377 @@
+//! Decides which databases a response waits for, and when a run must end. It does no I/O.
+//!
+//! A *member* is a database that is being captured. In a directory, members come and go while the program runs. An idle
+//! one *sleeps*: it has no threads, and responses do not wait for it, until one of its files changes.
+//!
+//! A *round* is a group of responses that the gate holds. It examines the directory, waits for the members that are
+//! awake, and, if one of them is new, for proof that no other machine has started.
+
+use crate::config::DATABASES_MAX;
+use crate::error::Error;
+use highwater_base::planted::{Bug, active};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+/// How often a directory is examined if no response asks for it. A program also has this long to finish deleting a
+/// database.
+pub(crate) const TICK_MS: u64 = 250;
+/// How often paths are examined whose changes cause no event.
+const RECHECK_MS: u64 = 5_000;
+/// Each of 1,000 sleeping databases is checked about once a minute.
+const CHECKS_PER_TICK: usize = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The command line names it.
+    Named,
+    /// The start found it in the directory, or restored it.
+    Found,
+    /// The program created it.
+    Created,
+}
+
+/// A member with the driver's handle on it. A file that is deleted and created again gets another ID.
+#[derive(Debug, Clone)]
+pub(crate) struct Member<H> {
+    pub id: u64,
+    pub file: PathBuf,
+    pub origin: Origin,
+    pub handle: H,
+}
+
+/// What an examination of the directory has found.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// The members whose files may have changed.
+    pub touched: BTreeSet<PathBuf>,
+    /// The databases that are not members.
+    pub created: BTreeSet<PathBuf>,
+    /// A member may be gone.
+    pub has_removal: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Round {
+    /// How many databases the program had created when the round chose its members.
+    created: u64,
+}
+
+/// Why the directory is examined.
+#[derive(Debug, Clone)]
+pub(crate) enum Purpose {
+    Tick,
+    Round,
+    /// A round has waited in vain for this member.
+    Retry {
+        id: u64,
+        file: PathBuf,
+    },
+    Close,
+}
+
+#[derive(Debug)]
+pub(crate) enum Input<H> {
+    Tick,
+    /// The gate has read responses from the program.
+    Responses,
+    /// The result of [`Decision::AwaitReplication`]: the member for which the wait failed, if any.
+    Replicated(Round, Option<Member<H>>),
+    /// The result of [`Decision::AwaitOwnership`].
+    Owned(Round, bool),
+    Joined(PathBuf, Origin, H),
+    Examined(Purpose, Changes),
+    Settled(Purpose),
+    Removed(PathBuf),
+    /// It has had nothing to do for a while.
+    Idle(PathBuf),
+    Slept(PathBuf),
+    /// It may have work although its files have not changed.
+    Unsettled(PathBuf),
+    /// Its capture cannot continue.
+    Stopped(Member<H>, Error),
+    Failed(Error),
+    /// The program has ended.
+    Close,
+}
+
+/// The driver performs these in order, and gives the machine each result before it goes on.
+#[derive(Debug)]
+pub(crate) enum Output<H> {
+    /// Results in `Examined`.
+    Examine {
+        purpose: Purpose,
+        rechecks: bool,
+    },
+    Wake(Member<H>),
+    /// Results in `Removed` if its file is gone and closed.
+    RemoveIfDeleted(Member<H>),
+    /// Results in `Joined`.
+    Start(PathBuf),
+    /// Results in `Settled`.
+    Settle(Purpose),
+    /// Results in `Slept` if it is watched, and the stream has all its commits.
+    TrySleep(Member<H>),
+    /// Results in `Unsettled` if it must be woken.
+    CheckSleep(Member<H>),
+    StopProgram,
+    Decide(Decision<H>),
+}
+
+/// What happens to a round next. The waits run beside the machine.
+#[derive(Debug)]
+pub(crate) enum Decision<H> {
+    /// Wait until the streams have what these members have committed so far.
+    AwaitReplication(Round, Vec<Member<H>>),
+    /// Ask whether the directory's last start is this one, and this member's stream is still its own.
+    AwaitOwnership(Round, Option<Member<H>>),
+    Release,
+    Reset,
+}
+
+struct Stop {
+    at_ms: u64,
+    error: Error,
+}
+
+pub(crate) struct Machine<H> {
+    has_directory: bool,
+    members: BTreeMap<PathBuf, Member<H>>,
+    /// Each member is in one of these two.
+    awake: BTreeSet<PathBuf>,
+    asleep: BTreeSet<PathBuf>,
+    /// Members that have stopped, perhaps only because the program is deleting them.
+    stopped: BTreeMap<PathBuf, Stop>,
+    joined: u64,
+    /// How many databases the program has created, and how many of them a response has confirmed.
+    created: u64,
+    confirmed: u64,
+    /// A member was removed since the last examination.
+    has_removed: bool,
+    check_turn: usize,
+    rechecked_at_ms: u64,
+    /// Why the program is stopped. No response passes after that.
+    failure: Option<Error>,
+    /// The directory is no longer followed.
+    has_ended: bool,
+}
+
+impl<H: Clone> Machine<H> {
+    pub fn new(has_directory: bool) -> Self {
+        Self {
+            has_directory,
+            members: BTreeMap::new(),
+            awake: BTreeSet::new(),
+            asleep: BTreeSet::new(),
+            stopped: BTreeMap::new(),
+            joined: 0,
+            created: 0,
+            confirmed: 0,
+            has_removed: false,
+            check_turn: 0,
+            rechecked_at_ms: 0,
+            failure: None,
+            has_ended: false,
+        }
+    }
+
+    pub fn members(&self) -> &BTreeMap<PathBuf, Member<H>> {
+        &self.members
+    }
+
+    pub fn awake(&self) -> impl Iterator<Item = &Member<H>> {
+        self.awake.iter().map(|file| &self.members[file])
+    }
+
+    pub fn count_asleep(&self) -> usize {
+        self.asleep.len()
+    }
+
+    pub fn failure(&self) -> Option<&Error> {
+        self.failure.as_ref()
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Whether a round needs nothing but an unchanged directory and members without pending commits.
+    pub fn may_release_at_once(&self) -> bool {
+        self.is_open() && self.confirmed == self.created
+    }
+
+    fn is_open(&self) -> bool {
+        self.failure.is_none() && !self.has_ended
+    }
+
+    /// `now_ms` is monotonic.
+    pub fn step(&mut self, now_ms: u64, input: Input<H>) -> Vec<Output<H>> {
+        let outputs = match input {
+            Input::Tick if self.is_open() => self.examine(now_ms, Purpose::Tick),
+            Input::Close if !self.has_ended => self.examine(now_ms, Purpose::Close),
+            Input::Tick | Input::Close => Vec::new(),
+            Input::Responses | Input::Replicated(..) | Input::Owned(..) if !self.is_open() => decide(Decision::Reset),
+            Input::Responses => self.examine(now_ms, Purpose::Round),
+            Input::Replicated(_, Some(Member { id, file, .. })) => self.examine(now_ms, Purpose::Retry { id, file }),
+            Input::Replicated(round, None) => decide(self.after_replication(round)),
+            Input::Owned(_, false) => decide(Decision::Reset),
+            Input::Owned(round, true) => {
+                self.confirmed = self.confirmed.max(round.created);
+                decide(Decision::Release)
+            }
+            Input::Joined(file, origin, handle) => self.join(file, origin, handle),
+            Input::Examined(purpose, changes) => self.apply(purpose, changes),
+            Input::Settled(purpose) => self.settle(now_ms, purpose),
+            Input::Removed(file) => self.remove(&file),
+            Input::Idle(file) => self.try_sleep(&file),
+            Input::Slept(file) => {
+                let was_awake = self.awake.remove(&file);
+                assert!(was_awake, "only a member that is awake falls asleep");
+                self.asleep.insert(file);
+                Vec::new()
+            }
+            Input::Unsettled(_) if self.has_ended => Vec::new(),
+            Input::Unsettled(file) => Vec::from_iter(self.wake(file)),
+            Input::Stopped(member, error) => self.note_stop(now_ms, member, error),
+            Input::Failed(error) => {
+                self.has_ended = true;
+                self.stop_program(error)
+            }
+        };
+        assert_eq!(self.awake.len() + self.asleep.len(), self.members.len(), "each member is awake or asleep");
+        assert!(self.confirmed <= self.created, "only a database that was created is confirmed");
+        outputs
+    }
+
+    fn examine(&mut self, now_ms: u64, purpose: Purpose) -> Vec<Output<H>> {
+        if !self.has_directory {
+            return self.settle(now_ms, purpose);
+        }
+        let rechecks = matches!(purpose, Purpose::Tick) && now_ms >= self.rechecked_at_ms + RECHECK_MS;
+        if rechecks {
+            self.rechecked_at_ms = now_ms;
+        }
+        vec![Output::Examine { purpose, rechecks }]
+    }
+
+    fn apply(&mut self, purpose: Purpose, changes: Changes) -> Vec<Output<H>> {
+        let mut outputs = Vec::new();
+        for file in changes.touched {
+            outputs.extend(self.wake(file));
+        }
+        // No event shows the close of a database that was deleted while it was open.
+        let may_have_closed = !self.stopped.is_empty() || matches!(purpose, Purpose::Retry { .. } | Purpose::Close);
+        // Before the starts, because a removal moves the `-wal` of a renamed database into its file.
+        if changes.has_removal || may_have_closed {
+            outputs.extend(self.awake().cloned().map(Output::RemoveIfDeleted));
+        }
+        outputs.extend(changes.created.into_iter().map(Output::Start));
+        outputs.push(Output::Settle(purpose));
+        outputs
+    }
+
+    /// Continues after the members have been brought up to date.
+    fn settle(&mut self, now_ms: u64, purpose: Purpose) -> Vec<Output<H>> {
+        // The member may have been renamed after the examination, and its commits are then under the new name.
+        if self.has_removed {
+            self.has_removed = false;
+            return self.examine(now_ms, purpose);
+        }
+        match purpose {
+            Purpose::Tick => self.tick(now_ms),
+            Purpose::Retry { id, file } if self.is_member(id, &file) => decide(Decision::Reset),
+            // A database that the program has deleted meanwhile needs no confirmation.
+            Purpose::Round | Purpose::Retry { .. } => {
+                decide(Decision::AwaitReplication(Round { created: self.created }, self.awake().cloned().collect()))
+            }
+            Purpose::Close => {
+                self.has_ended = true;
+                Vec::new()
+            }
+        }
+    }
+
+    /// A machine that has taken the directory over cannot have claimed a new database, and would run without it.
+    fn after_replication(&self, round: Round) -> Decision<H> {
+        if self.confirmed >= round.created {
+            return Decision::Release;
+        }
+        // After a start without the server, only a database shows a machine that started before the server returned.
+        let oldest = self.members.values().min_by_key(|member| member.id);
+        Decision::AwaitOwnership(round, oldest.cloned())
+    }
+
+    fn tick(&mut self, now_ms: u64) -> Vec<Output<H>> {
+        if let Some(stop) = self.stopped.values().find(|stop| now_ms >= stop.at_ms + TICK_MS) {
+            if active(Bug::ProtectForgetsWhyItStopped) {
+                return vec![Output::StopProgram];
+            }
+            return self.stop_program(stop.error.clone());
+        }
+        // Sleeping members take turns, so that the cost does not grow with their number.
+        let next = self.check_turn + CHECKS_PER_TICK;
+        self.check_turn = if next < self.asleep.len() { next } else { 0 };
+        let checked = self.asleep.iter().skip(self.check_turn).take(CHECKS_PER_TICK);
+        checked.map(|file| Output::CheckSleep(self.members[file].clone())).collect()
+    }
+
+    fn is_member(&self, id: u64, file: &PathBuf) -> bool {
+        self.members.get(file).is_some_and(|member| member.id == id)
+    }
+
+    /// Whether one more database may be started.
+    pub fn has_room(&self) -> bool {
+        self.members.len() < DATABASES_MAX
+    }
+
+    fn join(&mut self, file: PathBuf, origin: Origin, handle: H) -> Vec<Output<H>> {
+        self.joined += 1;
+        self.created += u64::from(origin == Origin::Created);
+        self.awake.insert(file.clone());
+        let earlier = self.members.insert(file.clone(), Member { id: self.joined, file, origin, handle });
+        assert!(earlier.is_none(), "a file has one capture");
+        Vec::new()
+    }
+
+    fn remove(&mut self, file: &PathBuf) -> Vec<Output<H>> {
+        let was_awake = self.awake.remove(file);
+        assert!(was_awake, "a deletion wakes its member");
+        self.members.remove(file);
+        self.stopped.remove(file);
+        self.has_removed = true;
+        Vec::new()
+    }
+
+    fn wake(&mut self, file: PathBuf) -> Option<Output<H>> {
+        let file = self.asleep.take(&file)?;
+        let member = self.members[&file].clone();
+        self.awake.insert(file);
+        Some(Output::Wake(member))
+    }
+
+    /// A named file may be outside the directory, where nothing would wake it.
+    fn try_sleep(&self, file: &PathBuf) -> Vec<Output<H>> {
+        let may_sleep = self.is_open() && self.awake.contains(file) && self.members[file].origin != Origin::Named;
+        if may_sleep { vec![Output::TrySleep(self.members[file].clone())] } else { Vec::new() }
+    }
+
+    fn note_stop(&mut self, now_ms: u64, member: Member<H>, error: Error) -> Vec<Output<H>> {
+        if !self.is_open() || !self.is_member(member.id, &member.file) {
+            return Vec::new();
+        }
+        if !self.has_directory {
+            return self.stop_program(error);
+        }
+        self.stopped.entry(member.file).or_insert(Stop { at_ms: now_ms, error });
+        Vec::new()
+    }
+
+    /// The reason outlives its member, which may count as deleted once the program has closed it.
+    fn stop_program(&mut self, reason: Error) -> Vec<Output<H>> {
+        self.failure.get_or_insert(reason);
+        vec![Output::StopProgram]
+    }
+}
+
+fn decide<H>(decision: Decision<H>) -> Vec<Output<H>> {
+    vec![Output::Decide(decision)]
+}

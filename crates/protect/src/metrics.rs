@@ -1,0 +1,139 @@
+//! `--metrics`: serves `/metrics` and `/healthz` for a running capture.
+
+use crate::captures::Captures;
+use crate::error::{Error, Result};
+use crate::verdict;
+use axum::Router;
+use axum::http::{StatusCode, header};
+use axum::routing::get;
+use highwater_sqlite::capture::Condition;
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
+
+/// What the gates have held.
+#[derive(Default)]
+pub(crate) struct Waits {
+    running: AtomicU64,
+    ended: AtomicU64,
+    failed: AtomicU64,
+    microseconds: AtomicU64,
+}
+
+/// One hold, which is counted when it is dropped.
+pub(crate) struct Wait<'a> {
+    waits: &'a Waits,
+    started: Instant,
+    pub is_reset: bool,
+}
+
+impl Waits {
+    pub fn begin(&self) -> Wait<'_> {
+        self.running.fetch_add(1, Relaxed);
+        Wait { waits: self, started: Instant::now(), is_reset: false }
+    }
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        self.waits.running.fetch_sub(1, Relaxed);
+        self.waits.ended.fetch_add(1, Relaxed);
+        self.waits.failed.fetch_add(u64::from(self.is_reset), Relaxed);
+        self.waits.microseconds.fetch_add(self.started.elapsed().as_micros() as u64, Relaxed);
+    }
+}
+
+pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener> {
+    TcpListener::bind(address).map_err(Error::io(format!("--metrics cannot listen on {address}")))
+}
+
+pub(crate) fn serve(listener: TcpListener, captures: Arc<Captures>, waits: Arc<Waits>) -> Result<()> {
+    log!("metrics at http://{}/metrics", listener.local_addr()?);
+    let checked = captures.clone();
+    let health = async move || match Summary::of(&checked).first_problem {
+        None => (StatusCode::OK, "protected\n".to_owned()),
+        Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("not protected: {problem}\n")),
+    };
+    let metrics =
+        async move || ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], Summary::of(&captures).render(&waits));
+    let router = Router::new().route("/healthz", get(health)).route("/metrics", get(metrics));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    listener.set_nonblocking(true)?;
+    let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
+    let serve = move || drop(runtime.block_on(axum::serve(listener, router).into_future()));
+    std::thread::Builder::new().name("metrics".into()).spawn(serve)?;
+    Ok(())
+}
+
+/// Sums over all databases, so that the number of series does not grow with them.
+#[derive(Default)]
+struct Summary {
+    databases: usize,
+    asleep: usize,
+    pending_commits: u64,
+    oldest_pending_s: f64,
+    /// The number of databases with each condition.
+    conditions: BTreeMap<String, u64>,
+    first_problem: Option<String>,
+}
+
+impl Summary {
+    fn of(captures: &Captures) -> Self {
+        let (list, view) = (captures.list(), captures.view());
+        let mut summary = Self { databases: list.len(), asleep: view.asleep, ..Self::default() };
+        if let Some(failure) = view.failure {
+            summary.add_condition(failure.code(), failure.to_string());
+        } else if list.is_empty() {
+            let Condition { code, message, .. } = Condition::new("database_missing", "the directory has no database");
+            summary.add_condition(&code, message);
+        }
+        for database in list {
+            let health = database.capture.health();
+            summary.pending_commits += health.pending_commits;
+            summary.oldest_pending_s = summary.oldest_pending_s.max(health.oldest_pending.as_secs_f64());
+            if let Some(Condition { code, message, .. }) = verdict::of_running(health) {
+                summary.add_condition(&code, format!("{}: {message}", database.name.file.display()));
+            }
+        }
+        if let Some(Condition { code, message, .. }) = view.gap {
+            summary.add_condition(&code, message);
+        }
+        summary
+    }
+
+    fn add_condition(&mut self, code: &str, problem: String) {
+        *self.conditions.entry(code.to_owned()).or_default() += 1;
+        // A file's name must not begin a line of the response.
+        self.first_problem.get_or_insert_with(|| problem.replace(char::is_control, " "));
+    }
+
+    fn render(&self, waits: &Waits) -> String {
+        let count = |counter: &AtomicU64| counter.load(Relaxed) as f64;
+        let series = [
+            ("protected", "1 while every database is protected", f64::from(self.conditions.is_empty())),
+            ("databases", "Databases that are captured", self.databases as f64),
+            ("idle_databases", "Those that sleep until one of their files changes", self.asleep as f64),
+            ("pending_commits", "Captured commits that the server lacks", self.pending_commits as f64),
+            ("oldest_pending_seconds", "The age of the oldest of them", self.oldest_pending_s),
+            ("gate_held", "Responses that the gate holds now", count(&waits.running)),
+            ("gate_waits_total", "Waits of the gate that have ended", count(&waits.ended)),
+            ("gate_wait_seconds_total", "Their total time", count(&waits.microseconds) / 1e6),
+            ("gate_resets_total", "Those that ended with a reset", count(&waits.failed)),
+        ];
+        let heading = |name: &str, help: &str| {
+            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+            format!("# HELP highwater_capture_{name} {help}.\n# TYPE highwater_capture_{name} {kind}\n")
+        };
+        let mut text = String::new();
+        for (name, help, value) in series {
+            text += &format!("{}highwater_capture_{name} {value}\n", heading(name, help));
+        }
+        text += &heading("conditions", "Databases that are not being replicated, by cause");
+        for (code, databases) in &self.conditions {
+            text += &format!("highwater_capture_conditions{{condition=\"{code}\"}} {databases}\n");
+        }
+        text
+    }
+}

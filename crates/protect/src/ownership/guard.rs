@@ -1,0 +1,71 @@
+//! Checks a claim that its start could not, as after an outage or for a new database.
+
+use super::Ownership;
+use super::nested::owners_below;
+use crate::config::Listing;
+use crate::error::{Error, Result};
+use highwater_base::Lock as _;
+use highwater_sqlite::capture::ClaimGuard;
+use std::fmt;
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex, OnceLock};
+
+/// Guards the claims of one database.
+pub(crate) struct Guard {
+    ownership: Arc<Ownership>,
+    /// Its path in the directory, until that is known to belong to no other application.
+    unlisted: Mutex<Option<String>>,
+    refusal: OnceLock<Error>,
+    /// Signals a refusal.
+    alarm: Sender<()>,
+}
+
+impl Guard {
+    pub fn new(ownership: Arc<Ownership>, unlisted: Option<String>, alarm: Sender<()>) -> Self {
+        Self { ownership, unlisted: Mutex::new(unlisted), refusal: OnceLock::new(), alarm }
+    }
+
+    pub fn refusal(&self) -> Option<Error> {
+        self.refusal.get().cloned()
+    }
+
+    fn may_claim(&self) -> Result<()> {
+        if let Some(refusal) = self.refusal() {
+            return Err(refusal);
+        }
+        self.ownership.enter()?;
+        let mut unlisted = self.unlisted.locked();
+        if let Some(name) = &*unlisted {
+            let Ownership { url, options, deployment, .. } = &*self.ownership;
+            let listing = Listing { databases: [name.clone()].into(), ..Listing::default() };
+            if owners_below(url, &listing, options)?.iter().any(|owner| owner.excludes(deployment.as_deref())) {
+                return Err(Error::OtherOwner(name.into()));
+            }
+        }
+        *unlisted = None;
+        Ok(())
+    }
+}
+
+impl ClaimGuard for Guard {
+    fn check(&self) -> std::result::Result<(), String> {
+        let Err(error) = self.may_claim() else { return Ok(()) };
+        let message = error.to_string();
+        if matches!(error, Error::WrongDeployment(_) | Error::OtherOwner(_)) {
+            self.refusal.get_or_init(|| error);
+            // The run may have ended.
+            _ = self.alarm.send(());
+        }
+        Err(message)
+    }
+
+    fn has_refused(&self) -> bool {
+        self.refusal.get().is_some()
+    }
+}
+
+impl fmt::Debug for Guard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Guard").field(&self.ownership.url).finish()
+    }
+}

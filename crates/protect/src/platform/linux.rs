@@ -1,0 +1,156 @@
+//! The calls for Linux.
+
+use super::Watch;
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use rustix::io::Errno;
+use rustix::process::{self, Pid, Signal, WaitOptions};
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::{OsStr, c_int};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, io};
+
+/// A path of this executable that stays valid when an upgrade replaces the file.
+pub fn own_executable() -> io::Result<PathBuf> {
+    Ok("/proc/self/exe".into())
+}
+
+/// Has the kernel send `signal` to the command when the thread that started it ends.
+pub fn signal_on_parent_death(command: &mut Command, signal: Signal) {
+    // SAFETY: the closure makes one system call and does not allocate.
+    unsafe { command.pre_exec(move || Ok(process::set_parent_process_death_signal(Some(signal))?)) };
+}
+
+/// Waits for one of the blocked `signals`. Returns it, or -1, and whether a terminal sent it.
+pub(crate) fn wait_for_signal(signals: &libc::sigset_t) -> (c_int, bool) {
+    // SAFETY: all zeros is a valid `siginfo_t`, and the call writes nothing else.
+    unsafe {
+        let mut info: libc::siginfo_t = std::mem::zeroed();
+        let signal = libc::sigwaitinfo(signals, &raw mut info);
+        (signal, info.si_code == libc::SI_KERNEL)
+    }
+}
+
+/// Makes this process the parent of its orphaned descendants.
+pub fn adopt_orphans() -> io::Result<()> {
+    match process::set_child_subreaper(Some(process::getpid())) {
+        // QEMU's user emulation lacks the call. Commands still run there, but their orphans are not stopped.
+        Err(Errno::INVAL) => Ok(()),
+        other => Ok(other?),
+    }
+}
+
+/// Reaps the descendants that have ended, and returns whether any is left.
+pub fn has_descendants(_group: Pid) -> bool {
+    loop {
+        match process::wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) => {}
+            Err(Errno::CHILD) => return false,
+            Ok(None) | Err(_) => return true,
+        }
+    }
+}
+
+/// Signals every descendant of this process, even one that has left the command's process group.
+pub fn signal_descendants(_group: Pid, signal: Signal) {
+    let mut processes = processes();
+    let mut parents = vec![process::getpid()];
+    while let Some(parent) = parents.pop() {
+        for (child, _) in processes.extract_if(.., |(_, its_parent)| *its_parent == parent) {
+            // It may have ended since.
+            _ = process::kill_process(child, signal);
+            parents.push(child);
+        }
+    }
+}
+
+/// Every process, with its parent.
+pub(crate) fn processes() -> Vec<(Pid, Pid)> {
+    // The `/proc` of another PID namespace numbers them differently.
+    if !fs::read_link("/proc/self").is_ok_and(|own| own == Path::new(&std::process::id().to_string())) {
+        return Vec::new();
+    }
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+    pids.filter_map(|pid| Some((pid, parent_of(pid)?))).collect()
+}
+
+fn parent_of(pid: Pid) -> Option<Pid> {
+    let status = fs::read(format!("/proc/{}/status", pid.as_raw_nonzero())).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+    Pid::from_raw(parent.trim().parse().ok()?)
+}
+
+/// Calls `action` with a short path that leads to `directory`.
+pub fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    let directory = fs::File::open(directory)?;
+    action(format!("/proc/self/fd/{}", directory.as_raw_fd()).as_ref())
+}
+
+/// Reports changed paths. The kernel queues a change before the call that makes it returns.
+pub(crate) struct Watcher {
+    events: OwnedFd,
+    directories: HashMap<i32, PathBuf>,
+    /// The paths that are reported once. Hard links share their watch.
+    awaited: HashMap<i32, BTreeSet<PathBuf>>,
+}
+
+impl Watcher {
+    /// Whether [`Self::changed`] can tell that a path has not changed.
+    pub(crate) const IS_EXACT: bool = true;
+
+    pub(crate) fn new() -> io::Result<Self> {
+        let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
+        Ok(Self { events, directories: HashMap::new(), awaited: HashMap::new() })
+    }
+
+    pub(crate) fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()> {
+        let entries = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::CLOSE_WRITE;
+        let flags = match watch {
+            // The application's own folder may have become a capture folder too, and its writes stay watched.
+            Watch::Entries => entries | WatchFlags::MASK_ADD,
+            Watch::EntriesAndWrites => entries | WatchFlags::MODIFY,
+            Watch::NextChange => WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::MOVE_SELF | WatchFlags::ONESHOT,
+        };
+        let descriptor = inotify::add_watch(&self.events, path, flags | WatchFlags::DONT_FOLLOW)?;
+        if watch == Watch::NextChange {
+            self.awaited.entry(descriptor).or_default().insert(path.to_owned());
+        } else {
+            self.directories.insert(descriptor, path.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Whether no event waits for [`Self::changed`].
+    pub(crate) fn is_quiet(&self) -> bool {
+        rustix::io::ioctl_fionread(&self.events) == Ok(0)
+    }
+
+    /// The paths that have changed since the last call. `None` if any may have.
+    pub(crate) fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
+        let mut buffer = [MaybeUninit::uninit(); 8 << 10];
+        let mut reader = inotify::Reader::new(&self.events, &mut buffer);
+        let mut changed = BTreeSet::new();
+        let mut has_overflowed = false;
+        loop {
+            let event = match reader.next() {
+                Err(Errno::AGAIN) => return Ok((!has_overflowed).then_some(changed)),
+                Err(Errno::INTR) => continue,
+                event => event?,
+            };
+            has_overflowed |= event.events().contains(ReadFlags::QUEUE_OVERFLOW);
+            changed.extend(self.awaited.remove(&event.wd()).unwrap_or_default());
+            if event.events().contains(ReadFlags::IGNORED) {
+                self.directories.remove(&event.wd());
+            } else if let Some(path) = self.directories.get(&event.wd()) {
+                let name = event.file_name().map(|name| OsStr::from_bytes(name.to_bytes()));
+                changed.insert(name.map_or_else(|| path.clone(), |name| path.join(name)));
+            }
+        }
+    }
+}

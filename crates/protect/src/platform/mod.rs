@@ -1,0 +1,23 @@
+//! Calls that differ between Linux and macOS. Both modules have the same functions.
+
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod linux;
+// Compiled everywhere, so that every build type-checks it.
+#[cfg_attr(all(target_os = "linux", not(feature = "portable")), expect(dead_code))]
+mod portable;
+
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+pub use linux::*;
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+pub use portable::*;
+
+/// What a watcher reports of a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Watch {
+    /// Each entry of a directory that appears, disappears or is closed after writing.
+    Entries,
+    /// Also each write to one of them.
+    EntriesAndWrites,
+    /// A file, once: when it is written, renamed or deleted, or gets another mode.
+    NextChange,
+}

@@ -1,0 +1,189 @@
+//! One run: starts the databases, opens the gates, runs the program, and sends its last commits.
+
+use crate::captures::Captures;
+use crate::config::{Catalog, Config, Target};
+use crate::error::Error;
+use crate::gate::Gates;
+use crate::member::{Database, Launcher};
+use crate::metrics::{self, Waits};
+use crate::start;
+use crate::supervisor::{self, STOP_GRACE, Supervisor};
+use highwater_base::Lock as _;
+use highwater_sqlite::capture::{Setup, Usage};
+use std::ffi::OsString;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
+
+const STOP_POLL: Duration = Duration::from_millis(20);
+
+/// Why the wait for the command ends.
+enum End {
+    CaptureStopped,
+    /// The command has exited, or a sidecar got a signal.
+    Finished,
+}
+
+/// How a run ended.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Ending {
+    /// The command's exit status. `None` if there was none, or if the run stopped it.
+    pub status: Option<i32>,
+    /// Why databases have stopped, or have unsent commits.
+    pub errors: Vec<Error>,
+    /// Why the run stopped by itself, unless that is among the errors.
+    pub stop_reason: Option<Error>,
+    /// Some databases exist, and none had a commit.
+    pub is_unwritten: bool,
+    /// If it was fenced, the host of the last start.
+    pub last_host: Option<String>,
+}
+
+impl Ending {
+    /// Whether another machine has taken over.
+    #[must_use]
+    pub fn is_fenced(&self) -> bool {
+        self.errors.iter().chain(&self.stop_reason).any(Error::is_fenced)
+    }
+}
+
+/// Protects the databases until the command ends, a signal ends a sidecar, or capture cannot continue.
+/// # Errors
+/// The start was refused, and the command has not run.
+pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<Ending, Error> {
+    supervisor::exit_if_missing(&config.command);
+    let checked = start::check(config, catalog)?;
+    let gates = Gates::bind(config)?;
+    let monitoring = config.metrics.map(metrics::bind).transpose()?;
+    let mut announced =
+        Vec::from_iter(checked.named.iter().map(|name| format!("{} to {}", name.file.display(), name.url)));
+    announced.extend(
+        checked.directory.iter().map(|it| format!("the databases in {} to {}", it.root.display(), it.ownership.url)),
+    );
+
+    let (end, ended) = channel();
+    let (alarm, alarms) = channel();
+    let stopped = end.clone();
+    let launcher = Launcher {
+        options: config.options.clone(),
+        setup: setup(config),
+        directory: checked.directory.clone(),
+        registry: Arc::default(),
+        alarm,
+        stop_program: Box::new(move || drop(stopped.send(End::CaptureStopped))),
+    };
+    let captures = match start::run(config, catalog, &launcher, checked) {
+        Ok(ready) => Captures::follow(ready, launcher, alarms)?,
+        Err(error) => {
+            // The failed start is the error to report.
+            finish(&launcher.registry.databases.locked());
+            return Err(error);
+        }
+    };
+
+    let finished = move || drop(end.send(End::Finished));
+    if config.command.is_empty() {
+        supervisor.on_stop_signal(Box::new(finished.clone()));
+    }
+    // Sidecars take the ports and these lines as the sign that the databases are restored.
+    let waits = Arc::new(Waits::default());
+    gates.open(captures.clone(), waits.clone())?;
+    if let Some(listener) = monitoring {
+        metrics::serve(listener, captures.clone(), waits)?;
+    }
+    for line in announced {
+        log!("capturing {line}");
+    }
+    let status = if config.command.is_empty() {
+        drop(ended.recv());
+        None
+    } else {
+        run_command(supervisor, &config.command, ended, finished)
+    };
+    gates.close(!config.command.is_empty());
+    Ok(close(config, &captures, status))
+}
+
+fn setup(config: &Config) -> Setup {
+    let mut setup = Setup::default();
+    setup.has_gate = !config.gate.routes.is_empty();
+    setup.is_required = config.target != Target::Exec;
+    setup.usage = matches!(config.target, Target::Directory { .. }).then(Usage::default);
+    setup.deployment.clone_from(&config.deployment);
+    setup
+}
+
+/// Returns the command's status, or `None` if it was stopped because capture had stopped.
+fn run_command(
+    supervisor: &Supervisor,
+    command: &[OsString],
+    ended: Receiver<End>,
+    finished: impl FnOnce(),
+) -> Option<i32> {
+    let watch = move || {
+        if !matches!(ended.recv(), Ok(End::CaptureStopped)) {
+            return false;
+        }
+        log!("capture has stopped; stopping the command");
+        let started = Instant::now();
+        let mut is_terminated = false;
+        loop {
+            // Capture can stop before the command has been started.
+            if !is_terminated {
+                is_terminated = supervisor.signal(libc::SIGTERM);
+            } else if started.elapsed() >= STOP_GRACE {
+                supervisor.signal(libc::SIGKILL);
+            }
+            if matches!(ended.recv_timeout(STOP_POLL), Ok(End::Finished)) {
+                return true;
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        let watcher = scope.spawn(watch);
+        // A process that the command leaves behind would write without protection.
+        let status = supervisor.run_and_stop_if(command, || true);
+        finished();
+        let was_stopped = watcher.join().unwrap_or(false);
+        (!was_stopped).then_some(status)
+    })
+}
+
+fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
+    let databases = captures.close();
+    let failure = captures.view().failure;
+    let was_stopped = status.is_none() && !config.command.is_empty();
+    assert!(failure.is_some() || !was_stopped, "the program is stopped only for a reason");
+    if databases.is_empty() && failure.is_none() {
+        log!("{} has no database, so nothing was replicated; check its path", config.path.display());
+    }
+    let mut ending = Ending { status, ..finish(&databases) };
+    // The last commits may have been the first to need a claim.
+    let reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
+    ending.stop_reason = reason.filter(|reason| !ending.errors.contains(reason));
+    captures.record_transfers();
+    if ending.is_fenced() {
+        ending.last_host = captures.ownerships[0].last_host();
+    }
+    ending
+}
+
+/// Finishes all databases at once, so that they share the timeout.
+fn finish(databases: &[Arc<Database>]) -> Ending {
+    let results = std::thread::scope(|scope| {
+        let threads = Vec::from_iter(databases.iter().map(|database| scope.spawn(|| database.capture.finish())));
+        Vec::from_iter(threads.into_iter().map(|thread| thread.join().expect("finishing a capture does not panic")))
+    });
+    let commits = results.iter().flatten().filter(|done| done.lsn > 0).map(|done| done.commits).max();
+    let mut ending = Ending { is_unwritten: commits == Some(0), ..Ending::default() };
+    for (result, database) in results.into_iter().zip(databases) {
+        let file = database.name.file.display();
+        match result {
+            Ok(done) if done.lsn == 0 => log!("{file} was not created, so nothing was replicated; check its path"),
+            Ok(done) => log!("{file}: the stream holds commit {}", done.lsn),
+            Err(error) => ending.errors.push(error.into()),
+        }
+    }
+    ending
+}

@@ -1,0 +1,105 @@
+//! What a start checks before it touches a database, so that a mistake fences no other machine.
+
+use super::{directory, empty};
+use crate::config::{Catalog, Config, IfEmpty, Target};
+use crate::error::{Error, Result};
+use crate::member::{Directory, Named};
+use crate::ownership::Ownership;
+use crate::tree::classify::{has_stream, is_database};
+use crate::tree::exclude::is_excluded;
+use crate::tree::files::OsFiles;
+use crate::tree::{Tree, names};
+use highwater_sqlite::capture::holds_database;
+use highwater_sqlite::engine::Layout;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Entries beside a single database that are examined.
+const NEIGHBORS_MAX: usize = 1_000;
+
+/// What the command line names.
+pub(crate) struct Checked {
+    pub named: Vec<Named>,
+    pub directory: Option<Directory>,
+    pub(super) tree: Option<Tree<OsFiles>>,
+    pub(super) ownerships: Vec<Arc<Ownership>>,
+}
+
+pub(crate) fn check(config: &Config, catalog: &dyn Catalog) -> Result<Checked> {
+    let excluded = match &config.target {
+        Target::Directory { excluded } => Some(excluded),
+        Target::Exec | Target::File => None,
+    };
+    let mut checked = Checked { named: Vec::new(), directory: None, tree: None, ownerships: Vec::new() };
+    for (url, path) in [(config.url.clone(), config.path.clone())].into_iter().chain(config.also.clone()) {
+        let contact = catalog.check(&url)?;
+        let ownership = Arc::new(Ownership::new(&url, config.deployment.clone(), config.options.clone(), contact));
+        let is_directory = excluded.is_some() && checked.ownerships.is_empty();
+        checked.ownerships.push(ownership.clone());
+        if is_directory {
+            continue;
+        }
+        let file = Layout::of(&std::path::absolute(path)?).database;
+        if checked.named.iter().any(|earlier| earlier.url == url || earlier.file == file) {
+            let text = format!("{url} or {} is named twice; each database needs its own stream", file.display());
+            return Err(Error::Usage(text));
+        }
+        checked.named.push(Named { url, file, relative: String::new(), ownership });
+    }
+    // Before the probe and the directory, which would write into a bare mount point.
+    if config.if_empty == IfEmpty::Refuse {
+        require_databases(config, catalog, &checked.named)?;
+    }
+    for ownership in checked.ownerships.iter().filter(|ownership| ownership.has_responded()) {
+        catalog.probe(&ownership.url)?;
+    }
+    if let Some(excluded) = excluded {
+        let tree = directory::open(&config.path, excluded)?;
+        let ownership = checked.ownerships[0].clone();
+        checked.directory = Some(Directory { root: tree.root.clone(), excluded: excluded.clone(), ownership });
+        checked.tree = Some(tree);
+    }
+    if config.target == Target::File {
+        warn_of_neighbors(&checked.named);
+    }
+    Ok(checked)
+}
+
+/// Whether neither the file nor a mirror of it has anything.
+pub(super) fn is_absent(file: &Path) -> bool {
+    !file.metadata().is_ok_and(|file| file.len() > 0) && !has_stream(&OsFiles::default(), file)
+}
+
+fn require_databases(config: &Config, catalog: &dyn Catalog, named: &[Named]) -> Result<()> {
+    for Named { url, file, .. } in named {
+        if is_absent(file) && !holds_database(url, &config.options)? {
+            return Err(empty::must_exist(url, file));
+        }
+    }
+    let Target::Directory { excluded } = &config.target else { return Ok(()) };
+    if let Ok(root) = config.path.canonicalize() {
+        let found = Tree::new(OsFiles::default(), root, excluded).scan(&|_| false)?;
+        if !found.databases.is_empty() || !found.captured.is_empty() {
+            return Ok(());
+        }
+    }
+    let listing = catalog.list(&config.url)?;
+    let has_database =
+        listing.is_database || listing.databases.iter().any(|name| !is_excluded(excluded, name.as_ref()));
+    if has_database { Ok(()) } else { Err(empty::must_exist(&config.url, &config.path)) }
+}
+
+/// Names the databases beside the first file that nothing replicates.
+fn warn_of_neighbors(named: &[Named]) {
+    let files = OsFiles::default();
+    let entries = named[0].file.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
+    let is_unprotected = |path: &PathBuf| {
+        named.iter().all(|it| it.file != *path) && !has_stream(&files, path) && is_database(&files, path)
+    };
+    let neighbors = entries.take(NEIGHBORS_MAX).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    let others = neighbors.map(|entry| entry.path()).filter(is_unprotected);
+    let others = Vec::from_iter(others.map(|path| path.display().to_string()));
+    if !others.is_empty() {
+        log!("warning: give a directory as PATH to protect these databases too: {}", names(&others));
+    }
+}

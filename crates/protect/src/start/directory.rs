@@ -1,0 +1,165 @@
+//! Finds the databases with which a directory starts: those that are here, and those that its URL has.
+
+use super::{Planned, Start, empty};
+use crate::config::{DATABASES_MAX, Listing};
+use crate::driver::too_many_databases;
+use crate::error::{Error, Result};
+use crate::member::Directory;
+use crate::names::stream_url;
+use crate::ownership::owners_below;
+use crate::platform::Watcher;
+use crate::tree::Tree;
+use crate::tree::files::OsFiles;
+use highwater_sqlite::capture::{DirectoryStream, create_directories};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// Enough for the most databases, and for the gate.
+const DESCRIPTORS_WANTED: u64 = 65_536;
+
+pub(super) fn open(path: &Path, excluded: &[String]) -> Result<Tree<OsFiles>> {
+    let cannot_open = Error::io(format!("cannot open the directory {}", path.display()));
+    create_directories(path).map_err(&cannot_open)?;
+    let root = path.canonicalize().map_err(cannot_open)?;
+    let watcher =
+        Watcher::new().map_err(Error::io("cannot watch the directory; raise fs.inotify.max_user_instances"))?;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = maximum.map_or(DESCRIPTORS_WANTED, |maximum| maximum.min(DESCRIPTORS_WANTED));
+    if current.is_some_and(|current| current < wanted) {
+        // A database that lacks a descriptor says so.
+        _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
+    }
+    Ok(Tree::new(OsFiles(Some(watcher)), root, excluded))
+}
+
+/// The start of a directory.
+pub(super) struct DirectoryStart<'a> {
+    pub start: &'a Start<'a>,
+    pub directory: &'a Directory,
+    pub tree: &'a mut Tree<OsFiles>,
+}
+
+impl DirectoryStart<'_> {
+    /// Starts the named files together with the directory's.
+    pub fn run(mut self, mut planned: Vec<Planned>) -> Result<DirectoryStream> {
+        let Self { start, directory, .. } = self;
+        let url = &directory.ownership.url;
+        let named = BTreeSet::from_iter(planned.iter().map(|it| it.name.file.clone()));
+        let mut found = self.tree.scan(&|file| named.contains(file))?;
+        found.captured.retain(|file| !named.contains(file) && !self.tree.is_excluded(file));
+        let listed = match self.list(&found.databases | &found.captured, &named) {
+            Ok(listed) => Some(listed),
+            // Without an earlier start here, the program would begin without its databases.
+            Err(error) if error.is_outage() && !found.captured.is_empty() => {
+                log!("warning: databases that only the server has are not restored: {error}");
+                None
+            }
+            Err(error) => return Err(error),
+        };
+        let is_listed = listed.is_some();
+        let mut files = listed.unwrap_or_default();
+        let transfers = self.check_ownership(is_listed, !files.is_empty())?;
+        // If the server is new, capture's copy may be the last one.
+        files.extend(found.captured.iter().chain(&transfers).filter(|file| !self.tree.is_foreign(file)).cloned());
+        // A damaged database is restored, and so is covered.
+        found.uncovered.retain(|path, _| !files.contains(path));
+        files.extend(self.tree.account(&BTreeSet::new(), found));
+        files.retain(|file| !named.contains(file));
+        planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
+        start.start_all(planned)?;
+
+        if !start.databases().iter().any(|database| database.name.is_in_directory())
+            && let Some(objection) =
+                empty::objection(start.catalog, start.config.if_empty, (url, &directory.root), false)?
+        {
+            return Err(objection);
+        }
+        start.enter()?;
+        let stream = DirectoryStream::new(url, &start.config.options)?;
+        if is_listed {
+            self.claim(&stream)?;
+        }
+        Ok(stream)
+    }
+
+    /// Follows the databases' claims, whose starts may be refused.
+    fn claim(&mut self, stream: &DirectoryStream) -> Result<()> {
+        match self.directory.ownership.enter().and_then(|()| Ok(stream.claim()?)) {
+            Ok(()) => {}
+            Err(error @ (Error::WrongDeployment(_) | Error::Usage(_))) => return Err(error),
+            Err(error) => log!("warning: another machine with this directory may not notice this start: {error}"),
+        }
+        // Another machine may have created databases while this one was starting, or confirmed the first commit of a
+        // stream that had none to claim. It confirms no later one, because it is fenced.
+        let started = BTreeSet::from_iter(self.start.databases().iter().map(|database| database.name.file.clone()));
+        let later = self.list(BTreeSet::new(), &started)?;
+        self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?)
+    }
+
+    /// Returns the files whose transfer has not finished.
+    fn check_ownership(&self, is_listed: bool, has_streams: bool) -> Result<BTreeSet<PathBuf>> {
+        let ownership = &self.directory.ownership;
+        if !is_listed {
+            return Ok(BTreeSet::new());
+        }
+        // Streams at a URL where no directory has started may be those of a directory above it.
+        let is_new = || DirectoryStream::exists(&ownership.url, &self.start.config.options).is_ok_and(|exists| !exists);
+        let may_inherit = has_streams && is_new();
+        let record = ownership.check(may_inherit, true)?;
+        if may_inherit {
+            log!(
+                "warning: {} holds databases of another start. A directory above that URL no longer restores them",
+                ownership.url
+            );
+        }
+        // The name becomes a file's, and must stay inside its directory.
+        let names = record.transfers.iter().filter(|name| name.split('/').all(|part| !["", ".", ".."].contains(&part)));
+        Ok(names.map(|name| self.tree.root.join(name)).filter(|file| !self.tree.is_excluded(file)).collect())
+    }
+
+    /// The files of this directory's own streams, except the `known`. It also finds the owners of the `local` files.
+    fn list(&mut self, local: BTreeSet<PathBuf>, known: &BTreeSet<PathBuf>) -> Result<BTreeSet<PathBuf>> {
+        let Directory { root, ownership, .. } = self.directory;
+        let (url, config) = (&ownership.url, self.start.config);
+        let listing = self.start.catalog.list(url)?;
+        if listing.is_database {
+            let text = format!("{url} is one database, so PATH must be its file. A directory needs another URL");
+            return Err(Error::Usage(text));
+        }
+        let mut files = BTreeSet::from_iter(listing.databases.iter().map(|name| root.join(name)));
+        files.retain(|file| !known.contains(file) && !self.tree.is_excluded(file) && !self.tree.is_foreign(file));
+        let names = files.union(&local).filter_map(|file| self.tree.relative(file).to_str());
+        let listing = Listing { databases: names.map(str::to_owned).collect(), ..listing };
+        for owner in owners_below(url, &listing, &config.options)? {
+            if owner.excludes(config.deployment.as_deref()) {
+                log!("warning: {} belongs to another application, and is left out", stream_url(url, &owner.name));
+                self.tree.foreign.insert(root.join(owner.name));
+            }
+        }
+        files.retain(|file| !self.tree.is_foreign(file));
+        Ok(files)
+    }
+
+    fn plan(
+        &self,
+        files: &BTreeSet<PathBuf>,
+        transfers: &BTreeSet<PathBuf>,
+        is_listed: bool,
+        others: usize,
+    ) -> Result<Vec<Planned>> {
+        if files.len() + others > DATABASES_MAX {
+            return Err(too_many_databases(&self.directory.root));
+        }
+        let mut planned = Vec::new();
+        for file in files {
+            let name = self.directory.name(file)?;
+            let mut objection = None;
+            if transfers.contains(file) {
+                objection = empty::objection(self.start.catalog, self.start.config.if_empty, (&name.url, file), true)?;
+            }
+            planned.push(Planned { name, objection, is_listed });
+        }
+        Ok(planned)
+    }
+}

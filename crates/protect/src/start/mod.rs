@@ -1,0 +1,168 @@
+//! Prepares every database before the program runs, and says what it did.
+
+mod agreement;
+mod checks;
+mod directory;
+mod empty;
+mod summary;
+
+pub(crate) use checks::{Checked, check};
+
+use crate::config::{Catalog, Config};
+use crate::error::{Error, Result};
+use crate::member::{Database, Launcher, Named};
+use crate::ownership::Ownership;
+use crate::tree::Tree;
+use crate::tree::classify::{has_stream, is_database};
+use crate::tree::files::OsFiles;
+use agreement::Agreement;
+use directory::DirectoryStart;
+use highwater_base::Lock as _;
+use highwater_sqlite::capture::{Capture, DirectoryStream, Started, awaits_first_upload};
+use std::cell::Cell;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+/// What a start leaves to the run, besides the databases in the launcher's registry.
+pub(crate) struct Ready {
+    pub tree: Option<Tree<OsFiles>>,
+    pub stream: Option<DirectoryStream>,
+    pub ownerships: Vec<Arc<Ownership>>,
+}
+
+/// A database that is about to start.
+struct Planned {
+    name: Named,
+    /// Refuses the start if the database is neither here nor in its stream.
+    objection: Option<Error>,
+    /// Its stream is known to belong to no other application.
+    is_listed: bool,
+}
+
+struct Start<'a> {
+    config: &'a Config,
+    catalog: &'a (dyn Catalog + Sync),
+    launcher: &'a Launcher,
+    ownerships: &'a [Arc<Ownership>],
+    entered: OnceLock<Result<()>>,
+}
+
+/// After an error, the caller finishes the databases that have started.
+pub(crate) fn run(
+    config: &Config,
+    catalog: &(dyn Catalog + Sync),
+    launcher: &Launcher,
+    checked: Checked,
+) -> Result<Ready> {
+    let Checked { named, directory, mut tree, ownerships } = checked;
+    let start = Start { config, catalog, launcher, ownerships: &ownerships, entered: OnceLock::new() };
+    let planned = named.into_iter().map(|name| start.plan_named(name)).collect::<Result<_>>()?;
+    let mut stream = None;
+    if let Some((directory, tree)) = directory.as_ref().zip(tree.as_mut()) {
+        stream = Some(DirectoryStart { start: &start, directory, tree }.run(planned)?);
+    } else {
+        start.start_all(planned)?;
+        start.enter()?;
+    }
+    let (found, named): (Vec<_>, Vec<_>) = start.databases().into_iter().partition(|it| it.name.is_in_directory());
+    for database in named {
+        let Named { url, file, ownership, .. } = &database.name;
+        announce(file, &summary::of_file(database.capture.started(), url), ownership);
+        if database.capture.started() == Started::Empty {
+            ownership.check_again_at_claim();
+        }
+    }
+    if let Some(directory) = directory {
+        let all = Vec::from_iter(found.iter().map(|database| database.capture.started()));
+        announce(&directory.root, &summary::of_directory(&all, &directory.ownership.url), &directory.ownership);
+    }
+    Ok(Ready { tree, stream, ownerships })
+}
+
+fn announce(path: &Path, summary: &str, ownership: &Ownership) {
+    let earlier = ownership.earlier_host().map(|host| format!(". It takes over from the host {host}"));
+    log!("{}: {summary}{}", path.display(), earlier.unwrap_or_default());
+}
+
+impl Start<'_> {
+    fn databases(&self) -> Vec<Arc<Database>> {
+        self.launcher.registry.databases.locked().clone()
+    }
+
+    fn plan_named(&self, name: Named) -> Result<Planned> {
+        let needs_stream = !has_stream(&OsFiles::default(), &name.file);
+        let record = name.ownership.check(true, needs_stream)?;
+        let mut objection = None;
+        if checks::is_absent(&name.file) {
+            let is_transfer = record.transfers.contains(&name.relative);
+            objection = empty::objection(self.catalog, self.config.if_empty, (&name.url, &name.file), is_transfer)?;
+        }
+        Ok(Planned { name, objection, is_listed: true })
+    }
+
+    /// Records this start at its URLs, once. A start that is refused must not mark them.
+    fn enter(&self) -> Result<()> {
+        self.entered.get_or_init(|| self.ownerships.iter().try_for_each(|it| it.enter_at_start())).clone()
+    }
+
+    /// No stream is claimed unless every start can go ahead. A refused one would fence the machine that runs them.
+    fn start_all(&self, planned: Vec<Planned>) -> Result<()> {
+        let agreement = &Agreement::among(planned.len());
+        let results = std::thread::scope(|scope| {
+            let threads =
+                Vec::from_iter(planned.into_iter().map(|it| scope.spawn(move || self.start_one(it, agreement))));
+            Vec::from_iter(threads.into_iter().map(|thread| thread.join().expect("starting a capture does not panic")))
+        });
+        let mut failure = self.entered.get().cloned().and_then(Result::err);
+        for result in results {
+            match result {
+                Ok(database) => self.launcher.registry.databases.locked().extend(database),
+                Err(error) if failure.is_none() => failure = Some(error),
+                Err(error) => log!("{error}"),
+            }
+        }
+        let refusal = || self.databases().iter().find_map(|database| database.refusal());
+        failure.or_else(refusal).map_or(Ok(()), Err)
+    }
+
+    /// `None` if another start has failed, or for a directory's file that exists neither here nor in its stream.
+    fn start_one(&self, planned: Planned, agreement: &Agreement) -> Result<Option<Arc<Database>>> {
+        let Planned { name, objection, is_listed } = planned;
+        let Some(voter) = agreement.voter() else { return Ok(None) };
+        self.make_room_for_adoption(&name);
+        let started = self.launcher.launch(name, is_listed, |name, options, mut setup| {
+            let exists = Cell::new(false);
+            let may_claim = || {
+                exists.set(true);
+                if awaits_first_upload(&name.file) {
+                    name.ownership.begin_transfer(&name.relative);
+                }
+                voter.await_all() && self.enter().is_ok()
+            };
+            setup.skips_missing = name.is_in_directory() || objection.is_some();
+            let capture = Capture::start_if(&name.url, &name.file, options, setup, &may_claim)?;
+            match objection {
+                Some(objection) if !exists.get() => Err(objection),
+                _ => Ok(capture),
+            }
+        });
+        voter.vote(started.is_ok());
+        started
+    }
+
+    /// A bucket that was emptied under its writer keeps that writer's last upload, which blocks a new stream. Only an
+    /// intact file may take its place, or the next machine would start empty.
+    fn make_room_for_adoption(&self, name: &Named) {
+        if !self.config.options.adopt || !is_database(&OsFiles::default(), &name.file) {
+            return;
+        }
+        let is_abandoned = self.catalog.abandon_remains(&name.url);
+        if is_abandoned {
+            log!(
+                "{}: nothing could be restored from {}, so the file begins a new history there",
+                name.file.display(),
+                name.url
+            );
+        }
+    }
+}

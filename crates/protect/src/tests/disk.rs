@@ -1,0 +1,156 @@
+//! A file system in memory, which reports changes as inotify does.
+
+use crate::platform::Watch;
+use crate::tree::files::{Files, Head, Kind};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+pub(super) const ROOT: &str = "/data";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Content {
+    Empty,
+    Text,
+    /// A copy of these rows that has not ended.
+    Partial(Vec<u64>),
+    /// Each row is one commit.
+    Database(Vec<u64>),
+    /// One of capture's own files.
+    Private,
+}
+
+pub(super) struct Inode {
+    pub content: Content,
+    pub is_open: bool,
+    /// Every path that it has had.
+    pub names: Vec<PathBuf>,
+}
+
+#[derive(Default)]
+pub(super) struct Disk {
+    pub inodes: Vec<Inode>,
+    pub files: BTreeMap<PathBuf, usize>,
+    directories: BTreeSet<PathBuf>,
+    watches: BTreeMap<PathBuf, Watch>,
+    events: BTreeSet<PathBuf>,
+    pub has_overflowed: bool,
+}
+
+impl Disk {
+    pub fn create(&mut self, path: &Path, content: Content) -> usize {
+        self.inodes.push(Inode { content, is_open: false, names: Vec::new() });
+        self.link(path, self.inodes.len() - 1);
+        self.inodes.len() - 1
+    }
+
+    pub fn link(&mut self, path: &Path, inode: usize) {
+        for directory in path.ancestors().skip(1) {
+            let is_new = self.directories.insert(directory.to_owned());
+            if is_new {
+                self.notify(directory, false);
+            }
+        }
+        self.files.insert(path.to_owned(), inode);
+        self.inodes[inode].names.push(path.to_owned());
+        self.notify(path, false);
+    }
+
+    pub fn unlink(&mut self, path: &Path) -> Option<usize> {
+        self.notify(path, false);
+        self.files.remove(path)
+    }
+
+    pub fn path_of(&self, inode: usize) -> Option<PathBuf> {
+        self.inodes[inode].names.last().filter(|path| self.files.get(*path) == Some(&inode)).cloned()
+    }
+
+    pub fn rows(&self, inode: usize) -> Option<&Vec<u64>> {
+        if let Content::Database(rows) = &self.inodes[inode].content { Some(rows) } else { None }
+    }
+
+    pub fn notify(&mut self, path: &Path, is_write: bool) {
+        let is_awaited = self.watches.get(path) == Some(&Watch::NextChange);
+        if is_awaited {
+            self.watches.remove(path);
+        }
+        let folder = path.parent().and_then(|folder| self.watches.get(folder));
+        if is_awaited || folder.is_some_and(|watch| !is_write || *watch == Watch::EntriesAndWrites) {
+            self.events.insert(path.to_owned());
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct SharedDisk {
+    pub disk: Rc<RefCell<Disk>>,
+    /// A walk from outside, as by `db status`, must not leave watches for `protect`.
+    pub is_outside: bool,
+}
+
+impl Files for SharedDisk {
+    fn kind(&self, path: &Path) -> io::Result<Kind> {
+        let disk = self.disk.borrow();
+        if disk.files.contains_key(path) {
+            return Ok(Kind::File);
+        }
+        if disk.directories.contains(path) { Ok(Kind::Directory) } else { Err(ErrorKind::NotFound.into()) }
+    }
+
+    fn entries(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        let disk = self.disk.borrow();
+        Ok(disk
+            .files
+            .keys()
+            .chain(&disk.directories)
+            .filter(|path| path.parent() == Some(directory))
+            .cloned()
+            .collect())
+    }
+
+    fn head(&self, file: &Path, bytes_max: usize) -> io::Result<Head> {
+        let disk = self.disk.borrow();
+        let header = [&b"SQLite format 3\0"[..], &[0; 84]].concat();
+        let mut bytes = match disk.inodes[*disk.files.get(file).ok_or(ErrorKind::NotFound)?].content {
+            Content::Empty => Vec::new(),
+            Content::Partial(_) => header[..50].to_vec(),
+            Content::Database(_) => header,
+            Content::Private if file.ends_with("mirror") => header,
+            Content::Text | Content::Private => b"\n".to_vec(),
+        };
+        let file_bytes = bytes.len() as u64;
+        bytes.truncate(bytes_max);
+        Ok(Head { bytes, file_bytes })
+    }
+
+    fn resolve(&self, _link: &Path) -> io::Result<PathBuf> {
+        unreachable!("it has no links")
+    }
+
+    fn identity(&self, _root: &Path) -> Option<(u64, u64)> {
+        Some((1, 1))
+    }
+
+    fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()> {
+        self.kind(path)?;
+        let watches = &mut self.disk.borrow_mut().watches;
+        if !self.is_outside && watches.get(path) != Some(&Watch::EntriesAndWrites) {
+            watches.insert(path.to_owned(), watch);
+        }
+        Ok(())
+    }
+
+    fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
+        let mut disk = self.disk.borrow_mut();
+        let events = std::mem::take(&mut disk.events);
+        let has_overflowed = std::mem::take(&mut disk.has_overflowed);
+        Ok((!has_overflowed).then_some(events))
+    }
+
+    fn is_quiet(&self) -> bool {
+        let disk = self.disk.borrow();
+        disk.events.is_empty() && !disk.has_overflowed
+    }
+}

@@ -1,0 +1,80 @@
+//! Simulates a protected directory behind a gate, in virtual time.
+//!
+//! The state machine, its driver, the walker, the holds, the replicator and the bucket protocol are production's. The
+//! file system, SQLite and the object store are models.
+
+mod capture;
+mod disk;
+mod program;
+mod world;
+
+use highwater_base::planted::{Bug, plant};
+use std::collections::BTreeSet;
+use world::{Violation, simulate};
+
+const SEEDS: u64 = 150;
+
+#[test]
+fn random_faults_pass_no_unreplicated_commit_and_miss_no_path() {
+    let seeds = std::env::var("HIGHWATER_SEEDS").map_or(SEEDS, |seeds| SEEDS.max(seeds.parse().unwrap()));
+    let mut seen = BTreeSet::new();
+    for seed in 0..seeds {
+        seen.extend(simulate(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}")));
+    }
+    let expected = [
+        "create",
+        "copy",
+        "rename",
+        "rename during a step",
+        "delete",
+        "damage",
+        "overflow",
+        "outage",
+        "takeover",
+        "sleep",
+        "wake",
+        "remove",
+        "release at once",
+        "release",
+        "reset",
+        "stop",
+    ];
+    for event in expected {
+        assert!(seen.contains(event), "no run had the event {event}");
+    }
+}
+
+#[test]
+fn a_seed_gives_one_run() {
+    for seed in 0..5 {
+        assert_eq!(simulate(seed).unwrap(), simulate(seed).unwrap());
+    }
+}
+
+#[track_caller]
+fn assert_found(bug: Bug, is_expected: fn(&Violation) -> bool) {
+    plant(Some(bug));
+    let is_found = (0..SEEDS).any(|seed| simulate(seed).is_err_and(|violation| is_expected(&violation)));
+    plant(None);
+    assert!(is_found, "{bug:?} was not found");
+}
+
+#[test]
+fn finds_a_placeholder_that_becomes_a_database_unnoticed() {
+    assert_found(Bug::ProtectIgnoresWrites, |it| matches!(it, Violation::UnreplicatedCommit(_)));
+}
+
+#[test]
+fn finds_a_folder_that_is_skipped_for_its_name() {
+    assert_found(Bug::ProtectTrustsFolderName, |it| matches!(it, Violation::UnaccountedPath(_)));
+}
+
+#[test]
+fn finds_a_claim_below_another_directorys_url() {
+    assert_found(Bug::ProtectClaimsNested, |it| *it == Violation::ForeignStream);
+}
+
+#[test]
+fn finds_a_stop_that_would_exit_with_0() {
+    assert_found(Bug::ProtectForgetsWhyItStopped, |it| *it == Violation::StopWithoutReason);
+}

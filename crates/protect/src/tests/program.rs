@@ -1,0 +1,117 @@
+//! A program that creates, writes, copies, renames, damages and deletes its files.
+
+use super::disk::{Content, Disk, ROOT};
+use crate::tree::classify::with_suffix;
+use highwater_base::Random as _;
+use highwater_base::random::SplitMix;
+use std::path::{Path, PathBuf};
+
+pub(super) const EXCLUDED: &str = "cache";
+/// Another protected directory has the URL of this folder.
+pub(super) const NESTED: &str = "staging";
+const FOLDERS: [&str; 6] = ["", "", "tenants/eu", "screen-capture", "flood-highwater", EXCLUDED];
+const ENDINGS: [&str; 5] = [".db", "", "-journal", "-capture", "\n.db"];
+
+pub(super) struct Program {
+    pub random: SplitMix,
+    /// It also does what `protect` may stop it for.
+    pub is_rough: bool,
+    /// Makes names and rows unique.
+    count: u64,
+}
+
+impl Program {
+    pub fn install(seed: u64, disk: &mut Disk) -> Self {
+        let mut program = Self { random: SplitMix::new(seed), is_rough: seed % 2 == 1, count: 0 };
+        let root = Path::new(ROOT);
+        disk.create(&root.join("screen-capture/state.json"), Content::Text);
+        disk.create(&root.join(NESTED).join("old.db"), Content::Database(vec![0]));
+        for _ in 0..program.random.below(8) {
+            program.act(disk);
+        }
+        program
+    }
+
+    pub fn chance(&mut self, percent: u64) -> bool {
+        self.random.below(100) < percent
+    }
+
+    fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.random.below(choices.len() as u64) as usize].clone()
+    }
+
+    fn next(&mut self) -> u64 {
+        self.count += 1;
+        self.count
+    }
+
+    fn new_path(&mut self) -> PathBuf {
+        if self.is_rough && self.chance(8) {
+            return Path::new(ROOT).join(self.pick(&["reused.db", "reused.db", "reused.db", "staging/new.db"]));
+        }
+        let name = format!("{}{}", self.next(), self.pick(&ENDINGS));
+        Path::new(ROOT).join(self.pick(&FOLDERS)).join(name)
+    }
+
+    /// Does one thing, and returns its name.
+    pub fn act(&mut self, disk: &mut Disk) -> &'static str {
+        let is_own = |path: &&PathBuf| disk.inodes[disk.files[*path]].content != Content::Private;
+        let is_fixed = |path: &&PathBuf| path.ends_with("state.json") || (path.ends_with("old.db") && !self.is_rough);
+        let paths = Vec::from_iter(disk.files.keys().filter(|path| is_own(path) && !is_fixed(path)).cloned());
+        if paths.len() < 3 || self.chance(10) {
+            let row = self.next();
+            let content = self.pick(&[Content::Empty, Content::Text, Content::Database(vec![row])]);
+            disk.create(&self.new_path(), content);
+            return "create";
+        }
+        let path = self.pick(&paths);
+        let inode = disk.files[&path];
+        let may_move = self.is_rough || !disk.inodes[inode].is_open;
+        match (self.random.below(20), disk.rows(inode).cloned()) {
+            (0, Some(rows)) => {
+                disk.create(&self.new_path(), Content::Partial(rows));
+                "copy"
+            }
+            (1..4, _) if may_move => {
+                self.rename(disk, &path);
+                "rename"
+            }
+            (4..6, _) if may_move => {
+                disk.unlink(&path);
+                "delete"
+            }
+            (6, Some(_)) if self.is_rough => {
+                disk.inodes[inode].content = Content::Text;
+                disk.notify(&path, true);
+                "damage"
+            }
+            (7..12, _) => {
+                disk.inodes[inode].is_open = false;
+                disk.notify(&path, false);
+                "close"
+            }
+            _ => self.commit(disk, &path),
+        }
+    }
+
+    pub fn rename(&mut self, disk: &mut Disk, path: &Path) {
+        if let Some(inode) = disk.unlink(path) {
+            disk.link(&self.new_path(), inode);
+        }
+    }
+
+    /// Any file can become a database. It keeps no journal, and stays open, so that only the write itself shows.
+    fn commit(&mut self, disk: &mut Disk, path: &Path) -> &'static str {
+        let inode = &mut disk.inodes[disk.files[path]];
+        let mut rows = match &inode.content {
+            Content::Database(rows) | Content::Partial(rows) => rows.clone(),
+            _ => Vec::new(),
+        };
+        rows.push(self.next());
+        inode.content = Content::Database(rows);
+        inode.is_open = true;
+        let wal = with_suffix(path, "-wal");
+        disk.notify(if disk.files.contains_key(&wal) { &wal } else { path }, true);
+        "commit"
+    }
+}

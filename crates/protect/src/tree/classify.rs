@@ -1,0 +1,187 @@
+//! Tells what a path is, from its name and its first bytes.
+
+use super::files::{Files, Kind};
+use highwater_base::planted::{Bug, active};
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+const MAGIC: &[u8] = b"SQLite format 3\0";
+/// The fourth byte gives the byte order. Source: SQLite, "Database File Format", section 4.1.
+const WAL_MAGIC: &[u8] = &[0x37, 0x7f, 0x06];
+const HEADER_BYTES: usize = 100;
+/// Offsets of header fields. Source: the same, section 1.3.
+const PAGE_SIZE: usize = 16;
+const CHANGE_COUNTER: usize = 24;
+const PAGES: usize = 28;
+const PAGES_VALID_FOR: usize = 92;
+
+pub(super) const WAL_SUFFIXES: [&str; 2] = ["-wal", "-shm"];
+pub(super) const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
+pub(crate) const CAPTURE_SUFFIX: &str = "-capture";
+pub(super) const EXTENSION_SUFFIX: &str = "-highwater";
+pub(crate) const DIRECTORY_RECORD: &str = "directory.json";
+/// What capture keeps in its folder, besides its mirror and unfinished files (`docs/formats/capture.md`).
+const CAPTURE_FILES: [&str; 7] =
+    ["state.json", "versions", "versions.old", "history", "lock", "flush", DIRECTORY_RECORD];
+
+/// Why a path is not replicated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Uncovered {
+    /// It is no database.
+    Plain,
+    /// An empty file, a socket, a pipe or a device.
+    Empty,
+    /// It begins like a database, but is still being written or was cut short.
+    Incomplete,
+    /// A symbolic link to another path of the directory.
+    Link,
+    /// A symbolic link that leaves the directory, or has no target yet.
+    LinkOutside,
+    /// The same, with a database behind it that nothing replicates.
+    LinkToDatabase,
+    /// A file that this user cannot read.
+    Unreadable,
+    /// A directory that this user cannot read, or such a file with a `-wal`.
+    Hidden,
+    /// SQLite writes it, but its header is encrypted.
+    Encrypted,
+    /// A database whose stream belongs to another application.
+    OtherOwner,
+    /// A database of a protected directory that has no stream.
+    NoStream,
+    /// A database beside files that are replicated one by one.
+    NotNamed,
+}
+
+impl Uncovered {
+    /// Whether commits may go there. The directory then counts as not protected.
+    #[must_use]
+    pub fn is_gap(self) -> bool {
+        matches!(self, Self::LinkToDatabase | Self::Hidden | Self::Encrypted | Self::OtherOwner | Self::NoStream)
+    }
+
+    /// Continues a sentence that starts with the path.
+    #[must_use]
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Plain => "is not a database",
+            Self::Empty => "has no contents",
+            Self::Incomplete => "is not a complete database",
+            Self::Link => "is a symbolic link",
+            Self::LinkOutside => "is a symbolic link that leaves the directory",
+            Self::LinkToDatabase => "is a symbolic link that leads to a database outside the directory",
+            Self::Unreadable | Self::Hidden => "cannot be read by this user",
+            Self::Encrypted => "is a database with an encrypted header",
+            Self::OtherOwner => "has a URL that belongs to another application",
+            Self::NoStream => "is a database without a stream",
+            Self::NotNamed => "is a database that no command names",
+        }
+    }
+}
+
+/// `None` for a complete database.
+pub(super) fn content(files: &impl Files, path: &Path) -> io::Result<Option<Uncovered>> {
+    let head = files.head(path, HEADER_BYTES)?;
+    let wal = with_suffix(path, "-wal");
+    let content = classify(&head.bytes, head.file_bytes, || files.exists(&wal));
+    let has_frames = || files.head(&wal, WAL_MAGIC.len()).is_ok_and(|wal| wal.bytes == WAL_MAGIC);
+    Ok(if content == Some(Uncovered::Plain) && has_frames() { Some(Uncovered::Encrypted) } else { content })
+}
+
+pub(crate) fn is_database(files: &impl Files, path: &Path) -> bool {
+    content(files, path).is_ok_and(|content| content.is_none())
+}
+
+fn classify(header: &[u8], file_bytes: u64, has_wal: impl FnOnce() -> bool) -> Option<Uncovered> {
+    if header.is_empty() {
+        return Some(Uncovered::Empty);
+    }
+    // A first transaction that outgrows its cache writes later pages before the first.
+    if header.iter().all(|byte| *byte == 0) {
+        return Some(Uncovered::Incomplete);
+    }
+    if MAGIC.iter().zip(header).any(|(expected, found)| expected != found) {
+        return Some(Uncovered::Plain);
+    }
+    let Ok(header) = <&[u8; HEADER_BYTES]>::try_from(header) else { return Some(Uncovered::Incomplete) };
+    let word = |at: usize| u32::from_be_bytes(header.as_chunks().0[at / 4]);
+    let page_size = match word(PAGE_SIZE) >> 16 {
+        1 => 65_536,
+        size => u64::from(size),
+    };
+    // A file that is being copied has its header before its end.
+    let is_short = word(CHANGE_COUNTER) == word(PAGES_VALID_FOR) && file_bytes < u64::from(word(PAGES)) * page_size;
+    (is_short && !has_wal()).then_some(Uncovered::Incomplete)
+}
+
+/// The database whose capture folder this is. An application's own folder can have such a name too.
+pub(super) fn captured_by(files: &impl Files, folder: &Path) -> Option<PathBuf> {
+    let file = without_suffix(folder, CAPTURE_SUFFIX)?;
+    let has = |name| files.exists(&folder.join(name));
+    let has_state = has("state.json") && (has("lock") || active(Bug::ProtectTrustsFolderName));
+    (has("mirror-highwater") || has_state || is_database(files, &file)).then_some(file)
+}
+
+/// Whether capture uses this name in its folder. Anything else there is the application's.
+pub(super) fn is_captures_name(name: &OsStr) -> bool {
+    let name = name.to_str().unwrap_or_default();
+    let mut suffixes = SQLITE_SUFFIXES.iter().chain(&[EXTENSION_SUFFIX]);
+    let stem = suffixes.find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
+    stem == "mirror" || stem.ends_with(".new") || CAPTURE_FILES.contains(&name) || active(Bug::ProtectTrustsFolderName)
+}
+
+/// The database for which the extension, or a restore, keeps this folder.
+pub(super) fn bound_by(files: &impl Files, folder: &Path) -> Option<PathBuf> {
+    let file = without_suffix(folder, EXTENSION_SUFFIX)?;
+    let has = |name| files.exists(&folder.join(name));
+    let has_log = files.kind(&folder.join("log")).is_ok_and(|kind| kind == Kind::Directory);
+    let is_bound = may_exist(files, &folder.join("meta")) && (has_log || has("lock") || files.exists(&file));
+    (is_bound || (has_log && has("lock"))).then_some(file)
+}
+
+/// A path that cannot be examined counts, so that its error is shown.
+pub(super) fn may_exist(files: &impl Files, path: &Path) -> bool {
+    !files.kind(path).is_err_and(|error| is_gone(&error) || error.kind() == ErrorKind::InvalidFilename)
+}
+
+/// Whether it has a stream, through capture or through the extension.
+pub(crate) fn has_stream(files: &impl Files, file: &Path) -> bool {
+    ["-capture/mirror-highwater/meta", "-highwater/meta"].iter().any(|meta| may_exist(files, &with_suffix(file, meta)))
+}
+
+pub(super) fn is_gone(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+pub(super) fn without_suffix(path: &Path, suffix: &str) -> Option<PathBuf> {
+    let stem = path.as_os_str().as_bytes().strip_suffix(suffix.as_bytes())?;
+    (!stem.ends_with(b"/")).then(|| OsStr::from_bytes(stem).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_prefix_of_a_database_is_incomplete() {
+        let mut file = [MAGIC, &[0; 8_192 - 16]].concat();
+        file[PAGE_SIZE] = 16;
+        file[PAGES + 3] = 2;
+        let at = |file: &[u8], length: usize| classify(&file[..length.min(HEADER_BYTES)], length as u64, || false);
+        assert_eq!(at(&file, 0), Some(Uncovered::Empty));
+        assert!((1..file.len()).all(|length| at(&file, length) == Some(Uncovered::Incomplete)));
+        assert_eq!(at(&file, file.len()), None);
+        file[0] = b'x';
+        assert!((1..=file.len()).all(|length| at(&file, length) == Some(Uncovered::Plain)));
+    }
+}

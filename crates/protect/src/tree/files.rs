@@ -1,0 +1,92 @@
+//! The file system as the walker sees it. The simulation has one in memory.
+
+use crate::platform::{Watch, Watcher};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    File,
+    Directory,
+    Link,
+    /// A socket, a pipe or a device.
+    Special,
+}
+
+/// The start of a file, and its length after that was read.
+pub(crate) struct Head {
+    pub bytes: Vec<u8>,
+    pub file_bytes: u64,
+}
+
+pub(crate) trait Files {
+    /// It does not follow a link.
+    fn kind(&self, path: &Path) -> io::Result<Kind>;
+    fn entries(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
+    fn head(&self, file: &Path, bytes: usize) -> io::Result<Head>;
+    fn resolve(&self, link: &Path) -> io::Result<PathBuf>;
+    /// The device and the inode.
+    fn identity(&self, path: &Path) -> Option<(u64, u64)>;
+    fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()>;
+    /// The watched paths that have changed since the last call. `None` if any may have.
+    fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>>;
+    /// Whether [`Self::changed`] is certain to find nothing.
+    fn is_quiet(&self) -> bool;
+
+    fn exists(&self, path: &Path) -> bool {
+        self.kind(path).is_ok()
+    }
+}
+
+/// The operating system's files. Without a watcher, they are only walked.
+#[derive(Default)]
+pub(crate) struct OsFiles(pub Option<Watcher>);
+
+impl Files for OsFiles {
+    fn kind(&self, path: &Path) -> io::Result<Kind> {
+        Ok(match path.symlink_metadata()?.file_type() {
+            kind if kind.is_file() => Kind::File,
+            kind if kind.is_dir() => Kind::Directory,
+            kind if kind.is_symlink() => Kind::Link,
+            _ => Kind::Special,
+        })
+    }
+
+    fn entries(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        directory.read_dir()?.map(|entry| Ok(entry?.path())).collect()
+    }
+
+    fn head(&self, path: &Path, bytes_max: usize) -> io::Result<Head> {
+        // A pipe may have taken its place, and opening that must not wait for its writer.
+        let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+        if !file.metadata()?.is_file() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let mut bytes = Vec::with_capacity(bytes_max);
+        (&file).take(bytes_max as u64).read_to_end(&mut bytes)?;
+        Ok(Head { bytes, file_bytes: file.metadata()?.len() })
+    }
+
+    fn resolve(&self, link: &Path) -> io::Result<PathBuf> {
+        link.canonicalize()
+    }
+
+    fn identity(&self, path: &Path) -> Option<(u64, u64)> {
+        path.metadata().ok().map(|found| (found.dev(), found.ino()))
+    }
+
+    fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()> {
+        self.0.as_mut().map_or(Ok(()), |watcher| watcher.watch(path, watch))
+    }
+
+    fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
+        self.0.as_mut().map_or(Ok(None), Watcher::changed)
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.0.as_ref().is_some_and(Watcher::is_quiet)
+    }
+}

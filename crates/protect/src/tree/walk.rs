@@ -1,0 +1,184 @@
+//! Walks a directory, and accounts for every path in it.
+
+use super::classify::{self, CAPTURE_SUFFIX, SQLITE_SUFFIXES, Uncovered, WAL_SUFFIXES, with_suffix, without_suffix};
+use super::exclude::is_excluded;
+use super::files::{Files, Kind};
+use crate::error::{Error, Result};
+use crate::platform::Watch;
+use highwater_base::planted::{Bug, active};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+/// Paths between two lines of progress, which is a few seconds on a cold disk.
+const PROGRESS_PATHS: usize = 50_000;
+/// Paths behind a symbolic link in which a database is looked for.
+const LINKED_PATHS_MAX: usize = 200;
+
+/// What a walk has found. A path that is not here is excluded, or is a member or a journal, or is Highwater's own.
+#[derive(Debug, Default)]
+pub(crate) struct Found {
+    pub databases: BTreeSet<PathBuf>,
+    /// Files that have a mirror, whatever has become of them.
+    pub captured: BTreeSet<PathBuf>,
+    /// The same for files that the extension replicates.
+    pub bound: BTreeSet<PathBuf>,
+    pub uncovered: BTreeMap<PathBuf, Uncovered>,
+}
+
+pub(crate) struct Walk<'a, F> {
+    pub files: &'a mut F,
+    pub root: &'a Path,
+    pub excluded: &'a [String],
+    /// Whether a file is being captured, and so needs no examination.
+    pub is_member: &'a dyn Fn(&Path) -> bool,
+}
+
+impl<F: Files> Walk<'_, F> {
+    /// Examines these paths, and all below them.
+    pub fn run(mut self, mut unread: Vec<PathBuf>) -> Result<Found> {
+        let mut found = Found::default();
+        for count in 1.. {
+            let Some(path) = unread.pop() else { break };
+            if count % PROGRESS_PATHS == 0 {
+                log!("looking for databases in {}; --exclude skips a directory", path.display());
+            }
+            if self.is_accounted_for(&path) {
+                continue;
+            }
+            match self.examine(&path, &mut unread, &mut found) {
+                Ok(None) => {}
+                Ok(Some(reason)) => _ = found.uncovered.insert(path, reason),
+                Err(error) if classify::is_gone(&error) => {}
+                Err(error) if error.kind() == ErrorKind::PermissionDenied && path != self.root => {
+                    let reason = self.unreadable(&path);
+                    found.uncovered.insert(path, reason);
+                }
+                // That is how inotify reports its limit.
+                Err(error) if error.kind() == ErrorKind::StorageFull => {
+                    let advice = "raise fs.inotify.max_user_watches, or --exclude directories without databases";
+                    return Err(Error::Other(format!("cannot watch {}; {advice}", path.display())));
+                }
+                Err(error) => return Err(Error::Other(format!("cannot examine {}: {error}", path.display()))),
+            }
+        }
+        Ok(found)
+    }
+
+    fn is_accounted_for(&self, path: &Path) -> bool {
+        // Closing a `-shm` would drop this process's locks on some systems, so a member's is never opened.
+        let is_members_wal = |suffix: &&str| without_suffix(path, suffix).is_some_and(|file| (self.is_member)(&file));
+        (self.is_member)(path)
+            || WAL_SUFFIXES.iter().any(is_members_wal)
+            || is_excluded(self.excluded, path.strip_prefix(self.root).unwrap_or(path))
+            || self.is_private(path)
+    }
+
+    /// Whether it is one of Highwater's files in the folder beside a database.
+    fn is_private(&self, path: &Path) -> bool {
+        let mut levels = path.ancestors().zip(path.ancestors().skip(1));
+        levels.any(|(entry, folder)| {
+            let is_captures = || entry.file_name().is_some_and(classify::is_captures_name);
+            self.is_below_root(folder)
+                && (classify::bound_by(self.files, folder).is_some() || (is_captures() && self.owner(folder).is_some()))
+        })
+    }
+
+    fn is_below_root(&self, path: &Path) -> bool {
+        path.as_os_str().len() > self.root.as_os_str().len()
+    }
+
+    /// The database whose capture folder this is.
+    fn owner(&self, folder: &Path) -> Option<PathBuf> {
+        let member = without_suffix(folder, CAPTURE_SUFFIX).filter(|file| (self.is_member)(file));
+        member.or_else(|| classify::captured_by(self.files, folder))
+    }
+
+    /// Each watch precedes the read that it covers, so that no change falls between the two.
+    fn examine(&mut self, path: &Path, unread: &mut Vec<PathBuf>, found: &mut Found) -> io::Result<Option<Uncovered>> {
+        let kind = self.files.kind(path)?;
+        if let Some(file) = classify::bound_by(self.files, path)
+            && self.is_below_root(path)
+        {
+            if classify::may_exist(self.files, &path.join("meta")) {
+                found.bound.insert(file);
+            }
+            return Ok(None);
+        }
+        match kind {
+            Kind::Directory => self.examine_directory(path, unread, found).map(|()| None),
+            Kind::File => self.examine_file(path, found),
+            Kind::Link => Ok(Some(self.examine_link(path))),
+            Kind::Special => Ok(Some(Uncovered::Empty)),
+        }
+    }
+
+    fn examine_directory(&mut self, path: &Path, unread: &mut Vec<PathBuf>, found: &mut Found) -> io::Result<()> {
+        match self.owner(path) {
+            Some(file) if self.is_below_root(path) => {
+                if classify::may_exist(self.files, &path.join("mirror-highwater/meta")) {
+                    found.captured.insert(file);
+                }
+                // Capture writes there at each commit, so only entries are watched. A lack of watches keeps the
+                // database awake, and does not stop it.
+                drop(self.files.watch(path, Watch::Entries));
+            }
+            _ if active(Bug::ProtectIgnoresWrites) => self.files.watch(path, Watch::Entries)?,
+            // Any file can be emptied and become a database while it stays open.
+            _ => self.files.watch(path, Watch::EntriesAndWrites)?,
+        }
+        unread.extend(self.files.entries(path)?);
+        Ok(())
+    }
+
+    fn examine_file(&mut self, path: &Path, found: &mut Found) -> io::Result<Option<Uncovered>> {
+        let mut content = classify::content(self.files, path)?;
+        // The folder's watch shows no write through a hard link elsewhere, and none at all in a capture folder.
+        let is_growing = matches!(content, Some(Uncovered::Empty | Uncovered::Incomplete));
+        if is_growing || path.parent().is_some_and(|folder| self.owner(folder).is_some()) {
+            self.files.watch(path, Watch::NextChange)?;
+            content = classify::content(self.files, path)?;
+        }
+        // Only the content decides, because a database can have a name such as `trade-journal`.
+        if content.is_none() {
+            found.databases.insert(path.to_owned());
+        }
+        Ok(if self.is_journal(path) { None } else { content })
+    }
+
+    fn is_journal(&self, path: &Path) -> bool {
+        let may_be_database = |file: PathBuf| {
+            (self.is_member)(&file) || classify::content(self.files, &file).is_ok_and(|it| it != Some(Uncovered::Plain))
+        };
+        SQLITE_SUFFIXES.iter().filter_map(|suffix| without_suffix(path, suffix)).any(may_be_database)
+    }
+
+    fn examine_link(&self, path: &Path) -> Uncovered {
+        let mut unread = match self.files.resolve(path) {
+            Ok(target) if target.starts_with(self.root) => return Uncovered::Link,
+            target => VecDeque::from_iter(target),
+        };
+        for _ in 0..LINKED_PATHS_MAX {
+            let Some(path) = unread.pop_front() else { break };
+            let is_ours = self.owner(&path).or_else(|| classify::bound_by(self.files, &path)).is_some();
+            let is_covered = is_ours || path == self.root || classify::has_stream(self.files, &path);
+            match self.files.kind(&path) {
+                _ if is_covered || self.is_accounted_for(&path) => {}
+                Ok(Kind::Directory) if unread.len() < LINKED_PATHS_MAX => {
+                    unread.extend(self.files.entries(&path).unwrap_or_default());
+                }
+                Ok(Kind::File) if classify::is_database(self.files, &path) => return Uncovered::LinkToDatabase,
+                _ => {}
+            }
+        }
+        Uncovered::LinkOutside
+    }
+
+    fn unreadable(&self, path: &Path) -> Uncovered {
+        let is_file = self.files.kind(path).is_ok_and(|kind| kind == Kind::File);
+        // Every ext4 volume has that directory, and only root may read it.
+        let may_hold_commits =
+            if is_file { self.files.exists(&with_suffix(path, "-wal")) } else { !path.ends_with("lost+found") };
+        if may_hold_commits { Uncovered::Hidden } else { Uncovered::Unreadable }
+    }
+}

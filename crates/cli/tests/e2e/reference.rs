@@ -222,6 +222,7 @@ fn databases(check: &mut Check, folder: &Path, server: &mut Server) {
     }
     check.run("db promote", &[text(old)], b"").ok();
     check.run("db branch", &[url, "json/branch"], b"").ok();
+    check.run("db deployment", &[&server.url("json")], b"").ok();
     check.run("db list", &[&server.url("json")], b"").ok();
     check.run("db rollback", &[&server.url("json/branch"), "--commit", "1", "--yes"], b"").ok();
     check.run("db delete", &[&server.url("json/branch"), "--yes"], b"").ok();

@@ -78,10 +78,11 @@ impl Machine {
         stock(&copy, ROWS).trim().to_owned()
     }
 
-    /// The files of one kind of object, in order.
+    /// The files of one kind of the database's objects, in order.
     fn objects(&self, kind: &str) -> Vec<PathBuf> {
         let mut files = files_below(&self.path("replica"));
         files.retain(|file| file.parent().is_some_and(|folder| folder.ends_with(kind)));
+        files.retain(|file| !text(file).contains(".protect/"));
         files
     }
 }
@@ -125,7 +126,7 @@ fn confirmed_writes_in_s3_survive_faults_an_outage_and_the_loss_of_the_machine()
     let listed = machine.run(&["db", "list", "s3://bucket", "--json"]).json();
     assert!(listed["databases"][0]["snapshot"]["commit"].is_u64() && listed["databases"][1].is_null(), "{listed}");
     machine.run(&["db", "delete", "URL", "--yes"]).ok();
-    assert_eq!(bucket.control(json!({}))["objects"], json!(["a b+é/app/root"]));
+    assert_eq!(bucket.control(json!({}))["objects"], json!(["a b+é/app/.protect/writer/root", "a b+é/app/root"]));
     assert_eq!(bucket.violations(), json!([]));
 }
 

@@ -2,13 +2,18 @@
 
 mod advice;
 mod buckets;
+mod coverage;
+mod deployments;
 mod directories;
+mod empty_starts;
 mod evidence;
+mod forms;
 mod gate;
 mod harm;
 mod histories;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod idle;
+mod place;
 mod protect;
 mod rebuilds;
 mod running;

@@ -201,7 +201,8 @@ fn machine_lost_during_the_first_upload_can_be_replaced() {
     site.url = direct;
     wait_for("a part", || (highwater(["stream", "read", &site.url]).stdout.len() > 1_000).then_some(()));
     drop(capture);
-    site.sql(&site.path("new.db"), &["--timeout-s", "3"], CREATE).ok();
+    site.sql(&site.path("new.db"), &["--timeout-s", "3"], CREATE).fails(3, &["has not finished", "--start-empty"]);
+    site.sql(&site.path("new.db"), &["--timeout-s", "3", "--start-empty"], CREATE).ok();
     assert_eq!(site.restored(ROWS), "1");
 }
 

@@ -1,0 +1,136 @@
+//! Starts that find no database, or the wrong one. Each follows the advice that it gets.
+
+use super::forms::verdicts;
+use super::place::{Kind, Place};
+use super::site::{CREATE, ROWS, Running, insert};
+use crate::content::stock_write;
+use crate::fixture::{free_port, wait_for};
+use std::fs;
+use std::sync::atomic::Ordering::SeqCst;
+
+const BIG: &str = "CREATE TABLE big AS SELECT randomblob(2000000)";
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn must_exist_refuses_an_empty_start_and_writes_nothing() {
+    for path in ["data/a.db", "data/"] {
+        let place = Place::new(Kind::Folder);
+        place.sql(&format!("URL {path} --must-exist"), "data/a.db", CREATE).fails(3, &["database_missing"]);
+        assert_eq!(fs::read_dir(place.path("")).unwrap().count(), 0);
+        place.sql(&format!("URL {path}"), "data/a.db", CREATE).fails(0, &["starts empty"]);
+        fs::remove_dir_all(place.path("data")).unwrap();
+        assert_eq!(place.sql(&format!("URL {path} --must-exist"), "data/a.db", ROWS).ok(), "1\n");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn litestream_replica_refuses_an_empty_start() {
+    for (path, below, has_restored) in [("data/a.db", "", true), ("data/a.db", "", false), ("data/", "/a.db", true)] {
+        let place = Place::new(Kind::Folder);
+        let object = place.path(&format!("replica/app{below}/ltx/0/0000000000000001-0000000000000001.ltx"));
+        fs::create_dir_all(object.parent().unwrap()).unwrap();
+        fs::write(&object, "LTX1").unwrap();
+        place.sql(&format!("URL {path}"), "data/a.db", CREATE).fails(3, &["Litestream", "--start-empty"]);
+        if has_restored {
+            stock_write(&place.path("data/a.db"), CREATE);
+            place.sql(&format!("URL {path}"), "data/a.db", ROWS).fails(0, &["uploading"]);
+        } else {
+            place.sql(&format!("URL {path} --start-empty"), "data/a.db", CREATE).ok();
+        }
+        fs::remove_dir_all(place.path("data")).unwrap();
+        assert_eq!(place.sql(&format!("URL {path}"), "data/a.db", ROWS).ok(), "1\n");
+        assert!(object.exists());
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn unfinished_first_upload_is_not_protected_and_refuses_an_empty_start() {
+    for (kind, name, copies) in [(Kind::S3, "a.db", false), (Kind::Server, "", false), (Kind::S3, "", true)] {
+        let place = Place::new(kind);
+        fs::create_dir(place.path("old")).unwrap();
+        stock_write(&place.path("old/a.db"), &format!("{CREATE}; {BIG}"));
+        place.link.stalls_uploads.store(true, SeqCst);
+        let port = free_port();
+        let uploading = place.sidecar(&format!("URL old/{name} --metrics {port}"));
+        assert_eq!(verdicts(&place, &format!("old/{name}"), port), [false; 4]);
+        drop(uploading);
+        place.link.stalls_uploads.store(false, SeqCst);
+        place.sql(&format!("URL new/{name} --timeout-s 2"), "new/a.db", CREATE).fails(3, &["has not finished"]);
+        if copies {
+            fs::copy(place.path("old/a.db"), place.path("new/a.db")).unwrap();
+        }
+        place.run(&format!("protect URL {}/{name} -- true", if copies { "new" } else { "old" })).ok();
+        assert_eq!(place.sql(&format!("URL third/{name}"), "third/a.db", ROWS).ok(), "1\n");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_whose_first_commit_was_cut_short_starts_empty() {
+    let place = Place::new(Kind::Server);
+    place.link.stalls_uploads.store(true, SeqCst);
+    let running = place.sidecar("URL old.db");
+    stock_write(&place.path("old.db"), BIG);
+    wait_for("a part", || (place.run("stream read URL").stdout.len() > 1_000).then_some(()));
+    drop(running);
+    place.sql("URL new.db --timeout-s 2 --must-exist", "new.db", CREATE).fails(3, &["--must-exist"]);
+    place.sql("URL new.db --timeout-s 3", "new.db", CREATE).fails(0, &["starts empty"]);
+    assert_eq!(place.restored("URL"), "1");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn interrupted_move_refuses_an_empty_start() {
+    let place = Place::new(Kind::Server);
+    place.sql("URL a.db", "a.db", &format!("{CREATE}; {BIG}")).ok();
+    place.link.stalls_uploads.store(true, SeqCst);
+    let moving = Running::spawn(place.command("db move URL URL-new --yes").env("TMPDIR", place.path("")));
+    wait_for("a part", || (place.run("stream read URL-new").stdout.len() > 1_000).then_some(()));
+    drop(moving);
+    place.link.stalls_uploads.store(false, SeqCst);
+    place.sql("URL-new b.db --timeout-s 2", "b.db", CREATE).fails(3, &["db move"]);
+    place.run("db move URL URL-new --yes").ok();
+    assert_eq!(place.sql("URL-new b.db", "b.db", ROWS).ok(), "1\n");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn advice_after_a_mistyped_url_begins_with_the_choices_that_keep_the_rows() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL old.db", "old.db", CREATE).ok();
+    let refusals = ["a.db", "b.db"].map(|file| {
+        place.sql(&format!("URL-{file} {file}"), file, "CREATE TABLE t AS SELECT 7 AS n").ok();
+        place.sql(&format!("URL {file}"), file, ROWS).fails(1, &["bound_elsewhere"]).to_owned()
+    });
+    let order = [" away", "To replace that database", "--adopt"].map(|words| refusals[0].find(words).unwrap());
+    assert!(order.is_sorted(), "{}", refusals[0]);
+    assert_ne!(place.follow(&refusals[0], "set-url").status, 0);
+    for name in ["a.db", "a.db-capture"] {
+        fs::rename(place.path(name), place.path(&format!("kept-{name}"))).unwrap();
+    }
+    assert_eq!(place.sql("URL a.db", "a.db", ROWS).ok(), "1\n");
+    place.follow(&refusals[1], "--adopt").ok();
+    assert_eq!(place.restored("URL"), "7");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn adopt_refills_a_bucket_that_was_emptied_under_its_writer() {
+    for (path, stream) in [("data/a.db", "URL"), ("data/", "URL/a.db")] {
+        let place = Place::new(Kind::Folder);
+        place.sql(&format!("URL {path}"), "data/a.db", CREATE).ok();
+        // The writer's next upload leaves an object without a root.
+        fs::remove_file(place.path(&stream.replace("URL", "replica/app")).join("root")).unwrap();
+        stock_write(&place.path("data/a.db"), &insert(2));
+        place.run(&format!("protect URL other-{path} --adopt -- true")).fails(1, &["root is missing"]);
+        place.run(&format!("protect URL {path} --adopt -- true")).ok();
+        assert_eq!(place.restored(stream), "1,2");
+
+        fs::remove_dir_all(place.path("replica")).unwrap();
+        let refused = place.run(&format!("protect URL {path} -- true"));
+        place.follow(refused.fails(1, &["any mount", "replaces nothing"]), "--adopt").ok();
+        assert_eq!(place.restored(stream), "1,2");
+    }
+}

@@ -1,0 +1,140 @@
+//! Machines that share a URL on S3, in a directory or on a server.
+
+use super::site::{ROWS, Running};
+use crate::content::{SHELL, stock};
+use crate::fixture::{ProcessOutput, Server, folder, program, text};
+use crate::strict_bucket::StrictBucket;
+use crate::tcp_proxy::{self, Verdict};
+use serde_json::json;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    S3,
+    Folder,
+    Server,
+}
+
+enum Holder {
+    S3(StrictBucket),
+    Folder,
+    Server(Box<Server>),
+}
+
+/// Faults on the way to S3 or to the server.
+#[derive(Default)]
+pub struct Link {
+    /// A connection hangs once it has sent 200 kB.
+    pub stalls_uploads: AtomicBool,
+    pub listing_delay_ms: AtomicU64,
+    pub listings: AtomicU64,
+}
+
+impl Link {
+    fn lead_to(self: &Arc<Self>, port: u16) -> String {
+        let link = self.clone();
+        let request = move |sent: &mut usize, bytes: &mut [u8]| {
+            *sent += bytes.len();
+            if bytes.starts_with(b"GET /bucket?") {
+                link.listings.fetch_add(1, SeqCst);
+                std::thread::sleep(Duration::from_millis(link.listing_delay_ms.load(SeqCst)));
+            }
+            if link.stalls_uploads.load(SeqCst) && *sent > 200_000 { Verdict::Stall } else { Verdict::Pass }
+        };
+        format!("http://127.0.0.1:{}", tcp_proxy::start(port, request, |_, _| Verdict::Pass))
+    }
+}
+
+pub struct Place {
+    holder: Holder,
+    folder: tempfile::TempDir,
+    environment: Vec<(&'static str, &'static str)>,
+    pub link: Arc<Link>,
+    pub url: String,
+}
+
+impl Place {
+    pub fn new(kind: Kind) -> Self {
+        let (folder, link) = (folder(), Arc::new(Link::default()));
+        let mut environment = Vec::new();
+        let (url, holder) = match kind {
+            Kind::S3 => {
+                let bucket = StrictBucket::start();
+                let port = bucket.endpoint.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+                environment = bucket.environment(&[("AWS_ENDPOINT_URL_S3", link.lead_to(port).leak())]);
+                ("s3://bucket/app".to_owned(), Holder::S3(bucket))
+            }
+            Kind::Folder => (format!("file://{}/replica/app", folder.path().display()), Holder::Folder),
+            Kind::Server => {
+                let server = Server::start(folder.path());
+                (format!("{}/v1/stream/apps/app", link.lead_to(server.port)), Holder::Server(Box::new(server)))
+            }
+        };
+        Self { holder, folder, environment, link, url }
+    }
+
+    /// A directory goes down as an unmounted disk does.
+    pub fn set_down(&mut self, is_down: bool) {
+        let (mounted, unmounted) = (self.path("replica"), self.path("unmounted"));
+        match &mut self.holder {
+            Holder::S3(bucket) => drop(bucket.control(json!({ "down": is_down }))),
+            Holder::Folder if is_down => fs::rename(mounted, unmounted).expect("it can be renamed"),
+            Holder::Folder => fs::rename(unmounted, mounted).expect("it can be renamed"),
+            Holder::Server(server) if is_down => server.kill(),
+            Holder::Server(server) => server.restart(),
+        }
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// The arguments as a shell would split them. `URL` stands for the place's.
+    pub fn command(&self, line: &str) -> Command {
+        let words = shlex::split(line).expect("valid words");
+        let with_url =
+            |word: &String| word.strip_prefix("URL").map_or(word.clone(), |rest| format!("{}{rest}", self.url));
+        let mut command = program(env!("CARGO_BIN_EXE_highwater"));
+        command.args(words.iter().map(with_url)).envs(self.environment.iter().copied()).current_dir(self.folder.path());
+        command
+    }
+
+    pub fn run(&self, line: &str) -> ProcessOutput {
+        ProcessOutput::of(&mut self.command(line), b"")
+    }
+
+    /// Runs the stock shell under `protect` with these arguments.
+    pub fn sql(&self, arguments: &str, file: &str, sql: &str) -> ProcessOutput {
+        let shell = ["--", SHELL, "-bail", "-cmd", ".timeout 10000", file, sql];
+        ProcessOutput::of(self.command(&format!("protect {arguments}")).args(shell), b"")
+    }
+
+    pub fn sidecar(&self, arguments: &str) -> Running {
+        Running::ready(&mut self.command(&format!("protect {arguments}")))
+    }
+
+    pub fn gated(&self, arguments: &str) -> super::gate::Gated {
+        super::gate::Gated::of(|gate| self.sidecar(&format!("{arguments} {}", gate.join(" "))))
+    }
+
+    /// Runs the command that a message recommends and that contains `word`.
+    #[track_caller]
+    pub fn follow(&self, message: &str, word: &str) -> ProcessOutput {
+        let mut commands = message.split('`').filter_map(|quoted| quoted.strip_prefix("highwater "));
+        self.run(commands.find(|command| command.contains(word)).unwrap_or_else(|| panic!("no {word} in {message}")))
+    }
+
+    #[track_caller]
+    pub fn restored(&self, url: &str) -> String {
+        let folder = folder();
+        let copy = folder.path().join("copy.db");
+        self.run(&format!("db restore --detached {url} {}", text(&copy))).ok();
+        stock(&copy, ROWS).trim().to_owned()
+    }
+}

@@ -61,6 +61,13 @@ impl Handle {
         }
     }
 
+    fn append_unowned(&self, append: &Append<'_>) -> Result<u64> {
+        let end = self.write(append.incarnation, async |log| log.append_unowned(append.body).await)?;
+        // No owner packs such a stream. After a failure, the next append does.
+        drop(self.stream.clone()?.tidy(0, self.patience));
+        Ok(end)
+    }
+
     fn append_keyed(&self, append: &Append<'_>, key: &Key, end: Option<Offset>) -> Answer<Written> {
         let Key { epoch, seq, .. } = *key;
         let result = match end {
@@ -149,7 +156,15 @@ async fn read(log: &Log<'_>, request: &Read) -> Result<ReadResponse> {
             return Ok(response(root, end, Vec::new(), true));
         }
     };
-    let piece = log.read(at, request.bytes_max.unwrap_or(limits::READ_BYTES_MAX)).await?;
+    let bytes_max = request.bytes_max.unwrap_or(limits::READ_BYTES_MAX);
+    let mut piece = log.read(at, bytes_max).await?;
+    // The last line of a stream without an owner is found with one read, which must not stop at the end of a pack.
+    while piece.root.epoch == 0 && !piece.is_at_end && (piece.bytes.len() as u64) < bytes_max {
+        let done = piece.bytes.len() as u64;
+        let next = log.read(at + done, bytes_max - done).await?;
+        piece.bytes.extend(next.bytes);
+        piece.is_at_end = next.is_at_end;
+    }
     Ok(response(piece.root, at, piece.bytes, piece.is_at_end))
 }
 
@@ -180,7 +195,7 @@ impl Backend for Handle {
         let next = match (&append.key, append.close, append.body) {
             (_, true, []) => self.write(append.incarnation, async |log| log.close().await),
             (Some(key), false, [_, ..]) => return self.append_keyed(append, key, end),
-            (None, false, [_, ..]) => self.write(append.incarnation, async |log| log.append_unowned(append.body).await),
+            (None, false, [_, ..]) => self.append_unowned(append),
             _ => return backend::needs_server(),
         };
         answer(next).map(|next| Written::Appended { next: Offset(next), closed: append.close })
@@ -238,6 +253,10 @@ impl Backend for Handle {
 
     fn needs_repair(&self) -> bool {
         self.stream.as_ref().is_ok_and(|stream| stream.needs_repair())
+    }
+
+    fn damage_end(&self) -> Option<Offset> {
+        self.stream.as_ref().ok()?.damage_end().map(Offset)
     }
 
     fn recent_requests(&self) -> (u64, u64) {

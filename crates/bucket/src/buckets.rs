@@ -90,17 +90,22 @@ impl Buckets {
         let streams = self.streams.clone();
         let run = move || {
             loop {
-                let mut has_more = false;
-                for stream in with_upkeep(&streams) {
-                    has_more |= stream.keep_up(Instant::now(), PROGRESS_TIMEOUT);
+                let streams = owned(&streams);
+                for stream in &streams {
+                    stream.keep_up(Instant::now(), PROGRESS_TIMEOUT);
                 }
-                if !has_more {
-                    std::thread::sleep(UPKEEP_INTERVAL);
+                // The audits of a large directory take many rounds, so that packing goes on.
+                let deadline = Instant::now() + UPKEEP_INTERVAL;
+                for stream in &streams {
+                    if Instant::now() < deadline {
+                        stream.audit(Instant::now(), PROGRESS_TIMEOUT);
+                    }
                 }
+                std::thread::sleep(deadline.saturating_duration_since(Instant::now()));
             }
         };
         if let Err(error) = std::thread::Builder::new().name("highwater-bucket".into()).spawn(run) {
-            (self.settings.warn)(&format!("small objects will not be packed: {error}"));
+            (self.settings.warn)(&format!("small objects will not be packed, nor lost ones noticed: {error}"));
         }
     }
 
@@ -150,25 +155,37 @@ impl Buckets {
         self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.stored_bytes().await)
     }
 
-    /// Before the process exits: records where each stream that it wrote to ends. An outage ends the attempt.
+    /// Before the process exits: records where each stream that it wrote to ends, and packs small objects. An outage
+    /// ends the attempt.
     pub fn finish(&self) {
-        let streams = with_upkeep(&self.streams);
+        let streams = owned(&self.streams);
         std::thread::scope(|scope| {
             for share in streams.chunks(streams.len().div_ceil(FINISH_THREADS).max(1)) {
-                scope.spawn(move || {
-                    for stream in share {
-                        if stream.record_end(FINISH_PATIENCE).is_err_and(|error| error.is_temporary()) {
-                            break;
-                        }
-                    }
-                });
+                scope.spawn(move || finish(share));
             }
         });
     }
 }
 
-fn with_upkeep(streams: &Mutex<BTreeMap<StreamLocation, Arc<Stream>>>) -> Vec<Arc<Stream>> {
-    streams.locked().values().filter(|stream| stream.has_upkeep()).cloned().collect()
+fn finish(streams: &[Arc<Stream>]) {
+    for stream in streams {
+        if stream.record_end(FINISH_PATIENCE).is_err_and(|error| error.is_temporary()) {
+            return;
+        }
+    }
+    // A later run does what is left.
+    let deadline = Instant::now() + FINISH_PATIENCE;
+    for stream in streams {
+        if let Some(epoch) = stream.owner_epoch()
+            && Instant::now() < deadline
+        {
+            drop(stream.tidy(epoch, FINISH_PATIENCE));
+        }
+    }
+}
+
+fn owned(streams: &Mutex<BTreeMap<StreamLocation, Arc<Stream>>>) -> Vec<Arc<Stream>> {
+    streams.locked().values().filter(|stream| stream.owner_epoch().is_some()).cloned().collect()
 }
 
 impl backend::Buckets for Buckets {
@@ -179,6 +196,12 @@ impl backend::Buckets for Buckets {
 
     fn needs_repair(&self, url: &str) -> bool {
         self.stream(url).is_ok_and(|stream| stream.needs_repair())
+    }
+
+    fn audit_once(&self, url: &str) {
+        if let Ok(stream) = self.stream(url) {
+            stream.audit(Instant::now(), FINISH_PATIENCE);
+        }
     }
 
     fn interval(&self) -> Duration {

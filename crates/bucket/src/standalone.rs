@@ -36,6 +36,8 @@ impl Standalone {
 
     /// Does the owner's background work that is due at this simulated time.
     pub fn keep_up(&self, now_ms: u64) {
-        self.stream.keep_up(self.origin + Duration::from_millis(now_ms), PROGRESS_TIMEOUT);
+        let now = self.origin + Duration::from_millis(now_ms);
+        self.stream.keep_up(now, PROGRESS_TIMEOUT);
+        self.stream.audit(now, PROGRESS_TIMEOUT);
     }
 }

@@ -3,13 +3,21 @@
 use crate::connection::Connection;
 use crate::error::{Error, Result};
 use crate::protocol::{Log, Memory, PackLimits};
-use highwater_base::{Incarnation, Lock as _};
+use highwater_base::{Backoff, Incarnation, Lock as _};
 use highwater_objects::Fault;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// A restore reads 4 MiB at a time, and so each pack once.
-const PACK_LIMITS: PackLimits = PackLimits { slots: 256, bytes: 4 << 20 };
+const PACK_LIMITS: PackLimits = PackLimits { slots: 256, bytes: 4 << 20, packs: 16, extended_bytes: 0 };
+/// Each start adds a small slot, also if it writes nothing. This many are added to the last pack.
+const TIDY_SLOTS_MIN: usize = 32;
+const TIDY_LIMITS: PackLimits = PackLimits { slots: 256, bytes: 256 << 10, packs: 1, extended_bytes: 256 << 10 };
+/// Some providers allow one write a second to the root, and another machine's claim needs its turn too.
+const PACK_INTERVAL: Duration = Duration::from_secs(3);
+const AUDIT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+/// In milliseconds.
+const AUDIT_RETRY: Backoff = Backoff { min: 2_000, max: 600_000 };
 /// The end is recorded this long after a write, and then at most once in each interval.
 const RECORD_DELAY: Duration = Duration::from_secs(2);
 const RECORD_INTERVAL: Duration = Duration::from_secs(60);
@@ -23,19 +31,28 @@ struct Schedule {
     recorded_at: Option<Instant>,
 }
 
+/// The owner's last look for lost objects.
+struct Audit {
+    incarnation: Incarnation,
+    next_at: Instant,
+    failures: u32,
+}
+
 pub(crate) struct Stream {
     pub url: String,
     pub connection: Arc<Connection>,
     prefix: String,
     memory: Mutex<Memory>,
     schedule: Mutex<Schedule>,
+    /// Held during an audit.
+    audit: Mutex<Option<Audit>>,
     last_warning: Mutex<String>,
 }
 
 impl Stream {
     pub fn new(url: &str, connection: Arc<Connection>, prefix: String) -> Self {
-        let (memory, schedule, last_warning) = Default::default();
-        Self { url: url.to_owned(), connection, prefix, memory, schedule, last_warning }
+        let (memory, schedule, audit, last_warning) = Default::default();
+        Self { url: url.to_owned(), connection, prefix, memory, schedule, audit, last_warning }
     }
 
     /// Blocks until an operation of the protocol has ended.
@@ -75,13 +92,13 @@ impl Stream {
         self.memory.locked().root.as_ref().map(|root| root.incarnation)
     }
 
-    pub fn has_upkeep(&self) -> bool {
-        let memory = self.memory.locked();
-        memory.pack_due(PACK_LIMITS).is_some() || memory.unrecorded_end().is_some()
+    /// `None` unless this process owns the stream, as far as it knows.
+    pub fn owner_epoch(&self) -> Option<u64> {
+        self.memory.locked().owned().map(|(root, _)| root.epoch)
     }
 
-    /// Does the background work that is due. Returns whether more may be due at once.
-    pub fn keep_up(&self, now: Instant, patience: Duration) -> bool {
+    /// Records the end or packs, if one is due.
+    pub fn keep_up(&self, now: Instant, patience: Duration) {
         let mut schedule = self.schedule.locked();
         if self.memory.locked().unrecorded_end().is_some() {
             let allowed = schedule.recorded_at.map_or(now, |at| at + RECORD_INTERVAL);
@@ -90,18 +107,66 @@ impl Stream {
                 schedule.recorded_at = Some(now);
                 // The replicator reports an outage, and the next interval repeats this.
                 drop(self.check_slots(patience).and_then(|()| self.record_end(patience)));
+                return;
             }
         }
         let epoch = self.memory.locked().pack_due(PACK_LIMITS);
-        let Some(epoch) = epoch.filter(|_| schedule.pack_at.is_none_or(|at| now >= at)) else { return false };
+        let Some(epoch) = epoch.filter(|_| schedule.pack_at.is_none_or(|at| now >= at)) else { return };
         let packed_before = self.packed();
         let result = self.run(patience, self.incarnation(), async |log| log.pack(epoch, PACK_LIMITS).await);
         if let Err(Error::Request(Fault::Denied(why))) = &result {
-            self.warn(format!("{}: cannot pack its small objects: {why}", self.url));
+            self.warn(format!("{}: cannot pack or delete its small objects: {why}", self.url));
         }
         let has_advanced = result.is_ok() && self.packed() > packed_before;
-        schedule.pack_at = (!has_advanced).then(|| now + PACK_RETRY);
-        has_advanced
+        schedule.pack_at = Some(now + if has_advanced { PACK_INTERVAL } else { PACK_RETRY });
+    }
+
+    /// Packs the small slots that earlier starts have left, if there are many.
+    pub fn tidy(&self, epoch: u64, patience: Duration) -> Result<()> {
+        if self.memory.locked().slots < TIDY_SLOTS_MIN {
+            return Ok(());
+        }
+        self.run(patience, self.incarnation(), async |log| log.pack(epoch, TIDY_LIMITS).await)
+    }
+
+    /// Looks for lost objects, if that is due: after the first claim, after a repair, and daily.
+    pub fn audit(&self, now: Instant, patience: Duration) {
+        let mut last = self.audit.locked();
+        let owned = self.memory.locked().owned().map(|(root, end)| (root.incarnation, end));
+        let Some((incarnation, end)) = owned else { return };
+        let failures = last.as_ref().map_or(0, |last| last.failures);
+        let follows_repair = failures == 0 && self.memory.locked().has_unchecked_repair();
+        if !follows_repair && last.as_ref().is_some_and(|last| last.incarnation == incarnation && now < last.next_at) {
+            return;
+        }
+        let result = self.run(patience, Some(incarnation), async |log| log.audit(end).await);
+        *last = Some(match result {
+            Ok(()) => Audit { incarnation, next_at: now + AUDIT_INTERVAL, failures: 0 },
+            Err(_) => Audit {
+                incarnation,
+                next_at: now + Duration::from_millis(AUDIT_RETRY.delay(failures)),
+                failures: failures + 1,
+            },
+        });
+        let url = &self.url;
+        if let Err(Error::Request(Fault::Denied(why))) = result {
+            self.warn(format!("{url}: cannot check that a restore would work: {why}"));
+        } else if self.needs_repair() {
+            self.warn(format!(
+                "{url}: the bucket has lost objects that a restore needs; replacing them from the local file"
+            ));
+        } else if self.has_lost_history() {
+            self.warn(format!("{url}: the bucket has lost a part of the history. The latest state can be restored"));
+        }
+    }
+
+    fn has_lost_history(&self) -> bool {
+        let memory = self.memory.locked();
+        memory.damage_end > memory.root.as_ref().map(|root| root.retained)
+    }
+
+    pub fn damage_end(&self) -> Option<u64> {
+        self.memory.locked().damage_end
     }
 
     fn packed(&self) -> u64 {

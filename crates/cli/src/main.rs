@@ -63,7 +63,11 @@ fn main() -> ExitCode {
     }
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match arguments.tool {
-        Tool::Protect(arguments) => arguments.run(|arguments| db::protect::run(&arguments)),
+        Tool::Protect(arguments) => {
+            // Each snapshot runs on new threads, whose arenas would each keep the memory of one.
+            highwater_allocator::share_large_blocks();
+            arguments.run(|arguments| db::protect::run(&arguments))
+        }
         Tool::Serve { settings, rehearsal } => run_server(&settings, rehearsal),
         Tool::Health { url, wait, json } => health::run(&url, wait, json),
         Tool::Status { server, target } => status::run(server.as_deref(), target),

@@ -22,8 +22,10 @@ static BUCKETS: OnceLock<&'static dyn Buckets> = OnceLock::new();
 pub trait Buckets: Send + Sync {
     /// Sends no request. `patience` is the timeout without progress.
     fn open(&self, url: &str, patience: Duration) -> std::sync::Arc<dyn Backend>;
-    /// Whether this process has found that a restore would stop at a missing or corrupt batch. It makes no request.
+    /// Whether this process has found that a restore would stop at a missing or corrupt object. It makes no request.
     fn needs_repair(&self, url: &str) -> bool;
+    /// Looks for lost objects now, unless this process has done so since it claimed the stream.
+    fn audit_once(&self, _url: &str) {}
     /// The least time between two appends to a stream while a caller waits for them.
     fn interval(&self) -> Duration;
     /// The file of the key that encrypts the objects.

@@ -3,6 +3,7 @@
 //! Each operation is a future that waits only for [`Objects`], and uses no clock and no thread. This file has what they
 //! share: the sealed objects, the root, and what a process remembers of both.
 
+mod audit;
 mod lifecycle;
 mod read;
 mod snapshot;
@@ -46,8 +47,11 @@ pub(crate) struct Memory {
     seen: Option<End>,
     /// The end of this process's last confirmed batch.
     pub written: Option<End>,
-    /// The end of the latest range of slots that was found missing or corrupt.
-    damage_end: Option<u64>,
+    /// The end of its last claim.
+    claimed: Option<End>,
+    /// The end of the latest range of the stream that was found missing or corrupt.
+    pub damage_end: Option<u64>,
+    snapshot_damage: Option<SnapshotDamage>,
     /// About how many slots are not packed.
     pub slots: usize,
     /// A snapshot object, with its name.
@@ -56,6 +60,15 @@ pub(crate) struct Memory {
     uploaded: BTreeMap<ChunkId, u64>,
     /// The names of the chunks that an interrupted snapshot left.
     leftovers: BTreeSet<String>,
+}
+
+/// A snapshot that has lost its own object, or chunks.
+#[derive(Debug, Clone)]
+struct SnapshotDamage {
+    /// The root's, when that was found.
+    generation: u64,
+    /// The lost chunks, with their generations.
+    chunks: BTreeMap<ChunkId, u64>,
 }
 
 /// One process's view of a stream.
@@ -82,6 +95,14 @@ fn require_owner(root: &Root, epoch: u64) -> Result<()> {
         State::Open if root.epoch == epoch => Ok(()),
         State::Open => Err(Error::Fenced(root.epoch)),
         State::Closed | State::Deleted => Err(Error::Closed),
+    }
+}
+
+impl Memory {
+    /// The root and the end of this process's last write or claim, while it owns the stream as far as it knows.
+    pub fn owned(&self) -> Option<(&Root, End)> {
+        let last = self.written.max(self.claimed);
+        self.root.as_ref().zip(last).filter(|(root, last)| require_owner(root, last.epoch).is_ok())
     }
 }
 

@@ -20,6 +20,13 @@ pub(super) struct Tail {
     pub end: u64,
 }
 
+impl Tail {
+    /// Where the next slot begins, or else the end.
+    pub fn next_slot_after(&self, offset: u64) -> u64 {
+        self.slots.iter().map(|slot| slot.start).find(|start| *start > offset).unwrap_or(self.end)
+    }
+}
+
 /// The result of a read.
 #[derive(Debug)]
 pub(crate) struct Piece {
@@ -111,9 +118,11 @@ impl Log<'_> {
         Err(Error::Contended)
     }
 
-    /// `None` if retention has passed the offset meanwhile.
+    /// `None` if retention has passed the offset meanwhile, or a longer pack has replaced one.
     async fn read_packs(&self, known: &Root, wanted: &Range<u64>) -> Result<Option<Piece>> {
-        let listed = self.list(&known.folder(PACKS), Some(&after_packs_until(wanted.start)), PACKS_PER_READ).await?;
+        let list =
+            async || self.list(&known.folder(PACKS), Some(&after_packs_until(wanted.start)), PACKS_PER_READ).await;
+        let listed = list().await?;
         let mut parts = Vec::new();
         let mut next = wanted.start;
         // Packs overlap if an attempt was repeated. All hold the same history.
@@ -128,7 +137,21 @@ impl Log<'_> {
         let bytes = if parts.is_empty() { Err(unlisted()) } else { self.fetch(&parts, wanted).await };
         match bytes {
             Ok(bytes) => Ok(Some(Piece { root: known.clone(), bytes, is_at_end: false })),
-            Err(Error::Missing(_)) if self.reload(known).await?.retained > wanted.start => Ok(None),
+            Err(error @ Error::Missing(_)) => {
+                let current = self.reload(known).await?;
+                let has_changed =
+                    current.retained > wanted.start || current.packed != known.packed || list().await? != listed;
+                if has_changed { Ok(None) } else { Err(error) }
+            }
+            Err(error @ Error::Corrupt(_)) => {
+                // No listing shows this, so the owner's audit would not.
+                let pack = listed
+                    .iter()
+                    .filter_map(|object| parse_pack(&object.name))
+                    .find(|pack| pack.contains(&wanted.start));
+                self.remember_damage(known, pack.map_or(known.packed, |pack| pack.end));
+                Err(error)
+            }
             Err(error) => Err(error),
         }
     }
@@ -164,7 +187,13 @@ impl Log<'_> {
         let parts = Vec::from_iter(starts.into_iter().map(|start| Part { name: tail.root.slot(start), start }));
         let bytes = self.fetch(&parts, wanted).await;
         // Invariant 2: neither the bytes nor their absence count if the slots were packed.
-        if self.reload(&tail.root).await?.packed > wanted.start { Ok(None) } else { bytes.map(Some) }
+        if self.reload(&tail.root).await?.packed > wanted.start {
+            return Ok(None);
+        }
+        if matches!(bytes, Err(Error::Corrupt(_))) {
+            self.remember_damage(&tail.root, tail.next_slot_after(wanted.start));
+        }
+        bytes.map(Some)
     }
 
     /// Joins the wanted bytes of the parts, up to the first gap or failure. Fails if that leaves none.

@@ -24,12 +24,12 @@ pub(crate) struct Manifest<'a> {
 }
 
 impl Log<'_> {
-    fn chunk_name(&self, generation: u64, id: ChunkId) -> String {
+    pub(super) fn chunk_name(&self, generation: u64, id: ChunkId) -> String {
         generation_name(if active(Bug::BucketReusesChunkNames) { 0 } else { generation }, self.sealer.name_hash(&id))
     }
 
     /// The snapshot that `root` names. It is empty if there is none.
-    async fn snapshot(&self, root: &Root) -> Result<Arc<Snapshot>> {
+    pub(super) async fn snapshot(&self, root: &Root) -> Result<Arc<Snapshot>> {
         let Some(Published { name, .. }) = &root.snapshot else { return Ok(Arc::default()) };
         let remembered = self.recall(root, |memory| memory.snapshot.clone()).flatten();
         if let Some((_, snapshot)) = remembered.filter(|(known, _)| known == name) {
@@ -50,6 +50,9 @@ impl Log<'_> {
             snapshot => snapshot?.chunks.clone(),
         };
         self.recall(root, |memory| {
+            if let Some(damage) = &memory.snapshot_damage {
+                chunks.retain(|id, generation| damage.chunks.get(id) != Some(generation));
+            }
             memory.uploaded.retain(|_, generation| *generation >= root.generation);
             chunks.extend(memory.uploaded.iter().filter(|(_, generation)| **generation == root.generation));
         });
@@ -144,6 +147,10 @@ impl Log<'_> {
             if root.snapshot.as_ref() == Some(&published) { Ok(()) } else { Err(Error::SnapshotChanged) }
         };
         let root = self.change(&base, replace).await?;
+        let is_repair = self.memory().has_unchecked_repair();
+        if is_repair {
+            self.check_snapshot(&root).await?;
+        }
         let kept =
             BTreeSet::from_iter(snapshot.chunks.iter().map(|(id, generation)| self.chunk_name(*generation, *id)));
         let is_earlier = |name: &str| parse_generation(name).is_some_and(|generation| generation <= base.generation);

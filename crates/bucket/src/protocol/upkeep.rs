@@ -3,23 +3,24 @@
 use super::read::Tail;
 use super::{End, Log, Memory, require_owner};
 use crate::error::{Error, Result};
-use crate::format::{PACKS, Root, SLOTS, pack_name, parse_pack, parse_slot};
+use crate::format::{PACKS, Root, SLOTS, after_packs_until, pack_name, parse_pack, parse_slot};
+use crate::location::join;
 use highwater_base::planted::{Bug, active};
 use highwater_objects::Condition;
+use std::ops::Range;
 
-/// A pack is written once either is reached, and exceeds neither unless it has one slot.
+/// A pack is written once `slots` or `bytes` is reached. Its new slots exceed neither, unless there is only one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PackLimits {
     pub slots: usize,
     pub bytes: u64,
+    /// Full packs that share one change of the root, which some providers allow only once a second.
+    pub packs: usize,
+    /// A last pack below this size is replaced by one that also has the new slots.
+    pub extended_bytes: u64,
 }
 
 impl Memory {
-    /// The root and this process's last write, while it owns the stream as far as it knows.
-    fn owned(&self) -> Option<(&Root, End)> {
-        self.root.as_ref().zip(self.written).filter(|(root, written)| require_owner(root, written.epoch).is_ok())
-    }
-
     /// The owner's epoch, if a pack is due.
     pub fn pack_due(&self, limits: PackLimits) -> Option<u64> {
         let (root, written) = self.owned()?;
@@ -27,32 +28,47 @@ impl Memory {
             .then_some(written.epoch)
     }
 
-    /// Whether a restore would stop at damage. A snapshot from the owner's files repairs that.
-    pub fn needs_repair(&self) -> bool {
-        self.root.as_ref().zip(self.damage_end).is_some_and(|(root, end)| !root.has_snapshot_from(end))
-    }
-
     /// The end of this process's writes, if the root does not cover it.
     pub fn unrecorded_end(&self) -> Option<End> {
-        self.owned().filter(|(root, written)| root.end < written.offset).map(|(_, written)| written)
+        let (root, _) = self.owned()?;
+        self.written.filter(|written| written.epoch == root.epoch && root.end < written.offset)
     }
 }
 
+fn slots_from(tail: &Tail, start: u64) -> impl Iterator<Item = &Range<u64>> {
+    tail.slots.iter().filter(move |slot| slot.start >= start)
+}
+
 impl Log<'_> {
-    /// Joins the oldest slots into one pack, and deletes them.
+    /// Joins the oldest slots into packs, and deletes them.
     pub async fn pack(&self, epoch: u64, limits: PackLimits) -> Result<()> {
         let tail = self.scan(&self.known_root().await?).await?;
         require_owner(&tail.root, epoch)?;
         let start = tail.root.packed;
-        let fitting = tail.slots.iter().take(limits.slots).take_while(|slot| slot.end - start <= limits.bytes);
-        let Some(last) = fitting.last().or(tail.slots.first()) else { return Ok(()) };
-        let bytes = match self.read_slots(&tail, &(start..last.end)).await {
+        let bytes = match self.read_next_pack(&tail, start, limits).await {
             Err(error) if error.is_damage() => return self.skip_damage(epoch, &tail, error).await,
-            bytes => bytes?.ok_or(Error::Contended)?,
+            bytes => bytes?,
         };
-        let end = start + bytes.len() as u64;
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        let mut end = start + bytes.len() as u64;
+        let earlier = self.read_small_last_pack(&tail.root, limits.extended_bytes).await?;
+        let replaced = start - earlier.len() as u64..start;
         // Invariant 6: upload, change the root, and only then delete.
-        self.put(&tail.root.object(PACKS, &pack_name(&(start..end))), &bytes, Condition::None).await?;
+        self.put_pack(&tail.root, replaced.start, &[earlier, bytes].concat()).await?;
+        for _ in 1..limits.packs {
+            if slots_from(&tail, end).count() < limits.slots && tail.end - end < limits.bytes {
+                break;
+            }
+            // The next call begins here, and deals with the failure.
+            let bytes = self.read_next_pack(&tail, end, limits).await.unwrap_or_default();
+            if bytes.is_empty() {
+                break;
+            }
+            self.put_pack(&tail.root, end, &bytes).await?;
+            end += bytes.len() as u64;
+        }
         if active(Bug::BucketDeletesFirst) {
             self.delete_slots(&Root { packed: end, ..tail.root.clone() }).await?;
         }
@@ -64,12 +80,46 @@ impl Log<'_> {
         let root = self.change(&tail.root, advance).await?;
         let packed_slots = tail.slots.iter().filter(|slot| slot.end <= end).count();
         self.recall(&root, |memory| memory.slots = memory.slots.saturating_sub(packed_slots));
+        if !replaced.is_empty() {
+            // Invariant 7: a longer pack has these bytes for as long as they are retained.
+            self.objects.delete(&join(self.prefix, &root.object(PACKS, &pack_name(&replaced)))).await?;
+        }
         self.delete_slots(&root).await
+    }
+
+    /// The bytes of the slots from `start` on that fit into one pack.
+    async fn read_next_pack(&self, tail: &Tail, start: u64, limits: PackLimits) -> Result<Vec<u8>> {
+        let fitting = slots_from(tail, start).take(limits.slots).take_while(|slot| slot.end - start <= limits.bytes);
+        let Some(last) = fitting.last().or(slots_from(tail, start).next()) else { return Ok(Vec::new()) };
+        self.read_slots(tail, &(start..last.end)).await?.ok_or(Error::Contended)
+    }
+
+    /// The bytes of the pack that ends where the slots begin. Empty unless it is intact, retained and below `bytes_max`.
+    async fn read_small_last_pack(&self, root: &Root, bytes_max: u64) -> Result<Vec<u8>> {
+        if bytes_max == 0 || root.packed <= root.retained {
+            return Ok(Vec::new());
+        }
+        let listed = self.list(&root.folder(PACKS), Some(&after_packs_until(root.packed - 1)), 1).await?;
+        let fits = |pack: &Range<u64>| {
+            pack.end == root.packed && pack.start >= root.retained && pack.end - pack.start < bytes_max
+        };
+        let Some(pack) = listed.first().and_then(|object| parse_pack(&object.name)).filter(fits) else {
+            return Ok(Vec::new());
+        };
+        match self.get(&root.object(PACKS, &pack_name(&pack))).await {
+            Err(Error::Corrupt(_)) => Ok(Vec::new()),
+            bytes => Ok(bytes?.filter(|bytes| bytes.len() as u64 == pack.end - pack.start).unwrap_or_default()),
+        }
+    }
+
+    async fn put_pack(&self, root: &Root, start: u64, bytes: &[u8]) -> Result<()> {
+        let name = root.object(PACKS, &pack_name(&(start..start + bytes.len() as u64)));
+        self.put(&name, bytes, Condition::None).await.map(drop)
     }
 
     /// Moves `packed` past the damaged first slot, once a snapshot makes that unnecessary for a restore.
     async fn skip_damage(&self, epoch: u64, tail: &Tail, damage: Error) -> Result<()> {
-        let end = tail.slots.iter().map(|slot| slot.start).find(|start| *start > tail.root.packed).unwrap_or(tail.end);
+        let end = tail.next_slot_after(tail.root.packed);
         self.remember_damage(&tail.root, end);
         let skip = |root: &mut Root| {
             require_owner(root, epoch)?;
@@ -77,31 +127,6 @@ impl Log<'_> {
             if root.has_snapshot_from(end) { Ok(()) } else { Err(damage.clone()) }
         };
         self.change(&tail.root, skip).await.map(drop)
-    }
-
-    fn remember_damage(&self, root: &Root, end: u64) {
-        self.recall(root, |memory| memory.damage_end = memory.damage_end.max(Some(end)));
-    }
-
-    /// Notes the last missing slot below `end`, so that the owner does not go on building on it unawares.
-    pub(super) async fn find_gap(&self, tail: &Tail, end: u64) -> Result<()> {
-        let listed = || tail.slots.iter().filter(|slot| slot.start < end);
-        let ends = [tail.root.packed].into_iter().chain(listed().map(|slot| slot.end));
-        let starts = listed().map(|slot| slot.start).chain([end]);
-        let Some(gap) = ends.zip(starts).map(|(from, to)| from..to).filter(|gap| !gap.is_empty()).last() else {
-            return Ok(());
-        };
-        // A listing can miss a slot that is created meanwhile. Invariant 2 applies to the GET.
-        let is_absent = matches!(self.get(&tail.root.slot(gap.start)).await, Ok(None) | Err(Error::Corrupt(_)));
-        if is_absent && self.reload(&tail.root).await?.packed <= gap.start {
-            self.remember_damage(&tail.root, gap.end);
-        }
-        Ok(())
-    }
-
-    /// Checks that the bucket still has every slot up to a confirmed write.
-    pub async fn check_slots(&self, written: End) -> Result<()> {
-        self.find_gap(&self.scan(&self.known_root().await?).await?, written.offset).await
     }
 
     /// Also deletes what an interrupted attempt or a paused writer left.

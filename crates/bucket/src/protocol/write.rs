@@ -112,7 +112,9 @@ impl Log<'_> {
             let root = self.reload(&known).await?;
             require_owner(&root, epoch)?;
             self.find_gap(&tail, start).await?;
-            self.remember_end(&root, start + body.len() as u64);
+            let offset = start + body.len() as u64;
+            self.remember_end(&root, offset);
+            self.recall(&root, |memory| memory.claimed = Some(End { epoch, offset }));
             return Ok(Appended { incarnation: root.incarnation, start, is_repeat: slot == Slot::Same });
         }
         Err(Error::Contended)
@@ -125,14 +127,19 @@ impl Log<'_> {
         }
     }
 
-    /// Appends to a stream that has no owner, and so is never packed. Returns the new end. A retry may append twice.
+    /// Appends to a stream that has no owner. Returns the new end. A retry may append twice.
     pub async fn append_unowned(&self, body: &[u8]) -> Result<u64> {
         for _ in 0..ATTEMPTS_MAX {
             let (root, end) = self.head().await?;
             require_owner(&root, 0)?;
             // Equal bytes may be another writer's.
-            if self.create_slot(&root, end, body).await? == Slot::Created {
-                require_owner(&self.reload(&root).await?, 0)?;
+            if self.create_slot(&root, end, body).await? != Slot::Created {
+                continue;
+            }
+            let root = self.reload(&root).await?;
+            require_owner(&root, 0)?;
+            // Invariant 2: any other writer may have packed this offset, and freed its name.
+            if root.packed <= end {
                 return Ok(end + body.len() as u64);
             }
         }

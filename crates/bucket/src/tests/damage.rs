@@ -36,7 +36,7 @@ fn filled(key: Option<u8>) -> (Provider, Mutex<Memory>) {
             log.append(1, end, record).await?;
             end += record.len() as u64;
         }
-        log.pack(1, PackLimits { slots: 2, bytes: 100 }).await?;
+        log.pack(1, PackLimits { slots: 2, bytes: 100, packs: 1, extended_bytes: 0 }).await?;
         log.put_chunk(1, CHUNK, CHUNK_BYTES).await?;
         log.publish(1, &Manifest { offset: end, replaces: None, chunks: &[CHUNK], bytes: b"manifest" }).await?;
         let written = log.memory.lock().unwrap().unrecorded_end().unwrap();
@@ -212,7 +212,7 @@ fn owner_confirms_nothing_in_a_bucket_that_was_rolled_back_and_claimed_again() {
 
 #[test]
 fn owner_finds_a_lost_slot_and_packs_past_it_once_a_snapshot_covers_it() {
-    const LIMITS: PackLimits = PackLimits { slots: 10, bytes: 100 };
+    const LIMITS: PackLimits = PackLimits { slots: 10, bytes: 100, packs: 1, extended_bytes: 0 };
     let (provider, owner) = filled(None);
     let lost = RECORDS.concat().len() as u64;
     let repair = async |log: &Log<'_>| {

@@ -3,3 +3,4 @@
 mod damage;
 mod provider;
 mod simulation;
+mod upkeep;

@@ -19,7 +19,7 @@ const SEEDS: u64 = 300;
 const SEARCHED_SEEDS: u64 = 3_000;
 const STEPS_MAX: u64 = 200_000;
 const WRITERS: usize = 3;
-const LIMITS: PackLimits = PackLimits { slots: 3, bytes: 1 << 10 };
+const LIMITS: PackLimits = PackLimits { slots: 3, bytes: 1 << 10, packs: 2, extended_bytes: 24 };
 
 /// A record is its length, its kind, its epoch, a number, and padding.
 const CLAIM: u8 = b'C';
@@ -147,7 +147,7 @@ impl World {
                 }
                 let written = process.lock().unwrap().unrecorded_end();
                 if let Some(written) = written.filter(|_| self.chance(10)) {
-                    self.retry(&process, async |log| log.check_slots(written).await).await?;
+                    self.retry(&process, async |log| log.audit(written).await).await?;
                     self.retry(&process, async |log| log.record_end(written).await).await?;
                 }
             }

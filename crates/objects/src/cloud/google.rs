@@ -3,6 +3,7 @@
 use super::environment::{check_line, is_name};
 use super::provider::{Provider, Setup, Versions};
 use anyhow::{Context as _, Result, ensure};
+use hyper::header::{CACHE_CONTROL, HeaderMap, HeaderValue};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 use object_store::{ClientConfigKey, ClientOptions};
 use std::sync::Arc;
@@ -13,8 +14,11 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
     let Setup { bucket, mut environment, connector, retry, .. } = setup;
     ensure!(is_name(bucket), "the name of a bucket has only letters, digits, dots, hyphens and underscores");
     environment.isolate(|name| name.starts_with(FAMILY));
+    // Google would otherwise serve a publicly readable object from a cache for an hour, and hide a takeover.
+    let headers = HeaderMap::from_iter([(CACHE_CONTROL, HeaderValue::from_static("no-store"))]);
     // The builder's own options would allow connections without TLS.
-    let mut builder = GoogleCloudStorageBuilder::new().with_client_options(ClientOptions::new());
+    let mut builder =
+        GoogleCloudStorageBuilder::new().with_client_options(ClientOptions::new().with_default_headers(headers));
     for (key, name, value) in environment.settings(FAMILY) {
         let checked = match key {
             Key::BaseUrl => environment.check_endpoint(value, "GOOGLE_ALLOW_HTTP"),

@@ -27,7 +27,7 @@ const THREAD_RETRY: Duration = Duration::from_millis(100);
 
 /// The condition while a restore from a bucket would stop at damage.
 const DAMAGED: &str = "damaged";
-const DAMAGE_TEXT: &str = "the bucket has lost an earlier commit, so later ones cannot be restored until the snapshot that \
+const DAMAGE_TEXT: &str = "the bucket has lost an object, so the latest commits cannot be restored until the snapshot that \
     is now taken has replaced it. Keep the local files";
 
 /// Replicates one open database until it is stopped or dropped.

@@ -56,7 +56,8 @@ impl Trigger {
 
 impl<'a> Attempt<'a> {
     pub fn run(mut self, state: &mut State, trigger: Trigger, report: Report<'_>) -> Result<(), StreamError> {
-        let replacing = trigger == Trigger::Command || state.corrupt_attempts >= CORRUPT_ATTEMPTS_MAX;
+        let attempts_max = if self.remote.transport().has_replicas { CORRUPT_ATTEMPTS_MAX } else { 1 };
+        let replacing = trigger == Trigger::Command || state.corrupt_attempts >= attempts_max;
         let mut source = self.find(state, replacing)?;
         // The server rejects an old epoch, but a copy of the owner's files has the current one until the owner restarts.
         // Older servers do not check at all.
@@ -75,7 +76,7 @@ impl<'a> Attempt<'a> {
             && (state.incremental || !self.engine.shared.uses_old_formats())
             && source.snapshot.head.request_bytes_max.is_none_or(|max| max >= CHUNK_REQUEST_BYTES_MIN);
         let repairs = takes_chunks && trigger.repairs(state);
-        ignore_corruption(repairs, self.examine(&source, state))?;
+        self.examine_despite_damage(repairs, &source, state)?;
         let wanted =
             trigger == Trigger::Command || state.is_outdated(self.input) || state.has_overdue_history(self.input);
         let publishes = wanted && self.meta.acknowledged_lsn > state.commit;
@@ -118,6 +119,21 @@ impl<'a> Attempt<'a> {
             state.oldest_commit_ms = Some(reader.stopped_at().map_or(self.input.now_ms, |time| time.0));
         }
         state.examined_offset = self.input.stream_end;
+        Ok(())
+    }
+
+    /// As [`Self::examine`]. With `repairs`, a commit that is lost for good counts as made now, so that it is not looked
+    /// for again and again.
+    pub fn examine_despite_damage(
+        &self,
+        repairs: bool,
+        source: &Source<'_>,
+        state: &mut State,
+    ) -> Result<(), StreamError> {
+        let examined = ignore_corruption(repairs, self.examine(source, state))?;
+        if examined.is_none() && !self.remote.transport().has_replicas {
+            state.oldest_commit_ms = Some(self.input.now_ms);
+        }
         Ok(())
     }
 

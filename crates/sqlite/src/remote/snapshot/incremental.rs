@@ -66,7 +66,7 @@ impl<'a> Attempt<'a> {
         }
         result?;
         let source = run.attempt.find(state, false)?;
-        ignore_corruption(repairs, run.attempt.examine(&source, state)).map(drop)
+        run.attempt.examine_despite_damage(repairs, &source, state)
     }
 }
 
@@ -150,6 +150,7 @@ impl Run<'_, '_> {
 
     fn copy_local_file(&mut self) -> Result<Image, StreamError> {
         let engine = self.attempt.engine;
+        let known = if self.repairs { self.acknowledged_boundary() } else { None };
         let live = LiveImage::open(engine).map_err(BindError::Io)?;
         let at = live.at;
         self.wait_for_replication(at.lsn)?;
@@ -163,7 +164,7 @@ impl Run<'_, '_> {
         self.attempt.input.stream_end = engine.progress().stream_end.0;
         engine.sync_meta().map_err(BindError::Io)?;
         self.source.snapshot.head = self.attempt.remote.request(|| self.source.snapshots().head())?.head;
-        let boundary = self.boundary_of(at.lsn)?;
+        let boundary = self.boundary_of(at.lsn, known)?;
         chunked.consistent_time = self.read_until(boundary, chunked.consistent_lsn)?.time;
         Ok(Image { boundary, bytes: 0..stored_bytes, chunked: Some(chunked) })
     }
@@ -189,19 +190,47 @@ impl Run<'_, '_> {
         }
     }
 
-    /// Where a replicated commit ends in the stream.
-    fn boundary_of(&mut self, lsn: u64) -> Result<Boundary, StreamError> {
-        let earlier = self.source.manifest.images.iter().map(|image| image.boundary).find(|at| at.lsn <= lsn);
-        let error = match self.read_until(earlier.unwrap_or_default(), lsn) {
-            Err(error @ (StreamError::Damaged { .. } | StreamError::Retained { .. })) if self.repairs => error,
-            found => return found,
-        };
-        // The owner knows the end of its last commit, but not the latest time before it.
-        let Attempt { disk, layout, meta, remote, .. } = self.attempt;
-        if meta.acknowledged_lsn != lsn || meta.acknowledged != meta.acknowledged_record {
-            return Err(error);
+    /// The end of the last range that the bucket is known to have lost.
+    fn damage_end(&self) -> Offset {
+        self.attempt.remote.stream.backend().and_then(|backend| backend.damage_end()).unwrap_or_default()
+    }
+
+    /// The end of the last replicated commit, which the owner knows without reading the stream. It waits briefly for a
+    /// batch that ends with a commit.
+    fn acknowledged_boundary(&self) -> Option<Boundary> {
+        let Attempt { engine, disk, layout, remote, .. } = self.attempt;
+        let started = Instant::now();
+        let mut meta = engine.meta().clone();
+        while meta.acknowledged != meta.acknowledged_record {
+            if started.elapsed() > IDLE_TIMEOUT {
+                return None;
+            }
+            std::thread::sleep(POLL);
+            meta = engine.meta().clone();
         }
-        Ok(Boundary { time: remote.server_time().max(Some(wall())), ..resume::load(&**disk, layout, meta) })
+        let mut boundary = resume::load(&**disk, layout, &meta);
+        if boundary.offset < self.damage_end() {
+            // The owner's claim has voided the incomplete commit that began there.
+            boundary = Boundary { offset: meta.stream_end, lsn: meta.acknowledged_lsn, ..Boundary::default() };
+        }
+        // The latest commit time before it is not known.
+        Some(Boundary { time: remote.server_time().max(Some(wall())), ..boundary })
+    }
+
+    /// Where a replicated commit ends in the stream. If the stream is damaged, it is read only from `known` on, which is
+    /// not after that commit.
+    fn boundary_of(&mut self, lsn: u64, known: Option<Boundary>) -> Result<Boundary, StreamError> {
+        let earlier = self.source.manifest.images.iter().map(|image| image.boundary).find(|at| at.lsn <= lsn);
+        let earlier = earlier.unwrap_or_default();
+        let Some(known) = known else { return self.read_until(earlier, lsn) };
+        // Also if only a claim after the last commit is lost, since a restore would stop there.
+        if earlier.offset < self.damage_end() {
+            return self.read_until(known, lsn);
+        }
+        match self.read_until(earlier, lsn) {
+            Err(StreamError::Damaged { .. } | StreamError::Retained { .. }) => self.read_until(known, lsn),
+            found => found,
+        }
     }
 
     fn read_until(&mut self, start: Boundary, lsn: u64) -> Result<Boundary, StreamError> {
@@ -235,7 +264,11 @@ impl Run<'_, '_> {
         if start.is_none() && oldest.lsn > 0 && !self.source.manifest.is_chunked() {
             start = self.rebuild(Until::commit(oldest.lsn), &|_| true)?.0;
         }
-        if let Some(image) = start {
+        // The latest image may be placed after lost claims. One of the same commit from before them must not replace it.
+        let latest = manifest.images.first().map(|image| image.boundary).unwrap_or_default();
+        let has_replicas = self.attempt.remote.transport().has_replicas;
+        let is_safe = |at: Boundary| has_replicas || at.lsn < latest.lsn || at.offset >= latest.offset;
+        if let Some(image) = start.filter(|image| is_safe(image.boundary)) {
             add(manifest, image);
         }
         Ok(())

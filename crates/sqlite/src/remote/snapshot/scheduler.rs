@@ -28,6 +28,9 @@ const EXIT_BYTES_MAX: u64 = 64 << 20;
 /// An idle database is checked at every this many polls.
 const IDLE_POLLS: u64 = 10;
 
+/// The longest time between two attempts to repair a bucket. Responses wait for that, so it does not back off further.
+const REPAIR_PAUSE_MS_MAX: u64 = 10_000;
+
 /// This process's ID while it runs an attempt: one at a time bounds its memory and disk use.
 static RUNNING: AtomicU32 = AtomicU32::new(0);
 
@@ -72,6 +75,11 @@ impl Scheduler {
 
     /// At process exit, runs a snapshot of a small database if one is due, and waits up to `at_most` for it.
     pub fn finish(self: &Arc<Self>, at_most: Duration) {
+        // A short job ends before the background check.
+        let url = self.engine.binding().url;
+        if let Some(buckets) = buckets_for(&url) {
+            buckets.audit_once(&url);
+        }
         let started = Instant::now();
         let wait = || {
             while RUNNING.load(SeqCst) == std::process::id() && started.elapsed() < at_most {
@@ -85,9 +93,12 @@ impl Scheduler {
         }
     }
 
-    fn is_paced(&self) -> bool {
+    fn since_attempt_ms(&self) -> u64 {
         wall().0.abs_diff(self.started_ms.load(SeqCst))
-            < Transport::of(&self.engine.meta().binding.url).snapshot_pause_ms
+    }
+
+    fn is_paced(&self) -> bool {
+        self.since_attempt_ms() < Transport::of(&self.engine.meta().binding.url).snapshot_pause_ms
     }
 
     fn is_due(&self, quiet: bool, may_examine: bool) -> bool {
@@ -105,7 +116,8 @@ impl Scheduler {
         let overdue = state.has_overdue_history(input) && progress.acknowledged_lsn > state.commit;
         let expiring =
             !state.is_paused(input.now_ms, quiet) && (overdue || (may_examine && state.is_unexamined(input)));
-        expiring || state.is_due(input, quiet)
+        let is_repair_overdue = needs_repair(engine) && self.since_attempt_ms() >= REPAIR_PAUSE_MS_MAX;
+        is_repair_overdue || expiring || state.is_due(input, quiet)
     }
 
     fn start(self: &Arc<Self>, trigger: Trigger) {

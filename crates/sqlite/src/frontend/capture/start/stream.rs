@@ -12,6 +12,7 @@ use crate::remote::handover::standby::Standby;
 use crate::remote::handover::{self, CaughtUp, PrepareOptions, Prepared};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::Remote;
+use crate::remote::restore::outage::Outage;
 use std::time::{Duration, Instant};
 
 /// How long a database with a mirror waits for the server before it starts anyway.
@@ -62,9 +63,11 @@ pub(super) enum CatchUp {
 pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> Result<CatchUp> {
     let options = PrepareOptions { timeout: context.options.timeout.min(SERVER_TIMEOUT), ..PrepareOptions::default() };
     let started = Instant::now();
+    let mut outage = Outage::new(url, context.options.timeout);
     loop {
         let path = &context.mirror.database;
         let prepared = handover::prepare_with(&context.disk, path, url, options, &|| context.client(), &mut |at| {
+            outage.record_progress(at);
             context.progress("restoring", at.bytes, at.bytes_total);
         });
         match (prepared, before) {
@@ -74,6 +77,11 @@ pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> R
                 continue;
             }
             (Ok(Prepared::Replaced), _) | (Err(StreamError::Replaced { .. }), Some(_)) => return Ok(CatchUp::Replaced),
+            (Err(error), _) if outage.may_end_in_time(&error) => {
+                context.notice(format!("still waiting for its stream: {error}"));
+                std::thread::sleep(UPLOAD_PAUSE);
+                continue;
+            }
             (Err(error), _) => return Err(error.into()),
             (Ok(Prepared::Unchecked(why)), _) => {
                 context.notice(format!("starting, although it may be behind its stream: {why}"));

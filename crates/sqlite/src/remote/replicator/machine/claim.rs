@@ -8,6 +8,7 @@ use super::types::{Condition, Reply, Request};
 use super::{Action, Environment, Machine, State};
 use crate::formats::batch::{Claim, HEADER_BYTES, NONCE_BYTES, Opening, opening};
 use crate::local::engine::{ClaimWon, StopCode};
+use highwater_api::Code;
 use highwater_base::{Offset, limits};
 use highwater_client::{Answer, ClosedBy, Head, Outcome, ProducerRejection, ReadResponse, Receipt, TokenId, Written};
 
@@ -144,6 +145,12 @@ impl Machine {
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
+        // The first bytes are lost for good, but this incarnation holds our commits. Only its owner can repair it.
+        let is_lost = response.code == Code::StoredBytesDamaged.name() && !self.transport.has_replicas;
+        if is_lost && self.stream_end > Offset(0) {
+            self.opening_seen = true;
+            return;
+        }
         let Some(chunk) = self.read_result(token, response, environment, out) else { return };
         let State::Claiming(attempt) = &mut self.state else { return };
         let cut_short = (chunk.body.len() as u64) < CLAIM_BYTES.min(attempt.reported_end.0);

@@ -12,8 +12,13 @@ pub struct StrictBucket {
 
 impl StrictBucket {
     pub fn start() -> Self {
+        Self::with_dialect("amazon")
+    }
+
+    pub fn with_dialect(dialect: &str) -> Self {
         let mut python = program("/usr/bin/python3");
-        let mut process = python.arg(script("strict_bucket.py")).stdout(Stdio::piped()).spawn().expect("Python runs");
+        let mut process =
+            python.arg(script("strict_bucket.py")).arg(dialect).stdout(Stdio::piped()).spawn().expect("Python runs");
         let mut port = String::new();
         BufReader::new(process.stdout.take().expect("it is piped")).read_line(&mut port).expect("a line");
         let port: u16 = port.trim().parse().expect("the bucket starts; it needs python3-botocore");
@@ -37,6 +42,14 @@ impl StrictBucket {
             ("AWS_ENDPOINT_URL", self.endpoint),
             ("AWS_ENDPOINT_URL_S3", self.endpoint),
             ("AWS_METADATA_ENDPOINT", self.endpoint),
+            ("GOOGLE_BASE_URL", self.endpoint),
+            ("GOOGLE_BEARER_TOKEN", "secret"),
+            ("GOOGLE_ALLOW_HTTP", "true"),
+            ("AZURE_STORAGE_CONNECTION_STRING", ""),
+            ("AZURE_STORAGE_ENDPOINT", self.endpoint),
+            ("AZURE_STORAGE_ACCOUNT", "account"),
+            ("AZURE_STORAGE_TOKEN", "secret"),
+            ("AZURE_ALLOW_HTTP", "true"),
         ];
         [&own, more].concat()
     }

@@ -1,6 +1,7 @@
 """An S3 bucket named `bucket` that rejects what Amazon S3 rejects. botocore verifies each signature.
 
 It prints its port. `POST /control` replaces fields of `state` and returns all of them, and the keys of the objects.
+The field `lose` removes an object.
 
 The rules come from:
 
@@ -11,15 +12,31 @@ The rules come from:
 - [IF] The S3 user guide, "How to prevent object overwrites with conditional writes": 412 if the condition fails, 404
   for If-Match without an object, and 409 if another request for the key is in progress.
 - [AMZ] https://github.com/apache/arrow-rs-object-store/issues/484: so does an unsigned x-amz- header.
+
+Its argument selects the dialect of another provider:
+
+- `r2`: "Limits" in Cloudflare's R2 documentation. More than one write a second to a key gets 429. The page does not say
+  whether a rejected write counts, so here it does.
+- `ceph`: If-Match holds only without quotes, as seen on Ceph 16.2.15. slatedb/slatedb#1818 reports the same of
+  DigitalOcean Spaces.
+- `tigris`: a request without X-Tigris-Consistent may get another region's stale copy (Litestream's
+  s3/replica_client.go sends it). Here that is a violation.
+- `google`: "HTTP headers and query string parameters for XML API", "Request preconditions" and "Quotas & limits" in the
+  documentation of Cloud Storage. A PUT obeys only x-goog-if-generation-match, a name takes one write a second, and a
+  public object is cached for an hour unless it has Cache-Control.
+- `azure`: the requests and errors of Azurite, which ignores startFrom. It takes a bearer token.
 """
 
 import base64
 import hashlib
 import json
 import re
+import sys
 import threading
+import time
 from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from xml.sax.saxutils import escape
 
@@ -27,12 +44,16 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
+DIALECT = sys.argv[1] if sys.argv[1:] else "amazon"
 REGION = "eu-central-1"
 AUTHORIZATION = re.compile(r"AWS4-HMAC-SHA256 Credential=([^/]+)/([^,]+), ?SignedHeaders=([^,]+), ?Signature=(\w+)")
 # [API] A listing may have fewer keys than its limit of 1,000.
 PAGE_KEYS = 3
+Response = tuple[int, bytes, dict[str, str]]
 
 objects = {}
+generations: dict[str, str] = {}
+written_at: dict[str, float] = {}
 lock = threading.Lock()
 state = {
     "key": "first",
@@ -48,6 +69,13 @@ state = {
     "lose_response_every": 0,
     "conditional_puts": 0,
     "down": False,
+    "denies_deletes": False,
+    # How many of the next requests get 403.
+    "refused": 0,
+    # Raising it silences the open connections, as a router does that has lost its table.
+    "network": 0,
+    "silenced": 0,
+    "delay_s": 0,
     # The requests that broke a rule.
     "violations": [],
 }
@@ -82,8 +110,16 @@ class Connection(BaseHTTPRequestHandler):
     def log_message(self, *_):
         pass
 
+    def setup(self) -> None:
+        super().setup()
+        self.network = state["network"]
+
     def serve(self):
         self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if self.network != state["network"]:
+            state["silenced"] += 1
+            threading.Event().wait()
+        time.sleep(state["delay_s"])
         with lock:
             try:
                 status, body, headers = self.respond()
@@ -103,6 +139,7 @@ class Connection(BaseHTTPRequestHandler):
     def respond(self):
         if self.path == "/control":
             state.update(json.loads(self.body))
+            objects.pop(state.pop("lose", None), None)
             return 200, json.dumps({**state, "objects": sorted(objects)}).encode(), {}
         url = urlsplit(self.path)
         query = dict(parse_qsl(url.query, keep_blank_values=True))
@@ -111,6 +148,13 @@ class Connection(BaseHTTPRequestHandler):
         require(bucket == "bucket", 404, "NoSuchBucket")
         self.check_signature(url.path, query)
         require(not state["down"], 503, "ServiceUnavailable", is_violation=False)  # [API]
+        if state["refused"]:
+            state["refused"] -= 1
+            raise Rejected(403, "RequestTimeTooSkewed", is_violation=False)  # [API]
+        require(DIALECT != "tigris" or self.headers["X-Tigris-Consistent"] == "true", 400, "MayBeStale")
+        return self.route(key, query)
+
+    def route(self, key: str, query: dict[str, str]) -> Response:
         require(len(key.encode()) <= 1024, 400, "KeyTooLongError")  # [API]
         if self.command == "GET" and not key:
             return self.list_objects(query)
@@ -120,7 +164,12 @@ class Connection(BaseHTTPRequestHandler):
             return self.get_object(key)
         require(not state["read_only"], 403, "AccessDenied", is_violation=False)
         if self.command == "PUT":
+            if DIALECT in ("r2", "google"):
+                require(time.monotonic() >= written_at.get(key, 0) + 1, 429, "TooManyRequests", is_violation=False)
+                written_at[key] = time.monotonic()
             return self.put_object(key)
+        require(not state["denies_deletes"], 403, "AccessDenied", is_violation=False)
+        require(DIALECT != "google" or key in objects, 404, "NoSuchKey", is_violation=False)
         objects.pop(key, None)
         return 204, b"", {}  # [API] Also for a missing object.
 
@@ -172,7 +221,8 @@ class Connection(BaseHTTPRequestHandler):
             require(key not in objects, 412, "PreconditionFailed", is_violation=False)  # [IF]
         else:
             require(key in objects, 404, "NoSuchKey", is_violation=False)  # [IF]
-            require(self.headers["If-Match"] == etag(objects[key]), 412, "PreconditionFailed", is_violation=False)
+            current = etag(objects[key]).strip('"' if DIALECT == "ceph" else "")
+            require(self.headers["If-Match"] == current, 412, "PreconditionFailed", is_violation=False)
 
     def get_object(self, key):
         if state["throttled"] and "/packs/" in key:
@@ -212,10 +262,73 @@ class Connection(BaseHTTPRequestHandler):
         return 200, f"<ListBucketResult>{page}</ListBucketResult>".encode(), {}
 
 
+class WithToken(Connection):
+    def check_signature(self, path: str, query: dict[str, str]) -> None:
+        require(self.headers["Authorization"] == f"Bearer {state['secret']}", 401, "AuthenticationRequired")
+
+
+class Google(WithToken):
+    def put_object(self, key: str) -> Response:
+        require(self.headers["Cache-Control"] == "no-store", 400, "MayBeStale")
+        current = generations[key] if key in objects else "0"
+        holds = self.headers.get("x-goog-if-generation-match", current) == current
+        require(holds or state["conditions"] == "ignored", 412, "PreconditionFailed", is_violation=False)
+        objects[key] = self.body
+        generations[key] = str(time.monotonic_ns())
+        return 200, b"", {"ETag": etag(self.body), "x-goog-generation": generations[key]}
+
+    def get_object(self, key: str) -> Response:
+        status, body, headers = super().get_object(key)
+        return status, body, {**headers, "x-goog-generation": generations[key]}
+
+
+class Azure(WithToken):
+    def route(self, key: str, query: dict[str, str]) -> Response:
+        if query.get("comp") != "batch":
+            return super().route(key, query)
+        (path,) = re.findall(r"DELETE /bucket/(\S+)", self.body.decode())
+        status = "404 Not Found" if objects.pop(unquote(path), None) is None else "202 Accepted"
+        body = f"--part\r\nContent-ID: 0\r\n\r\nHTTP/1.1 {status}\r\nx-ms-version: 2023-11-03\r\n\r\n--part--\r\n"
+        return 202, body.encode(), {"Content-Type": "multipart/mixed; boundary=part"}
+
+    def put_object(self, key: str) -> Response:
+        if state["conditions"] != "ignored":
+            current = etag(objects[key]) if key in objects else None
+            require(not (current and "If-None-Match" in self.headers), 409, "BlobAlreadyExists", is_violation=False)
+            require(self.headers.get("If-Match", current) == current, 412, "ConditionNotMet", is_violation=False)
+        objects[key] = self.body
+        return 201, b"", {"ETag": etag(self.body)}
+
+    def get_object(self, key: str) -> Response:
+        require(key in objects, 404, "BlobNotFound", is_violation=False)
+        return super().get_object(key)
+
+    def list_objects(self, query: dict[str, str]) -> Response:
+        prefix = query.get("prefix", "")
+        rows = {}
+        for key in (key for key in objects if key.startswith(prefix)):
+            if "delimiter" in query and "/" in key[len(prefix) :]:
+                folder = key[: key.index("/", len(prefix)) + 1]
+                rows[folder] = f"<BlobPrefix><Name>{escape(folder)}</Name></BlobPrefix>"
+            else:
+                details = f"<Last-Modified>{self.date_time_string()}</Last-Modified><Content-Type/>"
+                details += f"<Content-Length>{len(objects[key])}</Content-Length>"
+                rows[key] = f"<Blob><Name>{escape(key)}</Name><Properties>{details}</Properties></Blob>"
+        names = sorted(name for name in rows if name >= query.get("marker", ""))
+        page = "".join(rows[name] for name in names[:PAGE_KEYS])
+        marker = f"<NextMarker>{escape(names[PAGE_KEYS])}</NextMarker>" if len(names) > PAGE_KEYS else ""
+        return 200, f"<EnumerationResults><Blobs>{page}</Blobs>{marker}</EnumerationResults>".encode(), {}
+
+
 class Bucket(ThreadingHTTPServer):
     request_queue_size = 64
 
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """A client closes the connections of the requests that it no longer needs."""
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
 
-bucket = Bucket(("127.0.0.1", 0), Connection)
+
+bucket = Bucket(("127.0.0.1", 0), {"google": Google, "azure": Azure}.get(DIALECT, Connection))
 print(bucket.server_port, flush=True)
 bucket.serve_forever()

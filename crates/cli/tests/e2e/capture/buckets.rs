@@ -1,5 +1,8 @@
 //! Databases in a bucket: a directory, and the strict S3 bucket.
 
+mod providers;
+mod trouble;
+
 use super::gate::{Gated, assert_silent, line, respond};
 use super::site::{CREATE, ROWS, Running, Site, insert};
 use crate::content::{SHELL, assert_integrity, stock, stock_write};

@@ -33,7 +33,9 @@ pub fn remember_misplaced() {
 /// Each as it was given, and as an error quotes it. The value may be a list of URLs.
 fn secrets_in_url(value: &str) -> Vec<String> {
     let mut secrets = Vec::new();
-    for url in [value].into_iter().chain(value.split(',')).filter(|url| !url.contains(char::is_whitespace)) {
+    // A password may have a space, but a sentence or a script is no URL.
+    let is_url = |url: &&str| !url.split("://").next().unwrap_or_default().contains(char::is_whitespace);
+    for url in [value].into_iter().chain(value.split(',')).filter(is_url) {
         let query = redact::query(url).filter(|query| url.contains(":/") && query.contains('='));
         for secret in redact::credentials(url).into_iter().chain(query) {
             secrets.extend([secret.to_owned(), secret.escape_debug().to_string()]);

@@ -8,7 +8,7 @@ use futures_util::future::LocalBoxFuture;
 use highwater_base::{Digest, Millis};
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -89,7 +89,20 @@ fn create_directory(path: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ if !path.is_dir() => Err(ErrorKind::NotADirectory.into()),
-        _ => sync(parent),
+        Err(_) => sync(parent),
+        Ok(()) => {
+            give_to_owner_of(parent, path);
+            sync(parent)
+        }
+    }
+}
+
+/// A command that root runs must not leave what the application's user cannot read. Only root can change an owner.
+fn give_to_owner_of(directory: &Path, created: &Path) {
+    if let Ok(directory) = directory.metadata()
+        && directory.uid() != 0
+    {
+        drop(lchown(created, Some(directory.uid()), None));
     }
 }
 
@@ -109,6 +122,7 @@ fn entries(path: &Path, is_wanted: impl Fn(&str, fs::FileType) -> bool) -> io::R
 impl Files {
     fn lock(&self, directory: &Path) -> io::Result<File> {
         let file = File::options().create(true).append(true).mode(0o600).open(directory.join(LOCK_FILE))?;
+        give_to_owner_of(directory, &directory.join(LOCK_FILE));
         let started = Instant::now();
         loop {
             match file.try_lock() {
@@ -125,6 +139,7 @@ impl Files {
         create_directory(directory)?;
         // Its name starts with a dot, which no object's does.
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        give_to_owner_of(directory, file.path());
         file.write_all(bytes)?;
         file.as_file().sync_data()?;
         let is_stored = match condition {

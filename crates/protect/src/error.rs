@@ -29,7 +29,8 @@ pub enum Error {
     /// The program uses a database whose stream belongs to another application.
     #[error(
         "other_owner: {} is not replicated, because another application is protected at its URL, below this directory's. \
-         Give one of them another URL with `highwater db move`, or leave the file out with --exclude",
+         Give one of them another URL with `highwater db move`, or leave the file out with --exclude. If that \
+         application is gone, delete the stream .protect at its URL",
         .0.display()
     )]
     OtherOwner(PathBuf),

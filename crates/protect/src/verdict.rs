@@ -3,8 +3,10 @@
 //! "Protected" means that a restore would work now, and that the writer knows of nothing that would keep a commit from
 //! its stream. Each function returns why not.
 
+use crate::platform;
 use crate::tree::Uncovered;
 use highwater_sqlite::capture::{Condition, Health};
+use highwater_sqlite::engine::StatusRead;
 use serde::Deserialize;
 use std::path::Path;
 
@@ -47,7 +49,7 @@ pub fn of_gap(path: &Path, reason: Uncovered) -> Condition {
 
 /// The fields of a database's status that the verdict needs. A status that lacks a section is an error.
 #[derive(Debug, Deserialize)]
-pub struct Published {
+struct Published {
     commits: Commits,
     replication: Replication,
     ownership: Ownership,
@@ -79,14 +81,20 @@ struct Capture {
     condition: Option<String>,
 }
 
-/// `is_open` says that a process has the database open.
-#[must_use]
-pub fn of_published(status: &Published, is_open: bool) -> Option<String> {
+/// For a database that another process replicates, or none.
+/// # Errors
+/// The status lacks a field.
+pub fn of_published(read: &StatusRead) -> serde_json::Result<Option<String>> {
+    let status = Published::deserialize(&read.status)?;
+    // It cannot say so itself, and the program goes on committing.
+    if read.owner_lives && status.capture.is_some() && platform::is_suspended(read.pid) {
+        return Ok(Some(format!("capture's process {} is suspended", read.pid)));
+    }
     // The extension binds a new database before it has a commit, and then nothing is missing from the stream.
     let is_restorable = status.commits.acknowledged > 0 || (status.capture.is_none() && status.commits.pending == 0);
     // The status keeps only the messages.
-    let trouble = status.trouble(is_open).map(|message| Condition::with_message("other", message));
-    decide(Facts { trouble, is_missing: false, is_restorable }).map(|condition| condition.message)
+    let trouble = status.trouble(read.owner_lives).map(|message| Condition::with_message("other", message));
+    Ok(decide(Facts { trouble, is_missing: false, is_restorable }).map(|condition| condition.message))
 }
 
 impl Published {

@@ -5,6 +5,7 @@ use crate::{exit, output, values};
 use anyhow::Result;
 use highwater_base::Millis;
 use highwater_sqlite::branch::{self, BranchError, BranchOptions, BranchPoint};
+use highwater_sqlite::capture;
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
 
@@ -17,9 +18,12 @@ pub fn run(
     json: bool,
 ) -> Result<()> {
     let source = values::url(source);
+    let access = capture::Options { nodes: client.nodes.clone(), ..Default::default() };
     let created =
         branch::create_with(&source, &values::url(new), point, options, client).map_err(exit::of(BranchError::code))?;
     let url = created.url;
+    // The branch exists, and its key may allow nothing more.
+    drop(capture::copy_access(&source, &url, access));
     let time = show(created.time_ms.map(Millis));
     let expires_at = show(created.expires_at_ms.map(Millis));
     if json {

@@ -6,10 +6,9 @@ use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_api::copies::CopyStatus;
-use highwater_protect::verdict::{self, Published};
+use highwater_protect::verdict;
 use highwater_sqlite::engine::{Engine, StatusRead, StopCode, inspect};
 use highwater_sqlite::push::OutboxState;
-use serde::Deserialize as _;
 use serde_json::Value;
 use std::path::Path;
 
@@ -71,8 +70,8 @@ pub fn read(file: &Path) -> Result<Report> {
 
 impl Report {
     fn new(read: StatusRead, outbox_unread: bool) -> Result<Self> {
-        let published = Published::deserialize(&read.status).context("cannot read the database's status")?;
-        Ok(Self { unprotected_reason: verdict::of_published(&published, read.owner_lives), read, outbox_unread })
+        let unprotected_reason = verdict::of_published(&read).context("cannot read the database's status")?;
+        Ok(Self { read, outbox_unread, unprotected_reason })
     }
 
     /// The published status page, plus the verdict, its age and whether its process is still running.

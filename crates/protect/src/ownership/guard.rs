@@ -38,8 +38,11 @@ impl Guard {
         if let Some(name) = &*unlisted {
             let Ownership { url, options, deployment, .. } = &*self.ownership;
             let listing = Listing { databases: [name.clone()].into(), ..Listing::default() };
-            if owners_below(url, &listing, options)?.iter().any(|owner| owner.excludes(deployment.as_deref())) {
-                return Err(Error::OtherOwner(name.into()));
+            for owner in owners_below(url, &listing, options)? {
+                owner.admit(url, deployment.as_deref())?;
+                if owner.is_directory {
+                    return Err(Error::OtherOwner(name.into()));
+                }
             }
         }
         *unlisted = None;

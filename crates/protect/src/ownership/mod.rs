@@ -8,11 +8,12 @@ mod nested;
 pub(crate) use guard::Guard;
 pub use nested::{Owner, owners_below};
 
-use crate::config::Contact;
+use crate::config::{Catalog, Contact};
 use crate::error::{Error, Result};
 use highwater_base::Lock as _;
+use highwater_client::backend::Transport;
 use highwater_client::exchange::PROGRESS_TIMEOUT;
-use highwater_sqlite::capture::{DirectoryStream, Options, WriterRecord, WriterStream, host_name, key_flag, quoted};
+use highwater_sqlite::capture::{Options, WriterRecord, WriterStream, host_name, key_flag, quoted};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -21,6 +22,9 @@ use std::time::{Duration, Instant};
 const QUICK_PATIENCE: Duration = Duration::from_secs(2);
 /// A record that is older is read again before a claim, as after a long restore.
 const FRESH: Duration = Duration::from_millis(500);
+/// The codes of a request that is not permitted, and of a stream that has lost its root.
+const FORBIDDEN: &str = "forbidden";
+const DAMAGED: &str = "rejected";
 
 /// The stream of a URL's record.
 /// # Errors
@@ -55,17 +59,31 @@ fn admit(mark: Option<&Mark>, own: Option<&str>) -> Result<()> {
     )))
 }
 
+/// Whether the URL's databases may be those of a protected directory above it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Nesting {
+    /// They may.
+    File,
+    /// It has streams, but no directory has claimed it. They may, unless an interrupted start here has created them.
+    NewDirectory,
+    /// Only if its record says so.
+    #[default]
+    Settled,
+}
+
 #[derive(Default)]
 struct State {
     /// The record as it was last read, and when.
     seen: Option<(WriterRecord, Instant)>,
-    /// Whether a protected directory above the URL may own its databases, until that is known.
-    may_inherit: bool,
+    nesting: Nesting,
+    /// A protected directory above owns its databases too. `None` until that has been looked up.
+    is_part: Option<bool>,
     inherited: Option<Mark>,
     /// The databases that this run is uploading for the first time.
     transfers: BTreeSet<String>,
     /// The URL has admitted this run, so its claims need no further check.
     has_entered: bool,
+    has_database: bool,
 }
 
 /// One run's right to the URL of a file or a directory.
@@ -95,45 +113,62 @@ impl Ownership {
 
     /// Refuses a start with the wrong name before it does any work. Returns the record, or an empty one if that cannot be
     /// read: the claims then check. With `needs_stream`, the start cannot go on in an outage.
-    pub fn check(&self, may_inherit: bool, needs_stream: bool) -> Result<WriterRecord> {
+    pub fn check(&self, catalog: &dyn Catalog, nesting: Nesting, needs_stream: bool) -> Result<WriterRecord> {
         let mut state = self.state.locked();
-        state.may_inherit = may_inherit;
+        state.nesting = nesting;
         if self.contact == Contact::Failed && !needs_stream {
             return Ok(WriterRecord::default());
         }
         let stream = if needs_stream { record_at(&self.url, &self.options) } else { self.quick_stream() };
-        match stream.and_then(|stream| self.read(&mut state, &stream)) {
-            Err(error @ Error::WrongDeployment(_)) => Err(error),
-            Err(error) if error.is_outage() && needs_stream => Err(error),
-            // The start itself reports a wrong URL or key.
-            read => Ok(read.unwrap_or_default()),
+        // The start itself reports a wrong URL.
+        let Ok(stream) = stream else { return Ok(WriterRecord::default()) };
+        let mut read = self.read(&mut state, &stream);
+        if read.as_ref().is_err_and(|error| error.code() == DAMAGED) && self.has_responded() {
+            log!("warning: the record of the writer of {} is unusable, and with it any deployment's name", self.url);
+            catalog.abandon_remains(&format!("{}{}", self.url, WriterStream::SUFFIX));
+            read = self.read(&mut state, &stream);
         }
+        match read {
+            Ok(record) => Ok(record),
+            Err(error) if error.is_outage() && !needs_stream => Ok(WriterRecord::default()),
+            Err(error) => self.unless_unreadable(error).map(|()| WriterRecord::default()),
+        }
+    }
+
+    /// A bucket's credentials cover the whole prefix, so a record that is refused there may well hold a mark.
+    fn unless_unreadable(&self, error: Error) -> Result<()> {
+        let may_hide_mark = error.code() == FORBIDDEN && !Transport::of(&self.url).has_server;
+        self.unless_optional(error, may_hide_mark || self.deployment.is_some())
     }
 
     /// Reads the record, and fails unless it admits this run.
     fn read(&self, state: &mut State, stream: &WriterStream) -> Result<WriterRecord> {
         let record = stream.read()?;
         let own = record.deployment.clone().map(|deployment| Mark { url: self.url.clone(), deployment });
-        if own.is_none() && state.may_inherit {
-            state.inherited = self.mark_above()?;
-            state.may_inherit = false;
+        let may_be_part = match state.nesting {
+            Nesting::File => true,
+            Nesting::NewDirectory if record.host.is_none() => true,
+            Nesting::NewDirectory | Nesting::Settled => record.part,
+        };
+        if own.is_none() && may_be_part && state.is_part.is_none() {
+            let above = self.directory_above()?;
+            state.is_part = Some(above.is_some());
+            state.inherited = above.and_then(|(url, record)| Some(Mark { url, deployment: record.deployment? }));
         }
         admit(own.as_ref().or(state.inherited.as_ref()), self.deployment.as_deref())?;
         state.seen = Some((record.clone(), Instant::now()));
         Ok(record)
     }
 
-    /// The mark of the nearest protected directory above, since a claim of one of its databases would fence it.
-    fn mark_above(&self) -> Result<Option<Mark>> {
+    /// The nearest protected directory above, with its record. A claim of one of its databases would fence it.
+    fn directory_above(&self) -> Result<Option<(String, WriterRecord)>> {
         for url in nested::urls_above(&self.url) {
-            let record = match record_at(url, &self.options).and_then(|stream| Ok(stream.read()?)) {
-                Ok(record) => record,
+            match nested::directory_at(url, &self.options) {
+                Ok(Some(record)) => return Ok(Some((url.to_owned(), record))),
+                Ok(None) => {}
                 Err(error) if error.is_outage() => return Err(error),
                 // The key does not reach that far, or another key encrypts it.
                 Err(_) => break,
-            };
-            if record != WriterRecord::default() && DirectoryStream::exists(url, &self.options)? {
-                return Ok(record.deployment.map(|deployment| Mark { url: url.to_owned(), deployment }));
             }
         }
         Ok(None)
@@ -144,15 +179,24 @@ impl Ownership {
         self.state.locked().seen.as_ref()?.0.host.clone()
     }
 
-    pub fn begin_transfer(&self, name: &str) {
-        self.state.locked().transfers.insert(name.to_owned());
+    /// Notes a database that is ready to claim. With `is_transfer`, its stream has nothing of it yet.
+    pub fn add_database(&self, name: &str, is_transfer: bool) {
+        let mut state = self.state.locked();
+        state.has_database = true;
+        if is_transfer {
+            state.transfers.insert(name.to_owned());
+        }
     }
 
     /// Like [`Self::enter`], when every database is ready. An outage leaves it to the first claim.
     pub fn enter_at_start(&self) -> Result<()> {
-        if self.state.locked().seen.is_none() {
+        let state = self.state.locked();
+        // A start on nothing leaves nothing at its URL, which stays free for any encryption key.
+        let is_needless = !state.has_database && self.deployment.is_none();
+        if state.seen.is_none() || is_needless {
             return Ok(());
         }
+        drop(state);
         self.enter().or_else(|error| if error.is_outage() { Ok(()) } else { Err(error) })
     }
 
@@ -166,11 +210,12 @@ impl Ownership {
         let fresh = state.seen.clone().filter(|(_, at)| at.elapsed() < FRESH);
         let before = match fresh.map_or_else(|| self.read(&mut state, &stream), |(record, _)| Ok(record)) {
             Ok(record) => record,
-            Err(error) => return self.unless_optional(error, self.deployment.is_some()),
+            Err(error) => return self.unless_unreadable(error),
         };
         let mut record = before.clone();
         record.host = Some(host_name());
         record.transfers.clone_from(&state.transfers);
+        record.part = state.is_part.unwrap_or(before.part);
         if state.inherited.is_none() {
             record.deployment.clone_from(&self.deployment);
         }
@@ -182,12 +227,12 @@ impl Ownership {
         Ok(())
     }
 
-    /// A key may be limited to the database's own stream. That is an error only if the URL is to be marked.
-    fn unless_optional(&self, error: Error, must_mark: bool) -> Result<()> {
+    /// A server's key may be limited to the database's own stream, and such a run does without the record.
+    fn unless_optional(&self, error: Error, is_needed: bool) -> Result<()> {
         if error.is_outage() || matches!(error, Error::WrongDeployment(_)) {
             Err(error)
-        } else if must_mark {
-            Err(Error::Usage(format!("--deployment cannot mark {}: {error}", self.url)))
+        } else if is_needed {
+            Err(Error::Usage(format!("cannot check or record which deployment {} belongs to: {error}", self.url)))
         } else {
             Ok(())
         }

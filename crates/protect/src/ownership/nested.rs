@@ -1,32 +1,33 @@
 //! Finds the applications whose URLs are above or below another's.
 
-use super::record_at;
+use super::{Mark, admit, record_at};
 use crate::config::Listing;
 use crate::error::{Error, Result};
 use crate::names::stream_url;
-use highwater_sqlite::capture::{DirectoryStream, Options, WriterStream};
+use highwater_sqlite::capture::{DirectoryStream, Options, WriterRecord, WriterStream};
 use std::collections::BTreeSet;
 
 /// Requests at a time.
 const WORKERS: usize = 16;
 const STREAM_ROOT: &str = "/v1/stream/";
 
-/// A protected directory, or a database with a mark of its own, below a URL.
+/// Below a URL: another protected directory, or a part of this one that has a mark of its own.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Owner {
     /// Its relative path.
     pub name: String,
-    /// Otherwise it is one database.
+    /// It is another protected directory, whose streams must be left alone.
     pub is_directory: bool,
     /// Its mark.
     pub deployment: Option<String>,
 }
 
 impl Owner {
-    /// Whether a directory above it, with this name, must leave its streams alone.
-    pub(crate) fn excludes(&self, deployment: Option<&str>) -> bool {
-        self.is_directory || self.deployment.as_deref() != deployment
+    /// Fails unless the directory at `url` may start. Leaving a marked part out could start it on nothing.
+    pub(crate) fn admit(&self, url: &str, own: Option<&str>) -> Result<()> {
+        let mark = self.deployment.clone().map(|deployment| Mark { url: stream_url(url, &self.name), deployment });
+        if self.is_directory { Ok(()) } else { admit(mark.as_ref(), own) }
     }
 }
 
@@ -63,13 +64,24 @@ pub fn owners_below(url: &str, listing: &Listing, options: &Options) -> std::res
     })
 }
 
-fn owner(directory_url: &str, name: &str, is_directory: bool, options: &Options) -> Result<Option<Owner>> {
+fn owner(directory_url: &str, name: &str, is_folder: bool, options: &Options) -> Result<Option<Owner>> {
     let url = stream_url(directory_url, name);
-    if is_directory && !DirectoryStream::exists(&url, options)? {
+    if is_folder && !DirectoryStream::exists(&url, options)? {
         return Ok(None);
     }
-    let deployment = record_at(&url, options)?.read()?.deployment;
+    let WriterRecord { deployment, part, .. } = record_at(&url, options)?.read()?;
+    // One start on a subdirectory must not take its databases away from the directory for good.
+    let is_directory = is_folder && !part;
     Ok((is_directory || deployment.is_some()).then(|| Owner { name: name.to_owned(), is_directory, deployment }))
+}
+
+/// The record of the protected directory at `url`, unless that is only a part of another.
+pub(super) fn directory_at(url: &str, options: &Options) -> Result<Option<WriterRecord>> {
+    if !DirectoryStream::exists(url, options)? {
+        return Ok(None);
+    }
+    let record = record_at(url, options)?.read()?;
+    Ok((!record.part || record.deployment.is_some()).then_some(record))
 }
 
 /// The URLs at which a directory would hold this one, the nearest first.

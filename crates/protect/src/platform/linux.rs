@@ -86,6 +86,11 @@ fn parent_of(pid: Pid) -> Option<Pid> {
     Pid::from_raw(parent.trim().parse().ok()?)
 }
 
+/// Whether a signal has stopped this process of ours. In another PID namespace, the number is another program's.
+pub(crate) fn is_suspended(pid: u32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(" (highwater) T "))
+}
+
 /// Calls `action` with a short path that leads to `directory`.
 pub fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     let directory = fs::File::open(directory)?;

@@ -60,6 +60,11 @@ pub(crate) fn processes() -> Vec<(Pid, Pid)> {
     listing.lines().filter_map(parse).collect()
 }
 
+pub(crate) fn is_suspended(pid: u32) -> bool {
+    let state = Command::new("ps").args(["-o", "state=", "-p", &pid.to_string()]).output();
+    state.is_ok_and(|state| state.stdout.starts_with(b"T"))
+}
+
 /// Calls `action` with a short path that leads to `directory`.
 pub fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     // `TMPDIR` may be long too.

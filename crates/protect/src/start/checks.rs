@@ -1,5 +1,6 @@
 //! What a start checks before it touches a database, so that a mistake fences no other machine.
 
+use super::outage::outlast;
 use super::{directory, empty};
 use crate::config::{Catalog, Config, IfEmpty, Target};
 use crate::error::{Error, Result};
@@ -83,7 +84,7 @@ fn require_databases(config: &Config, catalog: &dyn Catalog, named: &[Named]) ->
             return Ok(());
         }
     }
-    let listing = catalog.list(&config.url)?;
+    let listing = outlast(&config.url, config.options.timeout, || catalog.list(&config.url))?;
     let has_database =
         listing.is_database || listing.databases.iter().any(|name| !is_excluded(excluded, name.as_ref()));
     if has_database { Ok(()) } else { Err(empty::must_exist(&config.url, &config.path)) }

@@ -1,19 +1,21 @@
 //! Finds the databases with which a directory starts: those that are here, and those that its URL has.
 
-use super::{Planned, Start, empty};
+use super::outage::outlast;
+use super::{Planned, Start, clashes, empty};
 use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
 use crate::member::Directory;
 use crate::names::stream_url;
-use crate::ownership::owners_below;
+use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
 use crate::tree::Tree;
 use crate::tree::files::OsFiles;
-use highwater_sqlite::capture::{DirectoryStream, create_directories};
+use highwater_sqlite::capture::{DirectoryStream, Started, create_directories};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Enough for the most databases, and for the gate.
 const DESCRIPTORS_WANTED: u64 = 65_536;
@@ -48,7 +50,8 @@ impl DirectoryStart<'_> {
         let named = BTreeSet::from_iter(planned.iter().map(|it| it.name.file.clone()));
         let mut found = self.tree.scan(&|file| named.contains(file))?;
         found.captured.retain(|file| !named.contains(file) && !self.tree.is_excluded(file));
-        let listed = match self.list(&found.databases | &found.captured, &named) {
+        let timeout = if found.captured.is_empty() { start.config.options.timeout } else { Duration::ZERO };
+        let listed = match self.list(&found.databases | &found.captured, &named, timeout) {
             Ok(listed) => Some(listed),
             // Without an earlier start here, the program would begin without its databases.
             Err(error) if error.is_outage() && !found.captured.is_empty() => {
@@ -66,21 +69,35 @@ impl DirectoryStart<'_> {
         found.uncovered.retain(|path, _| !files.contains(path));
         files.extend(self.tree.account(&BTreeSet::new(), found));
         files.retain(|file| !named.contains(file));
+        clashes::resolve(&mut files, directory, &start.config.options)?;
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
         start.start_all(planned)?;
 
         if !start.databases().iter().any(|database| database.name.is_in_directory())
-            && let Some(objection) =
-                empty::objection(start.catalog, start.config.if_empty, (url, &directory.root), false)?
+            && let Some(objection) = empty::objection(start.catalog, start.config, (url, &directory.root), false)?
         {
             return Err(objection);
         }
         start.enter()?;
+        if is_listed {
+            self.warn_of_litestream();
+        }
         let stream = DirectoryStream::new(url, &start.config.options)?;
         if is_listed {
             self.claim(&stream)?;
         }
         Ok(stream)
+    }
+
+    /// Litestream names its replicas freely, so nothing shows whether each has been restored to a file here.
+    fn warn_of_litestream(&self) {
+        let url = &self.directory.ownership.url;
+        let is_uploading = self.start.databases().iter().any(|it| it.capture.started() == Started::Uploading);
+        if is_uploading && self.start.catalog.has_litestream_replica(url).unwrap_or(false) {
+            log!(
+                "warning: {url} holds Litestream replicas, which are not restored. Check that each of their databases is here"
+            );
+        }
     }
 
     /// Follows the databases' claims, whose starts may be refused.
@@ -93,7 +110,9 @@ impl DirectoryStart<'_> {
         // Another machine may have created databases while this one was starting, or confirmed the first commit of a
         // stream that had none to claim. It confirms no later one, because it is fenced.
         let started = BTreeSet::from_iter(self.start.databases().iter().map(|database| database.name.file.clone()));
-        let later = self.list(BTreeSet::new(), &started)?;
+        let mut later = self.list(BTreeSet::new(), &started, self.start.config.options.timeout)?;
+        // A name that is a database now is no folder, and the reverse.
+        later.retain(|file| !started.iter().any(|other| other.starts_with(file) || file.starts_with(other)));
         self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?)
     }
 
@@ -105,24 +124,26 @@ impl DirectoryStart<'_> {
         }
         // Streams at a URL where no directory has started may be those of a directory above it.
         let is_new = || DirectoryStream::exists(&ownership.url, &self.start.config.options).is_ok_and(|exists| !exists);
-        let may_inherit = has_streams && is_new();
-        let record = ownership.check(may_inherit, true)?;
-        if may_inherit {
-            log!(
-                "warning: {} holds databases of another start. A directory above that URL no longer restores them",
-                ownership.url
-            );
-        }
+        let record = ownership.check(
+            self.start.catalog,
+            if has_streams && is_new() { Nesting::NewDirectory } else { Nesting::Settled },
+            true,
+        )?;
         // The name becomes a file's, and must stay inside its directory.
         let names = record.transfers.iter().filter(|name| name.split('/').all(|part| !["", ".", ".."].contains(&part)));
         Ok(names.map(|name| self.tree.root.join(name)).filter(|file| !self.tree.is_excluded(file)).collect())
     }
 
     /// The files of this directory's own streams, except the `known`. It also finds the owners of the `local` files.
-    fn list(&mut self, local: BTreeSet<PathBuf>, known: &BTreeSet<PathBuf>) -> Result<BTreeSet<PathBuf>> {
+    fn list(
+        &mut self,
+        local: BTreeSet<PathBuf>,
+        known: &BTreeSet<PathBuf>,
+        timeout: Duration,
+    ) -> Result<BTreeSet<PathBuf>> {
         let Directory { root, ownership, .. } = self.directory;
         let (url, config) = (&ownership.url, self.start.config);
-        let listing = self.start.catalog.list(url)?;
+        let listing = outlast(url, timeout, || self.start.catalog.list(url))?;
         if listing.is_database {
             let text = format!("{url} is one database, so PATH must be its file. A directory needs another URL");
             return Err(Error::Usage(text));
@@ -132,7 +153,8 @@ impl DirectoryStart<'_> {
         let names = files.union(&local).filter_map(|file| self.tree.relative(file).to_str());
         let listing = Listing { databases: names.map(str::to_owned).collect(), ..listing };
         for owner in owners_below(url, &listing, &config.options)? {
-            if owner.excludes(config.deployment.as_deref()) {
+            owner.admit(url, config.deployment.as_deref())?;
+            if owner.is_directory {
                 log!("warning: {} belongs to another application, and is left out", stream_url(url, &owner.name));
                 self.tree.foreign.insert(root.join(owner.name));
             }
@@ -156,7 +178,7 @@ impl DirectoryStart<'_> {
             let name = self.directory.name(file)?;
             let mut objection = None;
             if transfers.contains(file) {
-                objection = empty::objection(self.start.catalog, self.start.config.if_empty, (&name.url, file), true)?;
+                objection = empty::objection(self.start.catalog, self.start.config, (&name.url, file), true)?;
             }
             planned.push(Planned { name, objection, is_listed });
         }

@@ -1,6 +1,7 @@
 //! Decides whether the program may start without a database.
 
-use crate::config::{Catalog, IfEmpty};
+use super::outage::outlast;
+use crate::config::{Catalog, Config, IfEmpty};
 use crate::error::{Error, Result};
 use highwater_sqlite::capture::quoted;
 use std::path::Path;
@@ -11,15 +12,17 @@ const START_EMPTY: &str = "To begin with an empty database instead, without that
 /// record names it.
 pub(super) fn objection(
     catalog: &dyn Catalog,
-    if_empty: IfEmpty,
+    config: &Config,
     (url, path): (&str, &Path),
     is_transfer: bool,
 ) -> Result<Option<Error>> {
-    Ok(match if_empty {
+    Ok(match config.if_empty {
         IfEmpty::Start => None,
         _ if is_transfer => Some(unfinished_transfer(url, path)),
         IfEmpty::Refuse => Some(must_exist(url, path)),
-        IfEmpty::Check => catalog.has_litestream_replica(url)?.then(|| litestream(url, path)),
+        IfEmpty::Check => {
+            outlast(url, config.options.timeout, || catalog.has_litestream_replica(url))?.then(|| litestream(url, path))
+        }
     })
 }
 

@@ -2,8 +2,10 @@
 
 mod agreement;
 mod checks;
+mod clashes;
 mod directory;
 mod empty;
+mod outage;
 mod summary;
 
 pub(crate) use checks::{Checked, check};
@@ -11,7 +13,7 @@ pub(crate) use checks::{Checked, check};
 use crate::config::{Catalog, Config};
 use crate::error::{Error, Result};
 use crate::member::{Database, Launcher, Named};
-use crate::ownership::Ownership;
+use crate::ownership::{Nesting, Ownership};
 use crate::tree::Tree;
 use crate::tree::classify::{has_stream, is_database};
 use crate::tree::files::OsFiles;
@@ -91,11 +93,11 @@ impl Start<'_> {
 
     fn plan_named(&self, name: Named) -> Result<Planned> {
         let needs_stream = !has_stream(&OsFiles::default(), &name.file);
-        let record = name.ownership.check(true, needs_stream)?;
+        let record = name.ownership.check(self.catalog, Nesting::File, needs_stream)?;
         let mut objection = None;
         if checks::is_absent(&name.file) {
             let is_transfer = record.transfers.contains(&name.relative);
-            objection = empty::objection(self.catalog, self.config.if_empty, (&name.url, &name.file), is_transfer)?;
+            objection = empty::objection(self.catalog, self.config, (&name.url, &name.file), is_transfer)?;
         }
         Ok(Planned { name, objection, is_listed: true })
     }
@@ -134,9 +136,7 @@ impl Start<'_> {
             let exists = Cell::new(false);
             let may_claim = || {
                 exists.set(true);
-                if awaits_first_upload(&name.file) {
-                    name.ownership.begin_transfer(&name.relative);
-                }
+                name.ownership.add_database(&name.relative, awaits_first_upload(&name.file));
                 voter.await_all() && self.enter().is_ok()
             };
             setup.skips_missing = name.is_in_directory() || objection.is_some();

@@ -129,6 +129,10 @@ impl Files for SharedDisk {
         unreachable!("it has no links")
     }
 
+    fn has_hard_links(&self, _file: &Path) -> bool {
+        false
+    }
+
     fn identity(&self, _root: &Path) -> Option<(u64, u64)> {
         Some((1, 1))
     }

@@ -67,6 +67,9 @@ impl Program {
         let path = self.pick(&paths);
         let inode = disk.files[&path];
         let may_move = self.is_rough || !disk.inodes[inode].is_open;
+        // Its last commits are still in the old name's `-wal`, so opening it now stops the program.
+        let has_wal = |name: &PathBuf| *name != path && disk.files.contains_key(&with_suffix(name, "-wal"));
+        let is_just_renamed = disk.inodes[inode].names.iter().any(has_wal);
         match (self.random.below(20), disk.rows(inode).cloned()) {
             (0, Some(rows)) => {
                 disk.create(&self.new_path(), Content::Partial(rows));
@@ -90,6 +93,7 @@ impl Program {
                 disk.notify(&path, false);
                 "close"
             }
+            _ if is_just_renamed && !self.is_rough => "wait",
             _ => self.commit(disk, &path),
         }
     }

@@ -28,6 +28,7 @@ pub(crate) trait Files {
     fn entries(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
     fn head(&self, file: &Path, bytes: usize) -> io::Result<Head>;
     fn resolve(&self, link: &Path) -> io::Result<PathBuf>;
+    fn has_hard_links(&self, file: &Path) -> bool;
     /// The device and the inode.
     fn identity(&self, path: &Path) -> Option<(u64, u64)>;
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()>;
@@ -72,6 +73,10 @@ impl Files for OsFiles {
 
     fn resolve(&self, link: &Path) -> io::Result<PathBuf> {
         link.canonicalize()
+    }
+
+    fn has_hard_links(&self, file: &Path) -> bool {
+        file.metadata().is_ok_and(|file| file.nlink() > 1)
     }
 
     fn identity(&self, path: &Path) -> Option<(u64, u64)> {

@@ -135,7 +135,12 @@ impl<F: Files> Walk<'_, F> {
         let mut content = classify::content(self.files, path)?;
         // The folder's watch shows no write through a hard link elsewhere, and none at all in a capture folder.
         let is_growing = matches!(content, Some(Uncovered::Empty | Uncovered::Incomplete));
-        if is_growing || path.parent().is_some_and(|folder| self.owner(folder).is_some()) {
+        // SQLite takes a single byte for an empty database. Watching larger files could use up the watches.
+        let is_placeholder = || self.files.head(path, 0).is_ok_and(|head| head.file_bytes == 1);
+        if is_growing
+            || (self.files.has_hard_links(path) && is_placeholder())
+            || path.parent().is_some_and(|folder| self.owner(folder).is_some())
+        {
             self.files.watch(path, Watch::NextChange)?;
             content = classify::content(self.files, path)?;
         }

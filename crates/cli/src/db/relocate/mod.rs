@@ -109,14 +109,14 @@ fn plan<'a>(from: &str, to: &str, nodes: &'a Nodes) -> Result<Vec<Move<'a>>> {
     if format!("{to}/").starts_with(&format!("{from}/")) {
         return Err(exit::with(Status::Wrong, "the new URL must not be the old one, or lie below it"));
     }
-    let below = list::below(from, Some(nodes.clone()))?;
+    let (below, _) = records::covered(from, &capture::Options { nodes: Some(nodes.clone()), ..Default::default() })?;
     if below.is_database {
         return Ok(vec![Move { from: from.to_owned(), to: to.to_owned(), nodes }]);
     }
     if below.databases.is_empty() {
         return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {from}")));
     }
-    let names = below.databases.iter().map(|(name, _)| name);
+    let names = below.databases.iter();
     Ok(names.map(|name| Move { from: stream_url(from, name), to: stream_url(to, name), nodes }).collect())
 }
 

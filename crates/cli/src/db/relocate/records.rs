@@ -2,14 +2,29 @@
 
 use crate::db::{capture, list};
 use anyhow::Result;
-use highwater_protect::Error;
 use highwater_protect::names::stream_url;
 use highwater_protect::ownership::{owners_below, record_at};
+use highwater_protect::{Error, Listing};
 use highwater_sqlite::capture::{DirectoryStream, Options, WriterRecord};
+use std::path::Path;
+
+/// What a move of `url` covers, and the other protected directories below it that stay. If there is nothing else, the
+/// URL is only their common prefix, and they all move.
+pub(super) fn covered(url: &str, options: &Options) -> Result<(Listing, Vec<String>)> {
+    let listing = capture::listing(list::below(url, options.nodes.clone())?);
+    let owners = owners_below(url, &listing, options).map_err(capture::failure)?;
+    let others = Vec::from_iter(owners.into_iter().filter(|owner| owner.is_directory).map(|owner| owner.name));
+    let mut own = listing.clone();
+    own.databases.retain(|name| !others.iter().any(|other| Path::new(name).starts_with(other)));
+    Ok(if own.databases.is_empty() { (listing, Vec::new()) } else { (own, others) })
+}
 
 /// Must precede the close of any stream. A start at the new URL is then refused, instead of running on nothing.
 pub(super) fn begin(from: &str, to: &str, options: &Options) -> Result<()> {
-    let mut listing = capture::listing(list::below(from, options.nodes.clone())?);
+    let (mut listing, others) = covered(from, options)?;
+    for other in others {
+        eprintln!("highwater: warning: {} is another protected directory, and is not moved", stream_url(from, &other));
+    }
     let mut carry = || {
         if listing.is_database {
             listing.databases = [String::new()].into();

@@ -3,7 +3,7 @@
 use super::directories::confirm;
 use super::forms::await_verdict;
 use super::place::{Kind, Place};
-use super::site::CREATE;
+use super::site::{CREATE, ROWS};
 use crate::content::stock_write;
 use crate::fixture::free_port;
 use rusqlite::Connection;
@@ -72,7 +72,11 @@ fn copies_of_a_private_database_are_private() {
         place.run("protect URL placeholder/ -- true").ok();
         place.run("db restore URL all/").ok();
         place.run("db move URL URL-moved --yes").ok();
-        place.run("db restore URL-moved/a.db one.db").ok();
+        let last = if kind == Kind::Server { "URL-branch" } else { "URL-moved/a.db" };
+        if kind == Kind::Server {
+            place.run("db branch URL-moved/a.db URL-branch").ok();
+        }
+        place.run(&format!("db restore {last} one.db")).ok();
         for name in ["placeholder/a.db", "all/a.db", "one.db"] {
             assert_eq!(place.path(name).metadata().unwrap().mode() & 0o777, 0o600, "{name}");
         }
@@ -91,4 +95,37 @@ fn file_name_forges_no_line() {
         let printed = format!("{}{}", String::from_utf8_lossy(&ran.stdout), ran.stderr);
         assert!(printed.contains("\\nforged") && !printed.contains("\nforged"), "{printed}");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn name_that_was_a_database_and_a_folder_comes_back_as_the_later() {
+    for (first, second) in [("x", "x/a.db"), ("x/a.db", "x")] {
+        let place = Place::new(Kind::Folder);
+        let gated = place.gated("URL data/");
+        for name in [first, second] {
+            drop(fs::rename(place.path("data/x"), place.path("removed")));
+            confirm(&gated);
+            write(&place, &format!("data/{name}"), "");
+            stock_write(&place.path(&format!("data/{name}")), CREATE);
+            confirm(&gated);
+        }
+        gated.capture.stop();
+        for machine in ["data", "new"] {
+            assert_eq!(place.sql(&format!("URL {machine}/"), &format!("{machine}/{second}"), ROWS).ok(), "1\n");
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn placeholder_that_is_written_through_a_hard_link_is_protected() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/a.db", "\n");
+    fs::hard_link(place.path("data/a.db"), place.path("link.db")).unwrap();
+    let gated = place.gated("URL data/");
+    let open = Connection::open(place.path("link.db")).unwrap();
+    open.execute_batch(&format!("BEGIN; {CREATE}; COMMIT")).unwrap();
+    confirm(&gated);
+    assert_eq!(place.restored("URL/a.db"), "1");
 }

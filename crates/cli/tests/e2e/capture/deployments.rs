@@ -98,10 +98,9 @@ fn directory_leaves_the_applications_below_its_url_alone() {
         let place = Place::new(kind);
         place.sql("URL outer/", "outer/a.db", CREATE).ok();
         place.sql("URL/staging inner/", "inner/a.db", CREATE).ok();
-        place.sql("URL/one one.db --deployment other", "one.db", CREATE).ok();
         let inner = place.gated("URL/staging inner/");
         let outer = place.sidecar("URL outer/");
-        assert!(!place.path("outer/staging").exists() && !place.path("outer/one").exists());
+        assert!(!place.path("outer/staging").exists());
 
         fs::create_dir(place.path("outer/staging")).unwrap();
         stock_write(&place.path("outer/staging/b.db"), CREATE);
@@ -117,5 +116,40 @@ fn directory_leaves_the_applications_below_its_url_alone() {
         fs::create_dir(place.path("outer/later")).unwrap();
         stock_write(&place.path("outer/later/c.db"), CREATE);
         outer.ends(1, "other_owner");
+
+        place.run("db move URL URL-moved --yes").fails(0, &["staging is another protected directory"]);
+        stock_write(&place.path("inner/a.db"), &insert(3));
+        confirm(&inner);
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_on_a_part_of_a_directory_takes_nothing_from_it_for_good() {
+    let place = Place::new(Kind::Folder);
+    fs::create_dir_all(place.path("whole/sub")).unwrap();
+    place.sql("URL whole/", "whole/sub/a.db", CREATE).ok();
+    for row in [2, 3] {
+        place.sql("URL/sub part/", "part/a.db", &insert(row)).ok();
+    }
+    place.sql("URL/sub/a.db one.db --deployment other", "one.db", &insert(4)).ok();
+    let start = || place.sql("URL new/ --deployment production", "new/sub/a.db", ROWS);
+    place.follow(start().fails(2, &["wrong_deployment"]), "db deployment").ok();
+    assert_eq!(start().ok(), "1,2,3,4\n");
+    place.run("db deployment URL/sub/a.db --clear").ok();
+    place.run("protect URL/sub part/ -- true").fails(2, &["wrong_deployment"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn mark_that_is_refused_admits_no_start_and_one_that_is_lost_is_written_again() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL a.db --deployment production", "a.db", CREATE).ok();
+    let record = place.path("replica/app/.protect/writer");
+    fs::remove_file(record.join("root")).unwrap();
+    place.run("protect URL a.db --deployment production -- true").fails(0, &["is unusable"]);
+    place.run("protect URL b.db -- true").fails(2, &["wrong_deployment"]);
+    // Unlike a mode, this refuses root too.
+    fs::remove_dir_all(&record).and_then(|()| fs::write(&record, "")).unwrap();
+    place.run("protect URL b.db -- true").fails(2, &["which deployment"]);
 }

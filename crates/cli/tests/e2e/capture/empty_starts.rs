@@ -69,15 +69,19 @@ fn unfinished_first_upload_is_not_protected_and_refuses_an_empty_start() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn new_database_whose_first_commit_was_cut_short_starts_empty() {
-    let place = Place::new(Kind::Server);
-    place.link.stalls_uploads.store(true, SeqCst);
-    let running = place.sidecar("URL old.db");
-    stock_write(&place.path("old.db"), BIG);
-    wait_for("a part", || (place.run("stream read URL").stdout.len() > 1_000).then_some(()));
-    drop(running);
-    place.sql("URL new.db --timeout-s 2 --must-exist", "new.db", CREATE).fails(3, &["--must-exist"]);
-    place.sql("URL new.db --timeout-s 3", "new.db", CREATE).fails(0, &["starts empty"]);
-    assert_eq!(place.restored("URL"), "1");
+    for (name, stream) in [("a.db", "URL"), ("", "URL/a.db")] {
+        let place = Place::new(Kind::Server);
+        place.link.stalls_uploads.store(true, SeqCst);
+        let running = place.sidecar(&format!("URL old/{name}"));
+        stock_write(&place.path("old/a.db"), BIG);
+        wait_for("a part", || (place.run(&format!("stream read {stream}")).stdout.len() > 1_000).then_some(()));
+        drop(running);
+        place
+            .sql(&format!("URL new/{name} --timeout-s 2 --must-exist"), "new/a.db", CREATE)
+            .fails(3, &["--must-exist"]);
+        place.sql(&format!("URL new/{name} --timeout-s 3"), "new/a.db", CREATE).fails(0, &["starts empty"]);
+        assert_eq!(place.restored(stream), "1");
+    }
 }
 
 #[test]
@@ -133,4 +137,29 @@ fn adopt_refills_a_bucket_that_was_emptied_under_its_writer() {
         place.follow(refused.fails(1, &["any mount", "replaces nothing"]), "--adopt").ok();
         assert_eq!(place.restored(stream), "1,2");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_machine_waits_for_the_bucket_of_its_directory() {
+    let mut place = Place::new(Kind::S3);
+    place.sql("URL old/", "old/a.db", CREATE).ok();
+    place.set_down(true);
+    let mut running = Running::spawn(&mut place.command("protect URL new/ -- true"));
+    running.wait_for("waiting up to 60 s");
+    place.set_down(false);
+    running.ends(0, "restored 1 database(s)");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn empty_start_leaves_its_url_free_for_a_key_and_advice_names_that_key() {
+    let place = Place::new(Kind::Folder);
+    fs::write(place.path("key"), "k".repeat(40)).unwrap();
+    place.run("protect URL a.db -- true").ok();
+    place.sql("URL a.db --key-file key --deployment production", "a.db", CREATE).ok();
+    fs::rename(place.path("replica/app"), place.path("replica/app-renamed")).unwrap();
+    let start = || place.sql("URL-renamed a.db --key-file key --deployment production", "a.db", ROWS);
+    place.follow(start().fails(1, &["bound_elsewhere"]), "set-url").ok();
+    assert_eq!(start().ok(), "1\n");
 }

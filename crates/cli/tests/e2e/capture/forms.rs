@@ -57,14 +57,14 @@ fn check_form(kind: Kind, name: &str, stream: &str) {
 
     // No commit shows the outage.
     let (path, port) = (format!("two/{name}"), free_port());
-    let _running = place.sidecar(&format!("URL {path} --metrics {port}"));
+    let running = place.sidecar(&format!("URL {path} --metrics {port}"));
     await_verdict(&place, &path, port, true);
     place.set_down(true);
     await_verdict(&place, &path, port, false);
-    if kind != Kind::Folder {
-        place.set_down(false);
-        await_verdict(&place, &path, port, true);
-    }
+    place.set_down(false);
+    await_verdict(&place, &path, port, true);
+    signal(&running.process, Signal::STOP);
+    wait_for("the suspension to show", || (place.run(&format!("db status {path} --check")).status == 5).then_some(()));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! The choice that loses nothing comes first, and any other says what it replaces.
 
 use super::context::Context;
+use crate::local::bind::bound_to;
 use crate::local::engine::StopCode;
 use highwater_client::backend::{Buckets, buckets_for};
 use std::fmt::Display;
@@ -44,8 +45,10 @@ pub(super) fn adopt(context: &Context, url: &str) -> String {
 
 /// A `db` command on the file, with further arguments.
 pub(super) fn on_file(context: &Context, command: &str, arguments: &[&str]) -> String {
+    let bound = bound_to(&*context.disk, &context.mirror.database).ok().flatten();
+    let key = bound.map(|binding| key_flag(&binding.url)).unwrap_or_default();
     let arguments = String::from_iter(arguments.iter().map(|argument| format!(" {}", quoted(argument))));
-    format!("`highwater db {command} {}{arguments}`", quoted(context.name()))
+    format!("`highwater db {command} {}{arguments}{key}`", quoted(context.name()))
 }
 
 pub(super) fn rollback(url: &str, commit: u64) -> String {

@@ -27,6 +27,8 @@ enum End {
     Unknown,
     Missing,
     At(Incarnation, Offset),
+    /// It ended there, and has been missing since. It may come back, as a mount does.
+    Lost(Incarnation, Offset),
 }
 
 impl End {
@@ -34,7 +36,8 @@ impl End {
     fn is_overtaken_by(self, now: Self) -> bool {
         match (self, now) {
             (Self::At(incarnation, end), Self::At(other, later)) => incarnation == other && later > end,
-            (Self::Missing, Self::At(_, later)) => later > Offset(0),
+            (Self::Lost(incarnation, end), Self::At(other, later)) if incarnation == other => later > end,
+            (Self::Missing | Self::Lost(..), Self::At(_, later)) => later > Offset(0),
             _ => false,
         }
     }
@@ -112,7 +115,10 @@ impl DirectoryStream {
         // A response that was delayed must not replace a later one.
         let mut known = lock(&self.known);
         if *known == before {
-            *known = now;
+            *known = match (before, now) {
+                (End::At(incarnation, end) | End::Lost(incarnation, end), End::Missing) => End::Lost(incarnation, end),
+                _ => now,
+            };
         }
         Ok(false)
     }
@@ -146,10 +152,13 @@ mod tests {
     #[test]
     fn only_a_later_start_fences() {
         let at = |seed, end| End::At(Incarnation::issue(&mut SplitMix::new(seed)), Offset(end));
-        for (before, now) in [(at(1, 10), at(1, 20)), (End::Missing, at(1, 10))] {
+        let lost = |end| End::Lost(Incarnation::issue(&mut SplitMix::new(1)), Offset(end));
+        for (before, now) in
+            [(at(1, 10), at(1, 20)), (lost(10), at(1, 20)), (lost(10), at(2, 10)), (End::Missing, at(1, 10))]
+        {
             assert!(before.is_overtaken_by(now), "{before:?}, {now:?}");
         }
-        for before in [End::Unknown, at(1, 20), at(2, 10)] {
+        for before in [End::Unknown, lost(20), at(1, 20), at(2, 10)] {
             assert!(!before.is_overtaken_by(at(1, 20)) && !before.is_overtaken_by(End::Missing), "{before:?}");
         }
     }

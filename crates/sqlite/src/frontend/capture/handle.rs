@@ -76,7 +76,7 @@ impl Capture {
         if let Some(parent) = file.parent() {
             access::create_directories(parent).map_err(BindError::io(&crate::local::engine::Layout::of(file)))?;
         }
-        let skips_missing = setup.skips_missing;
+        let (skips_missing, abandoned) = (setup.skips_missing, setup.abandoned.clone());
         let mut context = Context { setup: Some(setup), ..Context::new(file, options) };
         let folder_lock = context.lock()?;
         let undo = Undo::before_start(&context);
@@ -89,6 +89,7 @@ impl Capture {
             Prepared::Declined => return Ok(None),
             Prepared::Absent if skips_missing => {
                 undo.remove_folder(&context);
+                lock(&abandoned).extend(context.abandoned.map(|stream| (file.to_owned(), stream)));
                 return Ok(None);
             }
             Prepared::Absent => (None, Started::Empty),
@@ -108,7 +109,8 @@ impl Capture {
     /// # Errors
     /// The file was replicated before, so only a start can tell whether it continues its stream.
     pub fn start_new(url: &str, file: &Path, options: Options, setup: Setup) -> Result<Self> {
-        let context = Context { setup: Some(setup), ..Context::new(file, options) };
+        let abandoned = lock(&setup.abandoned).remove(file);
+        let context = Context { setup: Some(setup), abandoned, ..Context::new(file, options) };
         if context.has_mirror()? || context.source.meta.exists() {
             let text =
                 "has appeared beside the files of a replicated database. The next start compares it with its stream";

@@ -1,8 +1,11 @@
 //! How a capture is used, besides its options.
 
+use crate::local::bind::BoundStream;
 use highwater_api::copies::{CAPTURED_SUFFIX, PROTECTED_SUFFIX};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 /// What surrounds a capture.
 #[derive(Debug, Clone, Default)]
@@ -22,6 +25,9 @@ pub struct Setup {
     pub deployment: Option<String>,
     /// Is asked before each claim.
     pub claim_guard: Option<Arc<dyn ClaimGuard>>,
+    /// The streams that a start has skipped, by file, if they hold only the start of a first commit. All clones share
+    /// them, so that the application can create such a database later.
+    pub(super) abandoned: Arc<Mutex<BTreeMap<PathBuf, BoundStream>>>,
 }
 
 /// Keeps a capture from taking over a stream that belongs to another application.

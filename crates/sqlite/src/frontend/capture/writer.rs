@@ -20,6 +20,8 @@ pub struct WriterRecord {
     /// Existing databases whose first upload has begun and is not known to have ended. Each is a path in the
     /// directory, or empty for the database at the URL itself.
     pub transfers: BTreeSet<String>,
+    /// Its databases belong to a protected directory above it, which takes them back at its next start.
+    pub part: bool,
 }
 
 /// The stream that holds a [`WriterRecord`].

@@ -1,0 +1,45 @@
+//! A stream outlives its database, so a name can have been both a database and a folder of databases. Only the later
+//! of the two can be restored to it.
+
+use crate::error::Result;
+use crate::member::Directory;
+use highwater_base::Millis;
+use highwater_sqlite::batch::Until;
+use highwater_sqlite::capture::{CaptureError, Options};
+use highwater_sqlite::replicator::ConnectOptions;
+use highwater_sqlite::restore::history;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// Removes the earlier files of each such name. Their streams stay.
+pub(super) fn resolve(files: &mut BTreeSet<PathBuf>, directory: &Directory, options: &Options) -> Result<()> {
+    let folders = files.iter().flat_map(|file| file.ancestors().skip(1));
+    let names = BTreeSet::from_iter(folders.filter(|folder| files.contains(*folder)).map(Path::to_owned));
+    for name in names {
+        let below = Vec::from_iter(files.iter().filter(|file| file.starts_with(&name) && **file != name).cloned());
+        let last_commit = |file: &PathBuf| last_commit(&directory.name(file)?.url, options);
+        // What is here is never displaced.
+        let is_folder = match name.symlink_metadata() {
+            Ok(found) => found.is_dir(),
+            Err(_) => {
+                below.iter().map(last_commit).collect::<Result<Vec<_>>>()?.into_iter().max().flatten()
+                    >= last_commit(&name)?
+            }
+        };
+        for file in if is_folder { vec![name.clone()] } else { below } {
+            let kind = if is_folder { "folder" } else { "database" };
+            log!(
+                "warning: {} is not restored, because {} has become a {kind}",
+                directory.name(&file)?.url,
+                name.display()
+            );
+            files.remove(&file);
+        }
+    }
+    Ok(())
+}
+
+fn last_commit(url: &str, options: &Options) -> Result<Option<Millis>> {
+    let client = ConnectOptions { client: highwater_client::Options::from_environment(), nodes: options.nodes.clone() };
+    Ok(history(url, client, Until::END, 1, &mut |_| ()).map_err(CaptureError::from)?.last.time)
+}

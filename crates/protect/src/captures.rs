@@ -52,8 +52,14 @@ impl Captures {
             captures.step(Input::Joined(database.name.file.clone(), origin, database));
         }
         let (follower, reporter) = (captures.clone(), captures.clone());
-        std::thread::Builder::new().name("members".into()).spawn(move || follower.follow_members(&alarms))?;
-        std::thread::Builder::new().name("reports".into()).spawn(move || reporter.follow_streams())?;
+        std::thread::Builder::new()
+            .name("members".into())
+            .spawn(move || follower.follow_members(&alarms))
+            .map_err(Error::no_thread)?;
+        std::thread::Builder::new()
+            .name("reports".into())
+            .spawn(move || reporter.follow_streams())
+            .map_err(Error::no_thread)?;
         Ok(captures)
     }
 

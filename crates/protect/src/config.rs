@@ -23,6 +23,8 @@ pub struct Config {
     pub target: Target,
     /// Further databases, each after its URL.
     pub also: Vec<(String, PathBuf)>,
+    /// The patterns of `--leave-alone`.
+    pub left_alone: Vec<String>,
     /// The program and its arguments. Without one, the run lasts until a signal.
     pub command: Vec<OsString>,
     /// The name with which the URLs are marked.

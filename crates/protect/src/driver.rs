@@ -5,20 +5,23 @@ use crate::error::{Error, Result};
 use crate::machine::{Decision, Input, Machine, Origin, Output};
 use crate::tree::Tree;
 use crate::tree::files::Files;
+use highwater_sqlite::capture::Sidecar;
 use std::path::Path;
 
 /// Runs the captures and the program.
 pub(crate) trait Host {
     type Handle: Clone;
 
-    /// Captures a database that the program has created. It waits for no request.
-    fn start(&mut self, file: &Path) -> Result<Self::Handle>;
+    /// Captures a database that the program has created. It waits for no request. `None` if the file is gone, or
+    /// may be a member that has just moved.
+    fn start(&mut self, file: &Path) -> Result<Option<Self::Handle>>;
+    fn note(&mut self, member: &Self::Handle, sidecar: Sidecar);
     fn wake(&mut self, member: &Self::Handle) -> Result<()>;
     /// Returns whether the stream has all its commits, and it now sleeps.
     fn try_sleep(&mut self, member: &Self::Handle) -> bool;
     /// Returns whether it may go on sleeping.
     fn check_sleep(&mut self, member: &Self::Handle) -> bool;
-    /// Ends its capture if its file is gone and closed. Returns whether it did.
+    /// Ends its capture if its file has left its name, and is closed. Returns whether it did.
     fn remove_if_deleted(&mut self, member: &Self::Handle) -> Result<bool>;
     /// It never waits, and is `false` if in doubt.
     fn has_nothing_pending(&self, member: &Self::Handle) -> bool;
@@ -84,14 +87,23 @@ impl<F: Files, H: Host> Driver<F, H> {
                 Some(Input::Examined(purpose, changes))
             }
             (Output::Wake(member), _) => host.wake(&member.handle).map(|()| None)?,
-            (Output::RemoveIfDeleted(member), _) => {
+            (Output::Note(file, sidecar), _) => {
+                if let Some(member) = machine.members().get(&file) {
+                    host.note(&member.handle, sidecar);
+                }
+                None
+            }
+            (Output::RemoveIfDeleted(member), Some(tree)) => {
                 let is_removed = host.remove_if_deleted(&member.handle)?;
+                // Another file may have its name, and no further event would show that.
+                tree.revisited.extend(is_removed.then(|| member.file.clone()));
                 is_removed.then_some(Input::Removed(member.file))
             }
             (Output::Start(_), Some(tree)) if !machine.has_room() => return Err(too_many_databases(&tree.root)),
-            (Output::Start(file), _) => {
+            (Output::Start(file), Some(tree)) => {
                 let handle = host.start(&file)?;
-                Some(Input::Joined(file, Origin::Created, handle))
+                tree.revisited.extend(handle.is_none().then(|| file.clone()));
+                Some(handle.map_or(Input::Vanished, |handle| Input::Joined(file, Origin::Created, handle)))
             }
             (Output::Settle(purpose), _) => Some(Input::Settled(purpose)),
             // The watch precedes the capture's last look at its files. So each commit is either in the stream by then,

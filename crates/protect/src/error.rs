@@ -46,6 +46,11 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn no_thread(error: std::io::Error) -> Self {
+        let advice = "Raise the limit on tasks (TasksMax, --pids-limit or ulimit -u), or use --exclude";
+        Self::Other(format!("cannot start a thread: {error}. {advice}"))
+    }
+
     /// The code in the manual and in the metrics.
     #[must_use]
     pub fn code(&self) -> &str {

@@ -25,6 +25,7 @@
 #[macro_use]
 mod log;
 
+mod arrival;
 mod captures;
 mod config;
 mod driver;

@@ -9,6 +9,7 @@
 use crate::config::DATABASES_MAX;
 use crate::error::Error;
 use highwater_base::planted::{Bug, active};
+use highwater_sqlite::capture::Sidecar;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -46,6 +47,8 @@ pub(crate) struct Changes {
     pub touched: BTreeSet<PathBuf>,
     /// The databases that are not members.
     pub created: BTreeSet<PathBuf>,
+    /// The files beside which SQLite has worked.
+    pub sidecars: BTreeSet<(PathBuf, Sidecar)>,
     /// A member may be gone.
     pub has_removal: bool,
 }
@@ -82,6 +85,8 @@ pub(crate) enum Input<H> {
     Examined(Purpose, Changes),
     Settled(Purpose),
     Removed(PathBuf),
+    /// A new database cannot join before the directory is examined again.
+    Vanished,
     /// It has had nothing to do for a while.
     Idle(PathBuf),
     Slept(PathBuf),
@@ -105,8 +110,10 @@ pub(crate) enum Output<H> {
     Wake(Member<H>),
     /// Results in `Removed` if its file is gone and closed.
     RemoveIfDeleted(Member<H>),
-    /// Results in `Joined`.
+    /// Results in `Joined` or `Vanished`.
     Start(PathBuf),
+    /// Tells the member with this file, if there is one, how it is used.
+    Note(PathBuf, Sidecar),
     /// Results in `Settled`.
     Settle(Purpose),
     /// Results in `Slept` if it is watched, and the stream has all its commits.
@@ -222,6 +229,10 @@ impl<H: Clone> Machine<H> {
             Input::Examined(purpose, changes) => self.apply(purpose, changes),
             Input::Settled(purpose) => self.settle(now_ms, purpose),
             Input::Removed(file) => self.remove(&file),
+            Input::Vanished => {
+                self.has_removed = true;
+                Vec::new()
+            }
             Input::Idle(file) => self.try_sleep(&file),
             Input::Slept(file) => {
                 let was_awake = self.awake.remove(&file);
@@ -261,10 +272,11 @@ impl<H: Clone> Machine<H> {
         // No event shows the close of a database that was deleted while it was open.
         let may_have_closed = !self.stopped.is_empty() || matches!(purpose, Purpose::Retry { .. } | Purpose::Close);
         // Before the starts, because a removal moves the `-wal` of a renamed database into its file.
-        if changes.has_removal || may_have_closed {
+        if changes.has_removal || may_have_closed || !changes.created.is_empty() {
             outputs.extend(self.awake().cloned().map(Output::RemoveIfDeleted));
         }
         outputs.extend(changes.created.into_iter().map(Output::Start));
+        outputs.extend(changes.sidecars.into_iter().map(|(file, sidecar)| Output::Note(file, sidecar)));
         outputs.push(Output::Settle(purpose));
         outputs
     }

@@ -1,17 +1,28 @@
 //! Starts and ends the captures of real files.
 
+use crate::arrival;
 use crate::driver::Host;
 use crate::error::{Error, Result};
 use crate::inventory::DirectoryRecord;
 use crate::names::stream_url;
 use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
+use crate::tree::classify::{has_stream, is_database};
+use crate::tree::exclude::is_excluded;
+use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Capture, Event, Options, Setup, key_flag, quoted};
+use highwater_sqlite::capture::{Capture, Event, Options, Setup, Sidecar, key_flag, quoted};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// A program that moves or deletes a database does so file by file, and fails if capture removes one first.
+const REMOVAL_PAUSE: Duration = Duration::from_millis(50);
+/// It may also close the database only afterwards, as by starting itself again.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A database and its stream.
 #[derive(Clone)]
@@ -28,12 +39,23 @@ impl Named {
     pub fn is_in_directory(&self) -> bool {
         !self.relative.is_empty()
     }
+
+    /// A file of the command line matches by its name, or by its path as it could have been given.
+    pub fn matches(&self, patterns: &[String]) -> bool {
+        if self.is_in_directory() {
+            return is_excluded(patterns, self.relative.as_ref());
+        }
+        let bases = std::env::current_dir().into_iter().chain([PathBuf::from("/")]);
+        bases.filter_map(|base| self.file.strip_prefix(base).ok()).any(|path| is_excluded(patterns, path))
+    }
 }
 
 /// Maps the files of a protected directory to streams.
 #[derive(Clone)]
 pub(crate) struct Directory {
     pub root: PathBuf,
+    /// The start found nothing there, so it gets its recorded owner and mode.
+    pub is_new: bool,
     pub excluded: Vec<String>,
     pub ownership: Arc<Ownership>,
 }
@@ -87,6 +109,12 @@ pub(crate) struct Launcher {
     /// Signals that a database has a [`Database::stop_reason`].
     pub alarm: Sender<()>,
     pub stop_program: Box<dyn Fn() + Send + Sync>,
+    pub is_stopping: bool,
+    /// The new databases that wait for one more examination.
+    pub deferred: BTreeSet<PathBuf>,
+    pub left_alone: Vec<String>,
+    /// When the last removal ended. Those that follow at once share its pause.
+    pub paused_at: Option<Instant>,
 }
 
 impl Launcher {
@@ -112,6 +140,8 @@ impl Launcher {
         let mut setup = self.setup.clone();
         setup.claim_guard = Some(guard.clone());
         setup.has_responded = name.ownership.has_responded();
+        setup.root = self.directory.as_ref().filter(|_| name.is_in_directory()).map(|directory| directory.root.clone());
+        setup.leaves_alone = name.matches(&self.left_alone);
         let options = Options { report: Arc::new(report), ..self.options.clone() };
         let Some(capture) = start(&name, options, setup)? else { return Ok(None) };
         match &self.directory {
@@ -122,20 +152,58 @@ impl Launcher {
         }
         Ok(Some(Arc::new(Database { name, capture, has_stopped, guard })))
     }
+
+    /// Whether its capture can end while the program goes on.
+    fn await_removal(&self, database: &Database) -> bool {
+        let capture = &database.capture;
+        // What replaces a database that was lost while open must not replace its stream's too.
+        if self.is_stopping || !database.name.is_in_directory() {
+            return capture.is_deleted();
+        }
+        if !capture.has_left() {
+            return false;
+        }
+        if self.paused_at.is_none_or(|at| at.elapsed() >= REMOVAL_PAUSE) {
+            std::thread::sleep(REMOVAL_PAUSE);
+        }
+        let started = Instant::now();
+        while !capture.is_closed() && started.elapsed() < CLOSE_TIMEOUT {
+            std::thread::sleep(REMOVAL_PAUSE);
+        }
+        capture.is_closed()
+    }
 }
 
 impl Host for Launcher {
     type Handle = Arc<Database>;
 
-    fn start(&mut self, file: &Path) -> Result<Arc<Database>> {
+    fn start(&mut self, file: &Path) -> Result<Option<Arc<Database>>> {
+        let mut namesakes = self.registry.databases.locked().clone();
+        namesakes.retain(|it| it.name.file.file_name() == file.file_name());
+        if !namesakes.is_empty() {
+            arrival::await_folder(file);
+        }
+        // The examination may have found it under its new name before the event of the move.
+        let was_deferred = self.deferred.remove(file);
+        if !was_deferred && has_stream(&OsFiles::default(), file) && namesakes.iter().any(|it| it.capture.has_left()) {
+            self.deferred.insert(file.to_owned());
+            return Ok(None);
+        }
         let name = self.directory.as_ref().expect("only a directory gains members").name(file)?;
-        // A new database never claims an existing stream, so only a folder above it can have another owner.
+        // A new database claims no stream that this run has not had, so only a folder above it can have another owner.
         let is_listed = !name.relative.contains('/');
         let start = |name: &Named, options, setup| Ok(Some(Capture::start_new(&name.url, &name.file, options, setup)?));
-        let database = self.launch(name, is_listed, start)?.expect("that start is never skipped");
+        let database = match self.launch(name, is_listed, start) {
+            Err(_) if !file.exists() => return Ok(None),
+            started => started?.expect("that start is never skipped"),
+        };
         log!("capturing {} to {}", file.display(), database.name.url);
         self.registry.databases.locked().push(database.clone());
-        Ok(database)
+        Ok(Some(database))
+    }
+
+    fn note(&mut self, database: &Arc<Database>, sidecar: Sidecar) {
+        database.capture.note(sidecar);
     }
 
     fn wake(&mut self, database: &Arc<Database>) -> Result<()> {
@@ -153,15 +221,17 @@ impl Host for Launcher {
     }
 
     fn remove_if_deleted(&mut self, database: &Arc<Database>) -> Result<bool> {
-        if !database.capture.is_deleted() {
+        let is_removed = self.await_removal(database);
+        if !is_removed {
             return Ok(false);
         }
         let _reporting = self.registry.reporting.locked();
         let finished = database.capture.finish_deleted();
         self.registry.databases.locked().retain(|other| !Arc::ptr_eq(other, database));
+        self.paused_at = Some(Instant::now());
         finished?;
         // A start that failed may have left a stream without a database.
-        if database.capture.has_existed() {
+        if database.capture.has_existed() && !is_database(&OsFiles::default(), &database.name.file) {
             let Named { url, file, .. } = &database.name;
             log!(
                 "{} was deleted or renamed. The next start restores it, unless you run `highwater db delete {}{}`",
@@ -178,6 +248,7 @@ impl Host for Launcher {
     }
 
     fn stop_program(&mut self) {
+        self.is_stopping = true;
         (self.stop_program)();
     }
 }

@@ -4,15 +4,18 @@ use crate::captures::Captures;
 use crate::config::{Catalog, Config, Target};
 use crate::error::Error;
 use crate::gate::Gates;
-use crate::member::{Database, Launcher};
+use crate::member::{Database, Directory, Launcher};
 use crate::metrics::{self, Waits};
 use crate::start;
 use crate::supervisor::{self, STOP_GRACE, Supervisor};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Setup, Usage};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
+use std::thread::{Builder, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 const STOP_POLL: Duration = Duration::from_millis(20);
@@ -67,7 +70,11 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
     let stopped = end.clone();
     let launcher = Launcher {
         options: config.options.clone(),
-        setup: setup(config),
+        setup: setup(config, checked.directory.as_ref()),
+        left_alone: config.left_alone.clone(),
+        is_stopping: false,
+        deferred: BTreeSet::new(),
+        paused_at: None,
         directory: checked.directory.clone(),
         registry: Arc::default(),
         alarm,
@@ -99,18 +106,19 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         drop(ended.recv());
         None
     } else {
-        run_command(supervisor, &config.command, ended, finished)
+        run_command(supervisor, &config.command, ended, finished)?
     };
     gates.close(!config.command.is_empty());
     Ok(close(config, &captures, status))
 }
 
-fn setup(config: &Config) -> Setup {
+fn setup(config: &Config, directory: Option<&Directory>) -> Setup {
     let mut setup = Setup::default();
     setup.has_gate = !config.gate.routes.is_empty();
     setup.is_required = config.target != Target::Exec;
     setup.usage = matches!(config.target, Target::Directory { .. }).then(Usage::default);
     setup.deployment.clone_from(&config.deployment);
+    setup.new_directories.locked().extend(directory.filter(|it| it.is_new).map(|it| it.root.clone()));
     setup
 }
 
@@ -120,7 +128,7 @@ fn run_command(
     command: &[OsString],
     ended: Receiver<End>,
     finished: impl FnOnce(),
-) -> Option<i32> {
+) -> Result<Option<i32>, Error> {
     let watch = move || {
         if !matches!(ended.recv(), Ok(End::CaptureStopped)) {
             return false;
@@ -141,12 +149,12 @@ fn run_command(
         }
     };
     std::thread::scope(|scope| {
-        let watcher = scope.spawn(watch);
+        let watcher = Builder::new().spawn_scoped(scope, watch).map_err(Error::no_thread)?;
         // A process that the command leaves behind would write without protection.
         let status = supervisor.run_and_stop_if(command, || true);
         finished();
         let was_stopped = watcher.join().unwrap_or(false);
-        (!was_stopped).then_some(status)
+        Ok((!was_stopped).then_some(status))
     })
 }
 
@@ -172,8 +180,14 @@ fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
 /// Finishes all databases at once, so that they share the timeout.
 fn finish(databases: &[Arc<Database>]) -> Ending {
     let results = std::thread::scope(|scope| {
-        let threads = Vec::from_iter(databases.iter().map(|database| scope.spawn(|| database.capture.finish())));
-        Vec::from_iter(threads.into_iter().map(|thread| thread.join().expect("finishing a capture does not panic")))
+        let threads =
+            Vec::from_iter(databases.iter().map(|it| (it, Builder::new().spawn_scoped(scope, || it.capture.finish()))));
+        // Without a thread, a database still gets its last commits sent.
+        let join = |(database, thread): (&Arc<Database>, io::Result<ScopedJoinHandle<'_, _>>)| match thread {
+            Ok(thread) => thread.join().expect("finishing a capture does not panic"),
+            Err(_) => database.capture.finish(),
+        };
+        Vec::from_iter(threads.into_iter().map(join))
     });
     let commits = results.iter().flatten().filter(|done| done.lsn > 0).map(|done| done.commits).max();
     let mut ending = Ending { is_unwritten: commits == Some(0), ..Ending::default() };

@@ -1,9 +1,9 @@
-//! Keeps a restored database as private as its original.
+//! Keeps a restored database as private as its original, and in its journal mode.
 
 use crate::exit;
 use anyhow::Result;
 use highwater_client::Nodes;
-use highwater_sqlite::capture::{CaptureError, Options, umask_for_restore};
+use highwater_sqlite::capture::{CaptureError, Options, restore_journal_mode, umask_for_restore};
 use rustix::fs::{Mode, RawMode};
 use rustix::process::umask;
 use std::path::Path;
@@ -38,5 +38,12 @@ impl Privacy {
 impl Drop for Privacy {
     fn drop(&mut self) {
         umask(self.before);
+    }
+}
+
+/// Makes a plain copy equal to a file that capture has only watched. The copy is whole without that.
+pub(super) fn keep_journal_mode(url: &str, file: &Path, nodes: Option<Nodes>) {
+    if let Err(error) = restore_journal_mode(url, file, &Options { nodes, timeout: TIMEOUT, ..Options::default() }) {
+        eprintln!("highwater: warning: {} is in WAL mode, whatever its original had: {error}", file.display());
     }
 }

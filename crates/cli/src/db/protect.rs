@@ -15,7 +15,7 @@ use std::time::Duration;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Stream URL or path on a server, s3://BUCKET/PATH or file:///PATH. Each database of a directory gets a stream below it
+    /// Stream URL or path on a server, s3://BUCKET/PATH, gs://, az:// or file:///PATH. Each database of a directory gets a stream below it
     url: String,
     /// Database file, or a directory if it is one or ends with /; restored as needed
     #[arg(value_name = "PATH")]
@@ -79,10 +79,6 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if matches!(target, Target::File) && !exclude.is_empty() {
         let text = format!("--exclude needs a directory; end {} with a slash if it is one", file.display());
         return Err(exit::with(Status::Wrong, text));
-    }
-    if is_directory {
-        // Otherwise the arenas of many threads keep the buffers of the start.
-        highwater_allocator::share_large_blocks();
     }
     capture::run(&supervisor, flags, target, (url, file), command, options)
 }

@@ -2,7 +2,7 @@
 
 use super::list::{Below, explain_directory};
 use super::local::disk;
-use super::privacy::Privacy;
+use super::privacy::{Privacy, keep_journal_mode};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
@@ -27,8 +27,11 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
     let nodes = client.nodes.clone();
     let _privacy = Privacy::of_original(url, file, nodes.clone())?;
     let restored = restore::restore_as(&disk(), url, file, mode, client, &mut report)
-        .map_err(|error| explain_directory(exit::of(StreamError::code)(error), url, nodes, RESTORE_ALL))?;
+        .map_err(|error| explain_directory(exit::of(StreamError::code)(error), url, nodes.clone(), RESTORE_ALL))?;
     drop(progress);
+    if mode != RestoreMode::Bound {
+        keep_journal_mode(url, file, nodes);
+    }
     let seconds = begun.elapsed().as_secs_f64();
     if mode != RestoreMode::Bound && file_may_have_outbox(&*disk(), file).unwrap_or(false) {
         eprintln!(
@@ -87,7 +90,9 @@ pub fn directory(
         let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
         let url = super::names::stream_url(url, name);
         let _privacy = Privacy::of_original(&url, file, nodes.cloned())?;
-        Ok(restore::restore_as(&disk(), &url, file, mode, client, &mut report)?.lsn)
+        let restored = restore::restore_as(&disk(), &url, file, mode, client, &mut report)?;
+        keep_journal_mode(&url, file, nodes.cloned());
+        Ok(restored.lsn)
     };
     let mut results = Vec::new();
     let mut failed = 0;

@@ -55,10 +55,18 @@ pub(crate) fn check(config: &Config, catalog: &dyn Catalog) -> Result<Checked> {
         catalog.probe(&ownership.url)?;
     }
     if let Some(excluded) = excluded {
+        let is_new = directory::is_new(&config.path);
         let tree = directory::open(&config.path, excluded)?;
         let ownership = checked.ownerships[0].clone();
-        checked.directory = Some(Directory { root: tree.root.clone(), excluded: excluded.clone(), ownership });
+        checked.directory = Some(Directory { root: tree.root.clone(), excluded: excluded.clone(), ownership, is_new });
         checked.tree = Some(tree);
+    }
+    // The mistake would switch the file to WAL mode.
+    if excluded.is_none()
+        && !config.left_alone.is_empty()
+        && !checked.named.iter().any(|it| it.matches(&config.left_alone))
+    {
+        return Err(Error::Usage("--leave-alone matches no database; give it the file's name".to_owned()));
     }
     if config.target == Target::File {
         warn_of_neighbors(&checked.named);

@@ -14,11 +14,20 @@ use crate::tree::files::OsFiles;
 use highwater_sqlite::capture::{DirectoryStream, Started, create_directories};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
+use std::fs::ReadDir;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Enough for the most databases, and for the gate.
 const DESCRIPTORS_WANTED: u64 = 65_536;
+
+/// Whether it is missing, or is as a new volume leaves it: empty, and only root's to write.
+pub(super) fn is_new(path: &Path) -> bool {
+    let Ok(found) = path.metadata() else { return true };
+    let is_empty = |mut entries: ReadDir| entries.all(|entry| entry.is_ok_and(|it| it.file_name() == "lost+found"));
+    found.uid() == 0 && found.mode() & 0o7777 == 0o755 && path.read_dir().is_ok_and(is_empty)
+}
 
 pub(super) fn open(path: &Path, excluded: &[String]) -> Result<Tree<OsFiles>> {
     let cannot_open = Error::io(format!("cannot open the directory {}", path.display()));

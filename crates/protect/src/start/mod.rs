@@ -111,9 +111,21 @@ impl Start<'_> {
     fn start_all(&self, planned: Vec<Planned>) -> Result<()> {
         let agreement = &Agreement::among(planned.len());
         let results = std::thread::scope(|scope| {
-            let threads =
-                Vec::from_iter(planned.into_iter().map(|it| scope.spawn(move || self.start_one(it, agreement))));
-            Vec::from_iter(threads.into_iter().map(|thread| thread.join().expect("starting a capture does not panic")))
+            let mut threads = Vec::new();
+            let mut results = Vec::new();
+            for it in planned {
+                match std::thread::Builder::new().spawn_scoped(scope, move || self.start_one(it, agreement)) {
+                    Ok(thread) => threads.push(thread),
+                    Err(error) => {
+                        // It votes against, or the others would wait for it.
+                        drop(agreement.voter());
+                        results.push(Err(Error::no_thread(error)));
+                        break;
+                    }
+                }
+            }
+            results.extend(threads.into_iter().map(|thread| thread.join().expect("starting a capture does not panic")));
+            results
         });
         let mut failure = self.entered.get().cloned().and_then(Result::err);
         for result in results {

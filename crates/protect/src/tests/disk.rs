@@ -112,7 +112,7 @@ impl Files for SharedDisk {
 
     fn head(&self, file: &Path, bytes_max: usize) -> io::Result<Head> {
         let disk = self.disk.borrow();
-        let header = [&b"SQLite format 3\0"[..], &[0; 84]].concat();
+        let header = [&b"SQLite format 3\0"[..], &[2, 0, 2, 2], &[0; 492]].concat();
         let mut bytes = match disk.inodes[*disk.files.get(file).ok_or(ErrorKind::NotFound)?].content {
             Content::Empty => Vec::new(),
             Content::Partial(_) => header[..50].to_vec(),
@@ -127,6 +127,10 @@ impl Files for SharedDisk {
 
     fn resolve(&self, _link: &Path) -> io::Result<PathBuf> {
         unreachable!("it has no links")
+    }
+
+    fn is_writable(&self, _: &Path) -> bool {
+        true
     }
 
     fn has_hard_links(&self, _file: &Path) -> bool {

@@ -54,13 +54,15 @@ struct SimulatedHost {
 impl Host for SimulatedHost {
     type Handle = Handle;
 
-    fn start(&mut self, file: &Path) -> Result<Handle> {
+    fn start(&mut self, file: &Path) -> Result<Option<Handle>> {
         let mut disk = self.disk.borrow_mut();
         for suffix in PRIVATE_FILES {
             disk.create(&with_suffix(file, suffix), Content::Private);
         }
-        Ok(Rc::new(RefCell::new(Capture::new(&self.store, &disk, file, self.program.random.next_u64()))))
+        Ok(Some(Rc::new(RefCell::new(Capture::new(&self.store, &disk, file, self.program.random.next_u64())))))
     }
+
+    fn note(&mut self, _: &Handle, _: highwater_sqlite::capture::Sidecar) {}
 
     fn wake(&mut self, capture: &Handle) -> Result<()> {
         self.trace.push("wake");
@@ -163,7 +165,7 @@ impl World {
             SimulatedHost { disk: disk.clone(), store: store.clone(), program, is_stopped: false, trace: Vec::new() };
         let mut driver = Driver::new(Some(tree), host);
         for file in databases {
-            let handle = driver.host.start(&file).expect("it starts");
+            let handle = driver.host.start(&file).ok().flatten().expect("it starts");
             driver.step(0, Input::Joined(file, Origin::Found, handle));
         }
         let fault_percent = seed % 3;

@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 const MAGIC: &[u8] = b"SQLite format 3\0";
 /// The fourth byte gives the byte order. Source: SQLite, "Database File Format", section 4.1.
 const WAL_MAGIC: &[u8] = &[0x37, 0x7f, 0x06];
-const HEADER_BYTES: usize = 100;
+pub(super) const HEADER_BYTES: usize = 100;
 /// Offsets of header fields. Source: the same, section 1.3.
 const PAGE_SIZE: usize = 16;
+const VERSIONS: std::ops::Range<usize> = 18..20;
 const CHANGE_COUNTER: usize = 24;
 const PAGES: usize = 28;
 const PAGES_VALID_FOR: usize = 92;
@@ -37,6 +38,10 @@ pub enum Uncovered {
     Empty,
     /// It begins like a database, but is still being written or was cut short.
     Incomplete,
+    /// It begins like a database, but SQLite could not write to it.
+    Damaged,
+    /// A database whose name or folder keeps it from being captured.
+    Unsupported,
     /// A symbolic link to another path of the directory.
     Link,
     /// A symbolic link that leaves the directory, or has no target yet.
@@ -61,7 +66,15 @@ impl Uncovered {
     /// Whether commits may go there. The directory then counts as not protected.
     #[must_use]
     pub fn is_gap(self) -> bool {
-        matches!(self, Self::LinkToDatabase | Self::Hidden | Self::Encrypted | Self::OtherOwner | Self::NoStream)
+        matches!(
+            self,
+            Self::LinkToDatabase
+                | Self::Hidden
+                | Self::Encrypted
+                | Self::OtherOwner
+                | Self::NoStream
+                | Self::Unsupported
+        )
     }
 
     /// Continues a sentence that starts with the path.
@@ -71,6 +84,8 @@ impl Uncovered {
             Self::Plain => "is not a database",
             Self::Empty => "has no contents",
             Self::Incomplete => "is not a complete database",
+            Self::Damaged => "has a damaged database header",
+            Self::Unsupported => "is a database that cannot be captured under its name or in its folder",
             Self::Link => "is a symbolic link",
             Self::LinkOutside => "is a symbolic link that leaves the directory",
             Self::LinkToDatabase => "is a symbolic link that leads to a database outside the directory",
@@ -87,7 +102,9 @@ impl Uncovered {
 pub(super) fn content(files: &impl Files, path: &Path) -> io::Result<Option<Uncovered>> {
     let head = files.head(path, HEADER_BYTES)?;
     let wal = with_suffix(path, "-wal");
-    let content = classify(&head.bytes, head.file_bytes, || files.exists(&wal));
+    let content = classify(&head.bytes, head.file_bytes, || {
+        files.head(&wal, 0).is_ok_and(|wal| wal.file_bytes > 0) || files.exists(&with_suffix(path, "-journal"))
+    });
     let has_frames = || files.head(&wal, WAL_MAGIC.len()).is_ok_and(|wal| wal.bytes == WAL_MAGIC);
     Ok(if content == Some(Uncovered::Plain) && has_frames() { Some(Uncovered::Encrypted) } else { content })
 }
@@ -96,7 +113,7 @@ pub(crate) fn is_database(files: &impl Files, path: &Path) -> bool {
     content(files, path).is_ok_and(|content| content.is_none())
 }
 
-fn classify(header: &[u8], file_bytes: u64, has_wal: impl FnOnce() -> bool) -> Option<Uncovered> {
+fn classify(header: &[u8], file_bytes: u64, has_journal: impl FnOnce() -> bool) -> Option<Uncovered> {
     if header.is_empty() {
         return Some(Uncovered::Empty);
     }
@@ -113,9 +130,13 @@ fn classify(header: &[u8], file_bytes: u64, has_wal: impl FnOnce() -> bool) -> O
         1 => 65_536,
         size => u64::from(size),
     };
+    if page_size < 512 || !page_size.is_power_of_two() || header[VERSIONS].iter().any(|it| !matches!(it, 1 | 2)) {
+        return Some(Uncovered::Damaged);
+    }
     // A file that is being copied has its header before its end.
-    let is_short = word(CHANGE_COUNTER) == word(PAGES_VALID_FOR) && file_bytes < u64::from(word(PAGES)) * page_size;
-    (is_short && !has_wal()).then_some(Uncovered::Incomplete)
+    let pages = if word(CHANGE_COUNTER) == word(PAGES_VALID_FOR) { word(PAGES).max(1) } else { 1 };
+    let is_short = file_bytes < u64::from(pages) * page_size;
+    (is_short && !has_journal()).then_some(Uncovered::Incomplete)
 }
 
 /// The database whose capture folder this is. An application's own folder can have such a name too.
@@ -176,6 +197,7 @@ mod tests {
     fn every_prefix_of_a_database_is_incomplete() {
         let mut file = [MAGIC, &[0; 8_192 - 16]].concat();
         file[PAGE_SIZE] = 16;
+        file[VERSIONS].fill(1);
         file[PAGES + 3] = 2;
         let at = |file: &[u8], length: usize| classify(&file[..length.min(HEADER_BYTES)], length as u64, || false);
         assert_eq!(at(&file, 0), Some(Uncovered::Empty));

@@ -1,6 +1,8 @@
 //! The file system as the walker sees it. The simulation has one in memory.
 
 use crate::platform::{Watch, Watcher};
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -29,6 +31,7 @@ pub(crate) trait Files {
     fn head(&self, file: &Path, bytes: usize) -> io::Result<Head>;
     fn resolve(&self, link: &Path) -> io::Result<PathBuf>;
     fn has_hard_links(&self, file: &Path) -> bool;
+    fn is_writable(&self, directory: &Path) -> bool;
     /// The device and the inode.
     fn identity(&self, path: &Path) -> Option<(u64, u64)>;
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()>;
@@ -73,6 +76,10 @@ impl Files for OsFiles {
 
     fn resolve(&self, link: &Path) -> io::Result<PathBuf> {
         link.canonicalize()
+    }
+
+    fn is_writable(&self, directory: &Path) -> bool {
+        !matches!(accessat(CWD, directory, Access::WRITE_OK, AtFlags::EACCESS), Err(Errno::ACCESS | Errno::ROFS))
     }
 
     fn has_hard_links(&self, file: &Path) -> bool {

@@ -13,7 +13,9 @@ use crate::platform::Watch;
 use classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES, WAL_SUFFIXES, with_suffix, without_suffix};
 use files::{Files, Kind};
 use highwater_base::planted::{Bug, active};
+use highwater_sqlite::capture::Sidecar;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use walk::{Found, Walk};
 
@@ -21,6 +23,9 @@ use walk::{Found, Walk};
 const NAMES_MAX: usize = 8;
 /// Paths that one call of [`Tree::recheck`] examines.
 const RECHECKS_MAX: usize = 8;
+
+const SIDECARS: [(&str, Sidecar); 3] =
+    [("-journal", Sidecar::Journal), ("-shm", Sidecar::WalIndex), (".lock", Sidecar::DotLock)];
 
 pub(crate) struct Tree<F> {
     files: F,
@@ -31,6 +36,10 @@ pub(crate) struct Tree<F> {
     pub foreign: BTreeSet<PathBuf>,
     /// The paths that are gaps, or can become one without an event.
     doubtful: BTreeMap<PathBuf, Uncovered>,
+    /// The paths that the next examination includes without an event.
+    pub revisited: BTreeSet<PathBuf>,
+    /// The header with which each [unsupported](Uncovered::Unsupported) database was found.
+    headers: BTreeMap<PathBuf, Vec<u8>>,
     recheck_turn: usize,
     /// The entries of the root that the log has named for their plain files.
     named: BTreeSet<String>,
@@ -48,6 +57,8 @@ impl<F: Files> Tree<F> {
             excluded: excluded.to_vec(),
             foreign: BTreeSet::new(),
             doubtful: BTreeMap::new(),
+            revisited: BTreeSet::new(),
+            headers: BTreeMap::new(),
             recheck_turn: 0,
             named: BTreeSet::new(),
             plain_warnings: 0,
@@ -84,8 +95,13 @@ impl<F: Files> Tree<F> {
     /// Makes [`Self::changes`] report the next change to any of a member's files. Returns whether it can.
     pub fn watch_member(&mut self, file: &Path) -> bool {
         let mut paths = ["", WAL_SUFFIXES[0], WAL_SUFFIXES[1]].into_iter().map(|suffix| with_suffix(file, suffix));
-        paths.all(|path| self.files.watch(&path, Watch::NextChange).is_ok())
-            && self.files.watch(&with_suffix(file, CAPTURE_SUFFIX), Watch::Entries).is_ok()
+        // The folder's watch shows the creation of a `-wal`.
+        paths.all(|path| {
+            self.files
+                .watch(&path, Watch::NextChange)
+                .err()
+                .is_none_or(|error| error.kind() == ErrorKind::NotFound && path != file)
+        }) && self.files.watch(&with_suffix(file, CAPTURE_SUFFIX), Watch::Entries).is_ok()
     }
 
     /// Whether [`Self::changes`] is certain to find nothing.
@@ -104,13 +120,16 @@ impl<F: Files> Tree<F> {
             return Err(Error::DirectoryReplaced(self.root.clone()));
         }
         let mut changed = self.files.changed()?.unwrap_or_else(|| BTreeSet::from([self.root.clone()]));
+        changed.append(&mut self.revisited);
         // A journal shows that SQLite is using its database.
         let journaled = changed.iter().flat_map(|path| SQLITE_SUFFIXES.map(|suffix| without_suffix(path, suffix)));
         let is_file =
             |path: &PathBuf| members.contains_key(path) || self.files.kind(path).is_ok_and(|it| it == Kind::File);
-        changed.extend(Vec::from_iter(journaled.flatten().filter(is_file)));
+        let journaled = BTreeSet::from_iter(journaled.flatten().filter(is_file));
+        changed.extend(journaled.iter().cloned());
 
-        let mut changes = Changes::default();
+        let sidecars = changed.iter().flat_map(|path| self.sidecar_at(path));
+        let mut changes = Changes { sidecars: sidecars.collect(), ..Changes::default() };
         for path in &changed {
             let held = Vec::from_iter(at_or_below(members, path).cloned());
             changes.has_removal |= !held.is_empty() && !self.files.kind(path).is_ok_and(|kind| kind == Kind::File);
@@ -124,8 +143,33 @@ impl<F: Files> Tree<F> {
         if let Some(file) = found.databases.iter().find(|file| self.is_foreign(file) && is_used(file)) {
             return Err(Error::OtherOwner(file.clone()));
         }
+        self.refuse_unsupported_commits(&found, &journaled)?;
         changes.created = self.account(&changed, found);
         Ok(changes)
+    }
+
+    /// The database beside which SQLite would create this path. Many programs have a `.lock` file of their own.
+    fn sidecar_at(&self, path: &Path) -> Option<(PathBuf, Sidecar)> {
+        let found = SIDECARS.iter().find_map(|(suffix, sidecar)| Some((without_suffix(path, suffix)?, *sidecar)));
+        found.filter(|(_, sidecar)| {
+            *sidecar != Sidecar::DotLock || !self.files.kind(path).is_ok_and(|it| it == Kind::File)
+        })
+    }
+
+    /// A database that cannot be captured is harmless while it is only stored. The gate must confirm no commit to it.
+    fn refuse_unsupported_commits(&self, found: &Found, journaled: &BTreeSet<PathBuf>) -> Result<()> {
+        for (file, reason) in found.uncovered.iter().filter(|(_, reason)| **reason == Uncovered::Unsupported) {
+            let has_new_header = self.headers.get(file).zip(self.header(file)).is_some_and(|(old, new)| *old != new);
+            if has_new_header || journaled.contains(file) {
+                let advice = "but the program writes to it; rename or exclude it";
+                return Err(Error::Other(format!("{} {}, {advice}", file.display(), reason.describe())));
+            }
+        }
+        Ok(())
+    }
+
+    fn header(&self, file: &Path) -> Option<Vec<u8>> {
+        self.files.head(file, classify::HEADER_BYTES).ok().map(|head| head.bytes)
     }
 
     /// Examines a few of the paths whose changes cause no event. They take turns. Returns the new databases.
@@ -153,7 +197,12 @@ impl<F: Files> Tree<F> {
         for path in Vec::from_iter(walked.iter().flat_map(|path| at_or_below(&self.doubtful, path)).cloned()) {
             self.doubtful.remove(&path);
         }
+        for (file, _) in found.uncovered.iter().filter(|(_, reason)| **reason == Uncovered::Unsupported) {
+            let header = self.header(file).unwrap_or_default();
+            self.headers.entry(file.clone()).or_insert(header);
+        }
         self.doubtful.extend(found.uncovered);
+        self.headers.retain(|file, _| self.doubtful.contains_key(file));
         own
     }
 

@@ -144,11 +144,26 @@ impl<F: Files> Walk<'_, F> {
             self.files.watch(path, Watch::NextChange)?;
             content = classify::content(self.files, path)?;
         }
+        if content.is_none() && !self.can_capture(path) && !classify::has_stream(self.files, path) {
+            return Ok(Some(Uncovered::Unsupported));
+        }
         // Only the content decides, because a database can have a name such as `trade-journal`.
         if content.is_none() {
             found.databases.insert(path.to_owned());
         }
         Ok(if self.is_journal(path) { None } else { content })
+    }
+
+    /// Its stream needs a name, and its capture folder a place.
+    fn can_capture(&self, file: &Path) -> bool {
+        let name = file.strip_prefix(self.root).unwrap_or(file).to_str();
+        let has_place = match self.files.kind(&with_suffix(file, CAPTURE_SUFFIX)) {
+            Ok(kind) => kind != Kind::File,
+            Err(error) => {
+                classify::is_gone(&error) && file.parent().is_some_and(|folder| self.files.is_writable(folder))
+            }
+        };
+        has_place && name.is_some()
     }
 
     fn is_journal(&self, path: &Path) -> bool {

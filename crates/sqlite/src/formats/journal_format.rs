@@ -4,11 +4,16 @@
 
 use crate::formats::record::is_page_size;
 use highwater_disk::File;
+use std::collections::BTreeMap;
 use std::io;
 
 const MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 const HEADER_BYTES: usize = 28;
 const SECTOR_BYTES: u32 = 512;
+/// Where a database's header says which journal it has, and the two values.
+pub(crate) const JOURNAL_MODE: u64 = 18;
+pub(crate) const ROLLBACK_JOURNAL: [u8; 2] = [1, 1];
+pub(crate) const WRITE_AHEAD_LOG: [u8; 2] = [2, 2];
 
 /// The start of a segment: one sector, which the segment's page records follow.
 pub(crate) struct Header {
@@ -64,21 +69,51 @@ fn number(bytes: &[u8]) -> u32 {
 /// # Errors
 /// Any I/O error.
 pub fn roll_back(journal: &dyn File, database: &dyn File) -> io::Result<bool> {
-    let Some(first) = Header::read(journal, 0)? else { return Ok(false) };
-    let mut trailer = [0; MAGIC.len()];
-    journal.read_exact_at(&mut trailer, journal.length()? - MAGIC.len() as u64)?;
-    // Such a journal ends with the name of a super-journal, which decides whether the transaction committed.
-    if trailer == MAGIC {
-        return Ok(false);
+    let Some(undo) = Undo::read(journal)?.filter(|undo| !undo.has_super_journal) else { return Ok(false) };
+    let mut page = vec![0; undo.page_size as usize];
+    for (number, offset) in undo.offsets {
+        journal.read_exact_at(&mut page, offset)?;
+        database.write_at(&page, u64::from(number - 1) * u64::from(undo.page_size))?;
     }
-    restore_pages(journal, database, &first)?;
-    database.set_length(u64::from(first.pages) * u64::from(first.page_size))?;
+    database.set_length(u64::from(undo.pages) * u64::from(undo.page_size))?;
     database.sync_all()?;
     Ok(true)
 }
 
+/// The database as it was before a journal's transaction.
+pub(crate) struct Undo {
+    pub page_size: u32,
+    pub pages: u32,
+    /// Where the journal has each page that the transaction may have changed.
+    pub offsets: BTreeMap<u32, u64>,
+    /// The journal ends with the name of another, which decides whether the transaction committed.
+    pub has_super_journal: bool,
+}
+
+impl Undo {
+    /// `None` if the journal has no valid header.
+    pub fn read(journal: &dyn File) -> io::Result<Option<Self>> {
+        let Some(first) = Header::read(journal, 0)? else { return Ok(None) };
+        let offsets = find_pages(journal, &first)?;
+        let has_super_journal = has_super_journal(journal)?;
+        Ok(Some(Self { page_size: first.page_size, pages: first.pages, offsets, has_super_journal }))
+    }
+
+    /// Whether it is the journal of a database's first transaction, which has not committed.
+    pub fn empties_database(journal: &dyn File) -> io::Result<bool> {
+        Ok(Header::read(journal, 0)?.is_some_and(|first| first.pages == 0) && !has_super_journal(journal)?)
+    }
+}
+
+fn has_super_journal(journal: &dyn File) -> io::Result<bool> {
+    let mut trailer = [0; MAGIC.len()];
+    journal.read_at(&mut trailer, journal.length()?.saturating_sub(MAGIC.len() as u64))?;
+    Ok(trailer == MAGIC)
+}
+
 /// Stops at the first record that was not written whole. The database file was not changed beyond it.
-fn restore_pages(journal: &dyn File, database: &dyn File, first: &Header) -> io::Result<()> {
+fn find_pages(journal: &dyn File, first: &Header) -> io::Result<BTreeMap<u32, u64>> {
+    let mut offsets = BTreeMap::new();
     let page_bytes = first.page_size as usize;
     let mut record = vec![0; page_bytes + 8];
     let mut offset = 0;
@@ -89,14 +124,14 @@ fn restore_pages(journal: &dyn File, database: &dyn File, first: &Header) -> io:
             let page_number = number(&record);
             let page = &record[4..4 + page_bytes];
             if !complete || page_number == 0 || record != segment.encode_record(page_number, page) {
-                return Ok(());
+                return Ok(offsets);
             }
             if page_number <= first.pages {
-                database.write_at(page, u64::from(page_number - 1) * page_bytes as u64)?;
+                offsets.insert(page_number, offset + 4);
             }
             offset += record.len() as u64;
         }
         offset = offset.next_multiple_of(first.sector_bytes.into());
     }
-    Ok(())
+    Ok(offsets)
 }

@@ -10,8 +10,9 @@ const DEPLOYMENT_BYTES_MAX: usize = 128;
 
 /// Makes the flags of [`Arguments`] depend on `--capture`.
 pub fn require_capture(argument: clap::Arg) -> clap::Arg {
-    let is_captures = ["also", "gate", "metrics", "max_pending_bytes", "deployment", "must_exist", "start_empty"]
-        .contains(&argument.get_id().as_str());
+    let is_captures =
+        ["also", "gate", "metrics", "max_pending_bytes", "deployment", "must_exist", "start_empty", "leave_alone"]
+            .contains(&argument.get_id().as_str());
     if is_captures { argument.requires("capture") } else { argument }
 }
 
@@ -36,6 +37,9 @@ pub struct Arguments {
     /// Bytes of unsent commits at which capture pauses; what the program commits meanwhile becomes one commit
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = clap::value_parser!(u64).range(1..))]
     pub max_pending_bytes: u64,
+    /// Only read the databases that match, by name or path, and compare them after each change. Their journal mode and locking stay the program's; can be repeated
+    #[arg(long, value_name = "GLOB")]
+    leave_alone: Vec<String>,
     /// Mark the URL with this name. A start with another name, or with none, is then refused
     #[arg(long, value_name = "NAME", value_parser = deployment_name)]
     deployment: Option<String>,
@@ -53,6 +57,7 @@ impl Arguments {
         config.gate.routes.clone_from(&self.gate);
         config.gate.timeout = Duration::from_secs(self.gate_timeout_s.into());
         config.gate.connections = self.gate_connections;
+        config.left_alone.clone_from(&self.leave_alone);
         config.metrics = self.metrics;
         config.options.max_pending_bytes = self.max_pending_bytes;
         config.deployment.clone_from(&self.deployment);

@@ -23,7 +23,7 @@ const CANNOT_EXECUTE: i32 = 126;
 
 /// SQLite leaves no trace of a lock that it failed to take, so capture cannot detect this itself.
 const LOCKED_HINT: &str = "the command failed before its first commit. If it reports \"database is locked\", check that it \
-    sets neither PRAGMA locking_mode=EXCLUSIVE nor a journal_mode other than WAL, which capture does not support";
+    sets neither PRAGMA locking_mode=EXCLUSIVE nor a journal_mode other than WAL, which need --leave-alone";
 
 /// Exits with the command's status, unless capture fails or commits stay unsent.
 pub fn run(

@@ -111,15 +111,16 @@ fn deleted_or_renamed_database_keeps_its_stream() {
     confirm(&gated);
     assert!(!site.path("data/a.db-capture").exists());
 
-    // Its name is free once its stream is deleted.
+    // A name can be used again, with or without its stream.
     highwater(["db", "delete", &format!("{}/a.db", site.url), "--yes"]).ok();
     stock_write(&site.path("data/a.db"), "CREATE TABLE t AS SELECT 7 AS n");
     confirm(&gated);
     stock_write(&site.path("data/b.db"), "CREATE TABLE t AS SELECT 8 AS n");
-    gated.capture.ends(1, "not_empty");
+    confirm(&gated);
+    drop(gated);
     prepare(&site, "elsewhere/", &[]).ok();
     let restored = ["a.db", "b.db", "renamed.db", "c/c.db"].map(|name| rows(&site, &format!("elsewhere/{name}")));
-    assert_eq!(restored, ["7", "1,2", "1,2", "1"]);
+    assert_eq!(restored, ["7", "8", "1,2", "1"]);
 }
 
 #[test]
@@ -130,7 +131,7 @@ fn nothing_is_confirmed_after_the_loss_of_an_open_database_or_of_the_directory()
     for loses_directory in [false, true] {
         let gated = gated(&site, "data/");
         let application = Connection::open(site.path("data/a.db")).unwrap();
-        application.execute_batch("UPDATE t SET n = 1").unwrap();
+        application.execute_batch("PRAGMA journal_mode = WAL; UPDATE t SET n = 1").unwrap();
         confirm(&gated);
         let (client, mut response) = gated.connection();
         if loses_directory {
@@ -396,12 +397,14 @@ fn nothing_is_confirmed_if_a_renamed_database_goes_on_without_its_wal() {
         let site = Site::empty();
         create(&site, "data/a.tmp");
         let gated = gated(&site, "data");
-        stock_write(&site.path("data/a.tmp"), &insert(2));
+        let builder = Connection::open(site.path("data/a.tmp")).unwrap();
+        builder.execute_batch(&format!("PRAGMA journal_mode = WAL; {}", insert(2))).unwrap();
         confirm(&gated);
         let (client, mut response) = gated.connection();
 
         // The program is faster than capture.
         signal(&gated.capture.process, Signal::STOP);
+        drop(builder);
         fs::rename(site.path("data/a.tmp"), site.path("data/a.db")).unwrap();
         let renamed = Connection::open(site.path("data/a.db")).unwrap();
         renamed.execute_batch(&insert(3)).unwrap();

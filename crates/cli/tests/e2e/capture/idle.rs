@@ -124,11 +124,12 @@ fn sleeping_database_is_pushed_deleted_and_closed_like_any_other() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn nothing_is_confirmed_after_a_sleeping_database_is_replaced() {
+fn response_waits_for_the_file_that_replaces_a_sleeping_database() {
     for replaces_directory in [false, true] {
         let site = Site::empty();
         let sleepy = Sleepy::start(&site, &["t/a.db"]);
         create(&site, "other/a.db");
+        stock_write(&site.path("other/a.db"), &insert(7));
         let (client, mut response) = sleepy.gated.connection();
         if replaces_directory {
             fs::rename(site.path("data/t"), site.path("gone")).unwrap();
@@ -137,8 +138,10 @@ fn nothing_is_confirmed_after_a_sleeping_database_is_replaced() {
             fs::rename(site.path("other/a.db"), site.path("data/t/a.db")).unwrap();
         }
         drop(response.write_all(b"saved\n"));
-        assert_ne!(line(&client), Ok("saved\n".to_owned()));
-        sleepy.gated.capture.ends(1, "highwater: ");
+        assert_eq!(line(&client), Ok("saved\n".to_owned()));
+        drop(sleepy);
+        prepare(&site, "elsewhere/", &[]).ok();
+        assert_eq!(rows(&site, "elsewhere/t/a.db"), "1,7");
     }
 }
 

@@ -4,6 +4,7 @@ mod advice;
 mod buckets;
 mod coverage;
 mod deployments;
+mod differential;
 mod directories;
 mod empty_starts;
 mod evidence;
@@ -14,6 +15,7 @@ mod histories;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod idle;
 mod place;
+mod programs;
 mod protect;
 mod rebuilds;
 mod running;

@@ -5,20 +5,24 @@
 
 use super::code::is_outage;
 use super::context::{CaptureError, Context, Options, Result};
+use super::handling::Handling;
 use super::lines::LineStream;
+use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::formats::layout::CAPTURE_SUFFIX;
+use crate::sys::guard::lock;
 use highwater_client::exchange::PROGRESS_TIMEOUT;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Metadata, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown};
+use std::os::unix::fs::{FileExt as _, MetadataExt, OpenOptionsExt as _, PermissionsExt, fchown, lchown};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 const STREAM_SUFFIX: &str = "/file-access";
 const CONTENT_TYPE: &str = "application/vnd.highwater.file-access.v1";
 const DEFAULT_MODE: u32 = 0o644;
+const DEFAULT_DIRECTORY_MODE: u32 = 0o755;
 const ROOT: u32 = 0;
 /// The worker waits this long for the server, and then tries again after the interval.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,19 +35,86 @@ pub(super) struct Access {
     mode: u32,
     uid: u32,
     gid: u32,
+    #[serde(default, skip_serializing_if = "Handling::is_followed")]
+    pub handling: Handling,
+    /// The file has a rollback journal, which its stream cannot say.
+    #[serde(default, rename = "rollback", skip_serializing_if = "std::ops::Not::not")]
+    pub is_rollback: bool,
+}
+
+/// One line of the stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    #[serde(flatten)]
+    pub file: Access,
+    /// From the file's own up to the protected directory. Empty if a restore would create the same.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<Access>,
+}
+
+fn directories_of(context: &Context) -> impl Iterator<Item = &Path> {
+    let above = context.source.database.ancestors().skip(1);
+    above.take_while(|path| context.root().is_some_and(|root| path.starts_with(root)))
+}
+
+impl Record {
+    fn of(context: &Context) -> Option<Self> {
+        let mut directories: Vec<_> = directories_of(context).map(Access::at).collect::<Option<_>>()?;
+        if directories.iter().all(|access| *access == Access::own(DEFAULT_DIRECTORY_MODE)) {
+            directories.clear();
+        }
+        Some(Self { file: Access::of(context)?, directories })
+    }
+
+    /// Whether this process would create the same.
+    fn is_default(&self) -> bool {
+        self.file == Access::own(DEFAULT_MODE) && self.directories.is_empty()
+    }
+
+    /// Changes only the directories that this start has created, and each of them once.
+    pub fn restore_directories(&self, context: &Context) -> io::Result<()> {
+        let Some(setup) = context.setup.as_ref().filter(|_| !self.directories.is_empty()) else { return Ok(()) };
+        self.file.claim_tree(&context.folder)?;
+        for (path, access) in directories_of(context).zip(&self.directories) {
+            let is_new = lock(&setup.new_directories).remove(path);
+            if is_new && let Err(error) = access.apply_to_directory(path) {
+                context.notice(format!("warning: {} does not get its owner and mode back: {error}", path.display()));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Access {
     pub fn at(path: &Path) -> Option<Self> {
         let file = path.metadata().ok()?;
-        Some(Self { mode: file.mode() & 0o666, uid: file.uid(), gid: file.gid() })
+        let mode = file.mode() & if file.is_dir() { 0o3777 } else { 0o666 };
+        Some(Self { uid: file.uid(), gid: file.gid(), ..Self::own(mode) })
     }
 
-    /// Whether this process would create the same.
-    fn is_default(self) -> bool {
+    /// That of the source.
+    pub fn of(context: &Context) -> Option<Self> {
+        let is_rollback = !context.handling().is_followed() && context.has_rollback_journal();
+        Some(Self::at(&context.source.database)?.handled(context.handling(), is_rollback))
+    }
+
+    pub fn handled(self, handling: Handling, is_rollback: bool) -> Self {
+        Self { handling, is_rollback, ..self }
+    }
+
+    fn own(mode: u32) -> Self {
         // SAFETY: the calls take no argument, and cannot fail.
         let (uid, gid) = unsafe { (libc::geteuid(), libc::getegid()) };
-        self == Self { mode: DEFAULT_MODE, uid, gid }
+        Self { mode, uid, gid, handling: Handling::Followed, is_rollback: false }
+    }
+
+    fn apply_to_directory(self, path: &Path) -> io::Result<()> {
+        let directory = fs::File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_DIRECTORY).open(path)?;
+        let wanted = self.adapted_to(&directory.metadata()?);
+        let owned = fchown(&directory, Some(wanted.uid), Some(wanted.gid));
+        // Capture must still be able to write there.
+        directory.set_permissions(Permissions::from_mode(self.mode_in_group(directory.metadata()?.gid()) | 0o700))?;
+        owned
     }
 
     /// User IDs differ between machines, so a directory that was given to a user knows better than the stream.
@@ -63,7 +134,7 @@ impl Access {
 
     /// Another group must not get what was meant for this one.
     fn mode_in_group(self, gid: u32) -> u32 {
-        if gid == self.gid { self.mode } else { self.mode & 0o606 | (self.mode & 0o006) << 3 }
+        if gid == self.gid { self.mode } else { self.mode & !0o070 | (self.mode & 0o007) << 3 }
     }
 
     pub fn is_more_readable_than(self, other: Self) -> bool {
@@ -120,13 +191,28 @@ fn stream(url: &str, options: &Options, patience: Duration) -> Result<LineStream
     LineStream::new(&format!("{}{STREAM_SUFFIX}", url.trim_end_matches('/')), CONTENT_TYPE, options, patience)
 }
 
-fn record(stream: &LineStream, access: Access) -> Result<()> {
-    let is_recorded = stream.last()?.map_or(access.is_default(), |last: Access| last == access);
-    if is_recorded { Ok(()) } else { stream.append(&access) }
+fn record(stream: &LineStream, record: &Record) -> Result<()> {
+    let is_recorded = stream.last()?.map_or(record.is_default(), |last: Record| last == *record);
+    if is_recorded { Ok(()) } else { stream.append(record) }
+}
+
+pub(super) fn leave_wal_mode(copy: &fs::File) -> io::Result<()> {
+    copy.write_all_at(&ROLLBACK_JOURNAL, JOURNAL_MODE)?;
+    copy.sync_all()
+}
+
+/// Gives a new, plain copy of the database at `url` the journal mode of its original.
+/// # Errors
+/// The server or the bucket is unavailable, or the copy cannot be written.
+pub fn restore_journal_mode(url: &str, copy: &Path, options: &Options) -> std::result::Result<(), CaptureError> {
+    if fetch(url, options)?.is_some_and(|record| record.file.is_rollback) {
+        leave_wal_mode(&fs::File::options().write(true).open(copy)?)?;
+    }
+    Ok(())
 }
 
 /// What was recorded for the database at `url`. `None` also if the key may not read it.
-pub(super) fn fetch(url: &str, options: &Options) -> Result<Option<Access>> {
+pub(super) fn fetch(url: &str, options: &Options) -> Result<Option<Record>> {
     match stream(url, options, PROGRESS_TIMEOUT)?.retrying_for(options.timeout).last() {
         Err(error) if !is_outage(&error) => Ok(None),
         found => found,
@@ -135,10 +221,10 @@ pub(super) fn fetch(url: &str, options: &Options) -> Result<Option<Access>> {
 
 /// Records a private file's mode before anything of it can be restored. Only an outage is an error.
 pub(super) fn record_before_upload(context: &Context, url: &str) -> Result<()> {
-    let Some(access) = Access::at(&context.source.database).filter(|access| !access.is_default()) else {
+    let Some(access) = Record::of(context).filter(|access| !access.is_default()) else {
         return Ok(());
     };
-    match record(&stream(url, &context.options, PROGRESS_TIMEOUT)?, access) {
+    match record(&stream(url, &context.options, PROGRESS_TIMEOUT)?, &access) {
         Err(error) if is_outage(&error) => Err(error),
         // The publisher reports other failures.
         _ => Ok(()),
@@ -155,7 +241,7 @@ pub fn umask_for_restore(url: &str, directory: &Path, options: &Options) -> std:
     // SAFETY: the call takes no argument, and cannot fail.
     let own_gid = unsafe { libc::getegid() };
     let gid = directory.metadata().ok().filter(gives_its_group).map_or(own_gid, |directory| directory.gid());
-    Ok(!access.mode_in_group(gid) & 0o066)
+    Ok(!access.file.mode_in_group(gid) & 0o066)
 }
 
 /// Deletes the record of a deleted database's mode and owner, if there is one.
@@ -170,7 +256,7 @@ pub fn forget_access(url: &str, options: Options) -> std::result::Result<(), Cap
 /// They could not be read or recorded.
 pub fn copy_access(from: &str, to: &str, options: Options) -> std::result::Result<(), CaptureError> {
     match fetch(from, &options)? {
-        Some(access) => record(&stream(to, &options, options.timeout)?, access),
+        Some(access) => record(&stream(to, &options, options.timeout)?, &access),
         None => forget_access(to, options),
     }
 }
@@ -178,7 +264,7 @@ pub fn copy_access(from: &str, to: &str, options: Options) -> std::result::Resul
 /// Records each change of the source's mode and owner.
 pub(super) struct Publisher {
     url: String,
-    published: Option<Access>,
+    published: Option<Record>,
     retry_at: Instant,
     patience: Duration,
 }
@@ -194,11 +280,12 @@ impl Publisher {
 
     /// Returns the access if it is new. A failure costs no data, so it is only reported.
     pub fn publish(&mut self, context: &Context) -> Option<Access> {
-        let access = Access::at(&context.source.database)?;
-        if self.published == Some(access) || self.will_retry() {
+        let access = Record::of(context)?;
+        let file = access.file;
+        if self.published.as_ref() == Some(&access) || self.will_retry() {
             return None;
         }
-        match stream(&self.url, &context.options, self.patience).and_then(|stream| record(&stream, access)) {
+        match stream(&self.url, &context.options, self.patience).and_then(|stream| record(&stream, &access)) {
             Err(error) if is_outage(&error) => {
                 self.retry_at = Instant::now() + PUBLISH_INTERVAL;
                 self.patience = RETRY_TIMEOUT;
@@ -209,6 +296,23 @@ impl Publisher {
             }
             _ => self.published = Some(access),
         }
-        Some(access)
+        Some(file)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_with_and_without_the_optional_fields_are_read_and_written_alike() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/file-access-1.jsonl"));
+        let records = Vec::from_iter(golden.lines().map(|line| serde_json::from_str::<Record>(line).unwrap()));
+        let read = |record: &Record| (record.file.handling, record.file.is_rollback, record.directories.len());
+        assert_eq!(
+            Vec::from_iter(records.iter().map(read)),
+            [(Handling::Followed, false, 0), (Handling::AlwaysWatched, true, 1)]
+        );
+        assert!(records.iter().map(|record| serde_json::to_string(record).unwrap()).eq(golden.lines()));
     }
 }

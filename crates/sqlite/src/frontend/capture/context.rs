@@ -1,18 +1,22 @@
 //! What every part of capture shares: the options, the paths and the reporting of events.
 
 use super::code::Code;
-use super::setup::{ClaimGuard, Setup};
+use super::handling::Handling;
+use super::setup::{ClaimGuard, Predecessor, Setup};
+use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::formats::layout::{CAPTURE_SUFFIX, MIRROR};
 use crate::local::bind::BindError;
 use crate::local::engine::{Layout, OpenError};
 use crate::remote::replicator::{ConnectOptions, StreamError};
+use crate::sys::guard::lock;
 use crate::sys::permissions::DatabaseDisk;
 use highwater_client::Nodes;
 use highwater_disk::{Disk, File, OpenMode};
 use std::fmt::Display;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -75,6 +79,9 @@ pub(super) struct Context {
     pub setup: Option<Setup>,
     /// The stream, if it holds only the start of a first commit whose writer is gone.
     pub abandoned: Option<crate::local::bind::BoundStream>,
+    /// How many reads in a row of a watched source the application's writes have spoiled.
+    pub spoiled_reads: Arc<AtomicU32>,
+    handling: Arc<Mutex<Handling>>,
 }
 
 impl Context {
@@ -82,7 +89,49 @@ impl Context {
         let source = Layout::of(file);
         let folder = source.sidecar(CAPTURE_SUFFIX);
         let mirror = Layout::of(&folder.join(MIRROR));
-        Self { disk: Arc::new(DatabaseDisk::default()), source, folder, mirror, options, setup: None, abandoned: None }
+        Self {
+            disk: Arc::new(DatabaseDisk::default()),
+            source,
+            folder,
+            mirror,
+            options,
+            setup: None,
+            abandoned: None,
+            spoiled_reads: Arc::default(),
+            handling: Arc::default(),
+        }
+    }
+
+    pub fn with_setup(self, setup: Setup) -> Self {
+        Self { setup: Some(setup), ..self }
+    }
+
+    pub fn handling(&self) -> Handling {
+        *lock(&self.handling)
+    }
+
+    /// The command line overrules what was recorded or observed.
+    pub fn set_handling(&self, handling: Handling) {
+        let is_named = self.setup.as_ref().is_some_and(|setup| setup.is_required && setup.root.is_none());
+        *lock(&self.handling) = match handling {
+            Handling::Followed if self.leaves_alone() => Handling::Watched,
+            _ if is_named && !self.leaves_alone() => Handling::Followed,
+            handling => handling,
+        };
+    }
+
+    /// The database that had the source's name earlier in this run.
+    pub fn predecessor(&self) -> Option<Predecessor> {
+        lock(&self.setup.as_ref()?.predecessors).get(&self.source.database).cloned()
+    }
+
+    pub fn leaves_alone(&self) -> bool {
+        self.setup.as_ref().is_some_and(|setup| setup.leaves_alone)
+    }
+
+    /// The protected directory in which the source was found.
+    pub fn root(&self) -> Option<&Path> {
+        self.setup.as_ref()?.root.as_deref()
     }
 
     pub fn name(&self) -> impl Display {
@@ -135,6 +184,12 @@ impl Context {
             Ok(file) => file.is_file() && file.len() == 0,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }
+    }
+
+    pub fn has_rollback_journal(&self) -> bool {
+        let mut mode = [0; 2];
+        let mut read = || self.disk.open(&self.source.database, OpenMode::Read)?.read_at(&mut mode, JOURNAL_MODE);
+        self.source.database.is_file() && read().is_ok() && mode == ROLLBACK_JOURNAL
     }
 
     /// Fails unless the folder's disk has this much free space. `purpose` follows "needs … MiB".

@@ -76,6 +76,17 @@ impl Span {
     }
 }
 
+/// Every transaction up to the wal-index's `end`, as one.
+pub(super) fn merge_published(end: Option<Chain>, wal: &dyn File) -> io::Result<Option<Transaction>> {
+    let Some(end) = end else { return Ok(None) };
+    let mut span = Span::after(None, end, wal)?;
+    let mut all = None;
+    while let Some(next) = span.next_transaction(wal)? {
+        all = Some(next.merged_onto(all));
+    }
+    Ok(all)
+}
+
 type Pages = Vec<(PageNumber, Vec<u8>)>;
 
 /// The pages of each transaction that `shm` publishes. Public for its fuzz target.

@@ -2,19 +2,23 @@
 
 use super::code::Code;
 use super::context::{Context, Options, Result};
+use super::handling::{Handling, Sidecar};
 use super::health::{Condition, Health};
 use super::hold::{Decision, Hold, Progress};
 use super::image::Image;
 use super::machine::{Input, Machine, Outcome};
 use super::mirror::Mirror;
 use super::queue::{Queue, Shared};
+use super::reading::awaits_first_commit;
 use super::setup::Setup;
 use super::sleep::Thread;
 use super::start::undo::Undo;
 use super::start::{Prepared, Started};
+use super::state::State;
+use super::watching::Watched;
 use super::worker::{Exit, Worker};
-use super::{access, advice, lock_thread, offline, start};
-use crate::local::bind::BindError;
+use super::{access, advice, lock_thread, offline, start, succession};
+use crate::local::bind::{BindError, bound_to};
 use crate::remote::replicator::errors::cause_suffix;
 use crate::sys::guard::lock;
 use highwater_disk::File;
@@ -37,12 +41,12 @@ pub struct Capture {
     pub(super) context: Context,
     pub(super) shared: Arc<Shared>,
     pub(super) worker: Mutex<Thread>,
-    first_lsn: u64,
+    pub(super) first_lsn: u64,
     started: Started,
     /// The last commit that the replicator was told to send without delay.
     requested_lsn: AtomicU64,
     hold_reported_at: Mutex<Option<Instant>>,
-    _lock: Arc<dyn File>,
+    pub(super) folder_lock: Mutex<Option<Arc<dyn File>>>,
 }
 
 /// What a capture did.
@@ -74,11 +78,13 @@ impl Capture {
         may_claim: &dyn Fn() -> bool,
     ) -> Result<Option<Self>> {
         if let Some(parent) = file.parent() {
+            lock(&setup.new_directories).extend(parent.ancestors().take_while(|it| !it.exists()).map(Path::to_owned));
             access::create_directories(parent).map_err(BindError::io(&crate::local::engine::Layout::of(file)))?;
         }
         let (skips_missing, abandoned) = (setup.skips_missing, setup.abandoned.clone());
-        let mut context = Context { setup: Some(setup), ..Context::new(file, options) };
+        let mut context = Context::new(file, options).with_setup(setup);
         let folder_lock = context.lock()?;
+        State::load_handling(&context)?;
         let undo = Undo::before_start(&context);
         let prepared =
             offline::move_from_extension(&context, url).and_then(|()| start::prepare(&mut context, url, may_claim));
@@ -105,19 +111,38 @@ impl Capture {
     }
 
     /// Captures a database that a running application has just created. It waits for neither the server nor a lock.
-    /// If the stream holds a database, capture stops, and nothing is confirmed.
+    /// If the stream holds a database that did not leave this name during the run, capture stops, and confirms nothing.
     /// # Errors
     /// The file was replicated before, so only a start can tell whether it continues its stream.
     pub fn start_new(url: &str, file: &Path, options: Options, setup: Setup) -> Result<Self> {
         let abandoned = lock(&setup.abandoned).remove(file);
-        let context = Context { setup: Some(setup), abandoned, ..Context::new(file, options) };
-        if context.has_mirror()? || context.source.meta.exists() {
+        let mut context = Context::new(file, options).with_setup(setup);
+        context.abandoned = abandoned;
+        let predecessor = context.predecessor();
+        let is_bound_here =
+            || bound_to(&*context.disk, &context.mirror.database).is_ok_and(|it| it.is_some_and(|it| it.url == url));
+        let may_discard =
+            context.root().is_some() && (predecessor.is_some() || !is_bound_here()) && !context.is_running();
+        if (context.has_mirror()? && !may_discard) || context.source.meta.exists() {
             let text =
                 "has appeared beside the files of a replicated database. The next start compares it with its stream";
             return Err(context.error(Code::FileReplaced, text));
         }
         let folder_lock = context.lock().map_err(|error| context.naming_file(error))?;
+        if context.mirror.folder.exists() {
+            succession::discard_mirror(&context)?;
+        }
+        context.set_handling(match predecessor.map(|predecessor| predecessor.handling) {
+            Some(Handling::AlwaysWatched) => Handling::AlwaysWatched,
+            _ if context.root().is_some() => Handling::Watched,
+            _ => Handling::Followed,
+        });
         Self::run(context, url, folder_lock, None)
+    }
+
+    /// Tells a watched database how it is used.
+    pub fn note(&self, sidecar: Sidecar) {
+        lock(&self.shared.signs).note(sidecar);
     }
 
     fn run(context: Context, url: &str, folder_lock: Arc<dyn File>, ready: Option<(Mirror, Image)>) -> Result<Self> {
@@ -125,11 +150,18 @@ impl Capture {
             None => (Arc::new(Shared::new(Machine::unopened())), None, 0),
             Some((mirror, image)) => {
                 let first_lsn = mirror.engine.last_lsn();
-                let shared = Arc::new(Shared::new(Machine::following(first_lsn)));
+                let source = image.source().cloned();
+                let machine = if source.is_some() { Machine::following } else { Machine::watching };
+                let shared = Arc::new(Shared::new(machine(first_lsn)));
                 shared.mirror.get_or_init(|| mirror);
-                let source = image.source.clone();
-                lock_thread::follow(&shared, image, None)?;
-                (shared, Some(source), first_lsn)
+                if let Some(reading) = image.reading() {
+                    let watched = Watched::open(&context, image.identity)?;
+                    shared.watched.get_or_init(|| watched);
+                    lock(&shared.queue).marks = Some(reading.marks.clone());
+                } else {
+                    lock_thread::follow(&shared, image, None)?;
+                }
+                (shared, source, first_lsn)
             }
         };
         let mut worker = Box::new(Worker::new(context.clone(), url, shared.clone(), source));
@@ -143,7 +175,7 @@ impl Capture {
             started: Started::Empty,
             requested_lsn: AtomicU64::new(0),
             hold_reported_at: Mutex::new(None),
-            _lock: folder_lock,
+            folder_lock: Mutex::new(Some(folder_lock)),
         })
     }
 
@@ -177,43 +209,6 @@ impl Capture {
     pub fn confirm_ownership(&self, timeout: Duration) -> bool {
         let Some(Mirror { replication, .. }) = self.shared.mirror.get() else { return true };
         replication.sync_point().and_then(|point| replication.wait(point, Some(timeout))).is_ok()
-    }
-
-    /// Whether the file has been a database during this run.
-    #[must_use]
-    pub fn has_existed(&self) -> bool {
-        self.shared.source.get().is_some()
-    }
-
-    /// Whether the file is gone, and no connection is left that could still commit to it.
-    #[must_use]
-    pub fn is_deleted(&self) -> bool {
-        let is_closed = self.shared.source.get().is_none_or(|source| source.has_connections().is_ok_and(|has| !has));
-        is_closed && self.context.source.database.try_exists().is_ok_and(|exists| !exists)
-    }
-
-    /// Ends the capture of a file that [was deleted](Self::is_deleted). The stream stays. Capture's directory is removed,
-    /// unless it holds something that the stream lacks.
-    /// # Errors
-    /// It was renamed, and the application has gone on without its last commits.
-    pub fn finish_deleted(&self) -> Result<()> {
-        // It reports that the file is gone.
-        drop(self.finish());
-        if self.shared.source.get().is_some_and(|source| source.has_split.load(Ordering::SeqCst)) {
-            let text = "was renamed and opened at once, while its last commits were still in its -wal. The renamed file \
-                lacks them, so check or remove it. The next start restores this name from its stream. Use --exclude for \
-                the names under which the program builds a database";
-            return Err(self.context.error(Code::FileReplaced, text));
-        }
-        let mirror = self.shared.mirror.get();
-        if let Some(mirror) = mirror {
-            mirror.owner.close();
-        }
-        if mirror.is_none_or(|mirror| mirror.engine.pending_bytes() == 0) && !self.context.mirror.lost().exists() {
-            // The application may have removed it already.
-            drop(std::fs::remove_dir_all(&self.context.folder));
-        }
-        Ok(())
     }
 
     /// A ticket for every commit that the application has published. Their replication starts at once.
@@ -251,8 +246,14 @@ impl Capture {
 
     fn issue_ticket(&self, queue: &mut Queue) -> u64 {
         queue.responded_at.get_or_insert_with(Instant::now);
-        let has_no_database = self.shared.mirror.get().is_none() && self.context.is_source_empty();
-        if has_no_database { 0 } else { queue.ticket() }
+        if self.shared.mirror.get().is_none() && self.has_no_commit() { 0 } else { queue.ticket() }
+    }
+
+    fn has_no_commit(&self) -> bool {
+        let context = &self.context;
+        // A file that was found and is gone may have been renamed, with its commits.
+        let has_vanished = context.root().is_some() && !context.source.database.exists();
+        !has_vanished && (context.is_source_empty() || awaits_first_commit(context))
     }
 
     /// Waits until the stream has the ticket's commits. Returns `false` after `timeout` without progress, or if
@@ -308,16 +309,28 @@ impl Capture {
         }
         *reported_at = Some(Instant::now());
         drop(reported_at);
+        let hint = self.exclusion_hint().unwrap_or_default();
         let Some(mirror) = self.shared.mirror.get().filter(|mirror| mirror.engine.pending_bytes() > 0) else {
-            return self.context.notice("the gate holds responses until the latest commits are captured");
+            return self
+                .context
+                .notice(format!("the gate holds responses until the latest commits are captured{hint}"));
         };
         let is_first = mirror.engine.progress().acknowledged_lsn == 0;
         self.context.notice(format!(
-            "the gate holds responses until the server has {}: {} KiB left to send{}",
+            "the gate holds responses until the server has {}: {} KiB left to send{}{hint}",
             if is_first { "the first copy of the database" } else { "the pending commits" },
             mirror.engine.pending_bytes().div_ceil(1 << 10),
             cause_suffix(&mirror.replication.trouble())
         ));
+    }
+
+    /// A new file that SQLite has not used since it arrived is most likely a backup.
+    fn exclusion_hint(&self) -> Option<String> {
+        let context = &self.context;
+        let name = context.source.database.strip_prefix(context.root()?).ok()?;
+        let pattern = advice::quoted(format!("/{}", name.display()));
+        let is_stored = self.first_lsn == 0 && context.handling() == Handling::Watched && !context.leaves_alone();
+        is_stored.then(|| format!(". If it is only a copy, --exclude {pattern} avoids that"))
     }
 
     fn progress(&self, queue: &Queue) -> Progress {

@@ -1,9 +1,13 @@
 //! The source as of one commit, and its comparison with the mirror.
 
-use super::context::Context;
+use super::context::{Context, Result};
 use super::frames::Span;
+use super::handling::Handling;
+use super::os::Identity;
+use super::reading::{Reading, UNLOCKED_READS_MAX};
 use super::source::{ReadLocks, Source, Stamp};
 use crate::formats::btree::{self, CheckError, ReadPage, Uses};
+use crate::formats::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
 use crate::formats::meta::Checkpoint;
 use crate::formats::record::{is_zero, lock_page, page_hash};
 use crate::formats::wal_format::{Chain, read_page};
@@ -12,18 +16,34 @@ use highwater_disk::File;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// Its locks keep it unchanged while the application writes.
+/// How long a busy file may take to pause for its switch to WAL mode.
+pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// What keeps an image valid while the application writes.
+pub(super) enum Basis {
+    /// The locks keep it unchanged. The stamp is the database file's when it was taken.
+    Followed {
+        source: Arc<Source>,
+        locks: ReadLocks,
+        stamp: Stamp,
+    },
+    Watched(Box<Reading>),
+}
+
 pub(super) struct Image {
-    pub source: Arc<Source>,
-    pub locks: ReadLocks,
+    pub basis: Basis,
+    pub identity: Identity,
+    pub page_size: u32,
+    database: Arc<dyn File>,
+    wal: Option<Arc<dyn File>>,
     /// The position after its last frame.
     pub end: Option<Chain>,
     pub pages: PageNumber,
-    /// The database file when the image was taken.
-    pub stamp: Stamp,
     /// The last frame of each page that is in the `-wal`.
     frames: BTreeMap<PageNumber, u32>,
 }
@@ -41,8 +61,40 @@ pub(super) struct Difference {
 }
 
 impl Image {
+    /// Opens the source as its handling says. `None` if it holds no commit.
+    pub fn open(context: &Context) -> Result<Option<Self>> {
+        if context.handling().is_followed() {
+            let source = Source::open(context, context.options.timeout)?;
+            return Ok(source.map(|source| Self::take(&Arc::new(source))).transpose()?);
+        }
+        // A sidecar's program is committing to it, and a reader's lock would hold that up for the whole start.
+        let is_busy = context.spoiled_reads.load(Ordering::SeqCst) >= UNLOCKED_READS_MAX;
+        let may_follow = context.handling() == Handling::Watched && context.root().is_some() && !context.leaves_alone();
+        if is_busy
+            && may_follow
+            && let Ok(Some(source)) = Source::open(context, SWITCH_TIMEOUT)
+        {
+            context.set_handling(Handling::Followed);
+            return Ok(Some(Self::take(&Arc::new(source))?));
+        }
+        Ok(Reading::take(context)?.map(Self::of))
+    }
+
+    pub fn of(reading: Reading) -> Self {
+        Self {
+            identity: reading.marks.database.identity,
+            page_size: reading.page_size,
+            database: reading.database.clone(),
+            wal: reading.wal.clone(),
+            end: reading.marks.end,
+            pages: reading.pages,
+            frames: reading.commits.as_ref().map(|commits| commits.frames.clone()).unwrap_or_default(),
+            basis: Basis::Watched(Box::new(reading)),
+        }
+    }
+
     pub fn take(source: &Arc<Source>) -> io::Result<Self> {
-        let locks = ReadLocks::both(source)?;
+        let locks = ReadLocks::both(&source.paths[2])?;
         let stamp = source.stamp()?;
         let (end, pages, frames) = match source.published()? {
             Some(all) if all.end.page_size != source.page_size => {
@@ -51,13 +103,48 @@ impl Image {
             Some(all) => (Some(all.end), all.pages_after, all.frames),
             None => (None, pages_in_file(source)?, BTreeMap::new()),
         };
-        Ok(Self { source: source.clone(), locks, end, pages, stamp, frames })
+        source.has_frames.fetch_or(end.is_some(), Ordering::SeqCst);
+        Ok(Self {
+            basis: Basis::Followed { source: source.clone(), locks, stamp },
+            identity: source.identities[0],
+            page_size: source.page_size,
+            database: source.database.clone(),
+            wal: Some(source.wal.clone()),
+            end,
+            pages,
+            frames,
+        })
+    }
+
+    pub fn source(&self) -> Option<&Arc<Source>> {
+        match &self.basis {
+            Basis::Followed { source, .. } => Some(source),
+            Basis::Watched(_) => None,
+        }
+    }
+
+    pub fn reading(&self) -> Option<&Reading> {
+        match &self.basis {
+            Basis::Followed { .. } => None,
+            Basis::Watched(reading) => Some(reading),
+        }
+    }
+
+    pub fn has_connections(&self) -> io::Result<bool> {
+        match &self.basis {
+            Basis::Followed { source, .. } => source.has_connections(),
+            Basis::Watched(reading) => reading.has_connections(),
+        }
     }
 
     /// Fails if a writer that ignores the locks has changed the image, so that what was read of it may be torn.
     pub fn require_unchanged(&self) -> io::Result<()> {
-        let salt = Chain::read(&*self.source.wal, 0)?.map(|start| start.salt);
-        if self.source.stamp()? == self.stamp && self.end.is_none_or(|end| Some(end.salt) == salt) {
+        let (source, stamp) = match &self.basis {
+            Basis::Followed { source, stamp, .. } => (source, stamp),
+            Basis::Watched(reading) => return reading.require_intact(),
+        };
+        let salt = Chain::read(&*source.wal, 0)?.map(|start| start.salt);
+        if source.stamp()? == *stamp && self.end.is_none_or(|end| Some(end.salt) == salt) {
             return Ok(());
         }
         Err(io::Error::other("it was changed while it was read, by a writer that ignores SQLite's locks"))
@@ -69,10 +156,10 @@ impl Image {
 
     /// The hashes of what the database file holds in place of the pages in the `-wal`.
     pub fn hidden_hashes(&self) -> io::Result<Vec<u64>> {
-        let mut page = vec![0; self.source.page_size as usize];
+        let mut page = vec![0; self.page_size as usize];
         let mut hashes = Vec::new();
         for &number in self.frames.keys() {
-            if self.source.database.read_at(&mut page, self.offset(number))? == page.len() {
+            if self.database.read_at(&mut page, self.offset(number))? == page.len() {
                 hashes.push(page_hash(number, &page));
             }
         }
@@ -81,16 +168,15 @@ impl Image {
 
     /// Whether the `-wal` leads through a state with the checksum `wanted`. `own` is the image's checksum.
     pub fn has_passed(&self, wanted: u64, own: u64) -> io::Result<bool> {
-        let Some(end) = self.end else { return Ok(false) };
-        let wal = &*self.source.wal;
-        let mut page = vec![0; self.source.page_size as usize];
+        let Some((end, wal)) = self.end.zip(self.wal.as_deref()) else { return Ok(false) };
+        let mut page = vec![0; self.page_size as usize];
         let mut checksum = own;
         let mut hashes = BTreeMap::new();
         // Back to the database file alone.
         for (&number, &frame) in self.frames.range(..=self.pages) {
             read_page(wal, frame, &mut page)?;
             checksum ^= page_hash(number, &page);
-            let is_in_file = self.source.database.read_at(&mut page, self.offset(number))? == page.len();
+            let is_in_file = self.database.read_at(&mut page, self.offset(number))? == page.len();
             let hash = if is_in_file { page_hash(number, &page) } else { 0 };
             checksum ^= hash;
             hashes.insert(number, hash);
@@ -109,7 +195,7 @@ impl Image {
 
     /// The database checksum.
     pub fn checksum(&self, context: &Context) -> io::Result<u64> {
-        let page_size = self.source.page_size;
+        let page_size = self.page_size;
         let mut checksum = 0;
         self.scan(context, "checking", self.pages, |first, block| {
             for (page, number) in block.chunks(page_size as usize).zip(first..) {
@@ -122,37 +208,54 @@ impl Image {
 
     /// `None` if it is broken.
     pub fn structure(&self, context: &Context) -> io::Result<Option<Uses>> {
-        check_structure(context, self.source.page_size, self.pages, &mut |number, page| self.read(number, page))
+        check_structure(context, self.page_size, self.pages, &mut |number, page| self.read(number, page))
     }
 
     /// The stream must not get a state that a power loss could take from the source.
     pub fn sync(&self) -> io::Result<()> {
-        self.source.wal.sync_data()?;
-        self.source.database.sync_data()
+        if let Some(wal) = &self.wal {
+            wal.sync_data()?;
+        }
+        // Deleting or clearing a journal is what commits.
+        if let Some(reading) = self.reading() {
+            reading.marks.sync_journal()?;
+        }
+        self.database.sync_data()
     }
 
     /// Closes the source. Returns whether it has no connection, and no commit after this image.
     pub fn close(&self, context: &Context) -> io::Result<bool> {
-        let source = &self.source;
+        let source = match &self.basis {
+            Basis::Followed { source, .. } => source,
+            Basis::Watched(reading) => return Ok(!reading.has_connections()? && reading.marks.is_current()),
+        };
         let is_current = source.try_exclude()? && source.index()?.end.is_none_or(|end| Some(end) == self.end);
         Ok(source.close(context)? && is_current)
     }
 
     fn offset(&self, number: PageNumber) -> u64 {
-        u64::from(number - 1) * u64::from(self.source.page_size)
+        u64::from(number - 1) * u64::from(self.page_size)
     }
 
     /// Fills `buffer` with whole pages from `first` on. Pages beyond the end are zero.
     pub fn read(&self, first: PageNumber, buffer: &mut [u8]) -> io::Result<()> {
-        let page_size = self.source.page_size;
-        let read = self.source.database.read_at(buffer, self.offset(first))?;
+        let page_size = self.page_size;
+        let read = self.database.read_at(buffer, self.offset(first))?;
         buffer[read..].fill(0);
         for (page, number) in buffer.chunks_exact_mut(page_size as usize).zip(first..) {
             if number > self.pages {
                 page.fill(0);
-            } else if let Some(frame) = self.frames.get(&number) {
-                read_page(&*self.source.wal, *frame, page)?;
+            } else if let Some((frame, wal)) = self.frames.get(&number).zip(self.wal.as_deref()) {
+                read_page(wal, *frame, page)?;
+            } else if let Some((journal, undo)) = self.reading().and_then(|reading| reading.undo.as_ref())
+                && let Some(offset) = undo.offsets.get(&number)
+            {
+                journal.read_exact_at(page, *offset)?;
             }
+        }
+        // A stream holds only databases in WAL mode. A restore undoes this.
+        if first == 1 && self.reading().is_some() {
+            buffer[JOURNAL_MODE as usize..][..WRITE_AHEAD_LOG.len()].copy_from_slice(&WRITE_AHEAD_LOG);
         }
         Ok(())
     }
@@ -165,9 +268,9 @@ impl Image {
         pages: PageNumber,
         mut each: impl FnMut(PageNumber, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        let total = u64::from(pages) * u64::from(self.source.page_size);
+        let total = u64::from(pages) * u64::from(self.page_size);
         let mut block = vec![0; BLOCK_BYTES];
-        for first in (1..=pages).step_by(BLOCK_BYTES / self.source.page_size as usize) {
+        for first in (1..=pages).step_by(BLOCK_BYTES / self.page_size as usize) {
             block.truncate((total - self.offset(first)).min(BLOCK_BYTES as u64) as usize);
             self.read(first, &mut block)?;
             each(first, &block)?;
@@ -182,7 +285,7 @@ impl Image {
 
     /// Compares with the mirror's file, which is at commit `at` and has the same page size.
     pub fn compare(&self, context: &Context, mirror: &dyn File, at: Checkpoint) -> io::Result<Difference> {
-        let page_bytes = self.source.page_size as usize;
+        let page_bytes = self.page_size as usize;
         let mut difference =
             Difference { pages: Vec::new(), hashes: Vec::new(), checksum: at.checksum, is_only_in_wal: true };
         let mut mirrored = vec![0; BLOCK_BYTES];
@@ -190,7 +293,7 @@ impl Image {
             let read = mirror.read_at(&mut mirrored[..block.len()], self.offset(first))?;
             mirrored[read..block.len()].fill(0);
             for ((new, old), number) in block.chunks(page_bytes).zip(mirrored.chunks(page_bytes)).zip(first..) {
-                if new == old || number == lock_page(self.source.page_size) {
+                if new == old || number == lock_page(self.page_size) {
                     continue;
                 }
                 let hash = page_hash(number, new);

@@ -28,15 +28,22 @@ const IDLE: Duration = Duration::from_secs(60);
 
 /// Queues every commit after `image`, until the queue's tail is dropped. `outcome` ends the job that took the image.
 pub(super) fn follow(shared: &Arc<Shared>, image: Image, outcome: Option<Outcome>) -> io::Result<()> {
-    let mut tail = Tail::after(image);
     let mut queue = lock(&shared.queue);
-    queue.generation += 1;
-    start(shared, &mut tail, queue.generation)?;
-    queue.tail = Some(tail);
+    attach(shared, &mut queue, image)?;
     if let Some(outcome) = outcome {
         queue.step(Input::Done(outcome));
     }
     queue.poll();
+    Ok(())
+}
+
+/// Gives the queue a tail after `image`, in place of any other.
+pub(super) fn attach(shared: &Arc<Shared>, queue: &mut Queue, image: Image) -> io::Result<()> {
+    let mut tail = Tail::after(image);
+    queue.generation += 1;
+    start(shared, &mut tail, queue.generation)?;
+    queue.tail = Some(tail);
+    queue.marks = None;
     Ok(())
 }
 

@@ -131,7 +131,7 @@ pub enum Outcome {
     Succeeded,
     /// [`Job::Open`] found no database to open yet.
     NoDatabase,
-    /// [`Job::Log`] succeeded.
+    /// [`Job::Log`] succeeded, or the comparison of a file that stays watched.
     Logged {
         /// The mirror's last commit.
         lsn: u64,
@@ -166,6 +166,10 @@ enum Phase {
     Interrupted(Evidence),
     /// The file has a change that must not be replicated, and later commits depend on it. Only a start decides.
     Blocked,
+    /// No lock is held, and each change needs a comparison.
+    Watching {
+        has_changed: bool,
+    },
     Stopped,
 }
 
@@ -197,6 +201,8 @@ struct Running {
     /// What a [`Job::Log`] has taken, and the ticket that this completes.
     frames: Frames,
     ticket: u64,
+    /// The last ticket that was issued before it started.
+    issued_ticket: u64,
 }
 
 /// The capture of one database.
@@ -219,6 +225,8 @@ pub struct Machine {
 
     open_at_ms: u64,
     retry_at_ms: u64,
+    /// When a watched file is compared again, unless a response waits for that.
+    compare_at_ms: u64,
     maintain_at_ms: u64,
 
     ending: Option<Ending>,
@@ -244,6 +252,7 @@ impl Machine {
             acknowledged_lsn: 0,
             open_at_ms: 0,
             retry_at_ms: 0,
+            compare_at_ms: 0,
             maintain_at_ms: MAINTENANCE_INTERVAL_MS,
             ending: None,
             last_comparisons: 0,
@@ -255,6 +264,11 @@ impl Machine {
     #[must_use]
     pub fn following(lsn: u64) -> Self {
         Self { phase: Phase::Following, logged_lsn: lsn, ..Self::unopened() }
+    }
+
+    /// For a database that equals its mirror at this commit, and is only watched.
+    pub(super) fn watching(lsn: u64) -> Self {
+        Self { phase: Phase::Watching { has_changed: false }, logged_lsn: lsn, ..Self::unopened() }
     }
 
     /// Takes one input. The clock is monotonic, and starts at 0.
@@ -328,10 +342,15 @@ impl Machine {
 
     /// Whether every commit that was seen is logged, and no job but maintenance is running or due.
     pub(super) fn is_at_rest(&self) -> bool {
-        self.is_following()
-            && self.running.is_none()
-            && self.ending.is_none()
-            && self.logged_ticket == self.issued_ticket
+        self.has_logged_everything() && self.running.is_none()
+    }
+
+    pub(super) fn has_logged_everything(&self) -> bool {
+        self.sees_every_commit() && self.ending.is_none() && self.logged_ticket == self.issued_ticket
+    }
+
+    fn sees_every_commit(&self) -> bool {
+        matches!(self.phase, Phase::Following | Phase::Watching { has_changed: false })
     }
 
     /// Whether frames of this size may be copied into memory.
@@ -363,7 +382,7 @@ impl Machine {
         self.running.map(|running| running.frames).unwrap_or_default()
     }
 
-    fn is_awaited(&self) -> bool {
+    pub(super) fn is_awaited(&self) -> bool {
         self.awaited_ticket > self.logged_ticket
     }
 
@@ -382,6 +401,14 @@ impl Machine {
     }
 
     fn observe(&mut self, evidence: Evidence) {
+        if let Phase::Watching { has_changed } = &mut self.phase {
+            *has_changed |= evidence != Evidence::Explained;
+            // Nothing has changed since the last comparison, which therefore stands for later tickets too.
+            if !*has_changed {
+                self.covered_ticket = self.issued_ticket;
+                self.logged_ticket = self.issued_ticket;
+            }
+        }
         match evidence {
             _ if !self.is_following() => {}
             Evidence::Explained => self.covered_ticket = self.issued_ticket,
@@ -391,7 +418,7 @@ impl Machine {
 
     fn issue(&mut self, now_ms: u64, evidence: Evidence) -> u64 {
         self.observe(evidence);
-        if !self.is_following() {
+        if !self.sees_every_commit() {
             // The last ticket may be covered already, and must not stand for commits that were not seen.
             self.issued_ticket += 1;
             self.open_at_ms = now_ms;
@@ -406,7 +433,9 @@ impl Machine {
             Phase::Detached(_) | Phase::Interrupted(_) => 0,
             Phase::Following if self.is_awaited() || self.queued.has_uncopied => 0,
             Phase::Following if self.issued_ticket > self.logged_ticket => self.queued_at_ms + LINGER_MS,
-            Phase::Following | Phase::Blocked | Phase::Stopped => u64::MAX,
+            Phase::Watching { .. } if self.is_awaited() => 0,
+            Phase::Watching { has_changed: true } => self.compare_at_ms,
+            Phase::Watching { .. } | Phase::Following | Phase::Blocked | Phase::Stopped => u64::MAX,
         };
         due_ms.max(self.retry_at_ms)
     }
@@ -439,6 +468,7 @@ impl Machine {
         match self.phase {
             Phase::Unopened => Job::Open { is_awaited: self.is_awaited() || self.is_finishing() },
             Phase::Detached(comparison) => Job::Compare(comparison),
+            Phase::Watching { .. } => Job::Compare(Comparison::Resume),
             Phase::Following => Job::Log,
             Phase::Interrupted(Evidence::Failed) => Job::Report(Obstacle::Seen(Evidence::Failed)),
             // These frames were queued before the interruption, so they are sound.
@@ -455,7 +485,7 @@ impl Machine {
     /// The end ignores the backlog limit and every pause.
     fn last_job(&self, ending: Ending) -> Job {
         match (ending, self.phase) {
-            (Ending::Syncing, _) => Job::End,
+            (Ending::Syncing, _) | (_, Phase::Watching { has_changed: false }) => Job::End,
             (Ending::Excluding, Phase::Following) => Job::Exclude,
             (_, Phase::Interrupted(evidence)) if self.last_comparisons >= LAST_COMPARISONS_MAX => {
                 Job::Report(Obstacle::Seen(evidence))
@@ -474,7 +504,13 @@ impl Machine {
             );
             self.last_comparisons += u32::from(self.is_finishing());
         }
-        self.running = Some(Running { job, started_ms: now_ms, frames, ticket: self.covered_ticket });
+        self.running = Some(Running {
+            job,
+            started_ms: now_ms,
+            frames,
+            ticket: self.covered_ticket,
+            issued_ticket: self.issued_ticket,
+        });
         Output::Run(job)
     }
 
@@ -493,6 +529,17 @@ impl Machine {
                 self.phase = Phase::Following;
                 // The comparison may have logged a commit, which the next response must wait for.
                 self.issued_ticket += 1;
+            }
+            (Job::Compare(_), Outcome::Logged { lsn, .. }) => {
+                self.phase = Phase::Watching { has_changed: false };
+                // Later tickets may stand for commits that the comparison has missed.
+                self.covered_ticket = running.issued_ticket;
+                self.logged(running.issued_ticket, lsn);
+                self.compare_at_ms = now_ms + ((now_ms - running.started_ms) * RETRY_FACTOR).max(RETRY_MS_MIN);
+                // One that began after the application's end has its last commit.
+                if self.last_comparisons > 0 {
+                    self.ending = Some(Ending::Syncing);
+                }
             }
             (Job::Log, Outcome::Logged { lsn, needs_checkpoint }) => {
                 self.logged(running.ticket, lsn);
@@ -547,7 +594,7 @@ impl Machine {
             Phase::Interrupted(Evidence::UnlockedWriter | Evidence::AbandonedCommit) => {
                 Phase::Detached(Comparison::Recover)
             }
-            Phase::Following | Phase::Interrupted(_) => Phase::Detached(Comparison::Resume),
+            Phase::Following | Phase::Interrupted(_) | Phase::Watching { .. } => Phase::Detached(Comparison::Resume),
             unchanged => unchanged,
         };
         self.detach(phase)

@@ -242,7 +242,7 @@ impl Mirror {
         image.sync()?;
         let pages = &difference.pages;
         if !pages.is_empty() {
-            let shape = CommitShape { page_size: image.source.page_size, pages_after: image.pages, pages };
+            let shape = CommitShape { page_size: image.page_size, pages_after: image.pages, pages };
             self.commit(shape, &mut |at, page| {
                 image.read(pages[at], page)?;
                 // Before the commit is complete, so that a torn image never becomes one.

@@ -4,16 +4,18 @@
 //! The application's file is the *source*. Each of its transactions becomes a commit of the *mirror*, a private bound
 //! database that replicates like any other.
 //!
-//! `start::decision`, `machine`, `evidence`, `locks` and `hold` decide, and do no I/O. The other modules serve them.
+//! `start::decision`, `machine`, `evidence`, `handling`, `locks` and `hold` decide, and do no I/O. The other modules serve them.
 
 mod access;
 mod advice;
 mod code;
 mod context;
 mod directory;
+mod emptying;
 pub mod evidence;
 mod frames;
 mod handle;
+mod handling;
 mod health;
 mod history;
 pub mod hold;
@@ -23,28 +25,34 @@ mod lines;
 mod lock_thread;
 pub mod locks;
 pub mod machine;
+mod marks;
 mod mirror;
 mod monitor;
 mod offline;
 mod os;
 mod processes;
 mod queue;
+mod reading;
+mod removal;
 mod setup;
 mod sleep;
 mod source;
 mod start;
 mod state;
+mod succession;
 mod tail;
+mod watching;
 mod worker;
 mod writer;
 
 pub use crate::remote::handover::copies::host_name;
-pub use access::{copy_access, create_directories, forget_access, umask_for_restore};
+pub use access::{copy_access, create_directories, forget_access, restore_journal_mode, umask_for_restore};
 pub use advice::{describe_stop, key_flag, quoted};
 pub use context::{CaptureError, Event, Options};
 pub use directory::DirectoryStream;
 pub use frames::read_published;
 pub use handle::{Capture, Finished};
+pub use handling::Sidecar;
 pub use health::{Condition, Health};
 pub use history::recode_history;
 pub use offline::{

@@ -6,13 +6,13 @@
 use super::advice;
 use super::code::Code;
 use super::context::{Context, Options, Result};
-use super::image::Image;
+use super::image::{Basis, Image};
 use super::mirror::{self, Mirror};
 use super::os::Identity;
-use super::source::Source;
 use super::start::install::{self, Replacement};
 use super::start::reconcile::{self, Plan};
 use super::state::State;
+use super::watching::until_unspoiled;
 use crate::formats::layout::captured_by;
 use crate::local::bind::{BindError, bound_to};
 use crate::local::engine::file_locks::{lock_attach, lock_database, lock_process};
@@ -24,7 +24,6 @@ use highwater_disk::OpenMode;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const FLUSH_POLL: Duration = Duration::from_millis(20);
@@ -88,6 +87,7 @@ pub fn log_changes(file: &Path, options: Options) -> Result<()> {
         return Ok(());
     }
     let _lock = context.lock()?;
+    State::load_handling(&context)?;
     // Another command may be using the mirror, and has then recovered it.
     drop(mirror::recover(&context));
     let mirror = Mirror::open(&context)?;
@@ -141,13 +141,20 @@ fn close(context: &Context, image: &Image) -> Result<bool> {
 /// `busy` if a running capture has not written every commit to that file yet.
 pub fn differing_pages(file: &Path, options: Options) -> Result<Vec<u32>> {
     let context = Context::new(file, options);
-    let source = Source::open(&context, context.options.timeout)?;
-    let source = Arc::new(source.ok_or_else(|| context.error(Code::DatabaseMissing, "is missing or empty"))?);
-    let image = Image::take(&source)?;
-    let at = open_meta(&*context.disk, &context.mirror)?.1.checkpoint;
-    let difference = image.compare(&context, &*context.disk.open(&context.mirror.database, OpenMode::Read)?, at)?;
-    source.close(&context)?;
-    if !difference.pages.is_empty() && difference.is_only_in_wal && context.is_running() {
+    State::load_handling(&context)?;
+    let difference = until_unspoiled(&context, || {
+        let image =
+            Image::open(&context)?.ok_or_else(|| context.error(Code::DatabaseMissing, "is missing or empty"))?;
+        let at = open_meta(&*context.disk, &context.mirror)?.1.checkpoint;
+        let difference = image.compare(&context, &*context.disk.open(&context.mirror.database, OpenMode::Read)?, at)?;
+        match &image.basis {
+            Basis::Followed { source, .. } => _ = source.close(&context)?,
+            Basis::Watched(reading) => reading.require_intact()?,
+        }
+        Ok(difference)
+    })?;
+    let may_be_unlogged = difference.is_only_in_wal || !context.handling().is_followed();
+    if !difference.pages.is_empty() && may_be_unlogged && context.is_running() {
         return Err(context.error(Code::Busy, "is being written; try again when it has been idle for two seconds"));
     }
     Ok(difference.pages)

@@ -54,6 +54,11 @@ impl LockFile {
         opened.map(Self).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
     }
 
+    /// It can test locks, and take shared ones.
+    pub fn open_to_read(path: &Path) -> io::Result<Self> {
+        File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).map(Self)
+    }
+
     /// Where the file is now, if the system can tell.
     pub fn path(&self) -> Option<PathBuf> {
         std::fs::read_link(format!("/proc/self/fd/{}", self.0.as_raw_fd())).ok()
@@ -96,15 +101,24 @@ impl LockFile {
     }
 
     /// Whether another handle is known to be open. A connection that has not read yet holds no lock.
-    #[cfg(target_os = "linux")]
     pub fn is_open_elsewhere(&self) -> bool {
+        self.is_lease_refused(Access::Exclusive)
+    }
+
+    /// The same for handles that can write. This one must not be among them.
+    pub fn has_writer(&self) -> bool {
+        self.is_lease_refused(Access::Shared)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn is_lease_refused(&self, access: Access) -> bool {
         const F_SETSIG: c_int = 10;
         let descriptor = self.0.as_raw_fd();
         // SAFETY: the descriptor is open, and the calls touch no memory.
         unsafe {
             // An open during the lease sends a signal. Unlike the default, this one is ignored.
             libc::fcntl(descriptor, F_SETSIG, libc::SIGURG);
-            if libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_WRLCK) == -1 {
+            if libc::fcntl(descriptor, libc::F_SETLEASE, access as c_int) == -1 {
                 return io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN);
             }
             libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_UNLCK);
@@ -113,7 +127,7 @@ impl LockFile {
     }
 
     #[cfg(not(target_os = "linux"))]
-    pub fn is_open_elsewhere(&self) -> bool {
+    fn is_lease_refused(&self, _access: Access) -> bool {
         false
     }
 }
@@ -125,6 +139,21 @@ pub(super) fn is_on_other_mount(file: &Path, folder: &Path) -> bool {
     let linked = std::fs::hard_link(file, &link);
     drop(std::fs::remove_file(&link));
     linked.is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
+}
+
+/// No later write gives a file an earlier time than this.
+pub(super) fn file_clock() -> Duration {
+    #[cfg(target_os = "linux")]
+    const CLOCK: libc::clockid_t = libc::CLOCK_REALTIME_COARSE;
+    #[cfg(not(target_os = "linux"))]
+    const CLOCK: libc::clockid_t = libc::CLOCK_REALTIME;
+    // SAFETY: all zeros is a valid `timespec`, and the call writes nothing else.
+    let now = unsafe {
+        let mut now: libc::timespec = std::mem::zeroed();
+        libc::clock_gettime(CLOCK, &raw mut now);
+        now
+    };
+    Duration::new(now.tv_sec.max(0) as u64, now.tv_nsec as u32)
 }
 
 /// Waits for files to be written, renamed or deleted.

@@ -2,11 +2,14 @@
 
 use super::evidence::Evidence;
 use super::frames::Span;
+use super::handling::Signs;
 use super::locks::Observation;
 use super::machine::{Input, Job, Machine, Outcome, Output};
+use super::marks::Marks;
 use super::mirror::Mirror;
 use super::source::Source;
 use super::tail::{Polled, Tail};
+use super::watching::Watched;
 use crate::local::engine::AppendFailed;
 use std::collections::VecDeque;
 use std::io;
@@ -21,12 +24,17 @@ pub(super) struct Shared {
     pub logged: Condvar,
     pub mirror: OnceLock<Mirror>,
     pub source: OnceLock<Arc<Source>>,
+    /// It counts until there is a source.
+    pub watched: OnceLock<Watched>,
+    pub signs: Mutex<Signs>,
 }
 
 pub(super) struct Queue {
     pub machine: Machine,
     /// `None` while no reader lock is held.
     pub tail: Option<Tail>,
+    /// In its place for a watched file: those of the last comparison.
+    pub marks: Option<Marks>,
     /// Counts the lock threads, so that an earlier one ends.
     pub generation: u64,
     /// When the gate first relayed a response.
@@ -53,6 +61,7 @@ impl Shared {
         let queue = Queue {
             machine,
             tail: None,
+            marks: None,
             generation: 0,
             responded_at: None,
             condition: None,
@@ -67,6 +76,8 @@ impl Shared {
             logged: Condvar::new(),
             mirror: OnceLock::new(),
             source: OnceLock::new(),
+            watched: OnceLock::new(),
+            signs: Mutex::default(),
         }
     }
 
@@ -90,6 +101,7 @@ impl Queue {
         let output = self.machine.step(self.now_ms(), input);
         if output == Some(Output::Detach) {
             self.tail = None;
+            self.marks = None;
         }
         output
     }
@@ -151,6 +163,9 @@ impl Queue {
 
     /// Queues every published frame, and looks for any other change.
     pub fn evidence(&mut self) -> Evidence {
+        if let Some(marks) = &self.marks {
+            return if marks.is_current() { Evidence::Explained } else { Evidence::DatabaseChanged };
+        }
         let Some(before) = self.poll() else { return Evidence::Failed };
         let Some(tail) = &mut self.tail else { return Evidence::Failed };
         // After the poll, so that no frame and no ticket belongs to another file.
@@ -179,6 +194,14 @@ impl Queue {
 
     /// Whether every commit is logged, and no other can appear without a further write to the application's files.
     pub fn is_complete(&mut self) -> bool {
+        self.has_logged_everything() && self.machine.is_at_rest()
+    }
+
+    /// The same, even during a job.
+    pub fn has_logged_everything(&mut self) -> bool {
+        if let Some(marks) = &self.marks {
+            return marks.is_current() && self.machine.has_logged_everything();
+        }
         // A running transaction may have written its commit already, and publishes it without a write. Tested before
         // the evidence, which then sees what a writer published before it unlocked.
         let is_quiet = self.tail.as_ref().is_some_and(|tail| tail.source.is_busy().is_ok_and(|is_busy| !is_busy));
@@ -187,7 +210,7 @@ impl Queue {
         is_quiet
             && self.evidence() == Evidence::Explained
             && self.tail.as_mut().is_some_and(has_no_leftover)
-            && self.machine.is_at_rest()
+            && self.machine.has_logged_everything()
     }
 }
 

@@ -1,8 +1,10 @@
 //! How a capture is used, besides its options.
 
+use super::handling::Handling;
+use crate::formats::meta::Meta;
 use crate::local::bind::BoundStream;
 use highwater_api::copies::{CAPTURED_SUFFIX, PROTECTED_SUFFIX};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -28,6 +30,23 @@ pub struct Setup {
     /// The streams that a start has skipped, by file, if they hold only the start of a first commit. All clones share
     /// them, so that the application can create such a database later.
     pub(super) abandoned: Arc<Mutex<BTreeMap<PathBuf, BoundStream>>>,
+    /// The protected directory in which the file was found. Such a file is only watched until SQLite uses it.
+    pub root: Option<PathBuf>,
+    /// The file is always only watched.
+    pub leaves_alone: bool,
+    /// The directories that this start has created, and that get their recorded owner and mode.
+    pub new_directories: Arc<Mutex<BTreeSet<PathBuf>>>,
+    /// The last database under each name that was deleted or replaced during this run.
+    pub(super) predecessors: Arc<Mutex<BTreeMap<PathBuf, Predecessor>>>,
+}
+
+/// Where a database left its stream.
+#[derive(Debug, Clone)]
+pub(super) struct Predecessor {
+    pub meta: Meta,
+    /// That of its last commit.
+    pub checksum: u64,
+    pub handling: Handling,
 }
 
 /// Keeps a capture from taking over a stream that belongs to another application.

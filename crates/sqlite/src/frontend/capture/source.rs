@@ -1,15 +1,17 @@
 //! The application's database, `-wal` and `-shm`, opened and locked as a SQLite connection would.
 //!
-//! The database and the `-wal` are written only under SQLite's exclusive lock, when no connection uses them.
+//! The database and the `-wal` are written only under SQLite's exclusive lock, or that of the wal-index, when no
+//! connection uses them.
 
 use super::code::Code;
 use super::context::{CaptureError, Context, Result};
-use super::frames::Span;
+use super::frames::merge_published;
 use super::index::Index;
 use super::locks::{Action, Lock};
 use super::os::{Access, Identity, LockFile};
 use super::state::State;
 use super::{advice, processes};
+use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::formats::record::{header_page_size, is_page_size};
 use crate::formats::reserved::protects_header;
 use crate::formats::wal_format::{Chain, FRAME_HEADER_BYTES, Transaction, committed};
@@ -30,20 +32,17 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 // Lock bytes of the database file.
-const SHARED: Range<u64> = PENDING_BYTE + 2..PENDING_BYTE + 512;
+pub(super) const SHARED: Range<u64> = PENDING_BYTE + 2..PENDING_BYTE + 512;
 pub(super) const EXCLUSIVE: Range<u64> = PENDING_BYTE..SHARED.end;
 // Lock bytes of the `-shm`.
 const WRITE: Range<u64> = 120..121;
 const CHECKPOINT: Range<u64> = 121..122;
 const FIRST_READER: u64 = 123;
 /// Held by every process that uses the wal-index.
-const ATTACHED: Range<u64> = 128..129;
+pub(super) const ATTACHED: Range<u64> = 128..129;
 
 /// Readers prefer low slots, and the mark of slot 1 is never unused for long.
 const SLOTS: [u8; 3] = [4, 3, 2];
-/// Where the header says which journal a database has, and the value for a rollback journal.
-const JOURNAL_MODE: u64 = 18;
-const ROLLBACK_JOURNAL: [u8; 2] = [1, 1];
 const LOCK_RETRY: Duration = Duration::from_millis(1);
 
 pub(super) struct Source {
@@ -63,6 +62,24 @@ pub(super) struct Source {
     pub has_split: AtomicBool,
     /// A writer has ignored SQLite's locks, so they do not show whether it is gone.
     pub had_unlocked_writer: AtomicBool,
+    /// Its name has held another file, or none.
+    has_left: AtomicBool,
+    /// The `-wal` had commits while the database was in place, and has not been emptied since.
+    pub has_frames: AtomicBool,
+    /// Some of them were not checkpointed when the database was last seen in place.
+    pub is_wal_behind: AtomicBool,
+    /// A connection may have applied those commits to the file that replaced the database.
+    pub has_leaked: AtomicBool,
+}
+
+/// Keeps connections from the wal-index until it is dropped. They wait for that even without a busy timeout.
+pub(super) struct Alone<'a>(&'a LockFile);
+
+impl Drop for Alone<'_> {
+    fn drop(&mut self) {
+        // Weakening a lock does not fail.
+        drop(self.0.lock(Access::Shared, ATTACHED));
+    }
 }
 
 /// What a write to the database file changes.
@@ -73,8 +90,8 @@ pub(super) struct Stamp {
 }
 
 pub(super) fn exclusive_lock(context: &Context) -> CaptureError {
-    let text = "is locked by another process, and cannot be captured until that ends. PRAGMA locking_mode=EXCLUSIVE is \
-                not supported, nor is a driver that locks with a directory FILE.lock";
+    let text = "is locked by another process, and cannot be captured until that ends. PRAGMA locking_mode=EXCLUSIVE \
+                needs --leave-alone, and so does a driver that locks with a directory FILE.lock";
     context.error(Code::ExclusiveLock, text)
 }
 
@@ -106,7 +123,7 @@ impl Source {
                 return Ok(None);
             }
             // A captured file was in WAL mode, so this one has taken its place.
-            let has_other_wal = has_rollback_journal(context) && is_hot(&**disk, &layout.sidecar("-wal"))?;
+            let has_other_wal = context.has_rollback_journal() && is_hot(&**disk, &layout.sidecar("-wal"))?;
             if has_other_wal && State::load(context)?.source.is_some() {
                 set_wal_aside(context)?;
             }
@@ -114,9 +131,10 @@ impl Source {
             database_lock.lock(Access::Unlocked, EXCLUSIVE)?;
             if has_switched {
                 context.notice(format!(
-                    "switched to WAL mode. While it is captured, a program that sets another journal_mode or exclusive \
-                     locking fails with \"database is locked\", perhaps only at its next start. To switch back after \
-                     capture, run {}",
+                    "switched to WAL mode. A copy of the file alone lacks the latest commits, until it has had no \
+                     connection for a few seconds. A program that sets another journal_mode or exclusive locking fails \
+                     with \"database is locked\", perhaps only at its next start. --leave-alone avoids both. To switch \
+                     back after capture, run {}",
                     advice::leave_wal(context)
                 ));
             }
@@ -141,7 +159,7 @@ impl Source {
         // Syncing the `-wal` is of no use without its name.
         disk.sync_directory(&layout.parent())?;
         let identities = [metadata, wal_lock.0.metadata()?, shm_lock.0.metadata()?].each_ref().map(Identity::of);
-        let wal = disk.open(&paths[1], OpenMode::Read)?;
+        let wal = disk.open(&paths[1], OpenMode::Write)?;
         let shm = disk.open(&paths[2], OpenMode::Read)?;
         let source = Self {
             database,
@@ -155,6 +173,10 @@ impl Source {
             is_overwritten: false.into(),
             has_split: false.into(),
             had_unlocked_writer: false.into(),
+            has_left: false.into(),
+            has_frames: false.into(),
+            is_wal_behind: false.into(),
+            has_leaked: false.into(),
         };
         Ok(source.replaced().is_none().then_some(source))
     }
@@ -198,11 +220,33 @@ impl Source {
 
     /// Makes unpublished commits count, as they would for SQLite's first connection, unless a connection is left.
     pub fn clear_index(&self) -> io::Result<()> {
-        if !self.shm_lock.try_lock(Access::Exclusive, ATTACHED)? {
-            return Ok(());
+        let Some(_alone) = self.try_detach_others()? else { return Ok(()) };
+        if self.has_unpublished()? { self.shm_lock.0.set_len(0) } else { Ok(()) }
+    }
+
+    /// `None` if a connection uses the wal-index.
+    pub fn try_detach_others(&self) -> io::Result<Option<Alone<'_>>> {
+        Ok(self.shm_lock.try_lock(Access::Exclusive, ATTACHED)?.then(|| Alone(&self.shm_lock)))
+    }
+
+    /// Like [`Self::checkpoint`], but the files stay, since a connection may have opened them. The caller is [`Alone`].
+    pub fn empty_wal(&self) -> io::Result<()> {
+        assert!(!self.is_overwritten.load(Ordering::SeqCst), "the -wal is applied only to its own database");
+        let wal = &self.wal;
+        let index = self.index()?;
+        // A power loss at any step leaves the commits in the synced `-wal`, or in the synced database.
+        if index.is_built && index.backfilled >= index.frames() {
+            self.database.sync_all()?;
+        } else if let Some(all) = self.published()? {
+            wal.sync_data()?;
+            all.backfill(&*self.wal, &*self.database)?;
         }
-        let clear = || if self.has_unpublished()? { self.shm_lock.0.set_len(0) } else { Ok(()) };
-        clear().and(self.shm_lock.lock(Access::Shared, ATTACHED))
+        // First, because an index without its frames would fail every read.
+        self.shm_lock.0.set_len(0)?;
+        wal.set_length(0)?;
+        self.has_frames.store(false, Ordering::SeqCst);
+        // Otherwise some of the old frames could return, and hide later pages of the database.
+        wal.sync_all()
     }
 
     /// Every transaction that a new reader would see in the `-wal`, as one. The caller prevents a reset.
@@ -214,13 +258,7 @@ impl Source {
                 return Ok(recovered);
             }
         }
-        let Some(end) = self.index()?.end else { return Ok(None) };
-        let mut span = Span::after(None, end, &*self.wal)?;
-        let mut all = None;
-        while let Some(next) = span.next_transaction(&*self.wal)? {
-            all = Some(next.merged_onto(all));
-        }
-        Ok(all)
+        merge_published(self.index()?.end, &*self.wal)
     }
 
     /// Moves the published transactions into the database, and deletes the `-wal`. Connections must be excluded.
@@ -236,7 +274,36 @@ impl Source {
     }
 
     fn is_in_place(&self, file: usize) -> bool {
-        Identity::at(&self.paths[file]) == Some(self.identities[file])
+        let is_in_place = Identity::at(&self.paths[file]) == Some(self.identities[file]);
+        self.has_left.fetch_or(file == 0 && !is_in_place, Ordering::SeqCst);
+        is_in_place
+    }
+
+    pub fn has_left(&self) -> bool {
+        !self.is_in_place(0) || self.has_left.load(Ordering::SeqCst)
+    }
+
+    /// Deletes the empty `-wal` and `-shm` that [`Self::close`] has left beside no database.
+    pub fn remove_leftovers(&self) {
+        for file in [1, 2] {
+            if self.is_in_place(file) && self.wal.length().is_ok_and(|bytes| bytes == 0) && !self.paths[0].exists() {
+                // They do no harm.
+                drop(fs::remove_file(&self.paths[file]));
+            }
+        }
+    }
+
+    /// Whether a connection to another file uses this one's frames, or has checkpointed them at its close.
+    fn is_wal_taken(&self) -> io::Result<bool> {
+        if self.is_in_place(0) || !self.paths[0].exists() || !self.has_frames.load(Ordering::SeqCst) {
+            return Ok(false);
+        }
+        let index = self.index()?;
+        let is_checkpointed = index.frames() > 0
+            && self.shm_lock.0.metadata()?.nlink() == 0
+            && self.is_wal_behind.load(Ordering::SeqCst)
+            && index.backfilled == index.frames();
+        Ok(if self.is_in_place(1) { self.is_attached()? && !self.has_connections()? } else { is_checkpointed })
     }
 
     /// A file that was deleted, renamed or replaced.
@@ -284,6 +351,13 @@ impl Source {
     /// Unlocks the database. As SQLite's last connection does, it first checkpoints and deletes the `-wal`.
     /// Returns whether it did that.
     pub fn close(&self, context: &Context) -> io::Result<bool> {
+        if context.root().is_some() && !self.is_in_place(0) && !self.is_overwritten.load(Ordering::SeqCst) {
+            self.has_leaked.fetch_or(self.is_wal_taken()?, Ordering::SeqCst);
+            let has_split = self.is_used_under_another_name()? && self.published()?.is_some();
+            if !has_split {
+                return self.leave_name().map(|()| false);
+            }
+        }
         let is_excluded = self.try_exclude()?;
         // Applying this `-wal` would mix two histories of the file.
         if self.is_used_under_another_name()? && self.published()?.is_some() {
@@ -302,6 +376,20 @@ impl Source {
         Ok(is_last)
     }
 
+    /// Closes a database that has left its name. The program may be moving the other files too, or may have opened them
+    /// for a new database, so none is deleted.
+    fn leave_name(&self) -> io::Result<()> {
+        if self.is_in_place(1)
+            && self.may_delete_wal()?
+            && let Some(_alone) = self.try_detach_others()?
+        {
+            // A new database's last connection would have deleted the `-wal`, so these frames are the old one's.
+            self.empty_wal()?;
+        }
+        self.shm_lock.lock(Access::Unlocked, ATTACHED)?;
+        self.database_lock.lock(Access::Unlocked, EXCLUSIVE)
+    }
+
     /// Whether the database has left its `-wal` behind, and a connection has or had another one.
     fn is_used_under_another_name(&self) -> io::Result<bool> {
         if self.is_in_place(0) || !self.is_in_place(1) || self.database_lock.0.metadata()?.nlink() == 0 {
@@ -313,7 +401,7 @@ impl Source {
     }
 
     /// A checkpoint would drop the commits of a writer that ignores the locks, or delete the `-wal` under it.
-    fn may_delete_wal(&self) -> io::Result<bool> {
+    pub fn may_delete_wal(&self) -> io::Result<bool> {
         Ok(!self.had_unlocked_writer.load(Ordering::SeqCst) && !self.has_unpublished()? && !self.has_unlocked_user())
     }
 }
@@ -348,12 +436,6 @@ fn switch_to_wal(context: &Context, database: &dyn File) -> Result<bool> {
     // One sector, so the write is atomic. The first comparison syncs it, outside the lock.
     database.write_at(&FileGeometry::of(database, &context.source)?.header, 0)?;
     Ok(true)
-}
-
-pub(super) fn has_rollback_journal(context: &Context) -> bool {
-    let mut mode = [0; 2];
-    let mut read = || context.disk.open(&context.source.database, OpenMode::Read)?.read_at(&mut mode, JOURNAL_MODE);
-    context.source.database.is_file() && read().is_ok() && mode == ROLLBACK_JOURNAL
 }
 
 /// Undoes the switch to WAL mode, unless the database is open or has a `-wal`.
@@ -407,8 +489,8 @@ fn reader(slot: u8) -> Range<u64> {
 
 impl ReadLocks {
     /// While both are held, the database file does not change and the `-wal` only grows.
-    pub fn both(source: &Source) -> io::Result<Self> {
-        let locks = Self { file: LockFile::open(&source.paths[2])?, slot: SLOTS[0] };
+    pub fn both(shm: &Path) -> io::Result<Self> {
+        let locks = Self { file: LockFile::open(shm)?, slot: SLOTS[0] };
         locks.file.lock(Access::Shared, reader(0))?;
         locks.file.lock(Access::Shared, reader(locks.slot))?;
         Ok(locks)

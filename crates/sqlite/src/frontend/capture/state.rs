@@ -4,6 +4,7 @@
 use super::access::Access;
 use super::code::Code;
 use super::context::{Context, Result};
+use super::handling::Handling;
 use super::os::Identity;
 use crate::formats::meta::Meta;
 use crate::local::bind::{Lineage, bound_to};
@@ -39,6 +40,11 @@ pub(super) struct State {
     /// The mirror through which the source wrote last. The stream's claims name it.
     pub lineage: Option<Lineage>,
     pub access: Option<Access>,
+    #[serde(default, skip_serializing_if = "Handling::is_followed")]
+    pub handling: Handling,
+    /// The source was seen to replace the database that has one of these checksums, and is not logged yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaces: Vec<u64>,
 }
 
 impl State {
@@ -84,9 +90,25 @@ impl State {
             folder: Identity::at(&context.folder),
             open_in_boot: Some(boot()),
             lineage: binding.map(|binding| binding.lineage),
-            access: Access::at(&context.source.database),
+            access: Access::of(context),
+            handling: context.handling(),
             ..Self::default()
         }
+    }
+
+    /// Handles the source as the last run did. One that is new in a directory is watched, unless it has a wal-index.
+    pub fn load_handling(context: &Context) -> Result<()> {
+        let state = Self::load(context)?;
+        let is_known = state.source.is_some() || context.source.meta.exists();
+        let has_index = context.source.sidecar("-shm").metadata().is_ok_and(|shm| shm.len() > 0);
+        let is_stored = context.root().is_some() && !is_known && !has_index;
+        context.set_handling(if is_stored { Handling::Watched } else { state.handling });
+        Ok(())
+    }
+
+    pub fn set_handling(context: &Context, handling: Handling) -> Result<()> {
+        context.set_handling(handling);
+        Self::update(context, |state| state.handling = context.handling())
     }
 
     /// Records where the mirror is before it catches up, unless an earlier attempt has.

@@ -2,7 +2,7 @@
 
 use super::evidence::{Evidence, Unpublished};
 use super::frames::Span;
-use super::image::Image;
+use super::image::{Basis, Image};
 use super::index::Index;
 use super::locks::Locks;
 use super::source::{ReadLocks, Source, Stamp};
@@ -51,15 +51,16 @@ struct Leftover {
 
 impl Tail {
     pub fn after(image: Image) -> Self {
-        let index = image.source.index().ok();
+        let Basis::Followed { source, locks, stamp } = image.basis else { unreachable!("a watched file has no tail") };
+        let index = source.index().ok();
         Self {
-            source: image.source,
+            source,
             cursor: image.end,
-            checkpointed: index.map(|index| (index.backfilled, image.stamp)),
+            checkpointed: index.map(|index| (index.backfilled, stamp)),
             spans: VecDeque::new(),
             error: None,
             leftover: None,
-            locks: Arc::new(Mutex::new((image.locks, Locks::default()))),
+            locks: Arc::new(Mutex::new((locks, Locks::default()))),
             cancel: None,
         }
     }
@@ -87,6 +88,13 @@ impl Tail {
             }
             self.spans.push_back(span);
             self.cursor = Some(end);
+            if !self.source.has_frames.load(Ordering::SeqCst) && self.source.replaced().is_none() {
+                self.source.has_frames.store(true, Ordering::SeqCst);
+            }
+        }
+        let is_behind = index.backfilled < index.frames();
+        if is_behind != self.source.is_wal_behind.load(Ordering::SeqCst) && self.source.replaced().is_none() {
+            self.source.is_wal_behind.store(is_behind, Ordering::SeqCst);
         }
         Ok(Polled::Read(index))
     }

@@ -1,19 +1,23 @@
 //! The thread that runs the state machine's jobs.
 
+mod opening;
+
 use super::access::Publisher;
 use super::code::{Code, is_temporary};
 use super::context::{CaptureError, Context, Event, Result};
+use super::emptying::empty_idle_wal;
 use super::evidence::Evidence;
 use super::health::Condition;
 use super::image::Image;
 use super::lock_thread;
 use super::machine::{Comparison, Input, Job, Obstacle, Outcome};
+use super::marks::Marks;
 use super::mirror::Mirror;
 use super::monitor::Monitor;
 use super::queue::{Shared, Taken};
 use super::source::Source;
-use super::start::rebuild::upload;
 use super::state::State;
+use super::watching::{self, until_unspoiled};
 use crate::sys::guard::lock;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -21,18 +25,12 @@ use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// A new database that was written this recently is still being set up.
-const CREATION_GAP: Duration = Duration::from_millis(100);
-/// How long a new database may stay uncaptured while it is written without a gap.
-const CREATION_MAX: Duration = Duration::from_secs(2);
-/// A lock on a new database is reported after this time. A migration can hold one too.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest sleep, which also keeps a deadline of "never" within the clock's range.
 const SLEEP_MS_MAX: u64 = 60_000;
 
 const UNLOCKED_WRITER: &str = "is written without SQLite's shared wal-index, so capture cannot follow it and the gate \
     holds responses. The likely cause is a driver without POSIX locks, such as a WebAssembly build or the VFS \
-    unix-dotfile, or a volume that does not share locks. Use a native driver, on a local disk";
+    unix-dotfile, or a volume that does not share locks. Use --leave-alone, or a native driver on a local disk";
 const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's checkpoints, so nothing more is replicated and the gate \
     holds responses. The likely cause is a program that writes into the file, or a disk fault. Stop the application and \
     start capture again. Behind a gate, that restores the stream's database and sets the file aside, unless --adopt is \
@@ -43,6 +41,8 @@ enum Done {
     Plain(Outcome),
     /// Frames are followed from this image on.
     Compared(Image),
+    /// The file stays watched. The mirror has this commit, which is current while the marks are.
+    Watched(Box<Marks>, u64),
 }
 
 /// Why the worker's thread has ended.
@@ -120,19 +120,26 @@ impl Worker {
     fn end(&self, result: Result<()>) -> Result<()> {
         lock(&self.shared.queue).step(Input::Stop);
         self.shared.logged.notify_all();
-        let close = || self.source.as_ref().map_or(Ok(false), |source| source.close(&self.context));
+        let close = || self.source.as_ref().map_or(Ok(true), |source| source.close(&self.context));
         let Err(error) = result else { return State::mark_ended(&self.context, close()? && self.is_excluded) };
         // At once, so that the old `-wal` is not applied to a file that has replaced the database. If this fails, the
         // `-wal` stays for the next connection.
         drop(close());
         self.show_condition(Some(Condition::of(&error)));
         (self.context.options.report)(Event::Stopped);
-        drop(State::update(&self.context, |state| {
-            state.condition = Some(error.to_string());
-            state.overwritten = self.is_overwritten();
-        }));
+        // The program may be deleting the whole folder, and a new file there would fail that.
+        if self.context.root().is_none() || self.context.source.database.exists() {
+            drop(State::update(&self.context, |state| {
+                state.condition = Some(error.to_string());
+                state.overwritten = self.is_overwritten();
+            }));
+        }
         drop(self.shared.work.wait_while(lock(&self.shared.queue), |queue| !queue.machine.is_finishing()));
-        drop(close());
+        // Once the locks are gone, frames in an emptied `-wal` are those of the file that has taken the name.
+        let is_handed_over = |source: &Arc<Source>| source.has_left() && !source.has_frames.load(Ordering::SeqCst);
+        if self.context.root().is_none() || !self.source.as_ref().is_some_and(is_handed_over) {
+            drop(close());
+        }
         Err(error)
     }
 
@@ -186,40 +193,50 @@ impl Worker {
         let shared = self.shared.clone();
         self.require_running()?;
         let has_room = shared.mirror.get().is_none_or(|mirror| mirror.engine.admit_write().is_ok());
-        let is_flush = self.flush_ticket.is_none() && self.source.is_some() && self.context.flush_request().exists();
+        let is_flush =
+            self.flush_ticket.is_none() && shared.mirror.get().is_some() && self.context.flush_request().exists();
         let mut queue = lock(&shared.queue);
         if is_flush {
             self.flush_ticket = Some(queue.ticket());
         }
         let evidence = queue.evidence();
-        Ok(queue.start_job(Input::Ready { evidence, has_room }))
+        let job = queue.start_job(Input::Ready { evidence, has_room });
+        // The evidence alone can complete the tickets of a watched file.
+        if queue.marks.is_some() {
+            shared.logged.notify_all();
+        }
+        Ok(job)
     }
 
     fn perform(&mut self, job: Job, taken: Option<Taken>) -> Result<Done> {
         let shared = self.shared.clone();
-        let opened = shared.mirror.get().zip(self.source.clone());
-        let outcome = match (job, opened) {
+        let outcome = match (job, shared.mirror.get()) {
             (Job::Open { is_awaited }, _) => self.open(is_awaited)?,
             (Job::Report(obstacle), _) => return Err(self.describe(obstacle)),
-            (Job::Maintain, opened) => self.maintain(opened)?,
+            (Job::Maintain, mirror) => self.maintain(mirror)?,
             (Job::End, None) => Outcome::Succeeded,
             (_, None) => unreachable!("{job:?} follows a successful open"),
-            (Job::Log, Some((mirror, _))) => {
+            (Job::Log, Some(mirror)) => {
                 self.require_in_place()?;
                 taken.expect("the job has frames").log(mirror).map_err(|failed| mirror.error(failed))?
             }
-            (Job::Compare(comparison), Some((mirror, source))) => return self.compare(comparison, mirror, &source),
-            (Job::Exclude, Some((_, source))) => {
-                self.is_excluded = source.try_exclude()?;
+            (Job::Compare(comparison), Some(mirror)) => {
+                return until_unspoiled(&self.context.clone(), || self.compare_either(comparison, mirror));
+            }
+            (Job::Exclude, Some(_)) => {
+                self.is_excluded = self.source.as_ref().expect("only a followed file is locked").try_exclude()?;
                 Outcome::Succeeded
             }
-            (Job::End, Some((mirror, source))) => {
+            (Job::End, Some(mirror)) => {
                 // Of several databases, a short command may well need none.
-                if self.context.setup.as_ref().is_some_and(|setup| setup.usage.is_none()) {
-                    self.monitor.check_use_at_end(&self.context, &source);
+                if let Some(source) = &self.source
+                    && self.context.setup.as_ref().is_some_and(|setup| setup.usage.is_none())
+                {
+                    self.monitor.check_use_at_end(&self.context, source);
                 }
                 mirror.engine.sync_log()?;
                 self.publish_access();
+                self.is_excluded |= lock(&shared.queue).marks.as_ref().is_some_and(Marks::is_current);
                 Outcome::Succeeded
             }
         };
@@ -227,50 +244,36 @@ impl Worker {
     }
 
     fn complete(&mut self, done: Done) -> Result<()> {
+        if !matches!(done, Done::Plain(_)) && self.pause.take().is_some() {
+            self.context.notice("capture has resumed");
+        }
         match done {
-            Done::Plain(outcome) => {
-                lock(&self.shared.queue).step(Input::Done(outcome));
-                self.shared.logged.notify_all();
-            }
-            Done::Compared(image) => {
-                lock_thread::follow(&self.shared, image, Some(Outcome::Succeeded))?;
-                if self.pause.take().is_some() {
-                    self.context.notice("capture has resumed");
-                }
+            Done::Plain(outcome) => _ = lock(&self.shared.queue).step(Input::Done(outcome)),
+            Done::Compared(image) => lock_thread::follow(&self.shared, image, Some(Outcome::Succeeded))?,
+            Done::Watched(marks, lsn) => {
+                let mut queue = lock(&self.shared.queue);
+                queue.marks = Some(*marks);
+                queue.step(Input::Done(Outcome::Logged { lsn, needs_checkpoint: false }));
             }
         }
+        self.shared.logged.notify_all();
         Ok(())
     }
 
-    fn open(&mut self, is_awaited: bool) -> Result<Outcome> {
-        if self.source.is_none() && (is_awaited || !self.is_being_created()) {
-            self.source = Source::open(&self.context, LOCK_TIMEOUT)?.map(Arc::new);
-        }
-        let responded_at = lock(&self.shared.queue).responded_at;
-        self.monitor.check_use(&self.context, None, responded_at);
-        let Some(source) = &self.source else { return Ok(Outcome::NoDatabase) };
-        self.shared.source.get_or_init(|| source.clone());
-        if !self.context.has_mirror()? {
-            upload(&self.context, &self.url, source)?;
-        }
-        let mirror = Mirror::open(&self.context)?;
-        mirror.replication.push();
-        self.shared.mirror.get_or_init(|| mirror);
+    fn compare_either(&mut self, comparison: Comparison, mirror: &Mirror) -> Result<Done> {
+        let is_awaited = lock(&self.shared.queue).machine.is_awaited();
+        self.follow_if_used(is_awaited)?;
+        let done = match (self.source.clone(), self.shared.watched.get()) {
+            (Some(source), _) => self.compare(comparison, mirror, &source)?,
+            (None, Some(watched)) => {
+                let marks = watched.compare(&self.context, mirror, &self.shared.signs)?;
+                Done::Watched(Box::new(marks), mirror.engine.last_lsn())
+            }
+            (None, None) => unreachable!("an opened file is followed or watched"),
+        };
+        // The journal mode may have changed.
         self.publish_access();
-        Ok(Outcome::Succeeded)
-    }
-
-    /// The switch to WAL mode locks a new database for a moment, which fails a statement that has no busy timeout. So
-    /// it waits for a gap in the first writes.
-    fn is_being_created(&mut self) -> bool {
-        let layout = &self.context.source;
-        if self.context.is_source_empty() || layout.sidecar("-wal").exists() {
-            return false;
-        }
-        let created_at = *self.created_at.get_or_insert_with(Instant::now);
-        let modified = layout.database.metadata().and_then(|file| file.modified());
-        modified.is_ok_and(|time| time.elapsed().is_ok_and(|idle| idle < CREATION_GAP))
-            && created_at.elapsed() < CREATION_MAX
+        Ok(done)
     }
 
     fn compare(&mut self, comparison: Comparison, mirror: &Mirror, source: &Arc<Source>) -> Result<Done> {
@@ -296,10 +299,10 @@ impl Worker {
         Ok(Done::Compared(image))
     }
 
-    fn maintain(&mut self, opened: Option<(&Mirror, Arc<Source>)>) -> Result<Outcome> {
+    fn maintain(&mut self, mirror: Option<&Mirror>) -> Result<Outcome> {
         let responded_at = lock(&self.shared.queue).responded_at;
         self.monitor.check_use(&self.context, self.source.as_deref(), responded_at);
-        let Some((mirror, source)) = opened else { return Ok(Outcome::Maintained { epoch: 0, acknowledged_lsn: 0 }) };
+        let Some(mirror) = mirror else { return Ok(Outcome::Maintained { epoch: 0, acknowledged_lsn: 0 }) };
         let progress = mirror.engine.progress();
         if mirror.needs_checkpoint() {
             mirror.checkpoint()?;
@@ -307,10 +310,17 @@ impl Worker {
             // A failure that matters stops the engine.
             drop(mirror.checkpoint());
         }
-        if progress.last_lsn > self.maintained_lsn {
-            self.monitor.check_wal_size(&self.context, &source);
-        }
         let had_commits = std::mem::replace(&mut self.maintained_lsn, progress.last_lsn) < progress.last_lsn;
+        match &self.source {
+            Some(source) if had_commits => self.monitor.check_wal_size(&self.context, source),
+            Some(source) => empty_idle_wal(&self.shared, source)?,
+            None => {
+                let is_used = watching::review(&self.context, self.shared.watched.get(), &self.shared.signs)?;
+                if is_used {
+                    lock(&self.shared.queue).step(Input::Interrupted(Evidence::DatabaseChanged));
+                }
+            }
+        }
         mirror.forget_sent();
         self.monitor.check_replication(&self.context, mirror);
         self.publish_access();
@@ -351,13 +361,17 @@ impl Worker {
     }
 
     fn require_in_place(&self) -> Result<()> {
-        let Some(path) = self.source.as_ref().and_then(|source| source.replaced()) else { return Ok(()) };
+        let replaced = match (&self.source, self.shared.watched.get()) {
+            (_, Some(watched)) if watched.has_left(&self.context) => Some(&*self.context.source.database),
+            (source, _) => source.as_ref().and_then(|source| source.replaced()),
+        };
+        let Some(path) = replaced else { return Ok(()) };
         let is_wal = path == self.context.source.sidecar("-wal");
         let text = format!(
             "is no longer captured, because {} was deleted or replaced{}. The next start restores the stream's \
              database if necessary; with --adopt, the new file replaces that database",
             path.display(),
-            if is_wal { ", as a driver without POSIX locks does when it closes" } else { "" }
+            if is_wal { ", as a driver without POSIX locks does without --leave-alone" } else { "" }
         );
         Err(self.context.error(Code::FileReplaced, text))
     }

@@ -11,14 +11,13 @@ use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::history::Past;
 use crate::frontend::capture::image::{Difference, Image, check_structure};
 use crate::frontend::capture::os::Identity;
-use crate::frontend::capture::source::{Source, has_rollback_journal};
 use crate::frontend::capture::state::State;
 use crate::local::bind::BindError;
 use crate::local::bind::existing::FileGeometry;
 use crate::remote::repair::SCHEMA_COOKIE;
 use highwater_disk::OpenMode;
 use std::io;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const CHANGE_COUNTER: usize = 24;
 
@@ -86,26 +85,35 @@ impl Examination {
             }
             this.find_origin(context, meta);
             this.date_pages(meta);
+            this.facts.adopt |= this.is_successor(context, meta)?;
         }
         Ok(this)
     }
 
+    /// Whether the last run saw this intact file replace the stream's database, and ended before it was logged.
+    fn is_successor(&self, context: &Context, meta: &Meta) -> Result<bool> {
+        let Some(image) = self.image.as_ref().filter(|image| self.state.source == Some(image.identity)) else {
+            return Ok(false);
+        };
+        Ok(self.state.replaces.contains(&meta.checkpoint.checksum) && image.structure(context)?.is_some())
+    }
+
     fn compare(&mut self, context: &Context, meta: &Meta) -> Result<File> {
-        let had_left_wal = has_rollback_journal(context);
-        let opened = Source::open(context, context.options.timeout);
-        let image =
-            match opened.and_then(|source| Ok(source.map(|source| Image::take(&Arc::new(source))).transpose()?)) {
-                Ok(Some(image)) => &*self.image.insert(image),
-                Ok(None) => return Ok(File::Missing),
-                Err(error) => {
-                    let Some(file) = unreadable(context) else { return Err(error) };
-                    self.error = Some(error);
-                    return Ok(file);
-                }
-            };
-        self.facts.is_open = image.source.has_connections()?;
+        let had_left_wal = self.state.handling.is_followed() && context.has_rollback_journal();
+        let spoiled_reads = context.spoiled_reads.load(Ordering::SeqCst);
+        let image = match Image::open(context) {
+            Ok(Some(image)) => &*self.image.insert(image),
+            Ok(None) => return Ok(File::Missing),
+            Err(error) if context.spoiled_reads.load(Ordering::SeqCst) > spoiled_reads => return Err(error),
+            Err(error) => {
+                let Some(file) = unreadable(context) else { return Err(error) };
+                self.error = Some(error);
+                return Ok(file);
+            }
+        };
+        self.facts.is_open = image.has_connections()?;
         self.facts.has_wal = image.end.is_some();
-        if image.source.page_size != meta.binding.page_size {
+        if image.page_size != meta.binding.page_size {
             self.facts.has_read_history = true;
             return Ok(File::OtherPageSize);
         }
@@ -128,7 +136,7 @@ impl Examination {
         // A database of one page has no table.
         let is_blank = self.image.as_ref().is_some_and(|image| image.pages <= 1);
         facts.origin = match state.source {
-            _ if state.overwritten => Origin::Replaced,
+            _ if state.overwritten || !state.replaces.is_empty() => Origin::Replaced,
             None if past.has_last => Origin::Copied,
             None if is_blank => Origin::Replaced,
             None => Origin::NeverCaptured,
@@ -232,7 +240,7 @@ fn unreadable(context: &Context) -> Option<File> {
 
 /// A field of the database header in the source and in the mirror. `None` if one of them is encrypted there.
 pub(super) fn header_fields(context: &Context, image: &Image, at: usize) -> io::Result<Option<(u32, u32)>> {
-    let mut source = vec![0; image.source.page_size as usize];
+    let mut source = vec![0; image.page_size as usize];
     image.read(1, &mut source)?;
     let mut mirror = [0; 100];
     context.disk.open(&context.mirror.database, OpenMode::Read)?.read_at(&mut mirror, 0)?;
@@ -243,7 +251,7 @@ pub(super) fn header_fields(context: &Context, image: &Image, at: usize) -> io::
 /// SQLite only raises these two counters.
 fn has_older_header(context: &Context, image: &Image, had_left_wal: bool) -> io::Result<bool> {
     // Leaving WAL mode and switching back are one change each. A copy from `VACUUM INTO` starts counting again.
-    let changes_min = if had_left_wal { 2 } else { 0 };
+    let changes_min = if had_left_wal { 1 + u32::from(image.source().is_some()) } else { 0 };
     let is_lower = |at, steps| {
         io::Result::Ok(
             header_fields(context, image, at)?.is_some_and(|(source, mirror)| source < mirror.saturating_add(steps)),

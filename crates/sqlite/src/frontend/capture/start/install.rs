@@ -5,7 +5,7 @@
 
 use super::decision::Reason;
 use crate::formats::meta::Meta;
-use crate::frontend::capture::access::{self, Access as FileAccess};
+use crate::frontend::capture::access::{self, Access as FileAccess, Record};
 use crate::frontend::capture::advice;
 use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
@@ -136,26 +136,29 @@ pub(in crate::frontend::capture) fn replace_source(
 
 fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option<Reason>) -> Result<()> {
     let Context { disk, source: layout, .. } = context;
-    let access = match FileAccess::at(&layout.database) {
-        None => earlier_access(context, meta)?,
-        // An empty file in its place must not expose a private database.
-        Some(placeholder) if context.is_source_empty() => {
-            earlier_access(context, meta)?.filter(|earlier| placeholder.is_more_readable_than(*earlier))
-        }
-        Some(_) => None,
-    };
+    let earlier = earlier_record(context, meta)?;
+    let access =
+        earlier.as_ref().map(|earlier| earlier.file).filter(|earlier| match FileAccess::at(&layout.database) {
+            None => true,
+            // An empty file in its place must not expose a private database.
+            Some(placeholder) => context.is_source_empty() && placeholder.is_more_readable_than(*earlier),
+        });
     let new = context.folder.join("source.new");
     let file = copy(context, &context.mirror.database, &new)?;
+    let is_rollback = restore_handling(context, earlier.as_ref(), &file)?;
     if let Some(access) = access {
         access.apply(&file);
         file.sync_all()?;
         access.claim_directory(context)?;
     }
+    if let Some(earlier) = &earlier {
+        earlier.restore_directories(context)?;
+    }
     if old.map_or(layout.database.exists(), LockFile::is_open_elsewhere) {
         disk.remove(&new)?;
         return Err(in_use(context, meta));
     }
-    let access = FileAccess::at(&new);
+    let access = FileAccess::at(&new).map(|access| access.handled(context.handling(), is_rollback));
     vacate(context, meta, keep, &layout.database)?;
     let mut state = State::following(context, Identity::at(&new));
     state.access = access;
@@ -169,15 +172,28 @@ fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option
     Ok(disk.sync_directory(&layout.parent())?)
 }
 
-/// The mode and owner that a missing source had.
-fn earlier_access(context: &Context, meta: &Meta) -> Result<Option<FileAccess>> {
+/// What was recorded of the source, here or beside its stream.
+fn earlier_record(context: &Context, meta: &Meta) -> Result<Option<Record>> {
     let state = State::load(context)?;
     // A mirror that an earlier release captured restores without the server.
     if state.access.is_some() || !state.is_mirror_new() {
-        return Ok(state.access);
+        return Ok(state.access.map(|file| Record { file, directories: Vec::new() }));
     }
     let directory = context.source.parent().metadata()?;
-    Ok(access::fetch(&meta.binding.url, &context.options)?.map(|access| access.adapted_to(&directory)))
+    let record = access::fetch(&meta.binding.url, &context.options)?;
+    Ok(record.map(|record| Record { file: record.file.adapted_to(&directory), ..record }))
+}
+
+/// A watched file comes back watched, and in its journal mode. Returns whether that is a rollback journal.
+fn restore_handling(context: &Context, earlier: Option<&Record>, copy: &fs::File) -> io::Result<bool> {
+    // Without a setup, the file goes to the extension, which needs WAL mode.
+    let earlier = earlier.filter(|_| context.setup.is_some()).map(|earlier| earlier.file);
+    context.set_handling(earlier.map(|earlier| earlier.handling).unwrap_or_default());
+    let is_rollback = earlier.is_some_and(|earlier| earlier.is_rollback) && !context.handling().is_followed();
+    if is_rollback {
+        access::leave_wal_mode(copy)?;
+    }
+    Ok(is_rollback)
 }
 
 /// Restores a file that cannot be renamed or deleted.
@@ -185,6 +201,7 @@ fn overwrite(context: &Context, meta: &Meta, old: &LockFile, keep: Option<Reason
     if old.is_open_elsewhere() {
         return Err(in_use(context, meta));
     }
+    let earlier = earlier_record(context, meta)?;
     let kept = context.folder.join("source.new");
     if keep.is_some() {
         copy(context, &context.source.database, &kept)?;
@@ -201,6 +218,7 @@ fn overwrite(context: &Context, meta: &Meta, old: &LockFile, keep: Option<Reason
     copy_rest(context, &mirror, file)?;
     file.write_all_at(&header, 0)?;
     file.sync_all()?;
+    restore_handling(context, earlier.as_ref(), file)?;
     Ok(State::following(context, Identity::at(&context.source.database)).save(context)?)
 }
 

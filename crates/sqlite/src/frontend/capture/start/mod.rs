@@ -18,8 +18,8 @@ use super::context::{CaptureError, Context, Result};
 use super::image::Image;
 use super::mirror::{self, Mirror};
 use super::os::is_on_other_mount;
-use super::source::Source;
 use super::state::State;
+use super::watching::until_unspoiled;
 use crate::formats::meta::Meta;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
@@ -30,7 +30,6 @@ use decision::{Decision, Facts, MirrorState, Refusal, Stream, decide};
 use highwater_client::StreamUrl;
 use install::Replacement;
 use rebuild::Retired;
-use std::sync::Arc;
 use std::time::Instant;
 use stream::CatchUp;
 
@@ -79,7 +78,7 @@ pub(super) fn prepare(context: &mut Context, url: &str, may_claim: &dyn Fn() -> 
         retired: None,
         is_mirror_new: false,
     };
-    let result = start.run();
+    let result = until_unspoiled(&start.context.clone(), || start.run());
     if let Some(retired) = start.retired {
         let checksum = match &result {
             Ok(Prepared::Ready(ready, _)) => Some(ready.0.engine.last_commit().checksum),
@@ -144,10 +143,10 @@ impl Start<'_> {
             Decision::Create => return Ok(Next::Done(Prepared::Absent)),
             Decision::Refuse(refusal) => return Err(self.refuse(survey, refusal)),
             Decision::Upload => {
-                let Some(source) = Source::open(context, context.options.timeout)? else {
+                let Some(image) = Image::open(context)? else {
                     return Ok(Next::Done(Prepared::Absent));
                 };
-                rebuild::upload(context, self.url, &Arc::new(source))?;
+                rebuild::upload(context, self.url, image)?;
                 self.is_mirror_new = true;
             }
             Decision::Download => self.download(survey.found.and_then(|found| found.ok()?.written))?,

@@ -7,7 +7,6 @@ use crate::frontend::capture::advice;
 use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{Context, Result};
 use crate::frontend::capture::image::Image;
-use crate::frontend::capture::source::Source;
 use crate::frontend::capture::state::State;
 use crate::local::bind::{self, BindOptions};
 use crate::local::engine::open::{Recovery, open_meta, remove_if_exists};
@@ -16,7 +15,6 @@ use crate::remote::replicator::{StreamError, bind_with};
 use crate::sys::permissions;
 use highwater_disk::{OpenMode, create_directory_durably};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::{fs, io};
 
 /// The size of the first commit is estimated from this many samples.
@@ -24,9 +22,9 @@ const SAMPLES: u32 = 32;
 const SAMPLE_BYTES: usize = 64 << 10;
 
 /// Binds a copy of the source to an empty stream. A failure leaves nothing behind, since the disk may be full.
-pub(in crate::frontend::capture) fn upload(context: &Context, url: &str, source: &Arc<Source>) -> Result<()> {
+pub(in crate::frontend::capture) fn upload(context: &Context, url: &str, image: Image) -> Result<()> {
     assert!(!context.has_mirror()?, "a mirror is retired before another takes its place");
-    let bound = bind_copy(context, url, source);
+    let bound = bind_copy(context, url, image);
     if bound.is_err() && !context.has_mirror()? {
         drop(fs::remove_file(&context.mirror.database));
         drop(fs::remove_dir_all(&context.mirror.log));
@@ -34,22 +32,20 @@ pub(in crate::frontend::capture) fn upload(context: &Context, url: &str, source:
     bound
 }
 
-fn bind_copy(context: &Context, url: &str, source: &Arc<Source>) -> Result<()> {
+fn bind_copy(context: &Context, url: &str, image: Image) -> Result<()> {
     let Context { disk, mirror: layout, .. } = context;
     remove_if_exists(&**disk, &layout.database)?;
-    let image = Image::take(source)?;
     context.require_space(upload_bytes(&image)?, "for capture's copy and its first upload")?;
-    State::following(context, Some(source.identities[0])).save(context)?;
+    State::following(context, Some(image.identity)).save(context)?;
     copy_to_mirror(context, &image)?;
+    let page_bytes = u64::from(image.page_size);
     // Checkpoints must not wait for the server.
     drop(image);
-    let page_bytes = u64::from(source.page_size);
     let mut progress = |done, total| context.progress("logging", done * page_bytes, total * page_bytes);
     if let Some(stream) = &context.abandoned {
         bind::bind(disk, &layout.database, BindOptions::default(), stream, &mut progress)?;
     }
     match bind_with(disk, &layout.database, url, BindOptions::default(), context.client(), &mut progress) {
-        // In a directory, this is also how a database ends that was deleted and then created again.
         Err(StreamError::NotEmpty { .. }) if context.setup.as_ref().is_some_and(|setup| setup.usage.is_some()) => {
             let text =
                 format!("is not replicated, because {url} holds a database. {}", advice::both_choices(context, url));
@@ -65,7 +61,7 @@ fn bind_copy(context: &Context, url: &str, source: &Arc<Source>) -> Result<()> {
 
 /// The mirror and its compressed first commit. The estimate is a tenth low, so that it refuses no start that fits.
 fn upload_bytes(image: &Image) -> io::Result<u64> {
-    let sample_pages = SAMPLE_BYTES as u32 / image.source.page_size;
+    let sample_pages = SAMPLE_BYTES as u32 / image.page_size;
     let mut sample = vec![0; SAMPLE_BYTES];
     let (mut sampled, mut compressed) = (0, 0);
     for first in (1..=image.pages).step_by((image.pages / SAMPLES).max(sample_pages) as usize) {
@@ -73,7 +69,7 @@ fn upload_bytes(image: &Image) -> io::Result<u64> {
         sampled += SAMPLE_BYTES as u64;
         compressed += zstd::bulk::compress(&sample, COMPRESSION_LEVEL)?.len() as u64;
     }
-    let bytes = u64::from(image.pages) * u64::from(image.source.page_size);
+    let bytes = u64::from(image.pages) * u64::from(image.page_size);
     Ok(bytes + bytes / 10 * 9 / sampled.max(1) * compressed)
 }
 
@@ -97,8 +93,7 @@ fn last_commit(context: &Context) -> Option<Checkpoint> {
 /// The source, if it has exactly the last commit of the mirror's log.
 pub(super) fn twin_of_mirror(context: &Context) -> Option<Image> {
     let last = last_commit(context)?;
-    let source = Source::open(context, context.options.timeout).ok()??;
-    let image = Image::take(&Arc::new(source)).ok()?;
+    let image = Image::open(context).ok()??;
     (image.pages == last.pages && image.checksum(context).ok()? == last.checksum).then_some(image)
 }
 
@@ -114,7 +109,7 @@ pub(super) fn repair(context: &Context, twin: &Image) -> Result<()> {
 }
 
 /// A mirror that was moved into `lost/`.
-pub(super) struct Retired {
+pub(in crate::frontend::capture) struct Retired {
     folder: PathBuf,
     last: Option<Checkpoint>,
     /// The stream that continues it had acknowledged all of it.
@@ -122,7 +117,7 @@ pub(super) struct Retired {
 }
 
 /// Moves the mirror away, because it may be the only copy of some commits. `is_orphaned` says that its stream is gone.
-pub(super) fn retire(context: &Context, is_orphaned: bool) -> Result<Retired> {
+pub(in crate::frontend::capture) fn retire(context: &Context, is_orphaned: bool) -> Result<Retired> {
     let Context { disk, mirror, .. } = context;
     let last = last_commit(context);
     let acknowledged_lsn = open_meta(&**disk, mirror).ok().map(|(_, meta)| meta.acknowledged_lsn);
@@ -148,6 +143,11 @@ pub(super) fn retire(context: &Context, is_orphaned: bool) -> Result<Retired> {
 }
 
 impl Retired {
+    pub fn delete_if_sent(self, context: &Context) {
+        let checksum = self.last.filter(|_| self.is_in_stream).map(|last| last.checksum);
+        self.settle(context, checksum);
+    }
+
     /// Deletes it if its commits are elsewhere: in the stream, or in a source that has this checksum.
     pub fn settle(self, context: &Context, source_checksum: Option<u64>) {
         let is_in_source = self.last.is_some_and(|last| Some(last.checksum) == source_checksum);

@@ -10,10 +10,9 @@ use crate::frontend::capture::code::{Code, is_outage};
 use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::image::{Difference, Image};
 use crate::frontend::capture::mirror::{self, Mirror};
-use crate::frontend::capture::source::Source;
+use crate::frontend::capture::source::set_wal_aside;
 use crate::frontend::capture::state::{State, modified_ns};
 use crate::remote::repair::{SCHEMA_COOKIE, raise_schema_cookie};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub(in crate::frontend::capture) enum Plan {
@@ -37,14 +36,24 @@ pub(super) fn plan(context: &Context, meta: &Meta, stream: Stream, is_verified: 
         mirror::verify(context, meta)?;
     }
     loop {
+        // No decision may rest on a torn read.
+        if let Some(reading) = found.image.as_ref().and_then(Image::reading) {
+            reading.require_intact()?;
+        }
         match decide(&found.facts) {
             Decision::CheckStructure => found.check_structure(context, meta)?,
             Decision::ReadHistory => found.read_history(context, meta),
             Decision::SetWalAside => {
                 let image = found.image.as_ref().expect("a source with a -wal is readable");
-                image.source.is_overwritten.store(true, Ordering::SeqCst);
-                if !image.source.close(context)? {
+                if let Some(source) = image.source() {
+                    source.is_overwritten.store(true, Ordering::SeqCst);
+                }
+                let is_closed = image.source().map_or_else(|| image.close(context), |source| source.close(context))?;
+                if !is_closed {
                     return Err(install::in_use(context, meta));
+                }
+                if image.reading().is_some() {
+                    set_wal_aside(context)?;
                 }
                 drop(found);
                 return plan(context, meta, stream, true);
@@ -87,9 +96,12 @@ fn warn_of_earlier_pages(context: &Context, found: &Examination) {
 fn replace(context: &Context, meta: &Meta, found: &Examination, keep: Option<Reason>) -> Result<Plan> {
     let holds_nothing_else = matches!(found.facts.file, File::Missing | File::Behind);
     assert!(keep.is_some() || holds_nothing_else, "a file is dropped only if the stream has it: {:?}", found.facts);
-    if let Some(image) = &found.image
-        && !image.close(context)?
-    {
+    let is_closed = match (&found.image, found.image.as_ref().and_then(Image::reading)) {
+        (_, Some(reading)) => reading.recover(context)?,
+        (Some(image), None) => image.close(context)?,
+        (None, None) => true,
+    };
+    if !is_closed {
         return Err(install::in_use(context, meta));
     }
     // An operator or the application may have restored a backup of the whole directory on purpose.
@@ -141,7 +153,8 @@ fn refuse(context: &Context, meta: &Meta, found: Examination, refusal: Refusal) 
 
 /// Makes connections on replicas read the schema of an adopted file. Returns whether it changed and closed the source.
 fn raise_cookie(context: &Context, image: &Image) -> Result<bool> {
-    let source = &image.source;
+    // A watched file keeps its bytes.
+    let Some(source) = image.source() else { return Ok(false) };
     let Some((cookie, earlier)) = header_fields(context, image, SCHEMA_COOKIE)? else { return Ok(false) };
     if cookie > earlier || earlier == u32::MAX || protects_header(&*source.database)? {
         return Ok(false);
@@ -162,17 +175,15 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
         Plan::Replace(replacement) => {
             let meta = mirror.engine.meta().clone();
             install::replace_source(context, &meta, &replacement)?;
-            let source = Source::open(context, context.options.timeout)?;
-            let source =
-                source.ok_or_else(|| context.error(Code::FileReplaced, "was deleted while it was restored"))?;
             // A sidecar's application may have opened it already.
-            let image = Image::take(&Arc::new(source))?;
+            let image = Image::open(context)?;
+            let image = image.ok_or_else(|| context.error(Code::FileReplaced, "was deleted while it was restored"))?;
             let difference = mirror.compare(&image)?;
             (image, difference)
         }
     };
     // First, or a crash would make this commit look like another machine's.
-    State::following(context, Some(image.source.identities[0])).save(context)?;
+    State::following(context, Some(image.identity)).save(context)?;
     let before = mirror.engine.last_lsn();
     mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
     if !difference.pages.is_empty() {

@@ -20,7 +20,7 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const RACE_PAUSE: Duration = Duration::from_millis(20);
 const UPLOAD_PAUSE: Duration = Duration::from_millis(500);
 
-fn remote(context: &Context, url: &str) -> Result<Remote> {
+pub(in crate::frontend::capture) fn remote(context: &Context, url: &str) -> Result<Remote> {
     Ok(Remote::new(url, context.client())?.until(Instant::now().checked_add(context.options.timeout)))
 }
 
@@ -41,14 +41,14 @@ pub fn holds_database(url: &str, options: &Options) -> std::result::Result<bool,
 }
 
 /// The stream at a URL.
-pub(super) struct Found {
+pub(in crate::frontend::capture) struct Found {
     /// `None` if it is missing or empty.
     pub written: Option<BoundStream>,
     /// It does not continue the mirror: with `History` because its server was restored, and otherwise `Recreated`.
     pub mismatch: Option<StopCode>,
 }
 
-pub(super) fn find(context: &Context, url: &str, mirror: Option<&Meta>) -> Result<Found> {
+pub(in crate::frontend::capture) fn find(context: &Context, url: &str, mirror: Option<&Meta>) -> Result<Found> {
     let remote = remote(context, url)?;
     let Some(found) = remote.find()? else {
         return Ok(Found { written: None, mismatch: mirror.map(|_| StopCode::Recreated) });
@@ -112,6 +112,15 @@ pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> R
         }
         return Ok(CatchUp::Current);
     }
+}
+
+/// Restores the mirror without waiting for an unfinished first commit.
+pub(in crate::frontend::capture) fn download_now(context: &Context, url: &str) -> Result<()> {
+    let options = PrepareOptions { timeout: server_timeout(context), ..PrepareOptions::default() };
+    handover::prepare_with(&context.disk, &context.mirror.database, url, options, &|| context.client(), &mut |at| {
+        context.progress("restoring", at.bytes, at.bytes_total);
+    })?;
+    Ok(())
 }
 
 /// Whether the stream had the last commit of a mirror that has caught up since. A server that was rolled back without

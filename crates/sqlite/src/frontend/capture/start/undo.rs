@@ -2,7 +2,7 @@
 
 use crate::frontend::capture::code::{Code, is_outage};
 use crate::frontend::capture::context::{CaptureError, Context};
-use crate::frontend::capture::source::{Source, has_rollback_journal, switch_back};
+use crate::frontend::capture::source::{Source, switch_back};
 use crate::frontend::capture::state::State;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl Undo {
             || context.mirror.database.exists()
             || context.source.meta.exists()
             || State::load(context).map_or(true, |state| state.source.is_some());
-        Self { is_first_start: !is_known, had_rollback_journal: has_rollback_journal(context) }
+        Self { is_first_start: !is_known, had_rollback_journal: context.has_rollback_journal() }
     }
 
     /// Each step may fail, since the start's own error is the one to report.
@@ -25,7 +25,8 @@ impl Undo {
         if !self.is_first_start {
             return;
         }
-        if context.source.sidecar("-shm").exists()
+        if context.handling().is_followed()
+            && context.source.sidecar("-shm").exists()
             && let Ok(Some(source)) = Source::open(context, Duration::ZERO)
         {
             drop(source.close(context));
@@ -35,7 +36,7 @@ impl Undo {
         if may_succeed_later && context.mirror.folder.exists() {
             return;
         }
-        if self.had_rollback_journal && !has_rollback_journal(context) {
+        if context.handling().is_followed() && self.had_rollback_journal && !context.has_rollback_journal() {
             drop(switch_back(context));
         }
         // The next attempt may name another stream.

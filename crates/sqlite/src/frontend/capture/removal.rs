@@ -1,0 +1,94 @@
+//! Ends the capture of a database that the application has deleted, renamed or replaced.
+
+use super::code::Code;
+use super::context::Result;
+use super::handle::Capture;
+use super::setup::Predecessor;
+use crate::sys::guard::lock;
+use std::sync::atomic::Ordering;
+
+impl Capture {
+    /// Whether the file has been a database during this run.
+    #[must_use]
+    pub fn has_existed(&self) -> bool {
+        self.shared.source.get().is_some() || self.shared.watched.get().is_some()
+    }
+
+    /// Whether the file is gone, and no connection is left that could still commit to it.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.is_closed() && self.is_missing()
+    }
+
+    /// Whether its name holds another file now, or none.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.is_missing()
+            || self.shared.source.get().is_some_and(|source| source.has_left())
+            || self.shared.watched.get().is_some_and(|watched| watched.has_left(&self.context))
+    }
+
+    /// Whether no connection has the file open, wherever that is now.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        let may_be_used = self.first_lsn > 0 || lock(&self.shared.signs).had_journal;
+        let has_connections = match (self.shared.source.get(), self.shared.watched.get()) {
+            (Some(source), _) => source.has_connections(),
+            (None, Some(watched)) => watched.has_connections(&self.context, may_be_used),
+            (None, None) => Ok(false),
+        };
+        has_connections.is_ok_and(|has| !has)
+    }
+
+    fn is_missing(&self) -> bool {
+        self.context.source.database.try_exists().is_ok_and(|exists| !exists)
+    }
+
+    /// Ends the capture of a closed file that [has left](Self::has_left). The stream stays. Capture's directory is
+    /// removed, unless it holds something that the stream lacks.
+    /// # Errors
+    /// The application has gone on with a file that lacks its `-wal`, or has another's.
+    pub fn finish_deleted(&self) -> Result<()> {
+        // It reports that the file is gone.
+        drop(self.finish());
+        self.require_own_wal()?;
+        if let Some(source) = self.shared.source.get() {
+            source.remove_leftovers();
+        }
+        let mirror = self.shared.mirror.get();
+        if let Some(mirror) = mirror {
+            mirror.owner.close();
+        }
+        if let Some((mirror, setup)) = mirror.zip(self.context.setup.as_ref().filter(|setup| setup.root.is_some())) {
+            let meta = mirror.engine.meta().clone();
+            let checksum = mirror.engine.last_commit().checksum;
+            let predecessor = Predecessor { meta, checksum, handling: self.context.handling() };
+            lock(&setup.predecessors).insert(self.context.source.database.clone(), predecessor);
+        }
+        // The folder may have moved with the file, whose next capture needs it.
+        *lock(&self.folder_lock) = None;
+        let is_sent = mirror.is_none_or(|mirror| mirror.engine.pending_bytes() == 0);
+        if is_sent && !self.context.mirror.lost().exists() && !self.context.is_running() {
+            // The application may have removed it already.
+            drop(std::fs::remove_dir_all(&self.context.folder));
+        }
+        Ok(())
+    }
+
+    fn require_own_wal(&self) -> Result<()> {
+        let text = match self.shared.source.get() {
+            Some(source) if source.has_split.load(Ordering::SeqCst) => {
+                "was renamed and opened at once, while its last commits were still in its -wal. The renamed file lacks \
+                 them, so check or remove it. The next start restores this name from its stream. Use --leave-alone or \
+                 --exclude for the names under which the program builds a database"
+            }
+            Some(source) if source.has_leaked.load(Ordering::SeqCst) => {
+                "was replaced and opened at once, while its last commits were still in its -wal, which may have damaged \
+                 the new file. The next start sets that aside, and restores the stream's database. Such a program needs \
+                 --leave-alone"
+            }
+            _ => return Ok(()),
+        };
+        Err(self.context.error(Code::FileReplaced, text))
+    }
+}

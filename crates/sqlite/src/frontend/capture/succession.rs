@@ -1,0 +1,96 @@
+//! Lets a new file continue the stream of the database that had its name, while a directory is protected.
+//!
+//! The new contents become the stream's next commit, so the old rows stay in its history.
+
+use super::advice;
+use super::code::Code;
+use super::context::{CaptureError, Context, Result};
+use super::image::Image;
+use super::mirror::Mirror;
+use super::setup::Predecessor;
+use super::start::{rebuild, stream};
+use super::state::State;
+use super::watching::require_structure;
+use crate::formats::meta::Meta;
+use crate::local::engine::StopCode;
+use crate::local::engine::open::{open_meta, remove_if_exists};
+use crate::remote::replicator::StreamError;
+use crate::remote::replicator::machine::gap::Gap;
+use crate::remote::restore::source::READ_BYTES;
+
+/// Clears a capture folder that was left behind, or was copied or moved here with its database.
+pub(super) fn discard_mirror(context: &Context) -> Result<()> {
+    if context.has_mirror()? {
+        rebuild::retire(context, false)?.delete_if_sent(context);
+    }
+    Ok(State::default().save(context)?)
+}
+
+/// Records that the file has replaced its predecessor, so that a start after a crash does not bring the old rows back.
+pub(super) fn record(context: &Context, predecessor: &Predecessor, image: &Image) -> Result<()> {
+    let mut state = State::following(context, Some(image.identity));
+    state.replaces = vec![predecessor.checksum];
+    state.forget_mirror();
+    Ok(state.save(context)?)
+}
+
+/// Makes a mirror of what the predecessor has left in the stream, if that is a whole commit.
+pub(super) fn download(context: &mut Context, url: &str, predecessor: &Predecessor) -> Result<()> {
+    let Some(written) = stream::find(context, url, None)?.written else { return Ok(()) };
+    if !context.has_mirror()? {
+        remove_if_exists(&*context.disk, &context.mirror.database)?;
+        match stream::download_now(context, url) {
+            Err(CaptureError::Stream(StreamError::Empty { .. })) => context.abandoned = Some(written),
+            result => result?,
+        }
+    }
+    // After the download, because the claim notices only what follows that.
+    if has_other_writer(context, &predecessor.meta)? {
+        let text = "is not replicated: another machine has taken its stream over";
+        return Err(context.error(Code::Stopped(StopCode::Fenced), text));
+    }
+    if context.has_mirror()? {
+        let checksum = open_meta(&*context.disk, &context.mirror)?.1.checkpoint.checksum;
+        State::update(context, |state| state.replaces.push(checksum))?;
+    }
+    Ok(())
+}
+
+fn has_other_writer(context: &Context, meta: &Meta) -> Result<bool> {
+    let remote = stream::remote(context, &meta.binding.url)?;
+    let head = remote.find()?.map(|found| found.head).filter(|head| head.incarnation == meta.binding.incarnation);
+    let Some(head) = head.filter(|head| head.next >= meta.stream_end) else { return Ok(true) };
+    let mut gap = Gap::after(meta);
+    while gap.next() < head.next {
+        let chunk = remote.read(gap.next(), READ_BYTES, head.incarnation)?;
+        // The predecessor's log is gone. Another writer shows by its claim.
+        let foreign = gap.push(&chunk.body, &|_, _| Ok(true))?;
+        if foreign.is_some() || chunk.body.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Logs the image as the next commit of the downloaded mirror.
+pub(super) fn replace(context: &Context, mirror: &Mirror, image: &Image) -> Result<()> {
+    let binding = mirror.engine.binding();
+    if image.page_size != binding.page_size {
+        let text = format!(
+            "has another page size than the database that had its name. Give it another name, or run {}, which deletes \
+             that database and its history",
+            advice::delete(&binding.url)
+        );
+        return Err(context.error(Code::PageSize, text));
+    }
+    let before = mirror.engine.last_lsn();
+    let difference = mirror.compare(image)?;
+    require_structure(context, image, mirror)?;
+    mirror.engine.leave_standby();
+    mirror.log_difference(image, &difference).map_err(|failed| mirror.error(failed))?;
+    mirror.engine.sync_log()?;
+    State::following(context, Some(image.identity)).save(context)?;
+    let restore = advice::restore(&binding.url, before);
+    context.notice(format!("it replaces the database that had its name; {restore} restores that"));
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! The worker's part for a watched database: compares it after each change, and notices when to follow it.
+
+use super::code::Code;
+use super::context::{Context, Result};
+use super::handling::{Handling, Signs};
+use super::image::{Image, check_structure};
+use super::marks::Marks;
+use super::mirror::Mirror;
+use super::os::{Access, Identity, LockFile};
+use super::reading::{Reading, UNLOCKED_READS_MAX};
+use super::source::{ATTACHED, EXCLUSIVE};
+use super::state::State;
+use crate::formats::record::pages_of;
+use crate::sys::guard::lock;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// Reads of one job. After that, it fails and is repeated later.
+const READS_MAX: u32 = UNLOCKED_READS_MAX + 3;
+const SLOW_COMPARISON: Duration = Duration::from_secs(1);
+
+/// The file that is watched.
+pub(super) struct Watched {
+    file: LockFile,
+    identity: Identity,
+    first_header: [u8; 100],
+    /// Its name has held another file, or none, or it has stopped being a database.
+    has_left: AtomicBool,
+    is_reported_slow: AtomicBool,
+}
+
+/// Runs `read` again while the application's writes spoil it.
+pub(super) fn until_unspoiled<T>(context: &Context, mut read: impl FnMut() -> Result<T>) -> Result<T> {
+    loop {
+        let before = context.spoiled_reads.load(Ordering::SeqCst);
+        let result = read();
+        let spoiled = context.spoiled_reads.load(Ordering::SeqCst);
+        if result.is_ok() || spoiled == before || spoiled >= READS_MAX {
+            context.spoiled_reads.store(0, Ordering::SeqCst);
+            return result;
+        }
+    }
+}
+
+impl Watched {
+    pub fn open(context: &Context, identity: Identity) -> io::Result<Self> {
+        let file = LockFile::open_to_read(&context.source.database)?;
+        let first_header = header(&file);
+        Ok(Self { file, identity, first_header, has_left: false.into(), is_reported_slow: false.into() })
+    }
+
+    pub fn has_left(&self, context: &Context) -> bool {
+        let is_elsewhere = Identity::at(&context.source.database) != Some(self.identity);
+        self.has_left.fetch_or(is_elsewhere, Ordering::SeqCst) || is_elsewhere
+    }
+
+    /// An idle connection with a rollback journal holds no lock. A file that is only stored may be open for other reasons.
+    pub fn has_connections(&self, context: &Context, may_be_used: bool) -> io::Result<bool> {
+        let has_moved = Identity::at(&context.source.database) != Some(self.identity);
+        let may_be_idle = has_moved && (may_be_used || context.leaves_alone());
+        Ok(self.file.other_lock(EXCLUSIVE)? != Access::Unlocked || (may_be_idle && self.file.has_writer()))
+    }
+
+    pub fn has_new_header(&self) -> bool {
+        header(&self.file) != self.first_header
+    }
+
+    /// Makes the mirror equal to the file, as of a commit that is no earlier than this call.
+    pub fn compare(&self, context: &Context, mirror: &Mirror, signs: &Mutex<Signs>) -> Result<Marks> {
+        let started = Instant::now();
+        let image = self.read(context)?;
+        if image.page_size != mirror.engine.binding().page_size {
+            image.require_unchanged()?;
+            return Err(context.error(Code::PageSize, "has a new page size; capture it to a new URL"));
+        }
+        let difference = mirror.compare(&image);
+        // First, because a spoiled read can fail in any way.
+        image.require_unchanged()?;
+        let difference = difference?;
+        if !difference.is_only_in_wal {
+            require_structure(context, &image, mirror)?;
+        }
+        mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
+        let reading = image.reading().expect("a watched file is read");
+        lock(signs).had_private_wal |= reading.has_private_wal();
+        if started.elapsed() >= SLOW_COMPARISON && !difference.pages.is_empty() {
+            self.report_slowness(context, started.elapsed());
+        }
+        Ok(reading.marks.clone())
+    }
+
+    fn read(&self, context: &Context) -> Result<Image> {
+        match Reading::take(context) {
+            Ok(Some(reading)) if reading.marks.database.identity == self.identity => Ok(Image::of(reading)),
+            Err(error) if !Code::NotADatabase.is(&error) => Err(error),
+            _ => {
+                self.has_left.store(true, Ordering::SeqCst);
+                Err(context.error(Code::FileReplaced, "no longer holds the database that was captured"))
+            }
+        }
+    }
+
+    fn report_slowness(&self, context: &Context, time: Duration) {
+        let is_reported = self.is_reported_slow.swap(true, Ordering::Relaxed);
+        if !is_reported && (context.leaves_alone() || context.handling() == Handling::AlwaysWatched) {
+            context.notice(format!("warning: each change needs a comparison of the whole file, which took {time:.1?}"));
+        }
+    }
+}
+
+fn header(file: &LockFile) -> [u8; 100] {
+    let mut header = [0; 100];
+    // The next comparison reports a file that cannot be read.
+    drop(file.0.read_at(&mut header, 0));
+    header
+}
+
+/// Nothing shows who wrote a watched file, so only its structure keeps damage from replacing an intact database.
+pub(super) fn require_structure(context: &Context, image: &Image, mirror: &Mirror) -> Result<()> {
+    let structure = image.structure(context);
+    image.require_unchanged()?;
+    let (pages, file) = (mirror.engine.last_commit().pages, mirror.engine.database());
+    if structure?.is_some() || check_structure(context, image.page_size, pages, &mut pages_of(&*file))?.is_none() {
+        return Ok(());
+    }
+    let text = "is damaged, so it is not replicated and the gate holds responses. Replace or delete it, or start again \
+        to restore it";
+    Err(context.error(Code::Io, text))
+}
+
+/// Whether the file is to be followed from now on. It also records that the file never will be.
+pub(super) fn review(context: &Context, watched: Option<&Watched>, signs: &Mutex<Signs>) -> Result<bool> {
+    if context.handling() != Handling::Watched || context.leaves_alone() {
+        return Ok(context.handling().is_followed());
+    }
+    let layout = &context.source;
+    let index_lock = LockFile::open_to_read(&layout.sidecar("-shm")).and_then(|shm| shm.other_lock(ATTACHED));
+    let mut signs = lock(signs);
+    signs.had_wal_index |= index_lock.is_ok_and(|lock| lock != Access::Unlocked);
+    signs.had_dot_lock |= layout.sidecar(".lock").is_dir();
+    signs.has_journal = layout.sidecar("-journal").exists();
+    signs.is_rollback = context.has_rollback_journal();
+    signs.has_new_header = watched.is_some_and(Watched::has_new_header);
+    let handling = signs.handling();
+    drop(signs);
+    if handling == Handling::AlwaysWatched {
+        State::set_handling(context, handling)?;
+    }
+    Ok(handling.is_followed())
+}

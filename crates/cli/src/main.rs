@@ -102,7 +102,7 @@ fn run_server(arguments: &ServeArguments, is_rehearsal: bool) -> anyhow::Result<
     highwater_allocator::share_large_blocks();
     let settings = arguments.settings()?;
     if arguments.print_config {
-        print!("{}", settings.print());
+        print!("{}", secrets::hide_in_urls(&settings.print()));
         return Ok(());
     }
     if settings.is_memory_short() {

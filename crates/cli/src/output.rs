@@ -67,7 +67,7 @@ pub fn table(rows: &[(&str, String)]) -> Result<()> {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     let mut out = std::io::stdout().lock();
     for (name, value) in rows {
-        writeln!(out, "{:width$}  {}", escape(name), escape(value))?;
+        writeln!(out, "{:width$}  {}", escape(name), escape(&crate::secrets::hide_in_urls(value)))?;
     }
     Ok(())
 }

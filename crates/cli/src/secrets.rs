@@ -56,7 +56,7 @@ pub fn hide(text: &str) -> Cow<'_, str> {
     found.fold(hide_in_urls(text), |text, secret| text.replace(secret, "[hidden: it looks like a secret]").into())
 }
 
-fn hide_in_urls(text: &str) -> Cow<'_, str> {
+pub fn hide_in_urls(text: &str) -> Cow<'_, str> {
     let found = IN_URLS.get().into_iter().flatten().filter(|secret| text.contains(*secret));
     found.fold(Cow::Borrowed(text), |text, secret| {
         text.replace(secret, if secret.ends_with('@') { "[hidden]@" } else { "?[hidden]" }).into()

@@ -55,6 +55,7 @@ objects = {}
 generations: dict[str, str] = {}
 written_at: dict[str, float] = {}
 lock = threading.Lock()
+link = threading.Lock()
 state = {
     "key": "first",
     "secret": "secret",
@@ -76,6 +77,9 @@ state = {
     "network": 0,
     "silenced": 0,
     "delay_s": 0,
+    # Uploads take turns on a link of this speed. With 0, it has no limit.
+    "bytes_per_second": 0,
+    "uploads": [],
     # The requests that broke a rule.
     "violations": [],
 }
@@ -120,6 +124,10 @@ class Connection(BaseHTTPRequestHandler):
             state["silenced"] += 1
             threading.Event().wait()
         time.sleep(state["delay_s"])
+        if self.command == "PUT" and state["bytes_per_second"]:
+            state["uploads"].append(self.path)
+            with link:
+                time.sleep(len(self.body) / state["bytes_per_second"])
         with lock:
             try:
                 status, body, headers = self.respond()

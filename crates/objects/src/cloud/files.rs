@@ -25,6 +25,15 @@ impl CloudStore {
         Path::from(format!("{}/{name}", self.prefix))
     }
 
+    /// The library's messages quote the request's URL, where a query that was given with the prefix may show a secret.
+    fn without_query(&self, mut failure: Failure) -> Failure {
+        if self.prefix.contains('?') {
+            let words = failure.message.split(' ').map(|word| if word.contains('%') { "[hidden]" } else { word });
+            failure.message = Vec::from_iter(words).join(" ");
+        }
+        failure
+    }
+
     /// Blocks on a request. For a command, it repeats one that may pass later.
     fn wait<T>(&self, mut request: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Failure> {
         let mut failing_since = None;
@@ -34,7 +43,7 @@ impl CloudStore {
                     self.has_responded.store(true, Ordering::Relaxed);
                     return Ok(response);
                 }
-                Err(error) => error,
+                Err(error) => self.without_query(error),
             };
             if error.kind == FailureKind::Denied || error.is_not_found() {
                 return Err(error);

@@ -56,6 +56,12 @@ impl CloudStore {
     /// # Errors
     /// The bucket's name or a connection setting is invalid.
     pub fn open(location: &Location, options: Options) -> Result<Self, SetupError> {
+        // A backup may exist under such a prefix, so this is no error.
+        if location.path.contains('?') {
+            let advice = crate::spelling::query_advice(&format!("{}/{}", location.bucket_url(), location.path));
+            let advice = advice.unwrap_or_else(|| "put settings into the environment".to_owned());
+            (options.warn)(&format!("the URL's query sets nothing, and becomes part of each object's name; {advice}"));
+        }
         let variables =
             std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         Self::connect(location, Environment::new(options.variable_prefix, variables), options).map_err(SetupError)

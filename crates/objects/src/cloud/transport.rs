@@ -219,11 +219,12 @@ impl Transport {
         let mut response = pin!(request.headers(head.headers).body(body).send());
         let started = Instant::now();
         let mut progressed = started;
+        let mut timeout = Duration::ZERO;
         let response = loop {
             let buffered = BUFFERED_BYTES_MAX.min(*progress.borrow_and_update());
-            // Computed again after each wait, because other uploads may have begun to share the link.
-            let timeout =
-                in_flight.silence_max(self.stall_timeout + Duration::from_secs(buffered / BYTES_PER_SECOND_MIN));
+            let at_most = self.stall_timeout + Duration::from_secs(buffered / BYTES_PER_SECOND_MIN);
+            // Other uploads may have begun to share the link. Those that have ended since have delayed this one too.
+            timeout = timeout.max(in_flight.silence_max(at_most));
             let Some(wait) = timeout.checked_sub(progressed.elapsed()) else { return Err(in_flight.stalled(timeout)) };
             tokio::select! {
                 biased;

@@ -102,3 +102,15 @@ fn corrupt_first_object_does_not_keep_its_owner_from_repairing_it() {
     machine.confirm(&machine.gated("app.db"), "app.db", 2);
     assert_eq!(machine.restored(&[]), rows(2));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn parallel_uploads_on_a_slow_link_are_not_repeated() {
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    machine.sql("app.db", "CREATE TABLE blobs AS SELECT randomblob(1500000)").ok();
+    bucket.control(json!({ "bytes_per_second": 150_000 }));
+    machine.run(&["db", "snapshot", "app.db"]).ok();
+    let uploads = bucket.control(json!({}))["uploads"].to_string().matches("/chunk/").count();
+    assert!(uploads > 4 && uploads == keys(&bucket, "/chunk/").len(), "{uploads}");
+}

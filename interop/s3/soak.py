@@ -1,7 +1,7 @@
 """Writes through the gate to a 3 MB database in SeaweedFS, with a retention of two minutes.
 
 Usage: soak.py DIRECTORY [MINUTES], where DIRECTORY holds a build of highwater with the feature s3. Needs `weed`.
-The default is an hour, and a verdict on growth needs 20 minutes. It exits with 1 if a restore lacks a confirmed write,
+The default is an hour, and a verdict on growth needs all of it. It exits with 1 if a restore lacks a confirmed write,
 or if the peak of a measure in the last quarter is well above that in the second.
 """
 

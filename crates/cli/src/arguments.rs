@@ -160,7 +160,7 @@ pub struct BackupArguments {
     /// A subcommand, instead of taking a backup.
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
-    /// Optionally the server's URL, then the directory, or the s3:// or file:// URL, to write the backup to
+    /// Optionally the server's URL, then the directory, or the s3://, gs://, az:// or file:// URL, to write the backup to
     #[arg(value_names = ["URL", "TO"], num_args = 1..=2, required = true)]
     pub url_and_directory: Vec<String>,
     /// Data directory of a stopped server
@@ -200,7 +200,7 @@ pub enum BackupCommand {
     },
     /// List the restore points of an off-site backup
     List {
-        /// Its s3:// or file:// URL
+        /// Its s3://, gs://, az:// or file:// URL
         backup: String,
         #[command(flatten)]
         key: KeyArguments,

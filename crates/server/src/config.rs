@@ -106,7 +106,7 @@ const KEYS: [Key; 21] = [
         name: "object_store",
         default: "",
         help: "Where to offload old data files: an existing directory (file:///srv/archive) or, in a build with S3 \
-             support, s3://bucket/prefix",
+             support, s3://bucket/prefix (or gs:// or az://)",
     },
     Key {
         name: "object_store_local_bytes",

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 #[command(group(ArgGroup::new("item").args(["database", "stream", "queue"]).requires("result").conflicts_with("data")))]
 #[command(group(ArgGroup::new("result").args(["to", "into"]).requires("item").conflicts_with("data")))]
 pub struct RestoreArguments {
-    /// Backup directory, or the s3:// or file:// URL of an off-site backup
+    /// Backup directory, or the s3://, gs://, az:// or file:// URL of an off-site backup
     pub backup: PathBuf,
     /// Data directory; must be empty or absent, or hold an interrupted restore
     #[arg(long, required_unless_present = "item")]

@@ -10,7 +10,7 @@ pub const KEYS: [Key; 5] = [
     Key {
         name: "offsite",
         default: "",
-        help: "Where to back up continuously: s3://bucket/prefix in a build with S3 support, or an existing directory",
+        help: "Where to back up continuously: s3://bucket/prefix (or gs:// or az://) in a build with S3 support, or an existing directory",
     },
     Key {
         name: "offsite_key_file",

@@ -4,6 +4,11 @@ use super::*;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
+/// Waits for another writer's lock.
+fn write_in_turn(file: &Path, sql: &str) {
+    ProcessOutput::of(program(SHELL).args(["-bail", "-cmd", ".timeout 30000", text(file), sql]), b"").ok();
+}
+
 fn keys(bucket: &StrictBucket, folder: &str) -> Vec<String> {
     let all: Vec<String> = serde_json::from_value(bucket.control(json!({}))["objects"].take()).expect("a list");
     all.into_iter().filter(|key| key.contains(folder)).collect()
@@ -53,11 +58,12 @@ fn each_kind_of_lost_object_is_repaired_while_the_program_commits() {
             let file = machine.path("app.db");
             scope.spawn(move || {
                 while stopped.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
-                    stock_write(&file, "INSERT INTO ticks VALUES (1)");
+                    write_in_turn(&file, "INSERT INTO ticks VALUES (1)");
                 }
             });
             wait_for("a snapshot", || keys(&bucket, "/snap/").into_iter().find(|key| !before.contains(key)));
-            machine.confirm(&gated, "app.db", row);
+            write_in_turn(&machine.path("app.db"), &insert(row));
+            assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
         });
         wait_for("the old snapshot to go", || (keys(&bucket, "/snap/").len() == 1).then_some(()));
         drop(gated);

@@ -3,9 +3,10 @@
 use super::CloudStore;
 use super::attempt;
 use super::failure::{Failure, FailureKind};
-use super::link::BYTES_PER_SECOND_MIN;
+use super::link::{BYTES_PER_SECOND_MIN, RECHECK_INTERVAL};
 use super::provider::{Provider, Versions};
 use super::retry::Retries;
+use super::transport::Observed;
 use crate::store::{Condition, Fault, Listed, Object, Objects, Pending, Store};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, TryStreamExt as _};
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 impl Store for CloudStore {
     fn objects(&self, patience: Duration) -> Box<dyn Objects + '_> {
-        Box::new(Requests { provider: &self.provider, patience })
+        Box::new(Requests { provider: &self.provider, observed: &self.observed, patience })
     }
 
     fn block_on(&self, task: LocalBoxFuture<'_, ()>) {
@@ -34,6 +35,7 @@ impl Store for CloudStore {
 
 struct Requests<'a> {
     provider: &'a Provider,
+    observed: &'a Observed,
     /// How long a response may take to begin.
     patience: Duration,
 }
@@ -48,13 +50,32 @@ fn path(name: &str) -> Result<Path, Fault> {
 }
 
 async fn within<T>(limit: Duration, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    tokio::time::timeout(limit, request).await.unwrap_or_else(|_| {
-        let source = format!("the bucket did not respond within {} s", limit.as_secs()).into();
-        Err(Error::Generic { store: "timeout", source })
-    })
+    tokio::time::timeout(limit, request).await.unwrap_or_else(|_| Err(timed_out(limit)))
+}
+
+fn timed_out(limit: Duration) -> Error {
+    let source = format!("the bucket did not respond within {} s", limit.as_secs()).into();
+    Error::Generic { store: "timeout", source }
 }
 
 impl Requests<'_> {
+    /// Like [`within`], with more time if parallel uploads share a slow link.
+    async fn within_share<T>(
+        &self,
+        mut limit: Duration,
+        upload: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let started = Instant::now();
+        let mut upload = std::pin::pin!(upload);
+        while started.elapsed() < limit {
+            if let Ok(result) = tokio::time::timeout(RECHECK_INTERVAL, &mut upload).await {
+                return result;
+            }
+            limit = limit.max(self.observed.silence_max());
+        }
+        Err(timed_out(limit))
+    }
+
     async fn with_retries<T>(&self, call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Failure> {
         let started = Instant::now();
         let mut retries = Retries::FIRST;
@@ -131,7 +152,7 @@ impl Objects for Requests<'_> {
             let payload = PutPayload::from(bytes);
             let upload = async || {
                 let client = self.provider.uploader(&payload)?;
-                within(limit, client.put_opts(&path, payload.clone(), mode.clone().into())).await
+                self.within_share(limit, client.put_opts(&path, payload.clone(), mode.clone().into())).await
             };
             let Err(failure) = self.with_retries(upload).await else { return Ok(true) };
             match failure.kind {

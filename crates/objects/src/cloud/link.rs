@@ -6,6 +6,8 @@ use std::time::Duration;
 pub(super) const BYTES_PER_SECOND_MIN: u64 = 32 << 10;
 /// Up to this much of an upload can be in buffers, where its progress cannot be seen.
 pub(super) const BUFFERED_BYTES_MAX: u64 = 4 << 20;
+/// How often a waiting request looks at how many others share the link.
+pub(super) const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than the retransmission of a lost packet, and short enough for a second attempt to end within 3 s.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
 /// How many times slower than expected a response may be.

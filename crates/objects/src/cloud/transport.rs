@@ -3,7 +3,7 @@
 use super::attempt::{self, Mode};
 use super::environment::is_true;
 use super::failure::{ErrorBody, Seen};
-use super::link::{BUFFERED_BYTES_MAX, BYTES_PER_SECOND_MIN, Link};
+use super::link::{BUFFERED_BYTES_MAX, BYTES_PER_SECOND_MIN, Link, RECHECK_INTERVAL};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use highwater_base::Lock as _;
@@ -57,6 +57,11 @@ impl Observed {
         date.checked_add(arrived.elapsed())
     }
 
+    /// See [`Link::silence_max`].
+    pub fn silence_max(&self) -> Duration {
+        self.link.locked().silence_max()
+    }
+
     fn record_date(&self, response: &reqwest::Response) {
         let text = response.headers().get("date").filter(|_| response.status().is_success());
         if let Some(date) = text.and_then(|text| httpdate::parse_http_date(text.to_str().ok()?).ok()) {
@@ -80,9 +85,14 @@ impl InFlight {
         Self { generation: observed.generation.load(Relaxed), observed, buffered_bytes, mode: attempt::mode() }
     }
 
-    /// How long it may make no progress.
-    fn silence_max(&self, at_most: Duration) -> Duration {
-        if self.mode == Mode::Impatient { self.observed.link.locked().silence_max().min(at_most) } else { at_most }
+    /// How long it may make no progress. `alone` is what it would get if it had a slow link to itself.
+    fn silence_max(&self, alone: Duration) -> Duration {
+        let shared = self.observed.silence_max();
+        match self.mode {
+            Mode::Plain => alone,
+            Mode::Patient => shared.max(alone),
+            Mode::Impatient => shared,
+        }
     }
 
     fn drop_connections(&self) {
@@ -222,15 +232,15 @@ impl Transport {
         let mut timeout = Duration::ZERO;
         let response = loop {
             let buffered = BUFFERED_BYTES_MAX.min(*progress.borrow_and_update());
-            let at_most = self.stall_timeout + Duration::from_secs(buffered / BYTES_PER_SECOND_MIN);
+            let alone = self.stall_timeout + Duration::from_secs(buffered / BYTES_PER_SECOND_MIN);
             // Other uploads may have begun to share the link. Those that have ended since have delayed this one too.
-            timeout = timeout.max(in_flight.silence_max(at_most));
+            timeout = timeout.max(in_flight.silence_max(alone));
             let Some(wait) = timeout.checked_sub(progressed.elapsed()) else { return Err(in_flight.stalled(timeout)) };
             tokio::select! {
                 biased;
                 response = &mut response => break response.map_err(|error| in_flight.failed(error))?,
                 Ok(()) = progress.changed() => progressed = Instant::now(),
-                () = sleep(wait) => {}
+                () = sleep(wait.min(RECHECK_INTERVAL)) => {}
             }
         };
         let is_success = response.status().is_success();

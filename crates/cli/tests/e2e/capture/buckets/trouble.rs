@@ -115,7 +115,8 @@ fn parallel_uploads_on_a_slow_link_are_not_repeated() {
     let bucket = StrictBucket::start();
     let machine = Machine::with_bucket(&bucket);
     machine.sql("app.db", "CREATE TABLE blobs AS SELECT randomblob(1500000)").ok();
-    bucket.control(json!({ "bytes_per_second": 150_000 }));
+    // The last chunk waits for 20 s, which is longer than one upload alone may take.
+    bucket.control(json!({ "bytes_per_second": 75_000 }));
     machine.run(&["db", "snapshot", "app.db"]).ok();
     let uploads = bucket.control(json!({}))["uploads"].to_string().matches("/chunk/").count();
     assert!(uploads > 4 && uploads == keys(&bucket, "/chunk/").len(), "{uploads}");

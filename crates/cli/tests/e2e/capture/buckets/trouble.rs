@@ -4,6 +4,11 @@ use super::*;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
+/// Waits for another writer's lock.
+fn write_in_turn(file: &Path, sql: &str) {
+    ProcessOutput::of(program(SHELL).args(["-bail", "-cmd", ".timeout 30000", text(file), sql]), b"").ok();
+}
+
 fn keys(bucket: &StrictBucket, folder: &str) -> Vec<String> {
     let all: Vec<String> = serde_json::from_value(bucket.control(json!({}))["objects"].take()).expect("a list");
     all.into_iter().filter(|key| key.contains(folder)).collect()
@@ -53,11 +58,12 @@ fn each_kind_of_lost_object_is_repaired_while_the_program_commits() {
             let file = machine.path("app.db");
             scope.spawn(move || {
                 while stopped.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
-                    stock_write(&file, "INSERT INTO ticks VALUES (1)");
+                    write_in_turn(&file, "INSERT INTO ticks VALUES (1)");
                 }
             });
             wait_for("a snapshot", || keys(&bucket, "/snap/").into_iter().find(|key| !before.contains(key)));
-            machine.confirm(&gated, "app.db", row);
+            write_in_turn(&machine.path("app.db"), &insert(row));
+            assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
         });
         wait_for("the old snapshot to go", || (keys(&bucket, "/snap/").len() == 1).then_some(()));
         drop(gated);
@@ -101,4 +107,17 @@ fn corrupt_first_object_does_not_keep_its_owner_from_repairing_it() {
     fs::write(&first, vec![0; fs::read(&first).unwrap().len()]).unwrap();
     machine.confirm(&machine.gated("app.db"), "app.db", 2);
     assert_eq!(machine.restored(&[]), rows(2));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn parallel_uploads_on_a_slow_link_are_not_repeated() {
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    machine.sql("app.db", "CREATE TABLE blobs AS SELECT randomblob(1500000)").ok();
+    // The last chunk waits for 20 s, which is longer than one upload alone may take.
+    bucket.control(json!({ "bytes_per_second": 75_000 }));
+    machine.run(&["db", "snapshot", "app.db"]).ok();
+    let uploads = bucket.control(json!({}))["uploads"].to_string().matches("/chunk/").count();
+    assert!(uploads > 4 && uploads == keys(&bucket, "/chunk/").len(), "{uploads}");
 }

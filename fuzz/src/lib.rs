@@ -502,6 +502,8 @@ pub fn host_secret(data: &[u8]) {
 /// The small files of a PDS directory. An accepted one encodes to the same bytes.
 pub fn host_files(data: &[u8]) {
     use highwater_host::{backup, layout, witness};
+    // The fields of an index file follow its length, magic and version.
+    std::hint::black_box(data.get(14..).map(highwater_host::is_index_header));
     let bytes = Bytes::copy_from_slice(data);
     if let Ok(key) = layout::decode_layout(&bytes) {
         // The file of layout 1 differs only in its version and checksum.

@@ -168,7 +168,7 @@ impl Files {
     }
 
     /// A handle of the file. Its header is verified when it is first opened.
-    fn open(&self, file: u32) -> Result<Arc<dyn File>, FileError> {
+    pub fn open(&self, file: u32) -> Result<Arc<dyn File>, FileError> {
         if let Some(handle) = self.cached_handle(file) {
             return Ok(handle);
         }

@@ -64,6 +64,7 @@ mod runs;
 pub mod scrub;
 mod state;
 pub mod store;
+mod unverified;
 mod usage;
 pub mod verify;
 mod victims;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use highwater_wal::{Location, LogReader, ReadError};
+use std::ops::Range;
 use std::sync::Arc;
 use thiserror::Error;
 
@@ -30,6 +31,11 @@ pub trait LogSource: Send + Sync {
         out.extend_from_slice(&self.read(location)?);
         Ok(())
     }
+
+    /// Reads a part of a frame's payload without verifying it, if this log can.
+    fn read_unverified(&self, _location: Location, _within: Range<u32>) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 impl<T: LogSource + ?Sized> LogSource for Arc<T> {
@@ -40,6 +46,10 @@ impl<T: LogSource + ?Sized> LogSource for Arc<T> {
     fn read_into(&self, location: Location, out: &mut Vec<u8>, scratch: &mut Vec<u8>) -> Result<(), LogError> {
         (**self).read_into(location, out, scratch)
     }
+
+    fn read_unverified(&self, location: Location, within: Range<u32>) -> Option<Vec<u8>> {
+        (**self).read_unverified(location, within)
+    }
 }
 
 impl LogSource for LogReader {
@@ -49,6 +59,10 @@ impl LogSource for LogReader {
 
     fn read_into(&self, location: Location, out: &mut Vec<u8>, scratch: &mut Vec<u8>) -> Result<(), LogError> {
         LogReader::read_into(self, location, out, scratch).map_err(LogError::from)
+    }
+
+    fn read_unverified(&self, location: Location, within: Range<u32>) -> Option<Vec<u8>> {
+        LogReader::read_unverified(self, location, within)
     }
 }
 

@@ -95,6 +95,23 @@ impl LogReader {
         }
     }
 
+    /// Reads a part of a frame's payload. The caller must verify it: it may be corrupt, or from a recycled segment.
+    /// `None` after any failure, which [`Self::read`] explains.
+    #[must_use]
+    pub fn read_unverified(&self, location: Location, within: std::ops::Range<u32>) -> Option<Vec<u8>> {
+        let OpenSegment { file, bytes } = self.readable(location.segment).ok()?;
+        if location.offset % SECTOR >= DATA || location.offset >= bytes || within.end > location.length {
+            return None;
+        }
+        let [start, end] =
+            [within.start, within.end].map(|at| file_offset(data_offset(location.offset) + u64::from(at)));
+        let mut raw = vec![0; end.min(bytes).checked_sub(start)? as usize];
+        file.read_exact_at(&mut raw, start).ok()?;
+        let mut part = Vec::with_capacity(within.len());
+        gather(&raw, start, &mut [], &mut part);
+        Some(part)
+    }
+
     fn readable(&self, segment: u64) -> Result<OpenSegment, ReadError> {
         let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
         segments.get(&segment).cloned().ok_or(ReadError::Reclaimed(segment))

@@ -1,14 +1,16 @@
 //! The PDS writer's background jobs, such as checkpoints and compactions, and the threads that run them.
 
 use crate::files;
+use crate::indexer::Indexer;
 use crate::layout::encode_floor;
 use crate::queue::CheckpointCallback;
 use crate::shared::Shared;
+use crate::slot::lock;
 use crate::{blob_import, compaction};
 use highwater_pds::AccountId;
 use highwater_repo::Cid;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 
 /// A background job.
@@ -23,6 +25,8 @@ pub(crate) enum Job {
     ImportBlobs(Arc<AtomicBool>),
     /// Compact an account's blocks.
     Compact(AccountId),
+    /// Update the index files that are due.
+    Index(Arc<Mutex<Indexer>>),
     /// Remove the file of a blob that was never imported, unless it has a row.
     RemoveBlobFile(AccountId, Cid),
 }
@@ -56,7 +60,8 @@ impl Background {
 
     pub fn dispatch(&self, job: Job) {
         let Some([jobs, compactions]) = &self.senders else { return };
-        let sender = if matches!(job, Job::Compact(_) | Job::ImportBlobs(_)) { compactions } else { jobs };
+        let sender =
+            if matches!(job, Job::Compact(_) | Job::Index(_) | Job::ImportBlobs(_)) { compactions } else { jobs };
         drop(sender.send(job));
     }
 
@@ -110,6 +115,7 @@ pub(crate) fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) {
             running.store(false, Ordering::Release);
         }
         Job::Compact(account) => compaction::compact(shared, account, may_wait),
+        Job::Index(indexer) => lock(&indexer).pass(shared),
         Job::RemoveBlobFile(account, cid) => {
             if let Err(error) = shared.blob_files.remove_if_unused(account, cid, || shared.holds_blob(account, &cid)) {
                 tracing::warn!(event = "blob_not_removed", account = account.0, %cid, %error, "cannot remove unused blob files; the next start will retry");

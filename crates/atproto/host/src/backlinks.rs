@@ -1,12 +1,17 @@
 //! Finds an account's follows, blocks, likes and reposts by their subject.
 //!
-//! The index is a cache, built by reading a collection when it is first needed. It may list records that are gone, so
-//! each match is checked against the tree.
+//! The account's index file lists the older records, and memory those written since. Both may list records that are
+//! gone, so each match is checked against the tree.
 
+use crate::blocks::AccountBlocks;
+use crate::contents::{IndexError, differences};
 use crate::error::ReadError;
+use crate::index::short_hash;
+use crate::index_file::{Entry, IndexFile, Table};
 use bytes::Bytes;
-use highwater_repo::{Cid, Codec, Tid, Value, data};
-use std::collections::{BTreeMap, BTreeSet};
+use highwater_repo::mst::Difference;
+use highwater_repo::{Cid, Codec, Tid, Tree, Value, data};
+use std::collections::BTreeSet;
 
 const COLLECTIONS: [&str; 4] =
     ["app.bsky.feed.like", "app.bsky.feed.repost", "app.bsky.graph.block", "app.bsky.graph.follow"];
@@ -27,61 +32,83 @@ pub(crate) fn subject(collection: &str, record: &Bytes) -> Option<String> {
     Some(subject.clone())
 }
 
-fn hash(subject: &str) -> u64 {
-    Cid::of(Codec::Raw, subject.as_bytes()).to_bytes().last_chunk().map_or(0, |tail| u64::from_le_bytes(*tail))
+fn hash(collection: &str, subject: &str) -> u64 {
+    short_hash(&Cid::of(Codec::Raw, format!("{collection} {subject}").as_bytes()))
 }
 
 /// The lexicons require TIDs as keys, so a record with another key is not indexed.
-fn entry(path: &str, record: &Bytes) -> Option<(u64, u64)> {
+fn entry(path: &str, record: &Bytes) -> Option<Entry> {
     let (collection, rkey) = path.split_once('/')?;
-    Some((hash(&subject(collection, record)?), rkey.parse::<Tid>().ok()?.bits()))
+    Some((hash(collection, &subject(collection, record)?), rkey.parse::<Tid>().ok()?.bits()))
 }
 
-/// For each indexed collection, pairs of a subject's hash and a record key.
+/// The entry of an added or removed record. Records of other collections are not read.
+pub(crate) fn read_entry(difference: Difference<'_>, blocks: &AccountBlocks<'_>) -> Result<Option<Entry>, ReadError> {
+    let is_indexed =
+        |path: &&str| path.split_once('/').is_some_and(|(collection, _)| COLLECTIONS.contains(&collection));
+    let Some(path) = difference.key.filter(is_indexed) else { return Ok(None) };
+    Ok(entry(path, &blocks.get(&difference.cid)?))
+}
+
+/// The records that the index file lacks.
 #[derive(Debug, Default)]
-pub(crate) struct Backlinks(BTreeMap<String, BTreeSet<(u64, u64)>>);
+pub(crate) struct Backlinks {
+    /// Where the range of that file ends, or 0 without a file. `None` until the first query.
+    indexed_end: Option<u64>,
+    entries: BTreeSet<Entry>,
+}
 
 impl Backlinks {
     pub fn clear(&mut self) {
-        self.0.clear();
+        *self = Self::default();
     }
 
     pub fn bytes(&self) -> u64 {
-        self.0.values().map(|entries| entries.len() as u64 * ENTRY_BYTES).sum()
+        self.entries.len() as u64 * ENTRY_BYTES
     }
 
-    /// Adds a written record, if its collection is indexed.
+    /// Adds a written record.
     pub fn add(&mut self, path: &str, record: &Bytes) {
-        if let Some(entries) = path.split_once('/').and_then(|(collection, _)| self.0.get_mut(collection)) {
-            entries.extend(entry(path, record));
+        if self.indexed_end.is_some() {
+            self.entries.extend(entry(path, record));
         }
     }
 
-    /// The keys of the records that may have this subject. `next_record` lists the collection, if it is not indexed yet.
+    /// The keys of the records in `tree` that may have this subject.
     pub fn candidates(
         &mut self,
         collection: &str,
         subject: &str,
-        mut next_record: impl FnMut() -> Result<Option<(String, Bytes)>, ReadError>,
-    ) -> Result<Vec<Tid>, ReadError> {
-        if !self.0.contains_key(collection) {
-            let mut entries = BTreeSet::new();
-            while let Some((path, record)) = next_record()? {
-                entries.extend(entry(&path, &record));
-            }
-            self.0.insert(collection.to_owned(), entries);
+        tree: &Tree,
+        blocks: &AccountBlocks<'_>,
+    ) -> Result<BTreeSet<Tid>, ReadError> {
+        let hash = hash(collection, subject);
+        let mut keys = blocks.query(|file| {
+            self.load(file, tree, blocks)?;
+            Ok(file.map_or(Ok(Vec::new()), |file| file.get(Table::Backlinks, hash))?)
+        })?;
+        keys.extend(self.entries.range((hash, 0)..=(hash, u64::MAX)).map(|(_, rkey)| rkey));
+        Ok(keys.into_iter().filter_map(Tid::from_bits).collect())
+    }
+
+    fn load(&mut self, file: Option<&IndexFile>, tree: &Tree, blocks: &AccountBlocks<'_>) -> Result<(), IndexError> {
+        let indexed_end = Some(file.map_or(0, |file| file.coverage.range.end));
+        if self.indexed_end == indexed_end {
+            return Ok(());
         }
-        let hash = hash(subject);
-        Ok(self.0[collection]
-            .range((hash, 0)..=(hash, u64::MAX))
-            .filter_map(|(_, rkey)| Tid::from_bits(*rkey))
-            .collect())
+        let mut entries = BTreeSet::new();
+        differences(file, tree, blocks, |difference| {
+            if difference.is_added {
+                entries.extend(read_entry(difference, blocks)?);
+            }
+            Ok(())
+        })?;
+        *self = Self { indexed_end, entries };
+        Ok(())
     }
 
     /// Drops a candidate that turned out not to match.
     pub fn remove(&mut self, collection: &str, subject: &str, rkey: Tid) {
-        if let Some(entries) = self.0.get_mut(collection) {
-            entries.remove(&(hash(subject), rkey.bits()));
-        }
+        self.entries.remove(&(hash(collection, subject), rkey.bits()));
     }
 }

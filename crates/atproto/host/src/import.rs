@@ -8,6 +8,7 @@ use crate::blocks::AccountBlocks;
 use crate::change::commit_blocks;
 use crate::error::{CommitError, ReadError, Refused};
 use crate::host::Host;
+use crate::indexer;
 use crate::read_cache::ReadCache;
 use crate::slot::Slot;
 use crate::transaction::{Built, Submission, Transaction, run_transaction};
@@ -225,7 +226,9 @@ impl Import {
             let submission = Submission { tree: Some(tree), blocks: commit_blocks(&draft), ..Submission::default() };
             Ok(Built { draft, submission, output: () })
         });
-        self.host.wait(switching)
+        self.host.wait(switching)?;
+        indexer::update(&self.host.shared, &self.slot);
+        Ok(())
     }
 
     fn blob_changes(

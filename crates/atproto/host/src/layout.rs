@@ -30,6 +30,7 @@ const NAME_NOTE: &str = "pds.backup";
 const NAME_CLOSED: &str = "pds.closed";
 const NAME_LOG: &str = "log";
 const NAME_STORE: &str = "store";
+const NAME_INDEXES: &str = "indexes";
 const NAME_BLOBS: &str = "blobs";
 
 /// The paths within a PDS directory.
@@ -114,6 +115,15 @@ impl Paths {
     #[must_use]
     pub fn blob(&self, account: AccountId, cid: &Cid) -> PathBuf {
         self.blobs_of(account).join(cid.to_string())
+    }
+
+    /// The directory of the accounts' index files.
+    pub(crate) fn indexes(&self) -> PathBuf {
+        self.name(NAME_INDEXES)
+    }
+
+    pub(crate) fn index(&self, account: AccountId) -> PathBuf {
+        self.indexes().join(account.0.to_string())
     }
 
     /// The report of a restore.

@@ -14,6 +14,7 @@
 //! - [`subscription`], `ring`: firehose subscriptions
 //! - `transaction`, `slot`, `queue`, [`worker`]: building, queueing and committing transactions
 //! - `blocks`, `index`, `read_cache`, `compaction`: repository block storage; `backlinks`: records by subject
+//! - `index_file`, `indexer`, `contents`: the stored indexes of large accounts, their updates and their queries
 //! - `maintenance`, `background`: retention, compaction and their threads; `storage`, `clock`: the replica and its time
 //! - `directory`, `legacy`, `blob_import`: checks of the PDS directory, and migration from its old layout 1
 //! - [`open`], [`boot`]: opening the PDS, startup announcements and restores
@@ -48,6 +49,7 @@ pub mod change;
 mod clock;
 mod compaction;
 mod compat;
+mod contents;
 mod directory;
 pub mod error;
 pub mod export;
@@ -58,6 +60,8 @@ pub mod host;
 pub mod identity;
 pub mod import;
 mod index;
+mod index_file;
+mod indexer;
 mod key_cache;
 pub mod key_file;
 pub mod layout;
@@ -97,6 +101,8 @@ pub use highwater_node::pds as partition;
 pub use highwater_pds::lifecycle::{Announce, Change};
 pub use highwater_pds::{AccessError, Authority, Caller, Unserved};
 pub use host::Host;
+#[doc(hidden)]
+pub use index_file::is_index_header;
 pub use options::{Dependencies, Options, SecretCipher};
 pub use pending::Pending;
 pub use restore_marker::{MarkError, forget, mark_restored};

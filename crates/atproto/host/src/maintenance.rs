@@ -3,10 +3,10 @@
 //! Without background threads, the writer runs the jobs itself.
 
 use crate::background::{Background, Job, checkpoint, run};
-use crate::files;
 use crate::queue::Message;
 use crate::slot::lock;
 use crate::worker::Worker;
+use crate::{files, indexer};
 use highwater_node::pds::{Command, Link, Space};
 use highwater_pds::State;
 use std::sync::Arc;
@@ -61,6 +61,11 @@ impl Worker {
         for account in std::mem::take(&mut self.compaction_candidates) {
             self.dispatch(Job::Compact(account));
         }
+        let is_indexing = Arc::strong_count(&self.indexer) > 1;
+        if !is_indexing && now >= self.indexed_ms + indexer::PASS_MS {
+            self.indexed_ms = now;
+            self.dispatch(Job::Index(Arc::clone(&self.indexer)));
+        }
         if self.has_changes && now.saturating_sub(self.checkpointed_ms) >= shared.options.checkpoint_seconds * 1_000 {
             self.has_changes = false;
             self.checkpointed_ms = now;
@@ -106,6 +111,8 @@ impl Worker {
         let shared = Arc::clone(&self.shared);
         shared.queue.stop();
         shared.is_wal_long.store(false, Ordering::Release);
+        shared.indexing_deadline_ms.store(shared.clock.monotonic() + indexer::SHUTDOWN_MS, Ordering::Relaxed);
+        self.dispatch(Job::Index(Arc::clone(&self.indexer)));
         if let Some(background) = &mut self.background {
             background.close();
         }

@@ -261,6 +261,8 @@ fn attach(link: &Link, options: Options, dependencies: Dependencies) -> Result<O
         checkpointed_ms: monotonic,
         checkpoints_seen: 0,
         trimmed: monotonic,
+        indexer: Arc::default(),
+        indexed_ms: monotonic,
         compaction_candidates,
         _end: ShutdownGuard(Arc::clone(&shared)),
     };
@@ -298,6 +300,8 @@ pub(crate) fn build_shared(
         is_ready: AtomicBool::new(false),
         reader,
         slots: Slots::default(),
+        lost_indexes: Mutex::default(),
+        indexing_deadline_ms: AtomicU64::new(u64::MAX),
         queue: Default::default(),
         reserved_names: Mutex::new(ReservedNames::default()),
         creation_lock: Mutex::default(),

@@ -1,15 +1,15 @@
 //! Reads of records, listings, proofs and blocks. They see only durable data.
 
 use crate::blocks::{AccountBlocks, tree};
+use crate::contents::Contents;
 use crate::error::ReadError;
 use crate::export::{self, Export, ExportRequest};
 use crate::host::Host;
 use crate::types::{List, Listed, Page};
 use bytes::Bytes;
 use highwater_pds::{Account, AccountId, Head, Unserved};
-use highwater_repo::mst::{Order, Step, Walk};
+use highwater_repo::mst::Order;
 use highwater_repo::{Blocks as _, Cid, Tree};
-use std::collections::BTreeSet;
 
 /// The size of a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -114,36 +114,29 @@ impl Host {
     /// [`ReadError`].
     pub fn counts(&self, account: AccountId) -> Result<Counts, ReadError> {
         self.with_tree(account, |_, tree, blocks| {
-            let (mut walk, mut records, mut counts) =
-                (Walk::new(tree), BTreeSet::new(), Counts { blocks: 1, records: 0 });
-            while let Some(step) = walk.next(blocks).map_err(|error| blocks.explain(error))? {
-                match step {
-                    Step::Node(..) => counts.blocks += 1,
-                    Step::Record(_, cid) => {
-                        counts.records += 1;
-                        // Several keys may refer to the same record.
-                        counts.blocks += u64::from(records.insert(cid));
-                    }
-                }
-            }
-            Ok(counts)
+            blocks.query(|file| {
+                let contents = Contents::of(file, tree, blocks)?;
+                Ok(Counts { blocks: contents.blocks()? + 1, records: contents.records })
+            })
         })
     }
 
-    /// Returns the given blocks of the latest commit, in order. May walk the whole tree.
+    /// Returns the given blocks of the latest commit, in order.
     /// # Errors
     /// [`ReadError::NoBlock`] if a block is not part of that commit.
     pub fn blocks(&self, account: AccountId, cids: &[Cid]) -> Result<Vec<(Cid, Bytes)>, ReadError> {
         self.with_blocks(account, |head, tree, blocks| {
             let found = cids.iter().map(|cid| Ok((*cid, blocks.get(cid)?))).collect::<Result<_, ReadError>>()?;
             // Deleted records stay in storage until compaction; only the tree says what is still public.
-            let mut unseen: BTreeSet<Cid> = cids.iter().copied().filter(|cid| *cid != head.commit).collect();
-            let mut walk = Walk::new(tree);
-            while let Some(wanted) = unseen.first() {
-                let step = walk.next(blocks).map_err(|error| blocks.explain(error))?;
-                let (Step::Node(cid, _) | Step::Record(_, cid)) = step.ok_or(ReadError::NoBlock(*wanted))?;
-                unseen.remove(&cid);
-            }
+            blocks.query(|file| {
+                let contents = Contents::of(file, tree, blocks)?;
+                for cid in cids {
+                    if *cid != head.commit && !contents.contains(cid)? {
+                        return Err(ReadError::NoBlock(*cid).into());
+                    }
+                }
+                Ok(())
+            })?;
             Ok(found)
         })
     }

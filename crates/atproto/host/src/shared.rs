@@ -21,9 +21,9 @@ pub(crate) use highwater_node::pds::{EVENTS, row_object};
 use highwater_pds::names::Zone;
 use highwater_pds::{AccountId, Micros, State, Witness};
 use highwater_repo::Cid;
-use highwater_store::StoreReader;
 use highwater_store::residence::Residence;
-use std::collections::BTreeMap;
+use highwater_store::{ReadPlan, StoreReader};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -83,6 +83,10 @@ pub(crate) struct Shared {
     pub is_ready: AtomicBool,
     pub reader: StoreReader,
     pub slots: Slots,
+    /// Accounts whose index file turned out to be unusable.
+    pub lost_indexes: Mutex<BTreeSet<AccountId>>,
+    /// The monotonic time at which a shutdown abandons indexing.
+    pub indexing_deadline_ms: AtomicU64,
     pub queue: Queue,
     pub ring: Ring,
     pub blob_files: Arc<BlobFiles>,
@@ -231,15 +235,23 @@ impl Shared {
         }
     }
 
+    /// Reads only the bytes of a range. The caller must verify them, and use [`Self::read`] if that fails.
+    pub fn read_unverified(&self, object: u64, range: Range<u64>) -> Option<Bytes> {
+        self.reader.read_unverified(&self.plan(object, range.start, range.end - range.start).ok()??)
+    }
+
+    fn plan(&self, object: u64, from: u64, bytes_max: u64) -> Result<Option<ReadPlan>, StoreReadError> {
+        // The PDS keeps all its objects in memory. `Stored` is therefore a false positive of the index.
+        let plan = self.storage.inspect(|_, store| {
+            (store.residence(object) != Residence::Stored).then(|| store.plan_read(object, from, bytes_max))
+        });
+        Ok(plan.ok_or(StoreReadError::Unavailable(NOT_SERVING))?.filter(|plan| !plan.is_empty()))
+    }
+
     /// Reads up to `bytes_max` bytes of an object. The result is empty if there is no data at `from`.
     pub fn read_some(&self, object: u64, from: u64, bytes_max: u64) -> Result<Bytes, StoreReadError> {
         for _ in 0..READ_ATTEMPTS {
-            // The PDS keeps all its objects in memory. `Stored` is therefore a false positive of the index.
-            let plan = self.storage.inspect(|_, store| {
-                (store.residence(object) != Residence::Stored).then(|| store.plan_read(object, from, bytes_max))
-            });
-            let plan = plan.ok_or(StoreReadError::Unavailable(NOT_SERVING))?;
-            let Some(plan) = plan.filter(|plan| !plan.is_empty()) else {
+            let Some(plan) = self.plan(object, from, bytes_max)? else {
                 self.wait_for_commit();
                 return Ok(Bytes::new());
             };

@@ -82,7 +82,7 @@ pub(crate) struct Slot {
     pub backlinks: Mutex<Backlinks>,
     /// The number of running exports. They prevent compaction.
     pub exports: AtomicUsize,
-    /// Whether a compaction is running.
+    /// Whether a compaction, an import or the indexer is working on the account.
     pub compacting: AtomicBool,
     /// After a failed compaction, the object size at which to retry.
     pub compaction_retry_bytes: AtomicU64,
@@ -98,7 +98,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Slot {
-    fn new(id: AccountId) -> Self {
+    pub fn new(id: AccountId) -> Self {
         Self {
             id,
             transaction_state: Mutex::default(),

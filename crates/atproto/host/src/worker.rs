@@ -6,6 +6,7 @@
 use crate::background::{Background, Job};
 use crate::compaction::needs_compaction;
 use crate::error::CommitError;
+use crate::indexer::Indexer;
 use crate::queue::QueuedTransaction;
 use crate::ring::Sent;
 use crate::shared::Shared;
@@ -17,8 +18,8 @@ use highwater_node::pds::{Command, Space};
 use highwater_pds::state::{Contradiction, Effect};
 use highwater_pds::{AccountId, Draft, Entry, Record, Sequence};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -44,6 +45,9 @@ pub struct Worker {
     pub(crate) checkpoints_seen: u64,
     /// The monotonic time of the last cache trim, in milliseconds.
     pub(crate) trimmed: u64,
+    /// Shared with the job of a pass while that is queued or running, and the monotonic time of the last pass.
+    pub(crate) indexer: Arc<Mutex<Indexer>>,
+    pub(crate) indexed_ms: u64,
     /// Accounts that may need compaction.
     pub(crate) compaction_candidates: BTreeSet<AccountId>,
     /// Dropped with the writer.

@@ -9,7 +9,6 @@ use crate::transaction::{Built, Submission, Transaction, run_transaction};
 use crate::types::{Action, RecordWrite, WriteBatch, WriteResult, Written};
 use highwater_pds::{Caller, Unserved, blob, transaction};
 use highwater_repo::data::{self, Value};
-use highwater_repo::mst::Order;
 use highwater_repo::write::{self, Change, Prepared, Write, WriteError};
 use highwater_repo::{Blocks as _, Cid, Codec, Tid, Tree};
 
@@ -164,14 +163,9 @@ fn delete_duplicates(open_transaction: &mut Transaction<'_>, new: &RecordWrite) 
     };
     let tree = open_transaction.tree()?;
     let blocks = open_transaction.blocks()?;
-    let mut records = tree.records_of(collection, None, Order::Ascending);
-    let next_record = || {
-        let next = records.next(&blocks).map_err(|error| blocks.explain(error))?;
-        next.map(|(path, cid)| Ok((path.to_string(), blocks.get(&cid)?))).transpose()
-    };
     let mut index = open_transaction.backlinks();
     let mut deletions = Vec::new();
-    for candidate in index.candidates(collection, &subject, next_record)? {
+    for candidate in index.candidates(collection, &subject, &tree, &blocks)? {
         let cid = tree.get(&format!("{collection}/{candidate}"), &blocks).map_err(|error| blocks.explain(error))?;
         let record = cid.map(|cid| blocks.get(&cid)).transpose()?;
         let rkey = Some(candidate.to_string());

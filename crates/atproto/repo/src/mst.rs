@@ -6,6 +6,7 @@
 //! Source: atproto repository specification, "MST Structure".
 
 mod cover;
+mod diff;
 mod edit;
 mod invert;
 mod node;
@@ -13,6 +14,7 @@ mod records;
 mod tree;
 mod walk;
 
+pub use diff::Difference;
 pub use invert::{InvertError, invert};
 pub use node::NodeError;
 pub use records::{Order, Records};

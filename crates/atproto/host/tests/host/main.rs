@@ -7,6 +7,7 @@ mod blobs;
 mod corruption;
 mod floors;
 mod formats;
+mod indexes;
 mod locks;
 mod migration;
 mod power_loss;

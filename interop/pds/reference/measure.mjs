@@ -1,10 +1,11 @@
-// Measures createRecord with DPoP beside a password session, and the time and memory of imports. Linux only.
+// Measures createRecord with DPoP beside a password session, the time and memory of imports, and large accounts. Linux only.
 // Usage: [HIGHWATER_BIN=PROGRAM] node measure.mjs [RECORDS...]
 
 import assert from "node:assert/strict"
 import { createHash, generateKeyPairSync, randomUUID, sign } from "node:crypto"
 import { readFileSync } from "node:fs"
-import { encode } from "@ipld/dag-cbor"
+import { measureColdReads, measureUploads } from "./measure-large.mjs"
+import { repository } from "./repository.mjs"
 import { Account, PASSWORD, World } from "./world.mjs"
 
 const NOTE = "com.example.note"
@@ -63,44 +64,6 @@ async function measureWrites(account, headersOfOne) {
   return { rate: Math.round(WRITES / took), cpu: Math.round((cpuMicroseconds() - cpuBefore) / WRITES) }
 }
 
-/** A CAR file of records of about 250 bytes. The tree is built bottom-up, since inserting a million keys takes too long. */
-function repository(did, count) {
-  const sections = []
-  const varint = (n) => (n < 128 ? [n] : [(n & 127) | 128, ...varint(n >> 7)])
-  const put = (value) => {
-    const block = encode(value)
-    const bytes = Buffer.concat([Buffer.from([1, 0x71, 0x12, 32]), sha256(block)])
-    sections.push(Buffer.concat([Buffer.from(varint(36 + block.length)), bytes, block]))
-    const cid = { code: 0x71, version: 1, multihash: {}, bytes }
-    return Object.assign(cid, { asCID: cid })
-  }
-  const node = (leaves, layer) => {
-    const [entries, gaps] = [[], [[]]]
-    for (const leaf of leaves) {
-      if (leaf.layer < layer) {
-        gaps.at(-1).push(leaf)
-      } else {
-        entries.push(leaf)
-        gaps.push([])
-      }
-    }
-    const below = (gap) => (gap.length > 0 ? node(gap, layer - 1) : null)
-    const entry = ({ key, n }, index) => {
-      let p = 0
-      while (index > 0 && entries[index - 1].key[p] === key[p]) p++
-      return { p, k: Buffer.from(key.slice(p)), v: put({ $type: NOTE, text: `${n} `.padEnd(220, "x") }), t: below(gaps[index + 1]) }
-    }
-    return put({ l: below(gaps[0]), e: entries.map(entry) })
-  }
-  const leaves = Array.from({ length: count }, (_, n) => {
-    const key = `${NOTE}/${String(n).padStart(13, "0")}`
-    return { key, n, layer: Math.clz32(sha256(key).readUInt32BE()) >> 1 }
-  })
-  const data = node(leaves, leaves.reduce((top, { layer }) => Math.max(top, layer), 0))
-  const header = encode({ roots: [put({ did, rev: "3kznmn7xqxl22", sig: Buffer.alloc(64), data, prev: null, version: 3 })], version: 1 })
-  return Buffer.concat([Buffer.from(varint(header.length)), header, ...sections.reverse()])
-}
-
 const writer = await world.signUp("writer")
 const kinds = { password: () => ({ authorization: `Bearer ${writer.token}` }), dpop: await oauthHeaders(writer) }
 const totals = { password: 0, dpop: 0 }
@@ -114,7 +77,7 @@ for (const kind of ["password", "dpop", "dpop", "password"]) {
 console.log(`createRecord, dpop over password: ${(totals.dpop / totals.password).toFixed(2)} (target: at least 0.5)`)
 for (const count of process.argv.length > 2 ? process.argv.slice(2).map(Number) : [250_000, 1_000_000]) {
   const { did } = await world.signUp(`mover-${count}`)
-  const archive = repository(did, count)
+  const archive = repository(did, count, NOTE, (n) => ({ text: `${n} `.padEnd(220, "x") }))
   await world.server.end()
   await world.server.restart()
   const account = await Account.logIn(world.url, did)
@@ -123,4 +86,6 @@ for (const count of process.argv.length > 2 ? process.argv.slice(2).map(Number) 
   const peak = readFileSync(`/proc/${world.server.process.pid}/status`, "utf8").match(/VmHWM:\s*(\d+)/)[1] >> 10
   console.log(`importRepo, ${count} records in ${archive.length >> 20} MiB: ${took} s, ${(took * 1e6 / count).toFixed(1)} µs each, peak memory ${peak} MiB (target: under 256)`)
 }
+await measureColdReads([20_000, 200_000])
+await measureUploads()
 process.exit(0)

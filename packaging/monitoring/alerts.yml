@@ -296,6 +296,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "After a restore, relays do not know what was lost."}
+      - alert: HighwaterPdsRelay
+        expr: max by (job, code) (highwater_problems{code="pds_relay"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A configured relay does not read the PDS, so its posts do not reach that network."}
       - alert: HighwaterPdsIdentity
         expr: max by (job, code) (highwater_problems{code="pds_identity"}) > 0
         for: 5m

@@ -81,6 +81,9 @@ impl Subscriber {
             error.with(header::RETRY_AFTER, HeaderValue::from(RETRY_S))
         })?;
         let frames = SubscriptionFrames::begin(&context.host, cursor)?;
+        if cursor.is_none() {
+            context.joins_without_cursor.fetch_add(1, std::sync::atomic::Ordering::Release);
+        }
         let follower = frames.id().map(|id| context.subscriber_addresses.add(id, peer));
         Ok(Self { frames, permit, follower })
     }

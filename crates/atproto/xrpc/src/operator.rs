@@ -49,6 +49,11 @@ pub trait Announcer: Send + Sync + 'static {
 
     /// A JSON list of [`highwater_api::pds_status::Relay`], for the status.
     fn relays(&self) -> Value;
+
+    /// For each relay that does not read the firehose, the reason and the remedy.
+    fn problems(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// The state shared by these handlers.

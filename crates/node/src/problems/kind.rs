@@ -102,6 +102,7 @@ kinds! {
     DATABASE_WITHOUT_WRITER = Kind::new("database_without_writer", Warning, "highwater db list").reported();
     DATABASE_UNPROTECTED = Kind::new("database_unprotected", Warning, "highwater db status FILE").reported();
     PDS_UNANNOUNCED = Kind::new("pds_unannounced", Warning, "highwater pds announce").reported();
+    PDS_RELAY = Kind::new("pds_relay", Warning, PDS_STATUS).reported();
     PDS_IDENTITY = Kind::new("pds_identity", Warning, PDS_STATUS).reported();
 
     STREAMS_OVERDUE = Kind::new("streams_overdue", Notice, "highwater stream list");

@@ -141,6 +141,8 @@ pub struct PdsFacts {
     pub unannounced: u64,
     /// Disagreements between this server and DID documents.
     pub identity_warnings: Vec<String>,
+    /// Why configured relays do not read it.
+    pub relay_problems: Vec<String>,
 }
 
 impl NodeFacts {
@@ -374,6 +376,9 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
     if let count @ 1.. = pds.unannounced {
         let message = format!("the PDS was restored, and relays have not been told about {count} accounts");
         list.add(&kind::PDS_UNANNOUNCED, "pds", message);
+    }
+    if let Some(first) = pds.relay_problems.first() {
+        list.add(&kind::PDS_RELAY, "pds", first);
     }
     if let Some(first) = pds.identity_warnings.first() {
         list.add(&kind::PDS_IDENTITY, "pds", first);

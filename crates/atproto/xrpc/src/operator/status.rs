@@ -23,7 +23,12 @@ const POSITIONS: [&str; 6] = ["active", "suspended", "takendown", "deactivated",
 
 /// The status document.
 pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
-    json!(describe(context, announcer))
+    let mut status = json!(describe(context, announcer));
+    let problems = announcer.problems();
+    if !problems.is_empty() {
+        status["relay_problems"] = problems.into();
+    }
+    status
 }
 
 fn describe(context: &Context, announcer: &dyn Announcer) -> api::Status {

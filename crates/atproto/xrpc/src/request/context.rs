@@ -12,6 +12,7 @@ use crate::services::Services;
 use highwater_base::{Clock, Lock as _, Random};
 use highwater_host::Host;
 use highwater_pds::names::Zone;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, watch};
 
@@ -51,6 +52,7 @@ pub struct Context {
     pub(crate) permits: Permits,
     /// The addresses of firehose subscribers.
     pub(crate) subscriber_addresses: SubscriberAddresses,
+    pub(crate) joins_without_cursor: AtomicU64,
     /// The memory budget for request bodies, in KiB.
     pub(crate) bodies: Pool,
     /// Permits to parse large bodies.
@@ -99,6 +101,7 @@ impl Context {
             host,
             permits: Permits::new(options.stream.subscribers_max, options.stream.subscribers_per_address_max),
             subscriber_addresses: SubscriberAddresses::default(),
+            joins_without_cursor: AtomicU64::new(0),
             limits: Limits::new(options.rates.clone()),
             uploads: Pool::new(options.uploads_max, "uploads"),
             bodies: Pool::new(options.bodies_bytes_max >> 10, "bodies"),
@@ -140,6 +143,12 @@ impl Context {
         // The sender lives as long as `self`, so this wait cannot fail.
         let mut closing = self.closing.subscribe();
         let _changed = closing.wait_for(|closing| *closing).await;
+    }
+
+    /// How many firehose subscriptions have begun without a cursor, as that of a new relay does.
+    #[must_use]
+    pub fn joins_without_cursor(&self) -> u64 {
+        self.joins_without_cursor.load(Ordering::Acquire)
     }
 
     /// The number of firehose subscribers.

@@ -3,6 +3,7 @@
 
 use super::{create, operate};
 use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text, wait_for};
+use highwater_client::websocket::{Message, WebSocket, WebSocketOptions};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -257,4 +258,73 @@ fn announce_reports_silent_relays() {
     let ran = highwater(["pds", "announce", "--json", "--url", &super::base(&server)]);
     let report: serde_json::Value = serde_json::from_slice(&ran.stdout).expect("a report");
     assert_eq!([0, 1, 2].map(|index| &report["relays"][index]["outcome"]), ["failed", "failed", "asked"]);
+}
+
+fn status(server: &Server) -> ProcessOutput {
+    highwater(["status", "--url", &super::base(server)])
+}
+
+/// The output of `highwater status`, if it has a problem of a relay.
+fn relay_problem(server: &Server) -> Option<String> {
+    String::from_utf8(status(server).stdout).ok().filter(|output| output.contains("pds_relay"))
+}
+
+fn subscribe(server: &Server, query: &str) -> WebSocket {
+    let url = format!("ws://127.0.0.1:{}/xrpc/com.atproto.sync.subscribeRepos{query}", server.port);
+    WebSocket::connect(&url, &WebSocketOptions::default()).expect("it connects")
+}
+
+fn read_until(socket: &mut WebSocket, wanted: &str) {
+    wait_for(wanted, || match socket.read(std::time::Duration::from_millis(100)).expect("the connection is open") {
+        Some(Message::Binary(frame)) => String::from_utf8_lossy(&frame).contains(wanted).then_some(()),
+        _ => None,
+    });
+}
+
+/// Regression: after a reinstall under a used host name, the relay read nothing and the status was healthy.
+#[test]
+fn relay_that_is_ahead_reads_after_the_advised_commands() {
+    let (folder, relay) = (folder(), Relay::start());
+    relay.respond_with(200, r#"{"status":"idle","seq":5000}"#);
+    let mut server = start_with_relay(folder.path(), &relay, false);
+    server.restart();
+    read_until(&mut subscribe(&server, "?cursor=9000"), "FutureCursor");
+    status(&server).ok();
+    let account = create(&server, &[]);
+    let advice = wait_for("the problem", || relay_problem(&server));
+    status(&server).fails(5, &[]);
+    assert_eq!(super::newest(&server), 3, "no cursor moves the sequence");
+    let mut commands = advice.split('`').filter_map(|part| part.strip_prefix("highwater pds "));
+    server.terminate();
+    let mark = commands.next().expect("a command").split(' ');
+    highwater(["pds"].into_iter().chain(mark).chain(["--data", text(&server.data)])).ok();
+    server.restart();
+    operate(&server, &[commands.next().expect("a second command")]);
+    read_until(&mut subscribe(&server, "?cursor=5000"), &account.did);
+    wait_for("a check", || operate(&server, &["status"])["relays"][0]["seq"].as_u64());
+    status(&server).ok();
+}
+
+#[test]
+fn ban_is_a_problem_until_it_is_lifted() {
+    let (folder, relay) = (folder(), Relay::start());
+    relay.respond_with(200, r#"{"status":"banned"}"#);
+    let mut server = start_with_relay(folder.path(), &relay, true);
+    server.restart();
+    assert!(wait_for("the problem", || relay_problem(&server)).contains("announce --force"));
+    relay.respond_with(200, r#"{"status":"active"}"#);
+    operate(&server, &["announce", "--force"]);
+    wait_for("its end", || relay_problem(&server).is_none().then_some(()));
+}
+
+/// Regression: a new relay connects without a cursor, after the events that caused the crawl request.
+#[test]
+fn new_relay_hears_of_the_first_account() {
+    let (folder, relay) = (folder(), Relay::start());
+    let mut server = start_with_relay(folder.path(), &relay, false);
+    server.restart();
+    let account = create(&server, &[]);
+    wait_for("a crawl request", || (relay.crawls() == 1).then_some(()));
+    relay.respond_with(200, r#"{"status":"active","seq":-1}"#);
+    read_until(&mut subscribe(&server, ""), &account.did);
 }

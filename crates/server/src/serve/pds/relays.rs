@@ -10,13 +10,14 @@ use highwater_base::Lock as _;
 use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Verb};
 use highwater_disk::SystemClock;
 use highwater_host::Host;
-use highwater_pds::Fact;
+use highwater_pds::relay::health::{Check, Health};
 use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, is_transient};
+use highwater_pds::{Fact, boot};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
 use serde_json::{Value, json};
 use std::panic::resume_unwind;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -40,6 +41,7 @@ enum RelayError {
 #[derive(Default)]
 struct RelayState {
     monitor: Monitor,
+    health: Health,
     report: Report,
     checked_ms: Option<u64>,
     /// Why the last status check failed.
@@ -63,6 +65,10 @@ impl Relay {
 pub struct Relays {
     relays: Vec<Relay>,
     host: Host,
+    /// Set once the relays are watched.
+    context: OnceLock<Weak<Context>>,
+    /// The highest sequence number at startup.
+    boot_seq: u64,
     /// This server's host name, as relays know it.
     hostname: String,
     pub check_on_boot: bool,
@@ -85,6 +91,8 @@ impl Relays {
         let options = Options { token: TokenSource::none(), patience: RELAY_TIMEOUT, ..Options::from_environment() };
         Self {
             relays: settings.relays.iter().map(relay).collect(),
+            context: OnceLock::new(),
+            boot_seq: host.state(|state| state.sequence.ceiling()),
             host,
             hostname: public_url.rsplit('/').next().unwrap_or_default().to_owned(),
             check_on_boot: settings.check_on_boot && !settings.relays.is_empty(),
@@ -95,18 +103,48 @@ impl Relays {
 
     /// Watches each relay on its own thread, so a slow one delays neither the others nor shutdown.
     pub fn watch(self: &Arc<Self>, context: &Arc<Context>) {
+        self.context.get_or_init(|| Arc::downgrade(context));
         for index in 0..self.relays.len() {
             let (this, context) = (Arc::clone(self), Arc::clone(context));
             std::thread::spawn(move || {
                 let relay = &this.relays[index];
                 while this.host.ended().is_none() {
-                    let local = this.local(context.subscribers() > 0);
-                    if relay.lock_state().monitor.tick(local) && this.check(relay, local) {
-                        this.request_crawl(relay, local);
-                    }
+                    this.tick(relay, &context);
                     std::thread::sleep(TICK);
                 }
             });
+        }
+    }
+
+    fn tick(&self, relay: &Relay, context: &Context) {
+        let local = self.local(context.subscribers() > 0);
+        let is_scheduled = relay.lock_state().monitor.tick(local);
+        if is_scheduled || relay.lock_state().health.is_check_due(local.now) {
+            let needs_crawl = self.check(relay, local, is_scheduled);
+            if needs_crawl {
+                self.request_crawl(relay, local);
+            }
+        }
+        // A startup alone sends nothing that is unchanged.
+        if local.seq > self.boot_seq {
+            let is_new = relay.lock_state().health.take_introduction(context.joins_without_cursor());
+            if is_new {
+                self.introduce_accounts(relay);
+            }
+        }
+    }
+
+    /// Announces as many accounts as a relay accepts, the most recently written first.
+    fn introduce_accounts(&self, relay: &Relay) {
+        let mut accounts = self
+            .host
+            .state(|state| Vec::from_iter(boot::live(state).map(|row| (row.head.map(|head| head.rev), row.id))));
+        accounts.sort_unstable();
+        tracing::info!(event = "relay_new", relay = relay.url, "a new relay has connected; announcing the accounts");
+        for (_, account) in accounts.into_iter().rev().take(self.host.options().account_limit as usize) {
+            if let Err(refused) = self.host.resync(account).wait() {
+                tracing::warn!(event = "resync_failed", account = account.0, %refused, "cannot announce this account again");
+            }
         }
     }
 
@@ -125,10 +163,12 @@ impl Relays {
         Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
     }
 
-    /// Calls `getHostStatus`. Returns whether to request a crawl.
-    fn check(&self, relay: &Relay, local: Local) -> bool {
+    /// Calls `getHostStatus`. Returns whether to request a crawl, which only a check that the monitor scheduled does.
+    fn check(&self, relay: &Relay, local: Local, is_scheduled: bool) -> bool {
         let method = format!("getHostStatus?hostname={}", self.hostname.replace(':', "%3A"));
-        let report = self.call(relay, &method, None).and_then(|(status, body)| match status {
+        let response = self.call(relay, &method, None);
+        let is_unknown = response.as_ref().is_ok_and(|(_, body)| body["error"] == "HostNotFound");
+        let report = response.and_then(|(status, body)| match status {
             200 => Ok(Report {
                 status: text(&body["status"]),
                 seq: body["seq"].as_u64(),
@@ -137,7 +177,15 @@ impl Relays {
             _ if is_transient(status) => Err(RelayError::Status(status)),
             _ => Ok(Report::default()),
         });
+        let check = match &report {
+            Ok(_) if is_unknown => Check::HostNotFound,
+            Ok(report) => Check::Reported(report),
+            Err(_) => Check::Failed,
+        };
+        let afterwards = self.local(local.subscribed);
+        let newest = self.host.state(|state| state.sequence.durable);
         let mut state = relay.lock_state();
+        state.health.checked(afterwards, newest, check);
         match &report {
             Ok(report) => self.log_changes(&relay.url, &state.report, report),
             Err(why) => {
@@ -149,7 +197,7 @@ impl Relays {
                 )
             }
         }
-        let crawl = state.monitor.checked(local, report.as_ref().ok());
+        let crawl = is_scheduled && state.monitor.checked(local, report.as_ref().ok());
         state.unreachable = report.as_ref().err().map(ToString::to_string);
         state.checked_ms = Some(self.clock.wall().0);
         state.report = report.unwrap_or_default();
@@ -181,6 +229,7 @@ impl Relays {
     }
 
     fn request_crawl(&self, relay: &Relay, local: Local) -> CrawlOutcome {
+        let joins = self.context.get().and_then(Weak::upgrade).map_or(0, |context| context.joins_without_cursor());
         let (result, message) =
             match self.call(relay, "requestCrawl", Some(json!({ "hostname": self.hostname }).to_string())) {
                 Ok((status, body)) => {
@@ -197,7 +246,9 @@ impl Relays {
         tracing::info!(event = "relay_asked", relay = relay.url, outcome, message);
         let crawl_outcome = CrawlOutcome { url: relay.url.clone(), outcome, message };
         let mut state = relay.lock_state();
-        state.monitor.crawled(Local { now: self.clock.monotonic(), ..local }, result);
+        let local = Local { now: self.clock.monotonic(), ..local };
+        state.monitor.crawled(local, result);
+        state.health.crawled(local, result, joins);
         state.outcome = Some(crawl_outcome.clone());
         state.unreachable = None;
         if result == Crawl::Accepted {
@@ -213,11 +264,11 @@ impl Relays {
         crawl_outcome
     }
 
-    /// Relays whose last request failed, or that have banned this server.
+    /// Relays whose last request failed, or that do not read this server.
     pub fn failing(&self) -> u64 {
         let failing = self.relays.iter().map(Relay::lock_state).filter(|state| {
             state.unreachable.is_some()
-                || state.report.status.as_deref() == Some("banned")
+                || state.health.fault().is_some()
                 || state.outcome.as_ref().is_some_and(|last| last.outcome != "asked")
         });
         failing.count() as u64
@@ -241,11 +292,17 @@ impl Announcer for Relays {
         })
     }
 
+    fn problems(&self) -> Vec<String> {
+        let describe = |relay: &Relay| Some(format!("the relay {} {}", relay.url, relay.lock_state().health.fault()?));
+        self.relays.iter().filter_map(describe).collect()
+    }
+
     fn relays(&self) -> Value {
         let describe = |relay: &Relay| {
             let absent = self.host.status().subscribers.is_empty().then(|| "not connected".to_owned());
             let state = relay.lock_state();
             let failure = state.outcome.as_ref().and_then(|last| last.message.clone());
+            let fault = state.health.fault().map(|fault| fault.to_string());
             pds_status::Relay {
                 url: relay.url.clone(),
                 status: state.report.status.clone(),
@@ -254,7 +311,7 @@ impl Announcer for Relays {
                 checked_ms: state.checked_ms,
                 asked_ms: state.accepted_ms,
                 outcome: state.outcome.as_ref().map(|last| last.outcome.to_owned()),
-                message: failure.or(state.unreachable.clone()).or(absent),
+                message: failure.or(fault).or(state.unreachable.clone()).or(absent),
             }
         };
         json!(Vec::from_iter(self.relays.iter().map(describe)))

@@ -136,6 +136,7 @@ fn results_match_a_model_whatever_happens_to_the_file() {
             0 | 3 => idle(&mut server),
             1 => server = server.crash(),
             2 | 5 => {
+                idle(&mut server);
                 server = server.restart();
                 let length = index_file(&server).expect("a file").len() as u64;
                 server.disk.flip_bit(FILE.as_ref(), random.next_u64() % length).expect("flipped");

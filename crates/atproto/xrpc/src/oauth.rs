@@ -1,14 +1,16 @@
 //! The OAuth authorization server. `request::oauth` checks its tokens on XRPC requests.
 //!
 //! A pushed authorization request is not stored until the account's owner has logged in. Until then, it is signed and
-//! encoded in its own `request_uri`.
+//! encoded in its own `request_uri`, except for a long scope.
 //!
 //! Source: atproto OAuth specification; RFC 6749, 7009, 7523, 7636, 9126, 9207.
 
 mod account;
+mod browser;
 mod client;
 mod consent;
 mod login;
+mod long_scopes;
 mod page;
 mod push;
 mod reset;
@@ -164,6 +166,7 @@ async fn server_metadata(State(context): State<Arc<Context>>) -> Json<Value> {
         "token_endpoint_auth_signing_alg_values_supported": algorithms,
         "dpop_signing_alg_values_supported": algorithms,
         "scopes_supported": ["atproto", "transition:generic", "transition:chat.bsky", "transition:email"],
+        "prompt_values_supported": ["none", "login", "consent", "select_account", "create"],
         "subject_types_supported": ["public"],
         "authorization_response_iss_parameter_supported": true,
         "client_id_metadata_document_supported": true,

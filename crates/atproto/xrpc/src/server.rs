@@ -13,6 +13,7 @@ pub use service_auth::get_service_auth;
 pub(crate) use service_auth::{is_audience, may_call, service_token};
 pub use session::{create_session, delete_session, get_session, refresh_session};
 
+pub(crate) use sign_up::{New, register};
 pub use sign_up::{check_signup_queue, create_account};
 
 pub(crate) use crate::response::nothing;

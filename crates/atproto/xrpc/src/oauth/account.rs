@@ -1,7 +1,7 @@
 //! The `/account` page, where a person manages sessions, passwords and the email address, and downloads the repository.
 
 use super::login::{self, Incomplete};
-use super::{Failure, Outcome, page, sessions};
+use super::{Failure, Outcome, browser, page, sessions};
 use crate::auth::{Access, Scope};
 use crate::call::{Call, Received};
 use crate::context::Context;
@@ -118,6 +118,7 @@ async fn act(call: &Received, caller: Caller, action: &str, form: &Query) -> Res
             let closed =
                 Vec::from_iter(context.account(id)?.credentials.sessions.into_keys().map(Change::SessionClosed));
             context.commit_credentials(caller, closed).await?;
+            browser::sign_out_everywhere(call, id).await?;
             "All sessions have ended. App passwords can still log in.".into()
         }
         "create-app-password" => {
@@ -192,6 +193,7 @@ fn charge(context: &Context, caller: &Caller) -> Result<()> {
 /// Logs out or deletes the account, and shows the login form.
 async fn leave(call: &Received, visitor: &Visitor, action: &str, form: &Query) -> Result {
     let notice = if action == "log-out" {
+        browser::sign_out(call).await?;
         login::revoke_ticket(&call.context, &visitor.ticket).await?;
         "You are logged out."
     } else {

@@ -14,10 +14,13 @@ use crate::request::oauth::ClientKey;
 use crate::request::values;
 use crate::response;
 use axum::http::{StatusCode, Uri};
+use highwater_base::Lock as _;
 use highwater_repo::syntax::is_handle;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// How long metadata is cached, and so how long a withdrawn key or redirect URI may still be accepted.
+const CACHE_MS: u64 = 10 * 60_000;
 const LOOPBACK_CLIENT: &str = "http://localhost";
 const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 /// The name prefix of the stored values that record used assertions.
@@ -36,7 +39,7 @@ pub(super) enum Endpoint {
 }
 
 /// The parts of a client's metadata document that the server uses. Its name and logo are unverified, and never shown.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Client {
     client_id: String,
@@ -79,11 +82,45 @@ fn without_port(text: &str) -> Option<String> {
     is_plain.then(|| format!("{host}{}?{}", uri.path(), uri.query().unwrap_or_default()))
 }
 
+/// The published key that signed an assertion.
+fn signing_key(assertion: &ClientToken, keys: &[Value]) -> Option<ClientKey> {
+    let kid = assertion.header["kid"].as_str().unwrap_or_default();
+    let thumbprint = assertion.verify(keys.iter().find(|key| key["kid"] == kid)?)?;
+    Some(ClientKey { kid: kid.to_owned(), thumbprint })
+}
+
 impl Client {
-    pub async fn load(call: &Received, id: &str) -> Outcome<Self> {
+    /// The client, with its published keys if it is confidential. A cached copy is used only if it has the key of the
+    /// form's assertion and `fits` the request, so that whatever a client adds works at once.
+    pub async fn load(
+        call: &Received,
+        id: &str,
+        form: &Query,
+        fits: impl Fn(&Self, &[Value]) -> bool,
+    ) -> Outcome<(Self, Option<Vec<Value>>)> {
         if let Some(rest) = id.strip_prefix(LOOPBACK_CLIENT) {
-            return Self::loopback(id, rest);
+            return Ok((Self::loopback(id, rest)?, None));
         }
+        let now_ms = call.context.clock.monotonic();
+        let cached = call.context.clients.locked().get(id).filter(|(expires_ms, _)| now_ms < *expires_ms).cloned();
+        let cached = cached.and_then(|(_, json)| serde_json::from_str::<(Self, Option<Vec<Value>>)>(&json).ok());
+        if let Some((client, keys)) = cached {
+            let has_key = match (form.optional("client_assertion")?.and_then(ClientToken::parse), &keys) {
+                (Some(assertion), Some(keys)) => signing_key(&assertion, keys).is_some(),
+                (assertion, keys) => assertion.is_none() && keys.is_none(),
+            };
+            if has_key && fits(&client, keys.as_deref().unwrap_or_default()) {
+                return Ok((client, keys));
+            }
+        }
+        let client = Self::download(call, id).await?;
+        let keys = client.keys(call).await?;
+        let json = serde_json::json!([client, keys]).to_string();
+        call.context.clients.locked().put(id.to_owned(), (now_ms + CACHE_MS, json));
+        Ok((client, keys))
+    }
+
+    async fn download(call: &Received, id: &str) -> Outcome<Self> {
         let uri = id.parse::<Uri>().ok().filter(|_| !id.contains('#'));
         let host =
             uri.as_ref().and_then(Uri::authority).filter(|host| !host.as_str().contains('@') && is_handle(host.host()));
@@ -162,7 +199,7 @@ impl Client {
     }
 
     /// The client's published keys, or `None` for a public client.
-    pub async fn keys(&self, call: &Received) -> Outcome<Option<Vec<Value>>> {
+    async fn keys(&self, call: &Received) -> Outcome<Option<Vec<Value>>> {
         if self.token_endpoint_auth_method.as_deref() != Some("private_key_jwt") {
             return Ok(None);
         }
@@ -189,9 +226,8 @@ impl Client {
         let has_type = form.optional("client_assertion_type")? == Some(ASSERTION_TYPE);
         let assertion = form.optional("client_assertion")?.filter(|_| has_type).and_then(ClientToken::parse);
         let assertion = assertion.ok_or_else(|| invalid("this client must send an ES256 client_assertion"))?;
-        let kid = assertion.header["kid"].as_str().unwrap_or_default();
-        let thumbprint = keys.iter().find(|key| key["kid"] == kid).and_then(|key| assertion.verify(key));
-        let thumbprint = thumbprint.ok_or_else(|| invalid("no published key of the client signed its assertion"))?;
+        let key = signing_key(&assertion, keys)
+            .ok_or_else(|| invalid("no published key of the client signed its assertion"))?;
         let (claims, issuer, now) = (&assertion.claims, context.options.public_url.as_str(), context.seconds());
         let is_for_us =
             claims["aud"] == issuer || claims["aud"].as_array().is_some_and(|all| all.iter().any(|one| one == issuer));
@@ -202,7 +238,7 @@ impl Client {
         }
         let id = claims["jti"].as_str().ok_or_else(|| invalid("the client assertion has no jti"))?;
         self.spend_assertion(context, id, endpoint).await?;
-        Ok(Some(ClientKey { kid: kid.to_owned(), thumbprint }))
+        Ok(Some(key))
     }
 
     /// Records an assertion's ID, and rejects one that was used before. Unlike a DPoP proof, an assertion has no nonce

@@ -1,25 +1,43 @@
-//! The OAuth consent page, where an account's owner logs in and grants or denies a client's authorization request.
+//! The OAuth consent page, where a person logs in or signs up, and grants or denies a client's authorization request.
 
 use super::login::{self, Incomplete};
 use super::push::Pushed;
 use super::token::{self, Code};
-use super::{Outcome, failure, page, sets};
+use super::{Outcome, browser, failure, page, sets};
 use crate::call::{Call, Received};
 use crate::error::{Error, Result};
-use crate::jose;
+use crate::limits::Requester;
+use crate::query::Query;
 use crate::request::values;
+use crate::{jose, server};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
-use highwater_pds::{Caller, Fact};
+use highwater_pds::{Account, Caller, Fact};
 use serde_json::json;
 
 const COOKIE: &str = "oauth_csrf";
 /// How long a granted request's PKCE challenge cannot be used again.
 const CHALLENGE_SECONDS: u64 = 24 * 3_600;
 
+/// How the page identifies the person.
+enum Form {
+    LogIn,
+    SignUp,
+    SignedIn(Box<Account>),
+}
+
 fn cookie(call: &Received) -> Option<&str> {
-    let headers = call.head.headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-    headers.flat_map(|cookies| cookies.split(';')).find_map(|one| one.trim().strip_prefix(COOKIE)?.strip_prefix('='))
+    browser::cookie(call, COOKIE)
+}
+
+/// The person who is signed in to this browser, if the request may be granted without their password.
+fn signed_in(call: &Received, request: &Pushed) -> Option<(Caller, Account)> {
+    let caller = browser::signed_in(call).filter(|_| !request.needs_password)?;
+    let row = match &request.login_hint {
+        Some(hint) => call.context.find_account(hint)?,
+        None => call.context.account(caller.account).ok()?,
+    };
+    (row.id == caller.account).then_some((caller, row))
 }
 
 /// Sends the browser back to the client.
@@ -39,23 +57,47 @@ fn redirect(call: &Received, request: &Pushed, name: &str, value: &str) -> Outco
         .into_response())
 }
 
-async fn form(call: &Received, uri: &str, request: &Pushed, attempt: Option<(&str, &Incomplete)>) -> Outcome {
+async fn form(
+    call: &Received,
+    uri: &str,
+    request: &Pushed,
+    form: Form,
+    attempt: Option<(&Query, &Incomplete)>,
+) -> Outcome {
+    let typed = |name| attempt.and_then(|(fields, _)| fields.all(name).next()).unwrap_or_default();
+    let (zone, services) = (call.context.host.zone(), &call.context.services);
     let permissions = sets::describe(call, &request.scope).await?;
     let drawn = || format!("{:032x}", u128::from_be_bytes(call.context.random_16_bytes()));
     let secret = cookie(call).map_or_else(drawn, str::to_owned);
-    let values = json!({
-        "title": format!("Log in to {}", call.context.host.zone().host()),
+    let mut values = json!({
+        "title": format!("Log in to {}", zone.host()),
         "error": attempt.map(|(_, why)| why.error.message()),
         "password_ticket": attempt.and_then(|(_, why)| why.password_ticket.as_ref()),
         "client_id": request.client_id,
         "permissions": permissions,
         "action": "/oauth/authorize",
         "hidden": [["request_uri", uri], ["csrf", jose::digest(&format!("{secret} {uri}"))]],
-        "identifier": request.login_hint.as_deref().or(attempt.map(|(identifier, _)| identifier)).unwrap_or_default(),
+        "identifier": request.login_hint.as_deref().unwrap_or(typed("identifier")),
+        "remember": typed("remember"),
         "fixed": request.login_hint.is_some(),
     });
+    match form {
+        Form::LogIn => {}
+        Form::SignedIn(row) => values["account"] = json!({ "did": row.did.as_str(), "handle": row.handle.as_str() }),
+        Form::SignUp => {
+            values["title"] = format!("Create an account at {}", zone.host()).into();
+            values["sign_up"] = json!({
+                "domain": zone.offered_domains().first(),
+                "needs_invite": services.invite_required,
+                "links": services.links,
+                "handle": typed("handle"),
+                "email": typed("email"),
+                "invite_code": typed("invite_code"),
+            });
+        }
+    }
     let mut response = page::render(if attempt.is_some() { StatusCode::FORBIDDEN } else { StatusCode::OK }, &values);
-    let secure = if call.context.options.public_url.starts_with("https:") { "; Secure" } else { "" };
+    let secure = if browser::is_secure(&call.context) { "; Secure" } else { "" };
     let cookie = HeaderValue::try_from(format!("{COOKIE}={secret}; Path=/oauth; HttpOnly; SameSite=Lax{secure}"));
     if let Ok(cookie) = cookie {
         response.headers_mut().insert(header::SET_COOKIE, cookie);
@@ -75,7 +117,12 @@ pub(super) async fn show(call: Call) -> Outcome {
     if request.is_silent {
         return redirect(&call, &request, "error", "login_required");
     }
-    form(&call, uri, &request, None).await
+    let first = match signed_in(&call, &request) {
+        _ if request.is_sign_up => Form::SignUp,
+        Some((_, row)) => Form::SignedIn(Box::new(row)),
+        None => Form::LogIn,
+    };
+    form(&call, uri, &request, first, None).await
 }
 
 /// `POST /oauth/authorize`
@@ -95,18 +142,61 @@ pub(super) async fn decide(mut call: Call) -> Outcome {
             "This form did not come from the login page. Allow cookies and start again.",
         ));
     }
-    if fields.optional("decision")? != Some("allow") {
-        return redirect(&call, &request, "error", "access_denied");
-    }
-    let identifier = request.login_hint.as_deref().or(fields.optional("identifier")?).unwrap_or_default();
-    let granted = match login::submit(&call, identifier, &fields).await {
-        Ok(caller) => grant(&call, &request, caller).await.map_err(Incomplete::from),
-        Err(incomplete) => Err(incomplete),
+    let (shown, caller) = match fields.optional("decision")?.unwrap_or_default() {
+        "allow" => (Form::LogIn, log_in(&call, &request, &fields).await),
+        "create" => (Form::SignUp, sign_up(&call, &fields).await.map_err(Incomplete::from)),
+        "show-sign-up" => return form(&call, uri, &request, Form::SignUp, None).await,
+        "show-login" => return form(&call, uri, &request, Form::LogIn, None).await,
+        "sign-out" => {
+            browser::sign_out(&call).await?;
+            return form(&call, uri, &request, Form::LogIn, None).await;
+        }
+        _ => return redirect(&call, &request, "error", "access_denied"),
     };
-    match granted {
-        Ok(code) => redirect(&call, &request, "code", &code),
-        Err(incomplete) => form(&call, uri, &request, Some((identifier, &incomplete))).await,
-    }
+    let caller = match caller {
+        Ok(caller) => caller,
+        Err(incomplete) => return form(&call, uri, &request, shown, Some((&fields, &incomplete))).await,
+    };
+    // Only the password starts a sign-in, so that a cookie cannot renew itself.
+    let stays = fields.optional("remember")?.is_some() && fields.optional("account")?.is_none();
+    let cookie = if stays { Some(browser::sign_in(&call, &caller).await?) } else { None };
+    let mut response = match grant(&call, &request, caller).await {
+        Ok(code) => redirect(&call, &request, "code", &code)?,
+        Err(error) => return form(&call, uri, &request, Form::LogIn, Some((&fields, &error.into()))).await,
+    };
+    response.headers_mut().extend(cookie.map(|cookie| (header::SET_COOKIE, cookie)));
+    Ok(response)
+}
+
+async fn log_in(call: &Received, request: &Pushed, fields: &Query) -> std::result::Result<Caller, Incomplete> {
+    let Some(shown) = fields.optional("account")? else {
+        let identifier = request.login_hint.as_deref().or(fields.optional("identifier")?).unwrap_or_default();
+        return login::submit(call, identifier, fields).await;
+    };
+    // Another tab may have signed in to another account since the page was shown.
+    let current = signed_in(call, request).filter(|(_, row)| row.did.as_str() == shown);
+    let (caller, row) = current.ok_or_else(|| Error::invalid("You are no longer signed in. Log in again."))?;
+    call.context.limits.session(call.peer, Requester::Account(row.id), call.context.clock.wall())?;
+    Ok(caller)
+}
+
+async fn sign_up(call: &Received, fields: &Query) -> Result<Caller> {
+    let filled = |name| fields.all(name).map(str::trim).find(|value| !value.is_empty()).map(str::to_owned);
+    let name = fields.required("handle")?.trim().trim_start_matches('@').to_lowercase();
+    let handle = match call.context.host.zone().offered_domains().first() {
+        Some(domain) if !name.contains('.') => format!("{name}.{domain}"),
+        _ => name,
+    };
+    let password = fields.required("password")?;
+    let new = server::New {
+        handle,
+        password: Some(password.to_owned()),
+        email: filled("email"),
+        invite_code: filled("invite_code"),
+        ..server::New::default()
+    };
+    let row = server::register(call, new, false).await?;
+    call.verify_password(row.did.as_str(), password).await
 }
 
 /// Stores an authorization code.

@@ -20,6 +20,8 @@ const SCHEMAS: &str = "com.atproto.lexicon.schema";
 const SETS_MAX: usize = 16;
 /// The size limit of the expanded scopes, which are stored with the account once for each session.
 const PERMISSIONS_BYTES_MAX: usize = 32 << 10;
+/// The consent page folds more single methods and record types than this into one entry.
+const LISTED_MAX: usize = 12;
 const TITLE_CHARS_MAX: usize = 80;
 
 pub(super) struct Expanded {
@@ -75,7 +77,10 @@ fn definition(nsid: &str, schema: &Value) -> Resolved {
 /// One entry of the consent page for each scope. That of a set has a summary, and its permissions as details.
 pub(super) async fn describe(call: &Received, scopes: &str) -> Outcome<Vec<Value>> {
     let mut entries = Vec::new();
-    for permission in scopes.split(' ').filter_map(Permission::parse) {
+    let mut permissions = Vec::from_iter(scopes.split(' ').filter_map(Permission::parse));
+    let is_long = permissions.iter().filter(|permission| is_narrow(permission)).count() > LISTED_MAX;
+    let folded = Vec::from_iter(permissions.extract_if(.., |permission| is_long && is_narrow(permission)));
+    for permission in permissions {
         let mut entry = json!({ "text": permission.describe() });
         if let Permission::Include { nsid, audience } = &permission {
             let set: Value = serde_json::from_str(&resolve(call, nsid).await?).unwrap_or_default();
@@ -87,7 +92,22 @@ pub(super) async fn describe(call: &Received, scopes: &str) -> Outcome<Vec<Value
         }
         entries.push(entry);
     }
+    if is_long {
+        let details = Vec::from_iter(folded.iter().map(Permission::describe));
+        entries
+            .push(json!({ "text": "Specific records and methods", "summary": summary(&folded), "details": details }));
+    }
     Ok(entries)
+}
+
+/// Whether a permission names its record types or methods. A wildcard must never be folded out of sight.
+fn is_narrow(permission: &Permission) -> bool {
+    match permission {
+        Permission::Repo { collections: names, .. } | Permission::Rpc { methods: names, .. } => {
+            names.iter().all(|name| name != "*")
+        }
+        _ => false,
+    }
 }
 
 /// Counts what a set permits, because its title is only the publisher's claim.

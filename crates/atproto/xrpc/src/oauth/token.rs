@@ -17,7 +17,7 @@ use highwater_pds::credentials::{Change, REFRESH_GRACE_SECONDS, REFRESH_SECONDS,
 use highwater_pds::values::{SINGLE_USE, ServerValue};
 use highwater_pds::{AccountId, Authority, Caller, Fact, Micros};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 const CODE: &str = "code";
 const REFRESH_TOKEN: &str = "refresh";
@@ -105,8 +105,7 @@ async fn redeem(call: &Received, form: &Query, dpop_key: String) -> Outcome {
         }
     }
     if request.client_key.is_some() {
-        let client = Client::load(call, &request.client_id).await?;
-        let keys = client.keys(call).await?;
+        let (client, keys) = Client::load(call, &request.client_id, form, |_, _| true).await?;
         if client.authenticate(call, form, keys.as_deref(), Endpoint::Token).await? != request.client_key {
             return Err(invalid_grant("the code is bound to another key of the client"));
         }
@@ -169,10 +168,10 @@ async fn refresh(call: &Received, form: &Query, dpop_key: &str) -> Outcome {
     }
     let mut expires = handle.expires;
     if let Some(bound) = &consent.client_key {
-        let client = Client::load(call, &consent.client_id).await?;
-        let keys = client.keys(call).await?;
-        let published =
-            keys.iter().flatten().find(|key| key["kid"] == bound.kid && jose::has_thumbprint(key, &bound.thumbprint));
+        let is_bound = |key: &Value| key["kid"] == bound.kid && jose::has_thumbprint(key, &bound.thumbprint);
+        // Only fresh metadata may end the session.
+        let (client, keys) = Client::load(call, &consent.client_id, form, |_, keys| keys.iter().any(is_bound)).await?;
+        let published = keys.iter().flatten().find(|key| is_bound(key));
         let Some(thumbprint) = published.and_then(jose::thumbprint) else {
             end_session(call, handle).await?;
             return Err(invalid_grant("the client no longer publishes the key of this session, which has ended"));

@@ -29,6 +29,9 @@ const STEP_BYTES: usize = 64 << 10;
 /// Bodies up to this size are parsed on the async thread, which takes well under a millisecond.
 const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
 
+/// A form may hold a scope of 16 KiB, and again inside a development client's ID, where it is percent-encoded twice.
+const FORM_BYTES_MAX: usize = 128 << 10;
+
 /// The length limit of a parser error in a response.
 const ERROR_CHARS_MAX: usize = 300;
 
@@ -175,7 +178,7 @@ impl Call {
 
     /// Reads the fields of a form, or of the JSON object that some OAuth clients send instead.
     pub(crate) async fn form(&mut self) -> Result<Query> {
-        let body = self.bytes(self.context.options.fields_bytes_max).await?.value;
+        let body = self.bytes(self.context.options.fields_bytes_max.max(FORM_BYTES_MAX)).await?.value;
         match self.media_type().as_deref() {
             Some("application/x-www-form-urlencoded") => Query::parse(Some(&String::from_utf8_lossy(&body))),
             Some("application/json") => {

@@ -12,6 +12,8 @@ use crate::services::Services;
 use highwater_base::{Clock, Lock as _, Random};
 use highwater_host::Host;
 use highwater_pds::names::Zone;
+use lru::LruCache;
+use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, watch};
@@ -24,6 +26,8 @@ const LOOKUPS_MAX: usize = 128;
 const IMPORTS_MAX: usize = 4;
 /// The limit on responses being compressed, at about 400 kB each. Further ones are sent uncompressed.
 const ENCODERS_MAX: usize = 64;
+/// The limit on cached OAuth clients, whose metadata and keys take up to 64 KiB each.
+const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 const DAY_MS: u64 = 86_400_000;
 
 /// Dependencies that tests replace.
@@ -67,6 +71,8 @@ pub struct Context {
     pub(crate) uploads: Pool,
     pub(crate) services: Services,
     pub(crate) identities: Cache,
+    /// The metadata of OAuth clients as JSON, with the monotonic time at which it expires.
+    pub(crate) clients: Mutex<LruCache<String, (u64, String)>>,
     pub(crate) upstream: Pool,
     pub(crate) lookups: Pool,
     pub(crate) imports: Pool,
@@ -111,6 +117,7 @@ impl Context {
             exports: Pool::new(options.exports_begun_max, "exports"),
             services: Services::default(),
             identities: Cache::new(),
+            clients: Mutex::new(LruCache::new(CLIENTS_MAX)),
             upstream: Pool::new(UPSTREAM_MAX, "proxied requests"),
             lookups: Pool::new(LOOKUPS_MAX, "lookups"),
             options,

@@ -14,22 +14,22 @@ use crate::{directory, email, handles, invites, reserved_keys, response, two_fac
 use highwater_host::identity::SignUp;
 use highwater_pds::credentials::{Change, Grant};
 use highwater_pds::identity::Update;
-use highwater_pds::{AccountId, Authority, Fact};
+use highwater_pds::{Account, AccountId, Authority, Fact};
 use highwater_repo::key::PublicKey;
 use highwater_repo::syntax::{Did, Handle};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct New {
-    handle: String,
-    password: Option<String>,
-    email: Option<String>,
-    invite_code: Option<String>,
-    did: Option<String>,
-    recovery_key: Option<String>,
-    plc_op: Option<Value>,
+pub(crate) struct New {
+    pub handle: String,
+    pub password: Option<String>,
+    pub email: Option<String>,
+    pub invite_code: Option<String>,
+    pub did: Option<String>,
+    pub recovery_key: Option<String>,
+    pub plc_op: Option<Value>,
 }
 
 /// `com.atproto.server.createAccount`. Requires an invite code or the admin password.
@@ -39,20 +39,26 @@ pub async fn create_account(mut call: Call) -> Result {
         call.admin()?;
     }
     let new: New = call.json().await?;
+    let row = register(&call.received(), new, is_operator).await?;
+    let (account, tokens) = call.context.open_session(row.did.as_str(), Grant::Full, Authority::Server).await?;
+    session_response(&call, &account, &tokens)
+}
+
+/// Applies every rule of a sign-up, for `createAccount` and the OAuth consent page.
+pub(crate) async fn register(call: &Received, new: New, is_operator: bool) -> Result<Account> {
     if !is_operator {
         if new.invite_code.is_none() && call.context.services.invite_required {
             return Err(Error::new(Name::Forbidden, "sign-up needs an invite code; ask the operator for one"));
         }
         call.context.limits.anonymous(call.peer, call.context.clock.wall())?;
     }
-    let received = call.received();
     let operation = new.plc_op.clone();
-    let id = match earlier_attempt(&received, &new).await {
+    let id = match earlier_attempt(call, &new).await {
         Some(id) => id,
         None if is_operator && new.plc_op.is_none() && new.did.as_deref().is_some_and(plc::is_plc) => {
-            recover(&received, new).await?
+            recover(call, new).await?
         }
-        None => create(&received, new).await?,
+        None => create(call, new).await?,
     };
     directory::reconcile(&call.context, id).await?;
     let row = call.context.account(id)?;
@@ -61,8 +67,7 @@ pub async fn create_account(mut call: Call) -> Result {
         plc::submit(&call.context.services, row.did.as_str(), &operation).await?;
     }
     tracing::info!(event = "account_signed_up", did = row.did.as_str(), handle = row.handle.as_str(), "new account");
-    let (account, tokens) = call.context.open_session(row.did.as_str(), Grant::Full, Authority::Server).await?;
-    session_response(&call, &account, &tokens)
+    Ok(row)
 }
 
 /// The operator needs no service token for a DID that already names this server.

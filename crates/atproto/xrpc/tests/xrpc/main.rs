@@ -9,6 +9,7 @@ mod blobs;
 mod bodies;
 mod bsky;
 mod compatibility;
+mod consent;
 mod consumer;
 mod corruption;
 mod identity;

@@ -12,6 +12,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::sync::{Arc, Mutex};
 
 const GENERIC: &str = "atproto transition:generic";
+const CACHE_SECONDS: u64 = 600;
 const SESSION: &str = "com.atproto.server.getSession";
 
 fn home() -> (Network, AuthServer, Person) {
@@ -309,6 +310,7 @@ fn client_metadata_is_checked() {
         (native, json!({ "redirect_uri": "test.other:/back" }), 400),
     ] {
         *document.lock().expect("a lock") = metadata(&served);
+        home.clock.advance_seconds(CACHE_SECONDS);
         assert_eq!(web_client(&home).push(&request).0.status, status, "{served} {request}");
     }
 }
@@ -395,7 +397,11 @@ fn outage_of_the_client_site_delays_token_requests_and_spends_nothing() {
     let (network, document) = (Network::start(), Arc::new(Mutex::new(confidential(3))));
     let home = with_client_site(&network, &document);
     let client = Client { secret: Some(key(3)), ..web_client(&home) };
-    let (tokens, code) = (client.log_in(), client.code(&Value::Null));
+    let tokens = client.log_in();
+    // The cached metadata expires before the code does.
+    home.clock.advance_seconds(CACHE_SECONDS - 60);
+    let code = client.code(&Value::Null);
+    home.clock.advance_seconds(60);
     for outage in [Value::Null, with(confidential(3), &json!({ "jwks": { "error": "try again" } }))] {
         *document.lock().expect("a lock") = outage;
         assert_eq!(error(&client.refresh(&tokens)), error_code(503, "temporarily_unavailable"));
@@ -425,4 +431,24 @@ fn used_assertions_stay_used_after_a_restart() {
         assert_eq!(error(&client.post_with_proof("/oauth/token", &replay)), error_code(400, "invalid_client"));
     }
     client.refresh(&tokens).ok();
+}
+
+#[test]
+fn metadata_is_cached_but_additions_apply_at_once() {
+    let (network, document) = (Network::start(), Arc::new(Mutex::new(confidential(3))));
+    let home = with_client_site(&network, &document);
+    let publish = |metadata| *document.lock().expect("a lock") = metadata;
+    let mut client = Client { secret: Some(key(3)), ..web_client(&home) };
+    client.log_in();
+    publish(Value::Null);
+    client.refresh(&client.log_in()).ok();
+    publish(confidential(4));
+    client.secret = Some(key(4));
+    client.log_in();
+    publish(with(confidential(4), &json!({ "scope": GENERIC })));
+    client.scope = GENERIC.into();
+    let tokens = client.log_in();
+    publish(confidential(5));
+    home.clock.advance_seconds(CACHE_SECONDS);
+    assert_eq!(error(&client.refresh(&tokens)), error_code(400, "invalid_grant"), "the key was withdrawn");
 }

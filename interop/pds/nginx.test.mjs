@@ -51,7 +51,7 @@ test("nginx carries handles, the firehose and a blob of the maximum size", async
   const firehose = new WebSocket(`${xrpc}.sync.subscribeRepos`, { createConnection })
   await once(firehose, "open")
   const event = once(firehose, "message")
-  const file = Buffer.alloc(50 << 20, "highwater")
+  const file = Buffer.alloc(51 << 20, "highwater")
   const { blob } = JSON.parse(await call(`${xrpc}.repo.uploadBlob`, "text/plain", file))
   await call(`${xrpc}.repo.createRecord`, "application/json", JSON.stringify({ repo: did, collection: "com.example.file", record: { blob } }))
   assert.ok((await event)[0].includes("com.example.file"))

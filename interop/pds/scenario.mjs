@@ -1,6 +1,7 @@
 // Requests that any PDS can serve. Records the status, error name and shape of each response.
 
 import { once } from "node:events"
+import { gzipSync } from "node:zlib"
 import WebSocket from "ws"
 import { APPVIEW, CHAT, CID, FRIEND, PNG } from "./network.mjs"
 
@@ -230,8 +231,30 @@ async function takedowns(c) {
   await c.get("getSubjectStatus after undo", "admin.getSubjectStatus", { did }, admin)
 }
 
+/** @type {(c: Client) => Promise<void>} */
+async function untidy(c) {
+  const [repo, did, collection, now] = [c.did, c.did, NOTE, new Date().toISOString()]
+  const { cid } = await c.create("text cut inside an emoji", NOTE, { text: "cut \ud83d" }, { rkey: "cut" })
+  c.results.get("text cut inside an emoji").add(cid)
+  await c.get("empty cid", "repo.getRecord", { repo, collection, rkey: "cut", cid: "" })
+  await c.get("empty rkey", "repo.getRecord", { repo, collection, rkey: "" })
+  await c.get("empty paging", "repo.listRecords", { repo, collection: "com.example.none", limit: "", cursor: "", reverse: "" })
+  await c.get("limit 0", "repo.listRecords", { repo, collection, limit: 0 })
+  await c.get("empty since", "sync.getRepo", { did, since: "" })
+  await c.get("empty item of a list", "sync.getBlocks", [["did", did], ["cids", ""], ["cids", cid]])
+  await c.get("unset exp and lxm", "server.getServiceAuth", { aud: APPVIEW, exp: 0, lxm: "" })
+  await c.get("labels without a header", "label.queryLabels", { uriPatterns: did, status: 200 })
+  await c.post("gzip body", "repo.createRecord", gzipSync(JSON.stringify({ repo, collection, record: {} })), { "content-encoding": "gzip" })
+  await c.post("byte order mark", "repo.createRecord", Buffer.from(`\ufeff${JSON.stringify({ repo, collection, record: {} })}`))
+  await c.create("unknown field", NOTE, {}, { extra: 1 })
+  await c.create("empty swapCommit", NOTE, {}, { swapCommit: "" })
+  await c.create("empty rkey in a body", NOTE, {}, { rkey: "" })
+  await c.create("document", "site.standard.document", { site: "https://blog.test", title: "A", publishedAt: now }, { validate: true })
+  await c.create("invalid document", "site.standard.document", {})
+}
+
 export async function run(url, adminPassword) {
   const client = new Client(url, adminPassword)
-  for (const part of [sessions, records, blobsAndSync, proxying, identity, takedowns]) await part(client)
+  for (const part of [sessions, records, blobsAndSync, proxying, untidy, identity, takedowns]) await part(client)
   return client.results
 }

@@ -9,7 +9,7 @@ use std::{env, fs};
 const PACKAGE: &str = "jacquard-api";
 /// For builds that cannot run `cargo metadata`: the `lexicons` folder of that package.
 const OVERRIDE: &str = "ATPROTO_LEXICONS_DIR";
-const NAMESPACES: [&str; 3] = ["app_bsky_", "chat_bsky_", "com_atproto_"];
+const NAMESPACES: [&str; 5] = ["site_standard_", "com_germnetwork_", "app_bsky_", "chat_bsky_", "com_atproto_"];
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 

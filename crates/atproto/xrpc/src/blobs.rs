@@ -29,6 +29,9 @@ const BOT_TEMPORARY_MAX: u64 = highwater_pds::blob::TEMPORARY_MAX as u64 - 100;
 /// The size limit of a blob that an imported record refers to. The old server has already accepted it.
 const IMPORTED_BYTES_MAX: u64 = 1 << 30;
 
+/// The size limit of an upload of unknown length, if the disk has no space for one of the largest size.
+const LOW_DISK_BYTES_MAX: u64 = 50 << 20;
+
 /// Bytes buffered before each disk write, which needs a blocking thread.
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -117,9 +120,16 @@ pub async fn upload_blob(mut call: Call) -> Result {
     }
     let _permit = context.uploads.take(if is_bot { call.party() } else { Party::Account(access.account) }, 1)?;
     let (host, account) = (context.host.clone(), access.account);
-    let mut upload =
-        call::blocking(move || host.begin_blob(access.caller(), declared.unwrap_or(ordinary_max).max(1))).await??;
-    upload.allow(bytes_max);
+    let begin = move || match host.begin_blob(access.caller(), declared.unwrap_or(ordinary_max).max(1)) {
+        Err(KeepError::File(BlobError::Full)) if declared.is_none() => {
+            host.begin_blob(access.caller(), ordinary_max.min(LOW_DISK_BYTES_MAX))
+        }
+        begun => begun,
+    };
+    let mut upload = call::blocking(begin).await??;
+    if may_be_imported {
+        upload.allow(bytes_max);
+    }
     // The upload enforces the size limit itself, but compressed input could go on without any output.
     let body =
         call.take_body(if inflater.is_some() { bytes_max.saturating_mul(2) } else { u64::MAX }, Duration::MAX)?;

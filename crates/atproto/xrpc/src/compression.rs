@@ -1,4 +1,4 @@
-//! Gzip for large JSON and CAR responses, and for uploaded blobs.
+//! Gzip for large JSON and CAR responses, and for request bodies.
 
 use crate::error::{Error, Result};
 use crate::quota::{Party, Pool, Reservation};

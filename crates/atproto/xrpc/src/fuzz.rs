@@ -17,7 +17,14 @@ pub fn fuzz_request(data: &[u8]) -> bool {
             assert!(crate::takeover::parse_env(text).values().all(|value| !is_literal || text.contains(value)));
             Permission::parse(text).is_some() | Query::parse(Some(text)).is_ok()
         }),
-        1 => repo::fuzz_write(data),
+        1 => {
+            let repaired = crate::request::surrogates::repair(data);
+            assert!(
+                repaired.is_none() || serde_json::from_slice::<serde_json::Value>(data).is_err(),
+                "valid JSON needs no repair"
+            );
+            repo::fuzz_write(repaired.as_deref().unwrap_or(data))
+        }
         _ => {
             let read = |chunk: usize| {
                 let (mut incoming, mut controls) = (Incoming::default(), Vec::new());

@@ -10,6 +10,7 @@ use thiserror::Error;
 
 /// The limit on folder nesting. It is deeper than any NSID, so only a loop of symbolic links reaches it.
 const DEPTH_MAX: usize = 16;
+const LIST_OPT_OUT: &str = "app.bsky.graph.referencelistoptout";
 
 /// A file or folder of lexicons that cannot be used.
 #[derive(Debug, Error)]
@@ -26,17 +27,30 @@ fn at<E: ToString>(path: &Path) -> impl Fn(E) -> LoadError {
 /// The record types of `app.bsky`, `chat.bsky` and `com.atproto`.
 #[must_use]
 pub fn built_in() -> Arc<Catalog> {
-    static CATALOG: LazyLock<Arc<Catalog>> = LazyLock::new(|| {
-        let documents = serde_json::from_str(include_str!(concat!(env!("OUT_DIR"), "/lexicons.json")));
-        let mut documents = documents.expect("the built-in lexicons are JSON");
-        update(&mut documents);
-        let mut catalog = Catalog::default();
-        for document in documents {
-            catalog.add(serde_json::from_value(document).expect("the built-in lexicons are valid"));
-        }
-        Arc::new(catalog)
-    });
+    static CATALOG: LazyLock<Arc<Catalog>> = LazyLock::new(|| Arc::new(embedded(|id| !is_advisory(id))));
     Arc::clone(&CATALOG)
+}
+
+/// The catalog for a record type that is enforced only with `validate: true`. Apps may rely on storing such records
+/// unchecked.
+pub(crate) fn advisory(collection: &str) -> Option<&'static Catalog> {
+    static CATALOG: LazyLock<Catalog> = LazyLock::new(|| embedded(|_| true));
+    is_advisory(collection).then(|| &*CATALOG)
+}
+
+fn is_advisory(id: &str) -> bool {
+    id.starts_with("site.standard.") || id.starts_with("com.germnetwork.") || id == LIST_OPT_OUT
+}
+
+fn embedded(is_wanted: fn(&str) -> bool) -> Catalog {
+    let documents = serde_json::from_str(include_str!(concat!(env!("OUT_DIR"), "/lexicons.json")));
+    let mut documents = documents.expect("the built-in lexicons are JSON");
+    update(&mut documents);
+    let mut catalog = Catalog::default();
+    for document in documents.into_iter().filter(|document| document["id"].as_str().is_some_and(is_wanted)) {
+        catalog.add(serde_json::from_value(document).expect("the built-in lexicons are valid"));
+    }
+    catalog
 }
 
 /// Applies the rules that were published after the newest package of lexicon files. Review them when it is upgraded.
@@ -53,6 +67,11 @@ fn update(documents: &mut Vec<Value>) {
         "id": "app.bsky.actor.contentVisibilityDeclaration",
         "defs": { "main": { "type": "record", "key": "literal:self", "record": record } },
     }));
+    let text = |format| json!({ "type": "string", "format": format });
+    let properties = json!({ "subject": text("at-uri"), "createdAt": text("datetime") });
+    let record = json!({ "type": "object", "required": ["subject", "createdAt"], "properties": properties });
+    let main = json!({ "type": "record", "key": "tid", "record": record });
+    documents.push(json!({ "lexicon": 1, "id": LIST_OPT_OUT, "defs": { "main": main } }));
 }
 
 /// The built-in lexicons, overridden by every `.json` file in a folder and its subfolders.

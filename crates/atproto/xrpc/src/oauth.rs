@@ -102,7 +102,7 @@ fn proof_key(call: &Received) -> Outcome<String> {
 
 fn admit(context: Arc<Context>, request: Request) -> Outcome<Call> {
     let (head, body) = request.into_parts();
-    let call = Call::new(context, head, body)?;
+    let call = Call::new(context, head, body);
     call.context.limits.request(call.party(), call.context.clock.wall())?;
     Ok(call)
 }

@@ -4,6 +4,7 @@
 
 use crate::app_texts::WRONG_METHOD;
 use crate::appeal;
+use crate::auth::Scope;
 use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
@@ -112,13 +113,21 @@ pub(crate) fn has_target(call: &Call) -> bool {
 pub(crate) fn handles(call: &Call, nsid: &str, local: bool) -> Result<bool> {
     let appview = call.context.services.appview.as_ref();
     let named = call.head.headers.contains_key(HEADER);
+    // An AppView serves other namespaces too, such as labels. It never serves those of a PDS or a moderation service.
+    let is_for_appview = || {
+        appview.is_some()
+            && call.head.headers.contains_key(header::AUTHORIZATION)
+            && !nsid.starts_with("tools.ozone.")
+            && call.head.uri.path() != REPORT_PATH
+            && may_call(Scope::Full, Some(nsid)).is_ok()
+    };
     Ok(match nsid {
         // Apps send the header with every request, but their AppView stores no preferences.
         "app.bsky.actor.getPreferences" | "app.bsky.actor.putPreferences" => {
             requested(call)?.is_some_and(|(did, id)| id != APPVIEW || appview.is_some_and(|own| own.did != did))
         }
         _ if nsid.starts_with("app.bsky.") => is_nsid(nsid) && (has_target(call) || !local),
-        _ => !local && is_nsid(nsid) && (named || requested(call)?.is_some()),
+        _ => !local && is_nsid(nsid) && (named || requested(call)?.is_some() || is_for_appview()),
     })
 }
 

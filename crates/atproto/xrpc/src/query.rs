@@ -21,6 +21,13 @@ impl Query {
         pairs.collect::<Result<_>>().map(Self)
     }
 
+    /// Parses the query of a URL as the reference PDS does. An empty parameter is absent, because some clients send
+    /// every parameter that they did not set. A malformed escape stays as it is.
+    pub(crate) fn of_url(query: Option<&str>) -> Self {
+        let pairs = form_urlencoded::parse(query.unwrap_or_default().as_bytes()).into_owned();
+        Self(pairs.filter(|(_, value)| !value.is_empty()).collect())
+    }
+
     /// All values of a parameter, in order.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())

@@ -8,5 +8,6 @@ pub mod call;
 pub mod context;
 pub(crate) mod oauth;
 pub mod sessions;
+pub(crate) mod surrogates;
 pub(crate) mod values;
 pub(crate) mod waiting;

@@ -56,10 +56,7 @@ async fn cors_and_dpop_nonce(State(context): State<Arc<Context>>, request: Reque
 async fn xrpc(State(context): State<Arc<Context>>, Path(nsid): Path<String>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let accepts_gzip = compression::is_accepted(&head.headers);
-    let call = match Call::new(Arc::clone(&context), head, body) {
-        Ok(call) => call,
-        Err(error) => return error.into_response(),
-    };
+    let call = Call::new(Arc::clone(&context), head, body);
     let client = call.party();
     let response = dispatch(&nsid, call).await.unwrap_or_else(IntoResponse::into_response);
     compression::compress(response, accepts_gzip, &context.encoders, client)

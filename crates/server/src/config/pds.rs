@@ -62,7 +62,7 @@ pub const KEYS: [Key; 38] = [
         default: "17179869184",
         help: "Maximum bytes of retained firehose events; events from a restore are exempt",
     },
-    Key { name: "pds.blob_bytes_max", default: "52428800", help: "Maximum blob size in bytes" },
+    Key { name: "pds.blob_bytes_max", default: "314572800", help: "Maximum blob size in bytes" },
     Key {
         name: "pds.blob_quota_bytes",
         default: "0",

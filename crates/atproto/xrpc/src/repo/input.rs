@@ -322,19 +322,29 @@ struct Validator<'a> {
     lexicons: &'a Catalog,
     validate: Option<bool>,
     validated: BTreeSet<String>,
+    /// Collections with a record that failed an advisory lexicon.
+    unchecked: BTreeSet<String>,
     blobs: BTreeSet<Cid>,
 }
 
 impl<'a> Validator<'a> {
     fn new(lexicons: &'a Catalog, validate: Option<bool>) -> Self {
-        Self { lexicons, validate, validated: BTreeSet::new(), blobs: BTreeSet::new() }
+        Self { lexicons, validate, validated: BTreeSet::new(), unchecked: BTreeSet::new(), blobs: BTreeSet::new() }
     }
 
     fn check(&mut self, collection: &str, rkey: Option<&ShortString>, record: &Value) -> Result<()> {
         if self.validate == Some(false) {
             return Ok(());
         }
-        match self.lexicons.validate(collection, rkey.map(|rkey| rkey.0.as_str()), record) {
+        let validate = |catalog: &Catalog| catalog.validate(collection, rkey.map(|rkey| rkey.0.as_str()), record);
+        let enforced = validate(self.lexicons);
+        let is_advisory = enforced.is_none() && self.validate.is_none();
+        match enforced.or_else(|| crate::lexicons::advisory(collection).and_then(validate)) {
+            Some(Err(_)) if is_advisory => {
+                self.validated.remove(collection);
+                self.unchecked.insert(collection.to_owned());
+            }
+            Some(Ok(())) if self.unchecked.contains(collection) => {}
             Some(Ok(())) => drop(self.validated.insert(collection.to_owned())),
             Some(Err(error)) => return Err(Error::invalid(format!("invalid {collection}: {error}"))),
             None if self.validate.is_none() => {}

@@ -1,12 +1,14 @@
 //! The request passed to a method handler, with size-limited body readers.
 
 use crate::auth::{Access, Scope};
+use crate::compression::Inflater;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::limits::network;
 use crate::query::Query;
 use crate::quota::{Party, Reservation};
 use crate::request::oauth::Delegated;
+use crate::request::surrogates;
 use crate::scope::RequiredScope;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
@@ -77,9 +79,9 @@ impl Call {
         Received { context, head, query, peer: self.peer, party: self.party() }
     }
 
-    pub(crate) fn new(context: Arc<Context>, head: Parts, body: Body) -> Result<Self> {
-        let (query, peer) = (Query::parse(head.uri.query())?, peer(&head));
-        Ok(Self {
+    pub(crate) fn new(context: Arc<Context>, head: Parts, body: Body) -> Self {
+        let (query, peer) = (Query::of_url(head.uri.query()), peer(&head));
+        Self {
             context,
             head,
             query,
@@ -89,7 +91,7 @@ impl Call {
             oauth: OnceLock::new(),
             operator: AtomicBool::new(false),
             is_moderator: false,
-        })
+        }
     }
 
     /// Authenticates the request against the durable state. Pass [`Access::caller`] with any change, so that the
@@ -224,21 +226,39 @@ impl Call {
 
     /// Reads a whole body of at most `bytes_max` bytes.
     /// # Errors
-    /// `UnsupportedMediaType` if it is compressed; `PayloadTooLarge`, `RequestTimeout`, `NotEnoughResources`.
+    /// `UnsupportedMediaType` for another encoding than gzip; `PayloadTooLarge`, `RequestTimeout`, `NotEnoughResources`.
     async fn bytes(&mut self, bytes_max: usize) -> Result<Read<Bytes>> {
-        self.check_uncompressed()?;
+        let inflater = Inflater::for_request(&self.head.headers);
+        if inflater.is_none() {
+            self.check_uncompressed()?;
+        }
         let body = self.take_body(bytes_max as u64, Duration::from_millis(self.context.options.body_ms_max))?;
         // Reserve memory as bytes arrive. Reserving the declared length would let an idle client starve the others.
         let step = STEP_BYTES.min(bytes_max.next_multiple_of(1 << 10));
         let mut reservation = self.context.bodies.take(self.party(), step >> 10)?;
         let value =
             body.read(|held| reservation.grow((held as usize).min(bytes_max).next_multiple_of(step) >> 10)).await?;
-        Ok(Read { value, reservation })
+        let Some(mut inflater) = inflater else { return Ok(Read { value, reservation }) };
+        let inflating = blocking(move || {
+            let mut plain = Vec::new();
+            inflater.write(&value, |part| {
+                let held = plain.len() + part.len();
+                if held > bytes_max {
+                    return Err(BodyError::TooLarge(bytes_max as u64).into());
+                }
+                reservation.grow((value.len() + held).next_multiple_of(step) >> 10)?;
+                plain.extend_from_slice(part);
+                Ok(())
+            })?;
+            inflater.finish()?;
+            Ok(Read { value: plain.into(), reservation })
+        });
+        inflating.await?
     }
 
     pub(crate) fn check_uncompressed(&self) -> Result<()> {
         if self.head.headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-            return Err(Error::new(Name::UnsupportedMediaType, "the body must not be compressed"));
+            return Err(Error::new(Name::UnsupportedMediaType, "the body must be uncompressed or gzip"));
         }
         Ok(())
     }
@@ -275,7 +295,9 @@ pub(crate) struct Read<T> {
 
 /// Parses a JSON body.
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
-    serde_json::from_slice(body).map_err(|error| {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let retry = |error| surrogates::repair(body).map_or(Err(error), |repaired| serde_json::from_slice(&repaired));
+    serde_json::from_slice(body).or_else(retry).map_err(|error| {
         // Truncate the error, which may quote the body.
         let excerpt: String = error.to_string().chars().take(ERROR_CHARS_MAX).collect();
         Error::invalid(format!("invalid request body: {excerpt}"))

@@ -82,7 +82,11 @@ pub async fn get_service_auth(call: Call) -> Result {
     call.require(RequiredScope::Rpc { method: method.unwrap_or("*"), audience })?;
     let now = call.context.clock.wall().0 / 1_000;
     let latest = now + if method.is_some() { SERVICE_METHOD_SECONDS_MAX } else { SERVICE_SECONDS_MAX };
-    let exp = call.query.integer("exp", 0..=u64::MAX, now + SERVICE_SECONDS_MAX)?;
+    let exp = match call.query.integer("exp", 0..=u64::MAX, 0)? {
+        // Go clients send 0 if it is not set.
+        0 => now + SERVICE_SECONDS_MAX,
+        exp => exp,
+    };
     if exp <= now || exp > latest {
         let message = format!(
             "exp must be within the next {SERVICE_SECONDS_MAX} seconds, or {SERVICE_METHOD_SECONDS_MAX} with lxm"

@@ -33,7 +33,7 @@ fn invalid_body_is_rejected_with_a_reason() {
         send(&server, &with("text/plain"), good.as_bytes()).error_code(),
         (415, "UnsupportedMediaType".to_owned())
     );
-    let compressed = [json.as_slice(), &[("content-encoding", "gzip")]].concat();
+    let compressed = [json.as_slice(), &[("content-encoding", "compress")]].concat();
     assert_eq!(send(&server, &compressed, good.as_bytes()).error_code().0, 415);
     assert_eq!(send(&server, &with("application/json; charset=utf-8"), good.as_bytes()).status, 200);
     let query = "/xrpc/com.atproto.sync.getRepo?did=%zz";

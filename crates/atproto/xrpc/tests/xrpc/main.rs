@@ -36,4 +36,5 @@ mod stream;
 mod takeover;
 mod tokens;
 mod two_factor;
+mod untidy;
 mod wire;

@@ -16,9 +16,9 @@ writeFileSync(`${folder}/admin`, password)
 writeFileSync(`${folder}/rotation`, "01".repeat(32))
 const network = await Network.start()
 network.pds = await startReference(network, folder, password)
-const theirs = await run(network.pds, password)
+const theirs = await run(network, password)
 network.pds = (await Server.start([...network.flags, "--pds-admin-password-file", `${folder}/admin`, "--pds-plc-rotation-key-file", `${folder}/rotation`])).baseUrl
-const ours = await run(network.pds, password)
+const ours = await run(network, password)
 
 const only = (one, other) => [...one.difference(other)].sort().join(" ") || "-"
 const found = [...theirs]

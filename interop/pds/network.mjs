@@ -14,11 +14,11 @@ export const CID = "bafyreiclp443lavogvhj3d2ob2cxbfuscni2k5jk7bebjzg7khl3esabwq"
 /** Enough of a PNG file for its type to be detected. */
 export const PNG = Buffer.from("89504e470d0a1a0a0000000d49484452000000010000000108060000001f15c4890000000049444154", "hex")
 
-/** Serves `handle(url, request, body)`, which returns a status and a JSON value. */
+/** Serves `handle(url, request, body)`, which returns a status, a JSON value and optional headers. */
 async function serve(handle) {
   const server = http.createServer(async (request, response) => {
-    const [status, body] = await handle(new URL(request.url, "http://localhost"), request, await text(request))
-    response.writeHead(status, { "content-type": "application/json" }).end(JSON.stringify(body))
+    const [status, body, headers] = await handle(new URL(request.url, "http://localhost"), request, await text(request))
+    response.writeHead(status, { "content-type": "application/json", ...headers }).end(JSON.stringify(body))
   })
   await once(server.listen(0, "127.0.0.1").unref(), "listening")
   return `http://127.0.0.1:${server.address().port}`
@@ -56,6 +56,9 @@ export class Network {
   verified = []
   /** Firehose frames that the relay has read. */
   frames = []
+  /** Functions from a query to the AppView's status and body, by method, and the revision that it reports with them. */
+  views = new Map()
+  rev = ""
 
   static async start() {
     const network = new Network()
@@ -99,6 +102,7 @@ export class Network {
     } catch (error) {
       return [401, { error: "BadJwt", message: error.message }]
     }
+    if (this.views.has(method)) return [...this.views.get(method)(url.searchParams), { "atproto-repo-rev": this.rev }]
     const now = new Date().toISOString()
     switch (method) {
       case "app.bsky.actor.getProfile": {

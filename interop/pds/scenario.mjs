@@ -4,6 +4,7 @@ import { once } from "node:events"
 import { gzipSync } from "node:zlib"
 import WebSocket from "ws"
 import { APPVIEW, CHAT, CID, FRIEND, PNG } from "./network.mjs"
+import { readAfterWrite } from "./read-after-write.mjs"
 
 const NOTE = "com.example.note"
 const POST = "app.bsky.feed.post"
@@ -253,8 +254,8 @@ async function untidy(c) {
   await c.create("invalid document", "site.standard.document", {})
 }
 
-export async function run(url, adminPassword) {
-  const client = new Client(url, adminPassword)
-  for (const part of [sessions, records, blobsAndSync, proxying, untidy, identity, takedowns]) await part(client)
+export async function run(network, adminPassword) {
+  const client = new Client(network.pds, adminPassword)
+  for (const part of [sessions, records, blobsAndSync, proxying, untidy, readAfterWrite, identity, takedowns]) await part(client, network)
   return client.results
 }

@@ -15,7 +15,7 @@ use highwater_pds::account::Extent;
 use highwater_pds::{Account, AccountId};
 use highwater_repo::cid::CID_BYTES;
 use highwater_repo::mst::TreeError;
-use highwater_repo::{Blocks, Cid, Tid, Tree};
+use highwater_repo::{Blocks, Cid, Commit, Tid, Tree};
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
@@ -122,6 +122,19 @@ impl<'a> AccountBlocks<'a> {
     /// As [`Index::known_below`].
     pub fn known_below(&self, rev: Tid) -> Option<u64> {
         self.look_up(|index| index.known_below(rev))
+    }
+
+    /// The commits of [`Index::commits_from`] with their offsets, for as long as they can be read.
+    pub fn commits_from(&self, rev: Tid) -> impl Iterator<Item = (Commit, u64)> {
+        let front = self.extent().front;
+        let entries = self.look_up(|index| index.commits_from(rev).map(Some)).unwrap_or_default();
+        entries.into_iter().map_while(move |(_, packed)| {
+            let location = Some(BlockLocation::unpack(packed)).filter(|location| location.offset >= front)?;
+            let section = self.shared.read_unverified(row_object(self.slot.id), location.range())?;
+            let cid = Cid::from_bytes(section.get(..CID_BYTES)?).ok()?;
+            let block = Some(section.slice(CID_BYTES..)).filter(|block| cid.names(block))?;
+            Some((Commit::decode(block).ok()?, location.offset))
+        })
     }
 
     /// Whether the block is stored before `offset`.

@@ -9,6 +9,7 @@
 //! - [`options`], [`types`], [`error`], [`pending`]: configuration, requests, errors and pending results
 //! - [`host`]: the handle; [`change`], [`mod@write`], [`read`]: account changes, record writes and reads
 //! - [`identity`], `key_cache`: sign-ups, handle changes and signing keys; [`import`]: repository imports
+//! - [`recent`]: the records written since a revision
 //! - [`takeover`]: filling a new PDS from the server that it replaces
 //! - [`export`], `export_registry`: repository exports; [`fair_share`]: per-client quotas
 //! - [`subscription`], `ring`: firehose subscriptions
@@ -73,6 +74,7 @@ pub mod pending;
 mod queue;
 pub mod read;
 mod read_cache;
+pub mod recent;
 pub mod restore_marker;
 mod ring;
 pub mod scrub;

@@ -42,7 +42,7 @@ impl Host {
     }
 
     /// Calls `read` with the tree and blocks of the account's latest commit.
-    fn with_blocks<T>(
+    pub(crate) fn with_blocks<T>(
         &self,
         id: AccountId,
         read: impl Fn(&Head, &Tree, &AccountBlocks<'_>) -> Result<T, ReadError>,

@@ -172,7 +172,7 @@ pub(crate) async fn forward(mut call: Call, nsid: &str) -> Result {
         row.may_have_sessions()?;
     }
     let expires = context.clock.wall().0 / 1_000 + SERVICE_SECONDS_MAX;
-    let token = service_token(&call, &row, &audience, Some(method), expires)?;
+    let token = service_token(&context, &row, &audience, Some(method), expires)?;
     let Some(merge) = Merge::new(&call, nsid, &row) else {
         return send(call, nsid, &target, body, Some(token), permit).await;
     };

@@ -1,47 +1,47 @@
 //! Read-after-write consistency for proxied reads: adds an account's newest posts and profile to responses from an
 //! AppView that has not indexed them yet.
 
+mod local;
+mod views;
+
 use crate::call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
-use crate::takedown;
+use crate::quota::Party;
 use axum::body::{Body, to_bytes};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
-use highwater_host::{Host, List};
 use highwater_pds::Account;
 use highwater_repo::Tid;
-use highwater_repo::data::Encoded;
+use local::{Local, Post};
 use serde_json::{Value, json};
+use views::Views;
 
-const POST: &str = "app.bsky.feed.post";
-const PROFILE: &str = "app.bsky.actor.profile/self";
 const THREAD: &str = "app.bsky.feed.getPostThread";
 const AUTHOR_FEED: &str = "app.bsky.feed.getAuthorFeed";
 const TIMELINE: &str = "app.bsky.feed.getTimeline";
-const METHODS: [&str; 5] = ["app.bsky.actor.getProfile", "app.bsky.actor.getProfiles", AUTHOR_FEED, TIMELINE, THREAD];
+const PROFILES: [&str; 2] = ["app.bsky.actor.getProfile", "app.bsky.actor.getProfiles"];
+const FEEDS: [&str; 4] = ["app.bsky.feed.getActorLikes", AUTHOR_FEED, TIMELINE, THREAD];
 /// Responses are buffered only this long after a write. Later, they are streamed and may be compressed.
 const RECENT_SECONDS: u64 = 3_600;
-const POSTS_MAX: usize = 10;
 
 /// A request whose response may lack the account's latest writes.
 pub(crate) struct Merge {
     nsid: &'static str,
     row: Account,
     query: crate::query::Query,
-    url: String,
+    party: Party,
 }
 
 impl Merge {
     pub fn new(call: &call::Call, nsid: &str, row: &Account) -> Option<Self> {
-        let nsid = METHODS.into_iter().find(|method| *method == nsid)?;
+        let nsid = PROFILES.into_iter().chain(FEEDS).find(|method| *method == nsid)?;
         let is_recent = row.head?.rev.micros() + RECENT_SECONDS * 1_000_000 > call.context.host.now().0;
-        let url = call.context.options.public_url.clone();
         (is_recent && call.head.method == axum::http::Method::GET).then(|| Self {
             nsid,
             row: row.clone(),
             query: call.query.clone(),
-            url,
+            party: call.party(),
         })
     }
 
@@ -51,163 +51,123 @@ impl Merge {
         let Some(indexed) = header.filter(|rev| self.row.head.is_some_and(|head| head.rev > *rev)) else {
             return Ok(response);
         };
+        let (host, account) = (context.host.clone(), self.row.id);
+        let local = call::reading(context, move || Local::since(&host, account, indexed)).await.unwrap_or_default();
+        let Some(oldest) = local.oldest() else { return Ok(response) };
         let (mut head, body) = response.into_parts();
         let body =
             to_bytes(body, usize::MAX).await.map_err(|error| Error::new(Name::UpstreamFailure, error.to_string()))?;
-        let (host, original, found) = (context.host.clone(), body.clone(), head.status.is_success());
-        let merged = call::reading(context, move || Ok(self.merge(&host, indexed, &original, found))).await;
-        let Ok(Some(merged)) = merged else { return Ok(Response::from_parts(head, body.into())) };
+        let Some(merged) = self.merge(context, &local, body.clone(), head.status.is_success()).await else {
+            return Ok(Response::from_parts(head, body.into()));
+        };
         head.status = StatusCode::OK;
         head.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        Ok(Response::from_parts(head, Body::from(merged.to_string())))
+        let lag_ms = context.host.now().0.saturating_sub(oldest.0) / 1_000;
+        head.headers.insert("atproto-upstream-lag", lag_ms.into());
+        Ok(Response::from_parts(head, Body::from(merged)))
     }
 
-    fn merge(&self, host: &Host, indexed: Tid, body: &[u8], found: bool) -> Option<Value> {
-        let mut body: Value = serde_json::from_slice(body).ok().filter(Value::is_object)?;
-        let posts = self.new_posts(host, indexed)?;
+    async fn merge(&self, context: &Context, local: &Local, body: bytes::Bytes, found: bool) -> Option<String> {
+        // For the lookups. The permit of the proxied request has ended with its body.
+        let _permit = context.upstream.take(self.party, 1).ok()?;
+        let parsed = call::reading(context, move || Ok(serde_json::from_slice(&body).ok())).await.ok()?;
+        let mut body: Value = parsed.filter(Value::is_object)?;
+        let views = Views::new(context, &self.row, &local.profile);
         if !found {
-            let uri = self.query.optional("uri").ok()??.replace(self.row.handle.as_str(), self.row.did.as_str());
-            let post =
-                posts.iter().find(|post| self.nsid == THREAD && body["error"] == "NotFound" && post["uri"] == uri)?;
-            body = json!({ "thread": thread_node(post) });
+            if self.nsid != THREAD || body["error"] != "NotFound" {
+                return None;
+            }
+            let thread = self.new_thread(&views, &local.posts).await?;
+            body = json!({ "thread": thread });
         }
         match self.nsid {
-            THREAD => add_replies(body.get_mut("thread")?, &posts),
+            THREAD => add_replies(&views, body.get_mut("thread")?, &local.posts).await,
             TIMELINE | AUTHOR_FEED if self.lists_own_posts() => {
-                let feed = body.get_mut("feed")?.as_array_mut()?;
-                let pinned =
-                    feed.iter().take_while(|item| item["reason"]["$type"] == "app.bsky.feed.defs#reasonPin").count();
                 let filter = self.query.optional("filter").ok()?.unwrap_or("posts_with_replies");
-                for post in posts.iter().filter(|post| passes(filter, post)) {
-                    if feed.iter().all(|item| item["post"]["uri"] != post["uri"]) {
-                        feed.insert(pinned, json!({ "post": post }));
-                    }
-                }
+                add_to_feed(&views, body.get_mut("feed")?.as_array_mut()?, &local.posts, filter).await;
             }
             _ => {}
         }
-        let profile = host.record(self.row.id, PROFILE).ok()?;
-        if let Some((_, record)) = profile.filter(|_| !takedown::hides_record(host, self.row.id, PROFILE)) {
-            self.update_profiles(&mut body, &serde_json::to_value(Encoded(record)).ok()?);
+        if local.profile_written.is_some() {
+            views.update_profiles(&mut body, PROFILES.contains(&self.nsid));
         }
-        Some(body)
+        call::blocking(move || body.to_string()).await.ok()
+    }
+
+    /// The thread of a post that the AppView does not know, below the parents that it does.
+    async fn new_thread(&self, views: &Views<'_>, posts: &[Post]) -> Option<Value> {
+        let (actor, path) = self.query.optional("uri").ok()??.strip_prefix("at://")?.split_once('/')?;
+        let post = posts.iter().find(|post| self.is_own(actor) && post.path == path)?;
+        let mut thread = thread_node(views.post(post).await);
+        if let Some(parent) = post.record["reply"]["parent"]["uri"].as_str() {
+            let mut parameters = vec![("uri", parent), ("depth", "0")];
+            parameters.extend(self.query.all("parentHeight").map(|height| ("parentHeight", height)));
+            let above = views.look_up(THREAD, &parameters).await.unwrap_or_default();
+            if let Some(parent) = above.get("thread") {
+                thread["parent"] = parent.clone();
+            }
+        }
+        Some(thread)
+    }
+
+    fn is_own(&self, actor: &str) -> bool {
+        actor == self.row.did.as_str() || actor.eq_ignore_ascii_case(self.row.handle.as_str())
     }
 
     /// Whether this is the first page of a feed with the account's posts.
     fn lists_own_posts(&self) -> bool {
-        let is_own =
-            |actor: &str| actor == self.row.did.as_str() || actor.eq_ignore_ascii_case(self.row.handle.as_str());
         matches!(self.query.optional("cursor"), Ok(None))
-            && (self.nsid == TIMELINE || self.query.all("actor").any(is_own))
+            && (self.nsid == TIMELINE || self.query.all("actor").any(|actor| self.is_own(actor)))
     }
+}
 
-    /// Views of the posts whose keys, which are timestamps, are after the indexed revision. The oldest is first.
-    fn new_posts(&self, host: &Host, indexed: Tid) -> Option<Vec<Value>> {
-        let list =
-            List { collection: POST.into(), behind: None, limit: POSTS_MAX, bytes_max: 1 << 20, ascending: false };
-        let mut posts = Vec::new();
-        for listed in host.list(self.row.id, &list).ok()?.records.into_iter().rev() {
-            let path = format!("{POST}/{}", listed.rkey);
-            let Some(written) = listed.rkey.parse::<Tid>().ok().filter(|key| key.micros() >= indexed.micros()) else {
-                continue;
-            };
-            if takedown::hides_record(host, self.row.id, &path) {
-                continue;
-            }
-            let record = serde_json::to_value(Encoded(listed.record)).ok()?;
-            let mut post = json!({
-                "uri": format!("at://{}/{path}", self.row.did),
-                "cid": listed.cid.to_string(),
-                "author": { "did": self.row.did.as_str(), "handle": self.row.handle.as_str() },
-                "indexedAt": highwater_pds::Micros(written.micros()).to_string(),
-                "replyCount": 0, "repostCount": 0, "likeCount": 0, "quoteCount": 0,
-            });
-            if let Some(embed) = self.embed_view(&record["embed"]) {
-                post["embed"] = embed;
-            }
-            post["record"] = record;
-            posts.push(post);
-        }
-        Some(posts)
-    }
-
-    fn blob_url(&self, blob: &Value) -> Option<String> {
-        let cid = blob["ref"]["$link"].as_str()?;
-        let did = self.row.did.as_str().replace('%', "%25");
-        Some(format!("{}/xrpc/com.atproto.sync.getBlob?did={did}&cid={cid}", self.url))
-    }
-
-    /// Builds the view of an image or link embed. Other kinds need data that only the AppView has.
-    fn embed_view(&self, embed: &Value) -> Option<Value> {
-        match embed["$type"].as_str()? {
-            "app.bsky.embed.images" => {
-                let view = |image: &Value| {
-                    let url = self.blob_url(&image["image"])?;
-                    Some(json!({ "thumb": url, "fullsize": url, "alt": image["alt"].as_str()? }))
-                };
-                let images: Option<Vec<Value>> = embed["images"].as_array()?.iter().map(view).collect();
-                Some(json!({ "$type": "app.bsky.embed.images#view", "images": images? }))
-            }
-            "app.bsky.embed.external" => {
-                let mut external = embed["external"].as_object()?.clone();
-                if let Some(thumb) = external.remove("thumb").and_then(|thumb| self.blob_url(&thumb)) {
-                    external.insert("thumb".into(), thumb.into());
-                }
-                Some(json!({ "$type": "app.bsky.embed.external#view", "external": external }))
-            }
-            _ => None,
-        }
-    }
-
-    /// Rewrites every view of the account's own profile.
-    fn update_profiles(&self, value: &mut Value, profile: &Value) {
-        if value["did"] == self.row.did.as_str() && value["handle"].is_string() {
-            let texts = ["displayName", "description"].map(|name| (name, profile[name].as_str().map(str::to_owned)));
-            let images = ["avatar", "banner"].map(|name| (name, self.blob_url(&profile[name])));
-            let Some(view) = value.as_object_mut() else { return };
-            for (name, text) in texts.into_iter().chain(images) {
-                match text {
-                    Some(text) => view.insert(name.into(), text.into()),
-                    None => view.remove(name),
-                };
-            }
-            return;
-        }
-        match value {
-            Value::Array(items) => items.iter_mut().for_each(|item| self.update_profiles(item, profile)),
-            Value::Object(fields) => {
-                // Records must stay as their authors wrote them.
-                for (_, field) in fields.iter_mut().filter(|(name, _)| !["record", "value"].contains(&name.as_str())) {
-                    self.update_profiles(field, profile);
-                }
-            }
-            _ => {}
+/// Inserts posts by their time, below any pinned one. Those older than the page's last item belong to a later page.
+async fn add_to_feed(views: &Views<'_>, feed: &mut Vec<Value>, posts: &[Post], filter: &str) {
+    let pinned = feed.iter().take_while(|item| item["reason"]["$type"] == "app.bsky.feed.defs#reasonPin").count();
+    let indexed_at = |item: &Value| item["post"]["indexedAt"].as_str().unwrap_or_default().to_owned();
+    let page_end = feed[pinned..].last().map(indexed_at).unwrap_or_default();
+    for post in posts.iter().rev() {
+        let (uri, written) = (views.uri(post), post.written.to_string());
+        if written > page_end && passes(filter, &post.record) && feed.iter().all(|item| item["post"]["uri"] != uri) {
+            let newer = feed[pinned..].iter().take_while(|item| indexed_at(item) >= written).count();
+            let view = views.post(post).await;
+            feed.insert(pinned + newer, json!({ "post": view }));
         }
     }
 }
 
-fn passes(filter: &str, post: &Value) -> bool {
+fn passes(filter: &str, record: &Value) -> bool {
     match filter {
         "posts_with_replies" => true,
-        "posts_with_media" => post["embed"]["images"].is_array(),
+        "posts_with_media" => record["embed"]["images"].is_array() || record["embed"]["media"]["images"].is_array(),
         "posts_with_video" => false,
-        _ => post["record"]["reply"].is_null(),
+        _ => record["reply"].is_null(),
     }
 }
 
-fn thread_node(post: &Value) -> Value {
-    json!({ "$type": "app.bsky.feed.defs#threadViewPost", "post": post, "replies": [] })
+fn thread_node(post: Value) -> Value {
+    Value::from_iter([("$type", "app.bsky.feed.defs#threadViewPost".into()), ("post", post)])
 }
 
-fn add_replies(node: &mut Value, posts: &[Value]) {
-    let Some(uri) = node["post"]["uri"].as_str().map(str::to_owned) else { return };
-    let Some(replies) = node.get_mut("replies").and_then(Value::as_array_mut) else { return };
-    for post in posts.iter().filter(|post| post["record"]["reply"]["parent"]["uri"] == uri) {
-        if replies.iter().all(|reply| reply["post"]["uri"] != post["uri"]) {
-            replies.insert(0, thread_node(post));
+/// The node of a post, at or below `node`.
+fn find_node<'a>(node: &'a mut Value, uri: &str) -> Option<&'a mut Value> {
+    if node["post"]["uri"] == uri {
+        return Some(node);
+    }
+    node.get_mut("replies")?.as_array_mut()?.iter_mut().find_map(|reply| find_node(reply, uri))
+}
+
+async fn add_replies(views: &Views<'_>, thread: &mut Value, posts: &[Post]) {
+    for post in posts {
+        if find_node(thread, &views.uri(post)).is_none()
+            && let Some(uri) = post.record["reply"]["parent"]["uri"].as_str()
+            && let Some(parent) = find_node(thread, uri)
+        {
+            let reply = thread_node(views.post(post).await);
+            match &mut parent["replies"] {
+                Value::Array(replies) => replies.insert(0, reply),
+                absent => *absent = json!([reply]),
+            }
         }
-    }
-    for reply in replies {
-        add_replies(reply, posts);
     }
 }

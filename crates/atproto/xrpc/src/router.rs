@@ -20,7 +20,7 @@ static CORS: Policy = Policy {
     request_headers: "Authorization, Content-Type, DPoP, Atproto-Proxy, Atproto-Accept-Labelers, If-None-Match",
     exposed: HeaderValue::from_static(
         "DPoP-Nonce, WWW-Authenticate, RateLimit-Limit, RateLimit-Remaining, RateLimit-Reset, RateLimit-Policy, \
-         Retry-After, ETag, Atproto-Repo-Rev, Atproto-Content-Labelers",
+         Retry-After, ETag, Atproto-Repo-Rev, Atproto-Content-Labelers, Atproto-Upstream-Lag",
     ),
     preflight_seconds: 86_400,
 };

@@ -190,3 +190,21 @@ fn file_follows_a_busy_account_and_ends_with_it() {
     idle(&mut server);
     assert!(index_file(&server).is_none());
 }
+
+#[test]
+fn recent_records_span_the_file_and_end_at_a_compaction() {
+    let mut server = Server::standalone(5);
+    let account = server.account();
+    fill(&mut server, account, 0..200);
+    let rev = server.host.head(account).expect("a head").rev;
+    server.put(account, "z", "in the file");
+    let mut server = server.restart();
+    assert!(index_file(&server).is_some());
+    server.put(account, "a", "after the file");
+    server.put(account, "m", "over the limit");
+    let recent = server.host.records_since(account, rev, 2).expect("read").expect("stored commits");
+    assert_eq!(Vec::from_iter(recent.iter().map(|one| &one.path)), ["app.example.note/z", "app.example.note/a"]);
+    fill(&mut server, account, 200..800);
+    idle(&mut server);
+    assert_eq!(server.host.records_since(account, rev, 2).expect("read"), None);
+}

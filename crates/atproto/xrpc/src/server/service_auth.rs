@@ -2,6 +2,7 @@
 
 use crate::auth::{Access, Scope};
 use crate::call::Call;
+use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::jose::{
     SERVICE_METHOD_SECONDS_MAX, SERVICE_SECONDS_MAX, ServiceClaims, ServiceError, ServiceExpected, mint_service,
@@ -93,29 +94,29 @@ pub async fn get_service_auth(call: Call) -> Result {
         );
         return Err(Error::new(Name::BadExpiration, message));
     }
-    response::secret(&json!({ "token": service_token(&call, &row, audience, method, exp)? }))
+    response::secret(&json!({ "token": service_token(&call.context, &row, audience, method, exp)? }))
 }
 
 pub(crate) fn service_token(
-    call: &Call,
+    context: &Context,
     row: &Account,
     audience: &str,
     method: Option<&str>,
     exp: u64,
 ) -> Result<String> {
     let claims = ServiceClaims {
-        iat: call.context.clock.wall().0 / 1_000,
+        iat: context.clock.wall().0 / 1_000,
         iss: row.did.to_string(),
         aud: audience.to_owned(),
         exp,
         lxm: method.map(str::to_owned),
-        jti: format!("{:032x}", u128::from_be_bytes(call.context.random_16_bytes())),
+        jti: format!("{:032x}", u128::from_be_bytes(context.random_16_bytes())),
     };
-    Ok(mint_service(&signing_key(call, row)?, &claims))
+    Ok(mint_service(&signing_key(context, row)?, &claims))
 }
 
-fn signing_key(call: &Call, row: &Account) -> Result<SigningKey> {
-    let secret = call.context.host.unseal(row.key.sealed, &row.key.secret);
+fn signing_key(context: &Context, row: &Account) -> Result<SigningKey> {
+    let secret = context.host.unseal(row.key.sealed, &row.key.secret);
     let secret: Option<[u8; 32]> = secret.and_then(|secret| secret.try_into().ok());
     let key = secret.and_then(|secret| SigningKey::from_secret(row.key.curve, &secret).ok());
     key.ok_or_else(|| response::internal(&"cannot decrypt an account's signing key"))

@@ -127,6 +127,39 @@ fn unindexed_posts_and_profile_are_merged() {
     assert_eq!(view("feed.getTimeline", &indexed, 200, json!({ "feed": 7 })), json!({ "feed": 7 }));
 }
 
+/// Regression: posts were chosen by their keys, always came first, and lost their quotes.
+#[test]
+fn posts_are_merged_by_revision_and_time_with_their_quotes() {
+    let network = Network::start();
+    let home = network.server();
+    let alice = home.sign_up("alice");
+    let post = |rkey: &str, mut record: Value| {
+        home.clock.advance_seconds(1);
+        record["createdAt"] = "2026-01-01T00:00:00Z".into();
+        let input = json!({ "repo": alice.did, "collection": "app.bsky.feed.post", "rkey": rkey, "record": record });
+        home.call_as(&alice, "repo.putRecord", input).ok()
+    };
+    let first = post("7kznmn7xqxl22", json!({ "text": "indexed" }));
+    post("3bznmn7xqxl22", json!({ "text": "draft" }));
+    post("3bznmn7xqxl22", json!({ "text": "edited" }));
+    home.clock.advance_seconds(1);
+    let item = |text, at: &str| json!({ "post": { "record": { "text": text }, "indexedAt": at } });
+    let between = item("between", &home.server.host.now().to_string());
+    let embed = json!({ "$type": "app.bsky.embed.record", "record": { "uri": first["uri"], "cid": first["cid"] } });
+    post("3aznmn7xqxl22", json!({ "text": "quote", "embed": embed }));
+    for (feed, expected) in
+        [(json!([between, item("last", "2000")]), "quote between edited last"), (json!([between]), "quote between")]
+    {
+        let body = json!({ "feed": feed, "posts": [{ "record": { "text": "indexed" } }] });
+        network.contents().view = (text(&first["commit"]["rev"]), 200, body);
+        let response = home.call("app.bsky.feed.getTimeline", &alice.token, None);
+        let feed = response.ok()["feed"].as_array().cloned().expect("a feed");
+        assert_eq!(Vec::from_iter(feed.iter().map(|item| text(&item["post"]["record"]["text"]))).join(" "), expected);
+        assert_eq!(feed[0]["post"]["embed"]["record"]["value"]["text"], "indexed");
+        assert!(response.header("atproto-upstream-lag").is_some());
+    }
+}
+
 #[test]
 fn report_goes_to_the_default_service() {
     let network = Network::start();

@@ -4,10 +4,10 @@
 //! gone, so each match is checked against the tree.
 
 use crate::blocks::AccountBlocks;
-use crate::contents::{IndexError, differences};
+use crate::contents::differences;
 use crate::error::ReadError;
 use crate::index::short_hash;
-use crate::index_file::{Entry, IndexFile, Table};
+use crate::index_file::{Entry, IndexError, IndexFile, Table};
 use bytes::Bytes;
 use highwater_repo::mst::Difference;
 use highwater_repo::{Cid, Codec, Tid, Tree, Value, data};

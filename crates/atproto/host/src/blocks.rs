@@ -3,10 +3,9 @@
 //! Each account has one append-only object in the store, which holds its blocks as CAR sections (length, CID, bytes).
 //! The index of their offsets is loaded on first use and extended as the object grows.
 
-use crate::contents::IndexError;
 use crate::error::ReadError;
 use crate::index::{BlockLocation, Index, short_hash};
-use crate::index_file::{IndexFile, Table};
+use crate::index_file::{IndexError, IndexFile, Table};
 use crate::read_cache::ReadCache;
 use crate::shared::{Shared, StoreReadError, row_object};
 use crate::slot::{PendingState, Slot, lock};

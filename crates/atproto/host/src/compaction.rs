@@ -103,13 +103,13 @@ fn copy(
     let Some(head) = row.head.filter(|_| !row.standing.erased) else { return Ok(()) };
     let copying = Compaction { shared, slot, row, chain: Arc::default() };
     let front = row.blocks.end;
+    // Queries start from the index file's tree, so that must be the tree whose blocks are kept.
+    if AccountBlocks::open(shared, slot, row.blocks)?.index_file().is_some() {
+        indexer::update_to(shared, slot, row);
+    }
     let tree = tree(shared, slot, row)?;
     let windows = RefCell::new(ReadCache::new(row.blocks.front..row.blocks.end));
     let blocks = AccountBlocks::open(shared, slot, row.blocks)?.through(&windows);
-    // Queries start from the index file's tree, so that must be the tree whose blocks are kept.
-    if blocks.index_file().is_some() {
-        indexer::update_to(shared, slot, row);
-    }
     let chunk_bytes = CHUNK_BYTES.min(shared.options.log.segment_bytes as usize / 4);
     let (mut chunk, mut seen) = (Vec::with_capacity(chunk_bytes), BTreeSet::new());
     car::put_block(&mut chunk, &head.commit, &blocks.get(&head.commit)?);

@@ -2,25 +2,12 @@
 //! tree and this one. Without a file, the difference is the whole tree.
 
 use crate::blocks::AccountBlocks;
-use crate::error::ReadError;
 use crate::index::short_hash;
-use crate::index_file::{IndexFile, Table};
-use highwater_repo::mst::{Difference, TreeError};
+use crate::index_file::{IndexError, IndexFile, Table};
+use highwater_repo::mst::Difference;
 use highwater_repo::{Cid, Tree};
 use std::collections::BTreeMap;
 use std::io;
-
-/// Why a query of the indexes failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum IndexError {
-    /// The index file is unusable, or was replaced. The repository itself is intact.
-    #[error(transparent)]
-    File(#[from] io::Error),
-    #[error(transparent)]
-    Tree(#[from] TreeError),
-    #[error(transparent)]
-    Read(#[from] ReadError),
-}
 
 /// Visits the differences from the file's tree to `tree`.
 pub(crate) fn differences(

@@ -3,12 +3,14 @@
 //! It is a cache of the account's blocks, local to one node. Its tables are sorted pairs of integers in checksummed
 //! pages, so a lookup reads one page.
 
+use crate::error::ReadError;
 use crate::layout::{decode_framed, encode_framed};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader};
 use highwater_disk::{Disk, OpenMode};
 use highwater_repo::Cid;
 use highwater_repo::cid::CID_BYTES;
+use highwater_repo::mst::TreeError;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -23,6 +25,18 @@ const CHECKSUM_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 16;
 const PAGE_ENTRIES: usize = 128;
 pub(crate) const PAGE_BYTES: usize = CHECKSUM_BYTES + PAGE_ENTRIES * ENTRY_BYTES;
+
+/// Why a query of the indexes failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum IndexError {
+    /// The index file is unusable, or was replaced. The repository itself is intact.
+    #[error(transparent)]
+    File(#[from] io::Error),
+    #[error(transparent)]
+    Tree(#[from] TreeError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
 
 /// A key and its value.
 pub(crate) type Entry = (u64, u64);

@@ -2,10 +2,10 @@
 
 use crate::backlinks;
 use crate::blocks::{AccountBlocks, INDEXED_BYTES_MIN, end_checksum, load_index_file, tree};
-use crate::contents::{Contents, IndexError, differences};
+use crate::contents::{Contents, differences};
 use crate::error::ReadError;
 use crate::index::Index;
-use crate::index_file::{self, Coverage, Entry, IndexFile, Table};
+use crate::index_file::{self, Coverage, Entry, IndexError, IndexFile, Table};
 use crate::shared::{NOT_SERVING, Shared};
 use crate::slot::{Slot, lock};
 use highwater_disk::OpenMode;

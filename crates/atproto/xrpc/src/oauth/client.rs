@@ -83,7 +83,7 @@ fn without_port(text: &str) -> Option<String> {
 }
 
 /// The published key that signed an assertion.
-fn signing_key(assertion: &ClientToken, keys: &[Value]) -> Option<ClientKey> {
+fn signing_key(assertion: &ClientToken<'_>, keys: &[Value]) -> Option<ClientKey> {
     let kid = assertion.header["kid"].as_str().unwrap_or_default();
     let thumbprint = assertion.verify(keys.iter().find(|key| key["kid"] == kid)?)?;
     Some(ClientKey { kid: kid.to_owned(), thumbprint })

@@ -114,7 +114,8 @@ fn service_token_has_the_requested_claims() {
     let any_method =
         |seconds| service_auth(&home, &session.access, &format!("aud=did:web:a.example&exp={}", now + seconds)).status;
     assert_eq!([60, 61].map(any_method), [200, 400]);
-    for (exp, good) in [(now, false), (now + 1, true), (now + 3_600, true), (now + 3_601, false), (0, false)] {
+    for (exp, good) in [(now, false), (now + 1, true), (now + 3_600, true), (now + 3_601, false), (1, false), (0, true)]
+    {
         let response = service_auth(&home, &session.access, &format!("{query}&exp={exp}"));
         match good {
             true => assert_eq!(response.status, 200, "{exp}"),

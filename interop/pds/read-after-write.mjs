@@ -1,5 +1,6 @@
 // The part of the comparison in which the AppView lags. Besides shapes, it records where each text appears.
 
+import assert from "node:assert/strict"
 import { sleep } from "../server.mjs"
 import { CID, FRIEND, PNG } from "./network.mjs"
 
@@ -28,6 +29,7 @@ export async function readAfterWrite(c, network) {
   const read = async (label, method, query, body) => {
     serve(method, body)
     for (const text of texts(await c.get(label, `app.bsky.${method}`, query))) c.results.get(label).add(text)
+    assert.ok(c.results.get(label).has("200"), `${label} failed, and so compares nothing`)
   }
   const timeline = (label, ...posts) => read(label, "feed.getTimeline", {}, { feed: posts.map((post) => ({ post })) })
 

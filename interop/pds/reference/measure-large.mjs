@@ -17,8 +17,12 @@ const counter = (world, file, name) => Number(readFileSync(`/proc/${world.server
 async function coldReads(count) {
   const world = await World.start()
   const account = await world.signUp("large")
+  const archive = repository(account.did, count, collection, like)
+  // The idle connection may have timed out meanwhile.
+  await world.server.end()
+  await world.server.restart()
   await account.post("server.deactivateAccount", {})
-  await account.raw("repo.importRepo", {}, repository(account.did, count, collection, like), "application/vnd.ipld.car")
+  await account.raw("repo.importRepo", {}, archive, "application/vnd.ipld.car")
   await account.post("server.activateAccount")
   const query = { did: account.did, repo: account.did, collection, rkey: recordKey(count >> 1) }
   const create = (n) => account.post("repo.createRecord", { repo: account.did, collection, record: like(n) })

@@ -23,7 +23,8 @@ const LENGTH_BYTES: usize = 4;
 const HEADER_BYTES_MAX: usize = 16 << 20;
 const CHECKSUM_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 16;
-const PAGE_ENTRIES: usize = 128;
+/// About one disk page. Smaller pages would enlarge the header, which every cold request reads.
+const PAGE_ENTRIES: usize = 256;
 pub(crate) const PAGE_BYTES: usize = CHECKSUM_BYTES + PAGE_ENTRIES * ENTRY_BYTES;
 
 /// Why a query of the indexes failed.
@@ -246,11 +247,11 @@ mod tests {
     fn golden_file_decodes() {
         let [commit, root] = [b"c", b"r"].map(|block| Cid::of(Codec::DagCbor, block));
         let coverage = Coverage { range: 1..2, end_checksum: 3, commit, root, records: 4 };
-        let backlinks = (0..150).map(|n| (n / 50, n)).collect();
+        let backlinks = (0..300).map(|n| (n / 100, n)).collect();
         assert_eq!(encode(&coverage, [vec![(5, 6)], vec![], vec![(7, 8)], backlinks]), GOLDEN);
         let file = open(GOLDEN).unwrap();
         assert_eq!(file.coverage, coverage);
-        assert_eq!(file.get(Table::Backlinks, 2).unwrap(), Vec::from_iter(100..150), "a key may span pages");
+        assert_eq!(file.get(Table::Backlinks, 2).unwrap(), Vec::from_iter(200..300), "a key may span pages");
         assert!(file.get(Table::Commits, 5).unwrap().is_empty());
     }
 

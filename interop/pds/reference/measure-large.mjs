@@ -1,6 +1,7 @@
 // Measures the bytes that cold requests of a large account read, and the memory of large uploads. Linux only.
 
 import { readFileSync } from "node:fs"
+import { sleep } from "../../server.mjs"
 import { CID } from "../network.mjs"
 import { recordKey, repository } from "./repository.mjs"
 import { World } from "./world.mjs"
@@ -33,6 +34,8 @@ async function coldReads(count) {
     costs.set(name, counter(world, "io", "rchar") - before)
   }
   await measure("a like right after the import", () => create(count))
+  // The counter includes the compaction that follows an import, so let that finish.
+  for (let before = 0; counter(world, "io", "rchar") > before + 100_000; await sleep(10_000)) before = counter(world, "io", "rchar")
   const { cid } = await account.get("repo.getRecord", query)
   const methods = ["repo.getRecord", "repo.listRecords", "repo.describeRepo", "sync.getRecord", "sync.getBlocks", "server.checkAccountStatus"]
   const reads = methods.map((method) => [method, () => account.get(method, { ...query, cids: cid })])

@@ -6,9 +6,11 @@ use crate::contents::{Contents, differences};
 use crate::error::ReadError;
 use crate::index::Index;
 use crate::index_file::{self, Coverage, Entry, IndexError, IndexFile, Table};
+use crate::layout::Paths;
 use crate::shared::{NOT_SERVING, Shared};
 use crate::slot::{Slot, lock};
-use highwater_disk::OpenMode;
+use highwater_disk::{Disk, OpenMode};
+use highwater_node::pds::Link;
 use highwater_pds::account::Extent;
 use highwater_pds::{Account, AccountId, Head};
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,6 +100,17 @@ impl Indexer {
                 progress.retry_at_ms = now_ms + RETRY_MS;
             }
         }
+    }
+}
+
+/// On a follower, removes the files that it wrote as a leader for accounts that have been erased since.
+pub(crate) fn remove_erased(link: &Link, disk: &dyn Disk, paths: &Paths) {
+    let was_indexed = |row: &Account| (row.standing.erased && row.blocks.end >= INDEXED_BYTES_MIN).then_some(row.id);
+    let erased =
+        link.inspect(|replica| Vec::from_iter(replica.machine.state.accounts.values().filter_map(was_indexed)));
+    for id in erased.unwrap_or_default() {
+        // Usually it is gone already.
+        drop(disk.remove(&paths.index(id)));
     }
 }
 

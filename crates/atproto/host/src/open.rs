@@ -19,7 +19,7 @@ use crate::slot::Slots;
 use crate::storage::Storage;
 use crate::witness::Witnesses;
 use crate::worker::{ShutdownGuard, Worker};
-use crate::{files, legacy, restore_marker};
+use crate::{files, indexer, legacy, restore_marker};
 use highwater_node::Config;
 use highwater_node::pds::{Lineage, Link, NAME_BESIDE, PdsRequest, Phase, store_directory};
 use highwater_pds::State;
@@ -103,7 +103,10 @@ impl Host {
         }
         match link.phase() {
             Phase::Leading => attach(link, options, dependencies),
-            Phase::Following => check_settings(link, &options, &dependencies).map(|()| None),
+            Phase::Following => {
+                indexer::remove_erased(link, &*dependencies.disk, &paths);
+                check_settings(link, &options, &dependencies).map(|()| None)
+            }
             // Only an unreplicated PDS fails here. In a cluster, a failed replica is rebuilt from the others.
             Phase::Failed(reason) if replicated == Lineage::NONE => Err(OpenError::Replica(reason)),
             _ => Ok(None),

@@ -324,3 +324,20 @@ fn cluster_status_shows_when_no_node_can_open_the_pds() {
     std::fs::write(&password, "a long admin password").expect("written");
     wait_for("the recovery", || (!has_failed()).then_some(()));
 }
+
+#[test]
+fn erasure_removes_the_index_file_of_a_former_leader_too() {
+    let folder = folder();
+    let lab = Lab::start(folder.path());
+    let first = replicated(&lab, 1);
+    let entry = node(&lab, first % 3 + 1);
+    let account = create(&entry, &[]);
+    account.write(&entry, "large", &"x".repeat(300_000));
+    let holders = || Vec::from_iter((1..=3).filter(|id| lab.data(*id).join("pds/indexes/1").exists()));
+    let former = wait_for("an index file", || holders().pop());
+    lab.act("kill", former);
+    wait_for("the next leader's file", || (holders().len() > 1).then_some(()));
+    operate(&node(&lab, former % 3 + 1), &["account", "erase", &account.handle, "--yes"]);
+    lab.act("start", former);
+    wait_for("their removal", || holders().is_empty().then_some(()));
+}

@@ -3,14 +3,10 @@
 //! The account's index file lists the older records, and memory those written since. Both may list records that are
 //! gone, so each match is checked against the tree.
 
-use crate::blocks::AccountBlocks;
-use crate::contents::differences;
-use crate::error::ReadError;
 use crate::index::short_hash;
-use crate::index_file::{Entry, IndexError, IndexFile, Table};
+use crate::index_file::Entry;
 use bytes::Bytes;
-use highwater_repo::mst::Difference;
-use highwater_repo::{Cid, Codec, Tid, Tree, Value, data};
+use highwater_repo::{Cid, Codec, Tid, Value, data};
 use std::collections::BTreeSet;
 
 const COLLECTIONS: [&str; 4] =
@@ -32,30 +28,26 @@ pub(crate) fn subject(collection: &str, record: &Bytes) -> Option<String> {
     Some(subject.clone())
 }
 
-fn hash(collection: &str, subject: &str) -> u64 {
+pub(crate) fn hash(collection: &str, subject: &str) -> u64 {
     short_hash(&Cid::of(Codec::Raw, format!("{collection} {subject}").as_bytes()))
 }
 
 /// The lexicons require TIDs as keys, so a record with another key is not indexed.
-fn entry(path: &str, record: &Bytes) -> Option<Entry> {
+pub(crate) fn entry(path: &str, record: &Bytes) -> Option<Entry> {
     let (collection, rkey) = path.split_once('/')?;
     Some((hash(collection, &subject(collection, record)?), rkey.parse::<Tid>().ok()?.bits()))
 }
 
-/// The entry of an added or removed record. Records of other collections are not read.
-pub(crate) fn read_entry(difference: Difference<'_>, blocks: &AccountBlocks<'_>) -> Result<Option<Entry>, ReadError> {
-    let is_indexed =
-        |path: &&str| path.split_once('/').is_some_and(|(collection, _)| COLLECTIONS.contains(&collection));
-    let Some(path) = difference.key.filter(is_indexed) else { return Ok(None) };
-    Ok(entry(path, &blocks.get(&difference.cid)?))
+pub(crate) fn is_indexed(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(collection, _)| COLLECTIONS.contains(&collection))
 }
 
 /// The records that the index file lacks.
 #[derive(Debug, Default)]
 pub(crate) struct Backlinks {
     /// Where the range of that file ends, or 0 without a file. `None` until the first query.
-    indexed_end: Option<u64>,
-    entries: BTreeSet<Entry>,
+    pub indexed_end: Option<u64>,
+    pub entries: BTreeSet<Entry>,
 }
 
 impl Backlinks {
@@ -72,39 +64,6 @@ impl Backlinks {
         if self.indexed_end.is_some() {
             self.entries.extend(entry(path, record));
         }
-    }
-
-    /// The keys of the records in `tree` that may have this subject.
-    pub fn candidates(
-        &mut self,
-        collection: &str,
-        subject: &str,
-        tree: &Tree,
-        blocks: &AccountBlocks<'_>,
-    ) -> Result<BTreeSet<Tid>, ReadError> {
-        let hash = hash(collection, subject);
-        let mut keys = blocks.query(|file| {
-            self.load(file, tree, blocks)?;
-            Ok(file.map_or(Ok(Vec::new()), |file| file.get(Table::Backlinks, hash))?)
-        })?;
-        keys.extend(self.entries.range((hash, 0)..=(hash, u64::MAX)).map(|(_, rkey)| rkey));
-        Ok(keys.into_iter().filter_map(Tid::from_bits).collect())
-    }
-
-    fn load(&mut self, file: Option<&IndexFile>, tree: &Tree, blocks: &AccountBlocks<'_>) -> Result<(), IndexError> {
-        let indexed_end = Some(file.map_or(0, |file| file.coverage.range.end));
-        if self.indexed_end == indexed_end {
-            return Ok(());
-        }
-        let mut entries = BTreeSet::new();
-        differences(file, tree, blocks, |difference| {
-            if difference.is_added {
-                entries.extend(read_entry(difference, blocks)?);
-            }
-            Ok(())
-        })?;
-        *self = Self { indexed_end, entries };
-        Ok(())
     }
 
     /// Drops a candidate that turned out not to match.

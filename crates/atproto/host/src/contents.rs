@@ -1,12 +1,14 @@
 //! What a repository's tree contains: the tables of its index file, corrected by the difference between the file's
 //! tree and this one. Without a file, the difference is the whole tree.
 
+use crate::backlinks::{self, Backlinks};
 use crate::blocks::AccountBlocks;
+use crate::error::ReadError;
 use crate::index::short_hash;
-use crate::index_file::{IndexError, IndexFile, Table};
+use crate::index_file::{Entry, IndexError, IndexFile, Table};
 use highwater_repo::mst::Difference;
-use highwater_repo::{Cid, Tree};
-use std::collections::BTreeMap;
+use highwater_repo::{Cid, Tid, Tree};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// Visits the differences from the file's tree to `tree`.
@@ -22,6 +24,40 @@ pub(crate) fn differences(
     }
     let indexed = file.map(|file| Tree::open(file.coverage.root, blocks)).transpose()?;
     tree.diff(indexed.as_ref(), blocks, visit)
+}
+
+/// The backlink of an added or removed record. Records of other collections are not read.
+pub(crate) fn read_backlink(
+    difference: Difference<'_>,
+    blocks: &AccountBlocks<'_>,
+) -> Result<Option<Entry>, ReadError> {
+    let Some(path) = difference.key.filter(|path| backlinks::is_indexed(path)) else { return Ok(None) };
+    Ok(backlinks::entry(path, &blocks.get(&difference.cid)?))
+}
+
+/// The keys of the records in `tree` whose subject may have this hash. Loads `recent` if it belongs to another file.
+pub(crate) fn backlink_candidates(
+    recent: &mut Backlinks,
+    hash: u64,
+    tree: &Tree,
+    blocks: &AccountBlocks<'_>,
+) -> Result<BTreeSet<Tid>, ReadError> {
+    let mut keys = blocks.query(|file| {
+        let indexed_end = Some(file.map_or(0, |file| file.coverage.range.end));
+        if recent.indexed_end != indexed_end {
+            let mut entries = BTreeSet::new();
+            differences(file, tree, blocks, |difference| {
+                if difference.is_added {
+                    entries.extend(read_backlink(difference, blocks)?);
+                }
+                Ok(())
+            })?;
+            *recent = Backlinks { indexed_end, entries };
+        }
+        Ok(file.map_or(Ok(Vec::new()), |file| file.get(Table::Backlinks, hash))?)
+    })?;
+    keys.extend(recent.entries.range((hash, 0)..=(hash, u64::MAX)).map(|(_, rkey)| rkey));
+    Ok(keys.into_iter().filter_map(Tid::from_bits).collect())
 }
 
 /// The blocks and records of a tree.

@@ -1,8 +1,7 @@
 //! Writes the index files of large accounts in the background, each from its predecessor and the blocks stored since.
 
-use crate::backlinks;
 use crate::blocks::{AccountBlocks, INDEXED_BYTES_MIN, end_checksum, load_index_file, tree};
-use crate::contents::{Contents, differences};
+use crate::contents::{Contents, differences, read_backlink};
 use crate::error::ReadError;
 use crate::index::Index;
 use crate::index_file::{self, Coverage, Entry, IndexError, IndexFile, Table};
@@ -168,7 +167,7 @@ fn build(shared: &Shared, row: &Account, head: Head, previous: Option<Arc<IndexF
             return Err(ReadError::Unavailable(NOT_SERVING).into());
         }
         contents.apply(difference);
-        let backlink = backlinks::read_entry(difference, &blocks)?;
+        let backlink = read_backlink(difference, &blocks)?;
         if difference.is_added {
             added.extend(backlink);
         } else {

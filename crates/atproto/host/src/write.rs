@@ -2,6 +2,7 @@
 
 use crate::backlinks;
 use crate::blocks::AccountBlocks;
+use crate::contents::backlink_candidates;
 use crate::error::{ReadError, WriteRefused};
 use crate::host::Host;
 use crate::pending::Pending;
@@ -165,7 +166,7 @@ fn delete_duplicates(open_transaction: &mut Transaction<'_>, new: &RecordWrite) 
     let blocks = open_transaction.blocks()?;
     let mut index = open_transaction.backlinks();
     let mut deletions = Vec::new();
-    for candidate in index.candidates(collection, &subject, &tree, &blocks)? {
+    for candidate in backlink_candidates(&mut index, backlinks::hash(collection, &subject), &tree, &blocks)? {
         let cid = tree.get(&format!("{collection}/{candidate}"), &blocks).map_err(|error| blocks.explain(error))?;
         let record = cid.map(|cid| blocks.get(&cid)).transpose()?;
         let rkey = Some(candidate.to_string());

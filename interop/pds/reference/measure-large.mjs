@@ -1,6 +1,6 @@
 // Measures the bytes that cold requests of a large account read, and the memory of large uploads. Linux only.
 
-import { readFileSync } from "node:fs"
+import { readFileSync, readdirSync } from "node:fs"
 import { sleep } from "../../server.mjs"
 import { CID } from "../network.mjs"
 import { recordKey, repository } from "./repository.mjs"
@@ -13,6 +13,21 @@ const like = (n) => ({ subject: { uri: `at://did:web:friend.test/app.bsky.feed.p
 
 /** @type {(world: World, file: string, name: string) => number} */
 const counter = (world, file, name) => Number(readFileSync(`/proc/${world.server.process.pid}/${file}`, "utf8").match(`${name}:\\s*(\\d+)`)[1])
+
+/** @type {(world: World) => Map<string, number>} The bytes read by each thread, except those of the scrub and of compaction. */
+function foregroundReads(world) {
+  const tasks = `/proc/${world.server.process.pid}/task`
+  const reads = new Map()
+  for (const id of readdirSync(tasks)) {
+    try {
+      if (!/scrub|compactor/.test(readFileSync(`${tasks}/${id}/comm`, "utf8"))) reads.set(id, counter(world, `task/${id}/io`, "rchar"))
+    } catch (error) {
+      // An idle thread has just ended.
+      if (!["ENOENT", "ESRCH"].includes(error.code)) throw error
+    }
+  }
+  return reads
+}
 
 /** @type {(count: number) => Promise<Map<string, number>>} The bytes that each request reads in an account of so many likes. */
 async function coldReads(count) {
@@ -29,12 +44,12 @@ async function coldReads(count) {
   const create = (n) => account.post("repo.createRecord", { repo: account.did, collection, record: like(n) })
   const costs = new Map()
   const measure = async (name, request) => {
-    const before = counter(world, "io", "rchar")
+    const before = foregroundReads(world)
     await request()
-    costs.set(name, counter(world, "io", "rchar") - before)
+    costs.set(name, [...foregroundReads(world)].reduce((sum, [id, bytes]) => sum + bytes - (before.get(id) ?? 0), 0))
   }
   await measure("a like right after the import", () => create(count))
-  // The counter includes the compaction that follows an import, so let that finish.
+  // Waits for the compaction that follows an import.
   for (let before = 0; counter(world, "io", "rchar") > before + 100_000; await sleep(10_000)) before = counter(world, "io", "rchar")
   const { cid } = await account.get("repo.getRecord", query)
   const methods = ["repo.getRecord", "repo.listRecords", "repo.describeRepo", "sync.getRecord", "sync.getBlocks", "server.checkAccountStatus"]

@@ -141,7 +141,7 @@ pub struct PdsFacts {
     pub unannounced: u64,
     /// Disagreements between this server and DID documents.
     pub identity_warnings: Vec<String>,
-    /// Why configured relays do not read it.
+    /// Why configured relays do not read it. Each message has its relay's URL.
     pub relay_problems: Vec<String>,
 }
 
@@ -377,10 +377,27 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
         let message = format!("the PDS was restored, and relays have not been told about {count} accounts");
         list.add(&kind::PDS_UNANNOUNCED, "pds", message);
     }
-    if let Some(first) = pds.relay_problems.first() {
-        list.add(&kind::PDS_RELAY, "pds", first);
+    for message in &pds.relay_problems {
+        // The list keeps one problem per kind and scope, so each relay needs its own scope.
+        let url = message.split(' ').find(|word| word.contains("://")).unwrap_or(message.as_str());
+        list.add(&kind::PDS_RELAY, format!("relay {url}"), message);
     }
     if let Some(first) = pds.identity_warnings.first() {
         list.add(&kind::PDS_IDENTITY, "pds", first);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_failing_relay_has_its_own_problem() {
+        let relay_problems = vec!["the relay https://a is ahead".to_owned(), "the relay https://b is ahead".to_owned()];
+        let pds = PdsFacts { relay_problems, ..PdsFacts::default() };
+        let mut list = List::default();
+        add_service_problems(1, &ServiceFacts { pds, ..ServiceFacts::default() }, true, &mut list);
+        let scopes = Vec::from_iter(list.finish().into_iter().map(|problem| problem.scope));
+        assert_eq!(scopes, ["relay https://a", "relay https://b"]);
     }
 }

@@ -6,14 +6,15 @@
 use super::{BUSY_MS, Crawl, Local, Report, SETTLE_MS};
 use thiserror::Error;
 
-/// Why a relay gets none of this server's events. The text follows the relay's name.
+/// Why a relay misses this server's events. The text follows the relay's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum Fault {
-    /// Its cursor is above every number that this server has issued.
+    /// Its cursor was above every number that this server had issued, so it skips the events up to that cursor.
     #[error(
-        "is ahead of this PDS, at event {0}, and reads nothing. Stop the server, run `highwater pds mark-restored \
-         --min-seq {0}`, start it, and run `highwater pds announce`. For a cluster, see docs/operations/problems.md"
+        "was found ahead of this PDS, and misses every event up to {0}. Stop the server, run `highwater pds \
+         mark-restored --min-seq {0}`, start it, and run `highwater pds announce`. For a cluster, see \
+         docs/operations/problems.md"
     )]
     Ahead(u64),
     /// It reports this host as banned.
@@ -44,6 +45,9 @@ pub enum Check<'a> {
 pub struct Health {
     fault: Option<Fault>,
     cursor: Option<u64>,
+    /// Its highest cursor that was above the sequence. No report clears it, because reading later events does not
+    /// bring back the skipped ones. The remedy announces every account at a startup, which has a new `Health`.
+    ahead_at: Option<u64>,
     /// Whether it had no cursor when it first responded, and has not been told of the accounts since.
     is_new: Option<bool>,
     is_active: bool,
@@ -99,8 +103,8 @@ impl Health {
             self.fault = self.fault.or(unread);
         } else {
             let banned = (status == Some("banned")).then_some(Fault::Banned);
-            let ahead = cursor.filter(|cursor| *cursor > local.seq).map(Fault::Ahead);
-            self.fault = banned.or(ahead).or(unread);
+            self.ahead_at = self.ahead_at.max(cursor.filter(|cursor| *cursor > local.seq));
+            self.fault = banned.or(self.ahead_at.map(Fault::Ahead)).or(unread);
             self.cursor = cursor;
             self.is_new.get_or_insert(cursor.is_none());
         }
@@ -148,6 +152,33 @@ mod tests {
             assert!(health.fault().is_some() && health.is_check_due(280_000));
             assert_eq!(check(&mut health, 280, "active", Some(seq.map_or(10, |seq| seq + 1))), None);
         }
+    }
+
+    /// Regression: the fault ended when the sequence passed the cursor, although the relay skips the events up to it.
+    #[test]
+    fn relay_that_was_ahead_stays_a_fault_after_the_sequence_passes_its_cursor() {
+        let mut health = Health::default();
+        let ahead = Some(Fault::Ahead(12));
+        assert_eq!(check(&mut health, 0, "idle", Some(12)), ahead);
+        let later = Local { seq: 30, ..at(100) };
+        health.crawled(at(0), Crawl::Accepted, 0);
+        for (status, seq, fault) in [("idle", 12, ahead), ("banned", 12, Some(Fault::Banned)), ("active", 30, ahead)] {
+            let report = Report { status: Some(status.into()), seq: Some(seq), accounts: None };
+            health.checked(later, 30, Check::Reported(&report));
+            assert_eq!(health.fault(), fault, "{status}");
+        }
+        for outcome in [Check::Failed, Check::HostNotFound, Check::Reported(&Report::default())] {
+            health.checked(later, 30, outcome);
+            assert_eq!(health.fault(), ahead, "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn remedy_names_the_highest_cursor_that_was_ahead_even_during_a_ban() {
+        let mut health = Health::default();
+        check(&mut health, 0, "idle", Some(12));
+        check(&mut health, 60, "banned", Some(20));
+        assert_eq!(check(&mut health, 120, "idle", Some(15)), Some(Fault::Ahead(20)));
     }
 
     #[test]

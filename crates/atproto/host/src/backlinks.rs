@@ -1,12 +1,13 @@
 //! Finds an account's follows, blocks, likes and reposts by their subject.
 //!
-//! The index is a cache, built by reading a collection when it is first needed. It may list records that are gone, so
-//! each match is checked against the tree.
+//! The account's index file lists the older records, and memory those written since. Both may list records that are
+//! gone, so each match is checked against the tree.
 
-use crate::error::ReadError;
+use crate::index::short_hash;
+use crate::index_file::Entry;
 use bytes::Bytes;
 use highwater_repo::{Cid, Codec, Tid, Value, data};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 const COLLECTIONS: [&str; 4] =
     ["app.bsky.feed.like", "app.bsky.feed.repost", "app.bsky.graph.block", "app.bsky.graph.follow"];
@@ -27,61 +28,46 @@ pub(crate) fn subject(collection: &str, record: &Bytes) -> Option<String> {
     Some(subject.clone())
 }
 
-fn hash(subject: &str) -> u64 {
-    Cid::of(Codec::Raw, subject.as_bytes()).to_bytes().last_chunk().map_or(0, |tail| u64::from_le_bytes(*tail))
+pub(crate) fn hash(collection: &str, subject: &str) -> u64 {
+    short_hash(&Cid::of(Codec::Raw, format!("{collection} {subject}").as_bytes()))
 }
 
 /// The lexicons require TIDs as keys, so a record with another key is not indexed.
-fn entry(path: &str, record: &Bytes) -> Option<(u64, u64)> {
+pub(crate) fn entry(path: &str, record: &Bytes) -> Option<Entry> {
     let (collection, rkey) = path.split_once('/')?;
-    Some((hash(&subject(collection, record)?), rkey.parse::<Tid>().ok()?.bits()))
+    Some((hash(collection, &subject(collection, record)?), rkey.parse::<Tid>().ok()?.bits()))
 }
 
-/// For each indexed collection, pairs of a subject's hash and a record key.
+pub(crate) fn is_indexed(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(collection, _)| COLLECTIONS.contains(&collection))
+}
+
+/// The records that the index file lacks.
 #[derive(Debug, Default)]
-pub(crate) struct Backlinks(BTreeMap<String, BTreeSet<(u64, u64)>>);
+pub(crate) struct Backlinks {
+    /// Where the range of that file ends, or 0 without a file. `None` until the first query.
+    pub indexed_end: Option<u64>,
+    pub entries: BTreeSet<Entry>,
+}
 
 impl Backlinks {
     pub fn clear(&mut self) {
-        self.0.clear();
+        *self = Self::default();
     }
 
     pub fn bytes(&self) -> u64 {
-        self.0.values().map(|entries| entries.len() as u64 * ENTRY_BYTES).sum()
+        self.entries.len() as u64 * ENTRY_BYTES
     }
 
-    /// Adds a written record, if its collection is indexed.
+    /// Adds a written record.
     pub fn add(&mut self, path: &str, record: &Bytes) {
-        if let Some(entries) = path.split_once('/').and_then(|(collection, _)| self.0.get_mut(collection)) {
-            entries.extend(entry(path, record));
+        if self.indexed_end.is_some() {
+            self.entries.extend(entry(path, record));
         }
-    }
-
-    /// The keys of the records that may have this subject. `next_record` lists the collection, if it is not indexed yet.
-    pub fn candidates(
-        &mut self,
-        collection: &str,
-        subject: &str,
-        mut next_record: impl FnMut() -> Result<Option<(String, Bytes)>, ReadError>,
-    ) -> Result<Vec<Tid>, ReadError> {
-        if !self.0.contains_key(collection) {
-            let mut entries = BTreeSet::new();
-            while let Some((path, record)) = next_record()? {
-                entries.extend(entry(&path, &record));
-            }
-            self.0.insert(collection.to_owned(), entries);
-        }
-        let hash = hash(subject);
-        Ok(self.0[collection]
-            .range((hash, 0)..=(hash, u64::MAX))
-            .filter_map(|(_, rkey)| Tid::from_bits(*rkey))
-            .collect())
     }
 
     /// Drops a candidate that turned out not to match.
     pub fn remove(&mut self, collection: &str, subject: &str, rkey: Tid) {
-        if let Some(entries) = self.0.get_mut(collection) {
-            entries.remove(&(hash(subject), rkey.bits()));
-        }
+        self.entries.remove(&(hash(collection, subject), rkey.bits()));
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::{CommitError, ReadError};
+use crate::indexer;
 use crate::pending::{Pending, pending};
 use crate::queue::QueuedTransaction;
 use crate::read_cache::ReadCache;
@@ -102,6 +103,10 @@ fn copy(
     let Some(head) = row.head.filter(|_| !row.standing.erased) else { return Ok(()) };
     let copying = Compaction { shared, slot, row, chain: Arc::default() };
     let front = row.blocks.end;
+    // Queries start from the index file's tree, so that must be the tree whose blocks are kept.
+    if AccountBlocks::open(shared, slot, row.blocks)?.index_file().is_some() {
+        indexer::update_to(shared, slot, row);
+    }
     let tree = tree(shared, slot, row)?;
     let windows = RefCell::new(ReadCache::new(row.blocks.front..row.blocks.end));
     let blocks = AccountBlocks::open(shared, slot, row.blocks)?.through(&windows);

@@ -19,7 +19,7 @@ use crate::slot::Slots;
 use crate::storage::Storage;
 use crate::witness::Witnesses;
 use crate::worker::{ShutdownGuard, Worker};
-use crate::{files, legacy, restore_marker};
+use crate::{files, indexer, legacy, restore_marker};
 use highwater_node::Config;
 use highwater_node::pds::{Lineage, Link, NAME_BESIDE, PdsRequest, Phase, store_directory};
 use highwater_pds::State;
@@ -103,7 +103,10 @@ impl Host {
         }
         match link.phase() {
             Phase::Leading => attach(link, options, dependencies),
-            Phase::Following => check_settings(link, &options, &dependencies).map(|()| None),
+            Phase::Following => {
+                indexer::remove_erased(link, &*dependencies.disk, &paths);
+                check_settings(link, &options, &dependencies).map(|()| None)
+            }
             // Only an unreplicated PDS fails here. In a cluster, a failed replica is rebuilt from the others.
             Phase::Failed(reason) if replicated == Lineage::NONE => Err(OpenError::Replica(reason)),
             _ => Ok(None),
@@ -261,6 +264,8 @@ fn attach(link: &Link, options: Options, dependencies: Dependencies) -> Result<O
         checkpointed_ms: monotonic,
         checkpoints_seen: 0,
         trimmed: monotonic,
+        indexer: Arc::default(),
+        indexed_ms: monotonic,
         compaction_candidates,
         _end: ShutdownGuard(Arc::clone(&shared)),
     };
@@ -298,6 +303,8 @@ pub(crate) fn build_shared(
         is_ready: AtomicBool::new(false),
         reader,
         slots: Slots::default(),
+        lost_indexes: Mutex::default(),
+        indexing_deadline_ms: AtomicU64::new(u64::MAX),
         queue: Default::default(),
         reserved_names: Mutex::new(ReservedNames::default()),
         creation_lock: Mutex::default(),

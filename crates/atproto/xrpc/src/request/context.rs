@@ -12,6 +12,9 @@ use crate::services::Services;
 use highwater_base::{Clock, Lock as _, Random};
 use highwater_host::Host;
 use highwater_pds::names::Zone;
+use lru::LruCache;
+use std::num::NonZeroUsize;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, watch};
 
@@ -23,6 +26,8 @@ const LOOKUPS_MAX: usize = 128;
 const IMPORTS_MAX: usize = 4;
 /// The limit on responses being compressed, at about 400 kB each. Further ones are sent uncompressed.
 const ENCODERS_MAX: usize = 64;
+/// The limit on cached OAuth clients, whose metadata and keys take up to 64 KiB each.
+const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 const DAY_MS: u64 = 86_400_000;
 
 /// Dependencies that tests replace.
@@ -51,6 +56,7 @@ pub struct Context {
     pub(crate) permits: Permits,
     /// The addresses of firehose subscribers.
     pub(crate) subscriber_addresses: SubscriberAddresses,
+    pub(crate) joins_without_cursor: AtomicU64,
     /// The memory budget for request bodies, in KiB.
     pub(crate) bodies: Pool,
     /// Permits to parse large bodies.
@@ -65,6 +71,8 @@ pub struct Context {
     pub(crate) uploads: Pool,
     pub(crate) services: Services,
     pub(crate) identities: Cache,
+    /// The metadata of OAuth clients as JSON, with the monotonic time at which it expires.
+    pub(crate) clients: Mutex<LruCache<String, (u64, String)>>,
     pub(crate) upstream: Pool,
     pub(crate) lookups: Pool,
     pub(crate) imports: Pool,
@@ -99,6 +107,7 @@ impl Context {
             host,
             permits: Permits::new(options.stream.subscribers_max, options.stream.subscribers_per_address_max),
             subscriber_addresses: SubscriberAddresses::default(),
+            joins_without_cursor: AtomicU64::new(0),
             limits: Limits::new(options.rates.clone()),
             uploads: Pool::new(options.uploads_max, "uploads"),
             bodies: Pool::new(options.bodies_bytes_max >> 10, "bodies"),
@@ -108,6 +117,7 @@ impl Context {
             exports: Pool::new(options.exports_begun_max, "exports"),
             services: Services::default(),
             identities: Cache::new(),
+            clients: Mutex::new(LruCache::new(CLIENTS_MAX)),
             upstream: Pool::new(UPSTREAM_MAX, "proxied requests"),
             lookups: Pool::new(LOOKUPS_MAX, "lookups"),
             options,
@@ -140,6 +150,12 @@ impl Context {
         // The sender lives as long as `self`, so this wait cannot fail.
         let mut closing = self.closing.subscribe();
         let _changed = closing.wait_for(|closing| *closing).await;
+    }
+
+    /// How many firehose subscriptions have begun without a cursor, as that of a new relay does.
+    #[must_use]
+    pub fn joins_without_cursor(&self) -> u64 {
+        self.joins_without_cursor.load(Ordering::Acquire)
     }
 
     /// The number of firehose subscribers.

@@ -2,6 +2,7 @@
 
 use crate::auth::{Access, Scope};
 use crate::call::Call;
+use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::jose::{
     SERVICE_METHOD_SECONDS_MAX, SERVICE_SECONDS_MAX, ServiceClaims, ServiceError, ServiceExpected, mint_service,
@@ -82,36 +83,40 @@ pub async fn get_service_auth(call: Call) -> Result {
     call.require(RequiredScope::Rpc { method: method.unwrap_or("*"), audience })?;
     let now = call.context.clock.wall().0 / 1_000;
     let latest = now + if method.is_some() { SERVICE_METHOD_SECONDS_MAX } else { SERVICE_SECONDS_MAX };
-    let exp = call.query.integer("exp", 0..=u64::MAX, now + SERVICE_SECONDS_MAX)?;
+    let exp = match call.query.integer("exp", 0..=u64::MAX, 0)? {
+        // Go clients send 0 if it is not set.
+        0 => now + SERVICE_SECONDS_MAX,
+        exp => exp,
+    };
     if exp <= now || exp > latest {
         let message = format!(
             "exp must be within the next {SERVICE_SECONDS_MAX} seconds, or {SERVICE_METHOD_SECONDS_MAX} with lxm"
         );
         return Err(Error::new(Name::BadExpiration, message));
     }
-    response::secret(&json!({ "token": service_token(&call, &row, audience, method, exp)? }))
+    response::secret(&json!({ "token": service_token(&call.context, &row, audience, method, exp)? }))
 }
 
 pub(crate) fn service_token(
-    call: &Call,
+    context: &Context,
     row: &Account,
     audience: &str,
     method: Option<&str>,
     exp: u64,
 ) -> Result<String> {
     let claims = ServiceClaims {
-        iat: call.context.clock.wall().0 / 1_000,
+        iat: context.clock.wall().0 / 1_000,
         iss: row.did.to_string(),
         aud: audience.to_owned(),
         exp,
         lxm: method.map(str::to_owned),
-        jti: format!("{:032x}", u128::from_be_bytes(call.context.random_16_bytes())),
+        jti: format!("{:032x}", u128::from_be_bytes(context.random_16_bytes())),
     };
-    Ok(mint_service(&signing_key(call, row)?, &claims))
+    Ok(mint_service(&signing_key(context, row)?, &claims))
 }
 
-fn signing_key(call: &Call, row: &Account) -> Result<SigningKey> {
-    let secret = call.context.host.unseal(row.key.sealed, &row.key.secret);
+fn signing_key(context: &Context, row: &Account) -> Result<SigningKey> {
+    let secret = context.host.unseal(row.key.sealed, &row.key.secret);
     let secret: Option<[u8; 32]> = secret.and_then(|secret| secret.try_into().ok());
     let key = secret.and_then(|secret| SigningKey::from_secret(row.key.curve, &secret).ok());
     key.ok_or_else(|| response::internal(&"cannot decrypt an account's signing key"))

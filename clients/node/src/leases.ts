@@ -18,13 +18,15 @@ interface Received<T> {
   messages: T[];
   /** Whether there are none because a delivery limit withholds the ready ones. */
   withheld: boolean;
+  /** The IDs of the messages that may crash a worker. */
+  runAlone: string[];
 }
 
 export async function receive(transport: Transport, options: ReceiveOptions, retries?: Retries): Promise<Received<LeasedMessage>> {
   // The ID lets a retry recover the leases of a lost response.
   const body = { ...options, receiveId: randomUUID() };
-  const { messages, withheld = false } = await transport.request<Received<Encoded<LeasedMessage>>>("POST", "/receive", body, retries);
-  return { messages: messages.map((message) => decodeMessage<LeasedMessage>(message)), withheld };
+  const { messages, withheld = false, runAlone = [] } = await transport.request<Received<Encoded<LeasedMessage>>>("POST", "/receive", body, retries);
+  return { messages: messages.map((message) => decodeMessage<LeasedMessage>(message)), withheld, runAlone };
 }
 
 export async function settle(transport: Transport, settlements: Settlement[], retries?: Retries): Promise<boolean[]> {

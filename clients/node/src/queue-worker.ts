@@ -60,7 +60,7 @@ interface Running {
   timeoutAt: number;
   /** Once a job is cancelled, this is its outcome: the handler may return without having done the work. */
   cancellation?: Settlement;
-  /** It waits for its inbox's write lock or for replication, not for its handler. */
+  /** It waits for its inbox's write lock, for replication or to run alone, not for its handler. */
   waiting?: boolean;
 }
 
@@ -97,6 +97,8 @@ export class QueueWorker {
   #unsettled: Settlement[] = [];
   /** A job keeps its slot until it is settled, so that a crash of the next one cannot repeat it. */
   #slotsUsed = 0;
+  /** After a job that ran alone, the other jobs of the same crash probably come next. */
+  #ranAlone = false;
   #onSlotFreed = (): void => {};
   #settings?: Settings;
   #settingsReadAt = 0;
@@ -247,7 +249,7 @@ export class QueueWorker {
         continue;
       }
       try {
-        const { received, withheld } = await this.receive(Math.min(this.#concurrency - used, BATCH_MAX));
+        const { received, withheld } = await this.receive(this.#ranAlone ? 1 : Math.min(this.#concurrency - used, BATCH_MAX));
         if (received > 0 || !this.options.untilEmpty) {
           receivedAt = performance.now();
           outboxWasEmpty = false;
@@ -292,8 +294,9 @@ export class QueueWorker {
     const { groups, untilEmpty, timeoutSeconds } = this.options;
     const leaseSeconds = this.options.leaseSeconds ?? this.#settings.leaseSeconds;
     const waitSeconds = untilEmpty ? 0 : POLL_SECONDS;
-    const { messages, withheld } = await receive(this.transport, { max, waitSeconds, leaseSeconds, groups }, retries);
+    const { messages, withheld, runAlone } = await receive(this.transport, { max, waitSeconds, leaseSeconds, groups }, retries);
     const now = performance.now();
+    let alone: Running | undefined;
     for (const message of messages) {
       const job: Running = {
         message,
@@ -305,10 +308,29 @@ export class QueueWorker {
       };
       this.#slotsUsed += 1;
       this.#running.add(job);
-      if (signal.aborted) this.finish(job, { message, op: "release" });
-      else void this.handle(job);
+      if (runAlone.length === 0) this.start(job);
+      else if (message.id === runAlone[0]) alone = job;
+      // If it waited here, the other job's crash would cost it an attempt.
+      else this.finish(job, { message, op: "release" });
     }
+    this.#ranAlone = alone !== undefined;
+    if (alone) await this.runAlone(alone);
     return { received: messages.length, withheld };
+  }
+
+  private start(job: Running): void {
+    if (job.cancellation || this.#stop.signal.aborted) this.finish(job, { message: job.message, op: "release" });
+    else void this.handle(job);
+  }
+
+  /** Starts a job that may crash the process once every other is settled, and resolves when it is settled too. */
+  private async runAlone(job: Running): Promise<void> {
+    const progress = this.progressOf(job);
+    progress.setWaiting(true);
+    while (this.#slotsUsed > 1) await this.slotFreed();
+    progress.setWaiting(false);
+    this.start(job);
+    while (this.#slotsUsed > 0) await this.slotFreed();
   }
 
   private tick(): void {

@@ -164,3 +164,15 @@ test("a delay that is not a number is rejected", async () => {
   await assert.rejects(queue.send("later", { delaySeconds: NaN }), /delaySeconds must be a finite number/);
   await assertStats(queue, { sent: 0 });
 });
+
+test("a job whose lease expired twice is the only one that its worker holds", async () => {
+  const queue = await create(["a", "b", "c"], { maxAttempts: 3 });
+  for (let crashes = 0; crashes < 2; crashes += 1) {
+    await queue.receive({ max: 3, leaseSeconds: 1 });
+    while ((await queue.stats()).leased > 0) await setTimeout(100);
+  }
+  const leased = [];
+  await queue.work(async () => leased.push((await queue.stats()).leased), { concurrency: 3, untilEmpty: true });
+  assert.deepEqual(leased, [1, 1, 1]);
+  await assertStats(queue, { acked: 3 });
+});

@@ -264,3 +264,23 @@ class Workers(QueueCase):
         asyncio.run(AsyncQueue(self.name, token=TOKEN).work(handle, until_empty=True))
         self.assertEqual(stolen, [])
         self.assert_stats(queue, acked=1)
+
+
+class Isolation(QueueCase):
+    def test_job_that_crashes_its_worker_is_the_only_dead_letter(self) -> None:
+        queue = self.create("fine", "huge", "fine", "fine", lease_seconds=2, max_attempts=3)
+        code = (
+            "import os\n"
+            "def handle(message):\n"
+            "    if message.body == 'huge':\n"
+            "        os._exit(1)\n"
+            "    time.sleep(0.5)\n"
+            "Queue(NAME).work(handle, concurrency=4, until_empty=True)"
+        )
+        for _ in range(4):
+            with self.process(code) as process:
+                process.wait(PATIENCE)
+            deadline = time.monotonic() + PATIENCE
+            while queue.stats()["leased"] and time.monotonic() < deadline:
+                time.sleep(0.1)
+        self.assert_stats(queue, acked=3, dead=1)

@@ -398,7 +398,17 @@ impl Description {
     }
 }
 
+/// The reason of a failed attempt that no receiver settled. Checkpoints store it.
+pub(crate) const LEASE_EXPIRED: &str = "lease expired";
+
 impl Delivery {
+    /// Whether a worker should run this received message with no other beside it: two attempts have failed, and the last
+    /// logged one was never settled. It may crash its worker, which would cost every running job an attempt.
+    #[must_use]
+    pub fn should_run_alone(&self) -> bool {
+        self.attempts > 2 && self.reason.as_deref() == Some(LEASE_EXPIRED)
+    }
+
     /// The length of its stored content.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {

@@ -70,7 +70,7 @@ class Job:
     abandon_at: float
     # Once a job is cancelled, this is its outcome: the handler may return without having done the work.
     cancellation: Settlement | None = None
-    # It waits for its inbox's write lock or for replication, not for its handler.
+    # It waits for its inbox's write lock, for replication or to run alone, not for its handler.
     waiting: bool = False
     on_abandon: Callable[[], None] | None = None
 
@@ -120,6 +120,8 @@ class Worker:
         self._unsettled: list[tuple[Job, Settlement]] = []
         # A job keeps its slot until it is settled, so that a crash of the next one cannot repeat it.
         self._slots_used = 0
+        # After a job that ran alone, the other jobs of the same crash probably come next.
+        self._ran_alone = False
 
     def start(self, runner: Runner) -> None:
         self._runner = runner
@@ -224,7 +226,8 @@ class Worker:
                 time.sleep(_STANDBY_POLL_SECONDS)
                 continue
             try:
-                received, is_withheld = self._receive(min(self.options.concurrency - used, BATCH_MAX))
+                count = 1 if self._ran_alone else min(self.options.concurrency - used, BATCH_MAX)
+                received, is_withheld = self._receive(count)
                 if not received and self.options.until_empty and (is_withheld or self._is_rate_limited()):
                     self._await_slot(used, _TICK_SECONDS)
                     continue
@@ -271,6 +274,8 @@ class Worker:
         body = receive_request(count, 0 if self.options.until_empty else _POLL_SECONDS, lease, self.options.groups)
         response = complete(self._transport.request("POST", "/receive", body, give_up=self.stopping))
         received = response["messages"]
+        alone_id = next(iter(response.get("runAlone", [])), None)
+        alone = None
         now = time.monotonic()
         timeout_at = now + (self.options.timeout_seconds or math.inf)
         with self._lock:
@@ -281,12 +286,35 @@ class Worker:
                 job = Job(message, lease, now + lease, now + lease / 3, timeout_at, timeout_at + _GRACE_SECONDS)
                 self._slots_used += 1
                 self._running.add(job)
-                if self.stopping() or self.is_standby():
-                    job.cancellation = Settlement(message, "release")
-                    self.finish(job, None)
+                if alone_id is None:
+                    self._start(job)
+                elif message.id == alone_id:
+                    alone = job
                 else:
-                    self._runner.start(job)
+                    # If it waited here, the other job's crash would cost it an attempt.
+                    self._release(job)
+            self._ran_alone = alone is not None
+            if alone is not None:
+                self._run_alone(alone)
         return len(received), bool(response.get("withheld"))
+
+    def _start(self, job: Job) -> None:
+        if job.cancellation is not None or self.stopping() or self.is_standby():
+            self._release(job)
+        else:
+            self._runner.start(job)
+
+    def _release(self, job: Job) -> None:
+        job.cancellation = Settlement(job.message, "release")
+        self.finish(job, None)
+
+    def _run_alone(self, job: Job) -> None:
+        """Starts a job that may crash the process once every other is settled, and returns when it is settled too."""
+        self.mark_waiting(job)
+        self._slot_freed.wait_for(lambda: self._slots_used <= 1)
+        self.mark_running(job)
+        self._start(job)
+        self._slot_freed.wait_for(lambda: self._slots_used == 0)
 
     def _settle(self, settlements: list[Settlement], give_up: Callable[[], bool]) -> list[bool]:
         body = {"operations": [encode_settlement(settlement) for settlement in settlements]}

@@ -5,6 +5,7 @@ pub mod arguments;
 mod mistakes;
 mod print;
 mod send;
+mod slots;
 pub mod spool;
 mod task;
 mod work;

@@ -1,6 +1,7 @@
 //! `highwater queue work`: runs a command for each message.
 
 use super::arguments::Work;
+use super::slots::{Slot, Slots};
 use crate::exit::{self, Status};
 use crate::guard::Guarded;
 use crate::response;
@@ -53,12 +54,17 @@ impl Job<'_> {
     fn elapsed_ms(&self) -> u64 {
         self.begun.elapsed().as_millis() as u64
     }
+
+    fn has_lost_lease(&self) -> bool {
+        self.elapsed_ms() >= self.leased_until_ms.load(Relaxed)
+    }
 }
 
 struct Worker<'a> {
     work: &'a Work,
     queues: &'a Queues,
     lease_seconds: u64,
+    slots: Slots,
 }
 
 pub fn run(work: &Work, queues: &Queues) -> Result<()> {
@@ -75,7 +81,8 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
         ));
     }
     let default = settings(queues, &work.name)?.lease_seconds;
-    let worker = Worker { work, queues, lease_seconds: work.lease.lease_seconds.unwrap_or(default) };
+    let worker =
+        Worker { work, queues, lease_seconds: work.lease.lease_seconds.unwrap_or(default), slots: Slots::default() };
     watch_signals()?;
     thread::scope(|scope| {
         let run = || {
@@ -121,12 +128,23 @@ impl Worker<'_> {
         let wait_seconds = if *until_empty { 0 } else { POLL_SECONDS };
         let receive =
             Receive { max: None, wait_seconds, lease_seconds: Some(self.lease_seconds), groups: lease.group.clone() };
-        while !STOP.load(Relaxed) {
-            match self.queues.poll(name, &receive).map(|mut polled| (polled.messages.pop(), polled.is_withheld)) {
-                Ok((Some(message), _)) => self.handle(&message)?,
-                Ok((None, _)) if !*until_empty => {}
-                Ok((None, is_withheld)) if is_withheld || self.is_rate_limited() => thread::sleep(WITHHELD_PAUSE),
-                Ok((None, _)) => break,
+        let mut reserved = None;
+        loop {
+            let mut slot = reserved.take().unwrap_or_else(|| self.slots.take());
+            if STOP.load(Relaxed) {
+                break;
+            }
+            match self.queues.poll(name, &receive) {
+                Ok(polled) if !polled.messages.is_empty() => {
+                    self.handle(&polled.messages[0], !polled.run_alone.is_empty(), &mut slot)?;
+                    // The other jobs of the same crash probably come next.
+                    if slot.has_reserved() {
+                        reserved = Some(slot);
+                    }
+                }
+                Ok(_) if !*until_empty => {}
+                Ok(polled) if polled.is_withheld || self.is_rate_limited() => thread::sleep(WITHHELD_PAUSE),
+                Ok(_) => break,
                 Err(error) if error.is_transient() => {
                     eprintln!("highwater: cannot receive: {error}; retrying");
                     thread::sleep(Duration::from_secs(1));
@@ -145,12 +163,15 @@ impl Worker<'_> {
         self.work.lease.group.is_empty() && settings(self.queues, &self.work.name).is_ok_and(is_limited)
     }
 
-    fn handle(&self, message: &Message) -> Result<()> {
+    fn handle(&self, message: &Message, runs_alone: bool, slot: &mut Slot<'_>) -> Result<()> {
         let job = &Job { message, begun: Instant::now(), leased_until_ms: AtomicU64::new(self.lease_seconds * 1_000) };
         thread::scope(|scope| {
             let (running, finished) = mpsc::channel();
             scope.spawn(move || self.extend(job, &finished));
-            let outcome = if STOP.load(Relaxed) { Ok(RELEASE) } else { self.execute(job) };
+            let is_admitted = slot.admit(runs_alone);
+            slot.wait_for_others();
+            let may_run = is_admitted && !STOP.load(Relaxed) && !job.has_lost_lease();
+            let outcome = if may_run { self.execute(job) } else { Ok(RELEASE) };
             drop(running);
             let settled = match outcome.as_ref().unwrap_or(&RELEASE) {
                 Outcome::Settle(how) => self.queues.settle(&self.work.name, &[&message.lease], how),
@@ -212,6 +233,7 @@ impl Worker<'_> {
             ("HIGHWATER_ATTRIBUTES", serde_json::to_string(&message.attributes)?),
         ];
         let mut command = Guarded::spawn(&self.work.command, &environment, body)?;
+        let started = Instant::now();
         let mut interruption = None;
         let status = loop {
             if let Some(status) = command.poll()? {
@@ -220,7 +242,7 @@ impl Worker<'_> {
             if KILL.load(Relaxed) {
                 command.kill();
             } else if interruption.is_none()
-                && let Some(reason) = self.reason_to_interrupt(job)
+                && let Some(reason) = self.reason_to_interrupt(job, started)
             {
                 command.terminate();
                 interruption = Some(reason);
@@ -238,11 +260,11 @@ impl Worker<'_> {
         })
     }
 
-    fn reason_to_interrupt(&self, job: &Job) -> Option<String> {
-        if job.elapsed_ms() >= job.leased_until_ms.load(Relaxed) {
+    fn reason_to_interrupt(&self, job: &Job, started: Instant) -> Option<String> {
+        if job.has_lost_lease() {
             return Some("the lease was lost".to_owned());
         }
-        let exceeded = self.work.timeout_seconds.filter(|seconds| job.begun.elapsed().as_secs() >= *seconds);
+        let exceeded = self.work.timeout_seconds.filter(|seconds| started.elapsed().as_secs() >= *seconds);
         exceeded.map(|seconds| format!("timed out after {seconds} s"))
     }
 

@@ -137,6 +137,8 @@ pub struct Polled {
     pub messages: Vec<Message>,
     /// Whether there are none because a delivery limit withholds the ready ones. Servers of 0.3.0 never say so.
     pub is_withheld: bool,
+    /// The IDs of the messages that may crash a worker, and so should run with no other beside them.
+    pub run_alone: Vec<String>,
 }
 
 /// A leased message.

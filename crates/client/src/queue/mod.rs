@@ -151,7 +151,8 @@ impl Queues {
             let Received { messages } = decode(&received)?;
             if left == 0 || !messages.is_empty() {
                 let messages = messages.into_iter().map(leased).collect::<Result<_, _>>()?;
-                return Ok(Polled { messages, is_withheld: received["withheld"] == true });
+                let run_alone = received.get("runAlone").map(decode).transpose()?.unwrap_or_default();
+                return Ok(Polled { messages, is_withheld: received["withheld"] == true, run_alone });
             }
         }
     }

@@ -40,6 +40,10 @@ pub(super) struct Received {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[cfg_attr(test, schema(required = false))]
     withheld: bool,
+    /// The IDs of the messages that may crash a worker, because their leases keep expiring. Absent if there are none.
+    #[serde(rename = "runAlone", skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(required = false))]
+    run_alone: Vec<String>,
 }
 
 #[cfg(test)]
@@ -140,9 +144,10 @@ pub(super) async fn receive(call: &mut Call<'_>, requested: Receive) -> Reply<Re
         Request::Receive(api::Receive { max, wait_seconds, lease_seconds, receive_id, groups, ..Default::default() });
     let Response::Messages(found, withheld) = call.run(request).await? else { return Err(Problem::unexpected()) };
     let releases = releases(&found);
+    let run_alone = found.iter().filter(|one| one.should_run_alone()).map(|one| one.id.to_string()).collect();
     let now = call.node.wall();
     let messages = found.into_iter().map(|one| render_message(one, now)).collect();
-    deliver(call, releases, Received { messages, withheld: withheld.is_some() }).await
+    deliver(call, releases, Received { messages, withheld: withheld.is_some(), run_alone }).await
 }
 
 pub(crate) fn releases(found: &[api::Delivery]) -> Vec<(String, Settle)> {

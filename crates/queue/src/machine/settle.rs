@@ -2,7 +2,7 @@
 //! lease tokens, and every replica applies the logged outcomes.
 
 use super::{Handled, Machine};
-use crate::api::{Response, Settle};
+use crate::api::{LEASE_EXPIRED, Response, Settle};
 use crate::delivery::{Hold, Lease};
 use crate::details::Detail;
 use crate::error::Error;
@@ -169,7 +169,7 @@ impl Machine {
                 self.void_lease(id, &detail);
             }
             let attempts = attempts.max(detail.attempts);
-            self.fail(id, Detail { attempts, reason: Some("lease expired".into()), ..detail });
+            self.fail(id, Detail { attempts, reason: Some(LEASE_EXPIRED.into()), ..detail });
         }
     }
 

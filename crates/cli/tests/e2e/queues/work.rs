@@ -82,3 +82,30 @@ fn a_lost_lease_or_a_killed_worker_ends_every_descendant() {
     worker.wait().expect("it ends");
     wait_for("the second job to end", || all_ended(&second).then_some(()));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn job_whose_lease_expired_twice_is_the_only_one_that_its_worker_holds() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"maxAttempts": 3})).is(201);
+    for _ in 0..3 {
+        api.send("q", "job").is(201);
+    }
+    for _ in 0..2 {
+        api.call("POST queues/q/receive", json!({"max": 3, "leaseSeconds": 1})).is(200);
+        wait_for("the leases to expire", || (api.get("queues/q/stats")["ready"] == 3).then_some(()));
+    }
+    let script = "touch running; while [ -e running ]; do sleep 0.05; done";
+    let mut work = queue(&server, "work q --until-empty --concurrency 3 --timeout-seconds 60 -- sh -c");
+    let mut worker = work.arg(script).spawn().expect("it runs");
+    let running = folder.path().join("running");
+    for _ in 0..3 {
+        wait_for("a job", || running.exists().then_some(()));
+        assert_eq!(api.get("queues/q/stats")["leased"], 1);
+        fs::remove_file(&running).expect("it exists");
+    }
+    assert!(worker.wait().expect("it ends").success());
+    assert_eq!(api.get("queues/q/stats")["acked"], 3);
+}

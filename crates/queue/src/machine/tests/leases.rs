@@ -198,3 +198,20 @@ fn outage_without_acks_costs_one_attempt() {
     spool.advance_and_commit(1);
     assert_eq!(Vec::from_iter(spool.receive("q", 3).iter().map(|message| message.attempts)), [2, 2, 2]);
 }
+
+#[test]
+fn message_runs_alone_after_two_expired_leases_until_a_worker_settles_it() {
+    let mut spool = Spool::new(Settings::default());
+    spool.fill(1);
+    for _ in 0..2 {
+        assert!(!spool.receive("q", 1)[0].should_run_alone());
+        spool.advance_and_commit(31);
+    }
+    spool.fail_over();
+    for how in [Settle::Release, NACK] {
+        let message = spool.receive("q", 1).remove(0);
+        assert!(message.should_run_alone());
+        assert!(spool.settle(&message, how));
+    }
+    assert!(!spool.receive("q", 1)[0].should_run_alone());
+}

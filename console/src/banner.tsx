@@ -16,10 +16,11 @@ function Notice({ problems }: { problems: Problem[] }): VNode {
 }
 
 /** Shown on every page. A key without the admin scope learns only whether the node is ready. */
-export function Banner({ admin }: { admin: boolean }): VNode | null {
+export function Banner({ admin, listsQueues }: { admin: boolean; listsQueues: boolean }): VNode | null {
   const { data, error } = useApi<{ details?: Problem[] }>(admin ? "/v1/admin/problems" : "/readyz", 2000);
   if (error) return <Notice problems={[{ severity: "outage", message: error.status === 0 ? error.message : `This node does not serve requests: ${error.message}` }]} />;
-  // Other notices describe the setup. This one says that jobs were dropped.
-  const problems = data?.details?.filter((problem) => problem.severity !== "notice" || problem.code === "messages_expired") ?? [];
+  // Other notices describe the setup. These are about failed jobs. Dead letters can stay for days, so not every page shows them.
+  const notices = listsQueues ? ["messages_expired", "dead_letters"] : ["messages_expired"];
+  const problems = data?.details?.filter((problem) => problem.severity !== "notice" || notices.includes(problem.code ?? "")) ?? [];
   return problems.length ? <Notice problems={problems} /> : null;
 }

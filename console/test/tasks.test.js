@@ -64,7 +64,7 @@ after(() => stop().finally(() => relay.close()));
 test("a job that expires without a delivery is a notice", async () => {
   await put("/v1/queues/late", {});
   await post("/v1/queues/late/messages", { body: "late", ttlSeconds: 1 });
-  await page.getByRole("alert").filter({ hasText: "Notice" }).getByText("expire without a delivery").waitFor();
+  await page.getByRole("alert").filter({ hasText: "Notice" }).getByText("expire without succeeding").waitFor();
   await fetch(`${url}/v1/queues/late`, { method: "DELETE" });
   await page.locator(".banner").waitFor({ state: "detached" });
 });
@@ -76,6 +76,7 @@ test("dead letters are searched past the first page, and redriven by reason with
   await fail("emails", MARKUP, [`${"x".repeat(3000)} Needle`, MARKUP]);
   await fail("emails", "KeyError: 'address'", ['{"order": 977}']);
   await tabTo(page.getByRole("link", { name: "Dead letters" }), "Enter");
+  await page.getByRole("alert").getByText("holds 123 dead letters, which begin to expire at").waitFor();
   await tabTo(row("failed 123 emails").getByRole("link"), "Enter");
   await see("123 dead letters found.");
 

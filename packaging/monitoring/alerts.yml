@@ -253,7 +253,11 @@ groups:
       - alert: HighwaterMessagesExpired
         expr: max by (job, code) (highwater_problems{code="messages_expired"}) > 0
         labels: {severity: warning}
-        annotations: {summary: "Messages expired without a delivery."}
+        annotations: {summary: "Messages expired without succeeding."}
+      - alert: HighwaterDeadLetters
+        expr: max by (job, code) (highwater_problems{code="dead_letters"}) > 0
+        labels: {severity: warning}
+        annotations: {summary: "A queue holds dead letters, which expire unless they are redriven."}
       - alert: HighwaterQueueStalled
         expr: max by (job, code) (highwater_problems{code="queue_stalled"}) > 0
         labels: {severity: warning}

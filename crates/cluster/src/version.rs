@@ -28,5 +28,8 @@ pub const V8: u16 = 8;
 /// replicas.
 pub const V9: u16 = 9;
 
+/// Adds version 8 of queue records, and lines of writes in the off-site backup.
+pub const V10: u16 = 10;
+
 /// The newest version that this release supports.
-pub const NEWEST: u16 = V9;
+pub const NEWEST: u16 = V10;

@@ -8,7 +8,7 @@ const MAGIC: &[u8; 6] = b"HWPEER";
 const CLUSTER_ID_BYTES: usize = 64;
 
 /// The newest version of the peer protocol, including what the frames contain.
-pub const VERSION: u16 = 9;
+pub const VERSION: u16 = 10;
 
 /// The oldest version that this release accepts.
 pub const VERSION_OLDEST: u16 = 2;

@@ -409,6 +409,11 @@ impl Delivery {
         self.attempts > 2 && self.reason.as_deref() == Some(LEASE_EXPIRED)
     }
 
+    /// Takes the stored content. A merge may have raised the priority since that was written.
+    pub fn set_content(&mut self, stored: Content) {
+        self.content = Content { priority: stored.priority.max(self.content.priority), ..stored };
+    }
+
     /// The length of its stored content.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
@@ -602,7 +607,7 @@ impl Response {
                         run = ranges.next().unwrap_or_default();
                     }
                     let bytes = run.split_to(run.len().min(message.stored_bytes() as usize));
-                    message.content = Content::decode(&bytes).map_err(|_| message.id)?;
+                    message.set_content(Content::decode(&bytes).map_err(|_| message.id)?);
                 }
             }
             Self::Compaction(compaction) => compaction.payload = ranges.concat().into(),

@@ -2,7 +2,7 @@
 //!
 //! All use the same types. Version 2 adds enum variants at the end, and the fields marked `since_2`. [`Version1`]
 //! leaves those fields out, at any depth. Version 3 changes only how a send is applied. Versions 4 to 7 add more
-//! variants, and the fields marked `since_4` to `since_7`.
+//! variants, and the fields marked `since_4` to `since_7`. Version 8 changes only how sends and expiries are applied.
 
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
@@ -29,6 +29,8 @@ pub enum Version {
     Six = 6,
     /// Needs peer protocol 9 on every node.
     Seven = 7,
+    /// Needs peer protocol 10 on every node.
+    Eight = 8,
 }
 
 impl Version {
@@ -41,6 +43,7 @@ impl Version {
             5 => Ok(Self::Five),
             6 => Ok(Self::Six),
             7 => Ok(Self::Seven),
+            8 => Ok(Self::Eight),
             other => Err(DecodeError::Version(other)),
         }
     }

@@ -70,7 +70,7 @@ pub(crate) struct Stored {
     pub undelivered: Undelivered,
 }
 
-/// The messages that expired without a delivery, since the last day on which none did.
+/// The messages that expired, since the last day on which none did. Before version 8, only those without a delivery.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Undelivered {
     count: u64,

@@ -171,7 +171,7 @@ fn status_shows_a_blocked_drain_and_works_without_a_majority() {
     let authorized = [("authorization", bearer.as_str())];
     lab.key = Some(key);
     let cluster = || lab.run(1, &["cluster", "status", "--json"]).json();
-    wait_for("the protocol version", || (cluster()["protocol"] == 9).then_some(()));
+    wait_for("the protocol version", || (cluster()["protocol"] == 10).then_some(()));
 
     // Node 2 cannot leave while the groups need its vote.
     lab.act("kill", 3);

@@ -41,7 +41,7 @@ fn addresses_change_and_the_data_stays() {
     first.restart();
     assert_eq!(send("PUT", &first.url("a/s"), "", "kept").status(), 201);
     cluster(&first, &["init", "--peer-address", &peer(), "--peer-listen", &peer(), "--zone", "typo"]);
-    wait_for("the protocol", || (cluster(&first, &["status"])["protocol"] == 9).then_some(()));
+    wait_for("the protocol", || (cluster(&first, &["status"])["protocol"] == 10).then_some(()));
     cluster(
         &first,
         &["init", "--peer-address", &listen, "--advertise-url", &format!("http://localhost:{}", first.port)],
@@ -321,7 +321,7 @@ fn a_recovered_node_confirms_queue_writes_until_it_has_peers_again() {
     assert_eq!(cluster(&first, &["accept-single-copy"])["spools"], 1);
     highwater(["queue", "send", "jobs", "confirmed", "--url", &url(&first)]).ok();
     cluster(&first, &["init", "--peer-address", &peer(), "--zone", "a"]);
-    wait_for("the protocol", || (cluster(&first, &["status"])["protocol"] == 9).then_some(()));
+    wait_for("the protocol", || (cluster(&first, &["status"])["protocol"] == 10).then_some(()));
     let _second = join(&first, server(folder.path(), "2"), &["--zone", "b"]);
     wait_for("numSync to return", || (sync() == 1).then_some(()));
     let nodes = cluster(&first, &["status"])["nodes"].clone();

@@ -11,7 +11,7 @@ fn limits_and_credentials_hold_through_every_node() {
     let mut lab = Lab::start(folder.path());
     lab.key = Some(lab.run(1, &["key", "create", "--scopes", "admin"]).ok().trim().to_owned());
     let json = |lab: &Lab, node, line: &str| lab.run(node, &Vec::from_iter(line.split(' ').chain(["--json"]))).json();
-    wait_for("the protocol version", || (json(&lab, 1, "cluster status")["protocol"] == 9).then_some(()));
+    wait_for("the protocol version", || (json(&lab, 1, "cluster status")["protocol"] == 10).then_some(()));
     json(&lab, 1, "plan create small --replicas 2 --queues-max 2 --streams-max 1 --spools-max none");
     json(&lab, 2, "account create team --plan small --bucket team");
     let key = json(&lab, 3, "key create --scopes manage,create,read --account team");

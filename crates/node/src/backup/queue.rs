@@ -64,11 +64,14 @@ impl RestoredQueue {
     pub fn messages(&self) -> impl Iterator<Item = StoredMessage> {
         let reader = self.store.reader(CheckpointOnly);
         let listed = self.machine.inspect_messages(&self.inspected.description.name).expect("open found the queue");
-        (1..).zip(listed).map(move |(position, listed)| {
+        (1..).zip(listed).map(move |(position, mut listed)| {
             let plan = self.store.plan_read(listed.stored.0, listed.stored.1.start, listed.stored_bytes());
             let bytes = reader.read(&plan).ok().filter(|bytes| bytes.len() as u64 == listed.stored_bytes());
             let message = match bytes.and_then(|bytes| Content::decode(&bytes).ok()) {
-                Some(content) => Ok(Delivery { content, ..listed }),
+                Some(content) => {
+                    listed.set_content(content);
+                    Ok(listed)
+                }
                 None => Err(listed.id),
             };
             StoredMessage { position, message }

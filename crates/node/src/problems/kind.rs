@@ -110,6 +110,7 @@ kinds! {
     MESSAGES_EXPIRED = Kind::new("messages_expired", Notice, "highwater queue list").reported();
     REHEARSAL = Kind::new("rehearsal", Notice, "highwater restore --help");
     SEND_LIMIT_NEAR = Kind::new("send_limit_near", Notice, "highwater queue list").reported();
+    DEAD_LETTERS = Kind::new("dead_letters", Notice, "highwater queue list").reported();
     ZONE_RISK = Kind::new("zone_risk", Notice, "highwater cluster join --zone NEW_ZONE");
     SINGLE_COPY = Kind::new("single_copy", Notice, "highwater queue move --help");
 }

@@ -1,8 +1,9 @@
-//! The problems of a queue that stalls or drops jobs.
+//! The problems of a queue that stalls, drops jobs or holds dead letters.
 
 use super::kind;
 use super::list::{List, for_account, of_account};
 use highwater_queue::{Stall, Trouble};
+use std::time::{Duration, UNIX_EPOCH};
 
 pub(super) fn add_trouble(account: &str, trouble: &Trouble, list: &mut List) {
     let name = &trouble.queue;
@@ -20,10 +21,20 @@ pub(super) fn add_trouble(account: &str, trouble: &Trouble, list: &mut List) {
         let command = for_account(&format!("highwater queue browse {name} --state leased"), account);
         list.add_with_command(&kind::QUEUE_STALLED, queue.clone(), message, command);
     }
+    if let count @ 1.. = trouble.dead_letters {
+        let expiry = trouble.dead_letters_expire_at.map_or(String::new(), |at| {
+            let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at.0));
+            format!(", which begin to expire at {time}")
+        });
+        let message =
+            format!("the {queue} holds {count} dead letters{expiry}. Fix their cause and redrive them, or delete them");
+        let command = for_account(&format!("highwater queue redrive {name}"), account);
+        list.add_with_command(&kind::DEAD_LETTERS, queue.clone(), message, command);
+    }
     if let count @ 1.. = trouble.expired_undelivered {
         let message = format!(
-            "the {queue} has let {count} messages expire without a delivery, the last within a day. Start or add \
-             workers, or keep such messages with deadLetterExpired"
+            "the {queue} has let {count} messages expire without succeeding, the last within a day. Start or add \
+             workers, redrive dead letters sooner, or raise retentionSeconds"
         );
         let command = for_account(&format!("highwater queue stats {name}"), account);
         list.add_with_command(&kind::MESSAGES_EXPIRED, queue, message, command);

@@ -13,7 +13,7 @@ use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::{Failure, Request as ServiceRequest};
 use crate::runtime::service::{Applied, Context, Service};
-use highwater_cluster::version::{V4, V6, V7, V8, V9};
+use highwater_cluster::version::{V4, V6, V7, V8, V9, V10};
 use highwater_consensus::Entry;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_queue::api::Receive;
@@ -158,7 +158,8 @@ impl<T> Queues<T> {
             V6..V7 => Version::Three,
             V7..V8 => Version::Four,
             V8..V9 => Version::Five,
-            V9.. => Version::Seven,
+            V9..V10 => Version::Seven,
+            V10.. => Version::Eight,
         };
         self.machine.set_cluster_version(version);
     }

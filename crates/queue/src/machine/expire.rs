@@ -38,7 +38,7 @@ fn cutoff_without_outages(queue: &Queue, now: u64) -> Option<u64> {
     (!queue.stored.paused && queue.stored.resumed_at <= cutoff).then_some(cutoff)
 }
 
-fn retention_ms(queue: &Queue) -> u64 {
+pub(super) fn retention_ms(queue: &Queue) -> u64 {
     queue.stored.settings.retention_seconds * 1_000
 }
 
@@ -157,10 +157,12 @@ impl Machine {
             };
             let is_kept = queue.stored.settings.dead_letter_expired && !detail.is_dead();
             let is_undelivered = self.version >= Version::Six && detail.failed_in.is_none() && !detail.has_returned();
+            // One that is kept shows as a dead letter.
+            let is_reported = is_undelivered || (self.version >= Version::Eight && !is_kept);
             let new = is_kept.then(|| self.dead_letter(Detail { reason: Some(reason.into()), ..detail }));
             let stored = &mut self.edit(number).stored;
             stored.expired += 1;
-            if is_undelivered {
+            if is_reported {
                 stored.undelivered.add(now);
             }
             self.set_state(id, new);

@@ -4,6 +4,7 @@ use super::{CHUNK, Machine};
 use crate::api::{DedupKey, Delivery, Description, Response, State};
 use crate::error::Error;
 use crate::limits::RESPONSE_BYTES;
+use crate::message::Content;
 use crate::queue::Queue;
 
 /// Messages that one page of a browse examines. A page may be empty and still have a cursor.
@@ -84,7 +85,7 @@ impl Machine {
             reason: detail.reason.map(String::from),
             lease: None,
             stored: (CHUNK + key, chunk.range(index)),
-            content: Default::default(),
+            content: Content { priority: detail.priority, ..Content::default() },
             failure: detail.failure,
             first_received_at: queue.delivery.leases.get(&id).and_then(|lease| Some(lease.first_received_at?.get())),
         })

@@ -205,6 +205,7 @@ impl Machine {
                     && let Ok(pending) = self.find_message(number, earlier.id)
                 {
                     self.extend_life(pending, expires);
+                    self.expedite(number, pending, due, item.priority);
                 }
                 return (earlier.id, true);
             }
@@ -214,15 +215,23 @@ impl Machine {
         let has_key = dedup.is_some() || item.unique_key.is_some();
         let commit = if has_key && self.version >= Version::Six { item.commit() } else { CommitTag::DIRECT };
         let pending = self.merge_target(queue, &item);
-        let id = match pending {
+        let priority = item.priority;
+        let has_unique_key = item.unique_key.is_some();
+        let (local_id, id) = match pending {
             Some(id) => {
                 if item.merging.is_some() {
                     self.extend_life(id, expires);
                 }
-                self.queues[&number].public_id(id)
+                (id, self.queues[&number].public_id(id))
             }
-            None => self.store(number, item, due, commit, from_end),
+            None => {
+                let id = self.store(number, item, due, commit, from_end);
+                (id, id)
+            }
         };
+        if is_from_outbox && has_unique_key {
+            self.expedite(number, local_id, due, priority);
+        }
         if let Some((key, body)) = dedup {
             self.add_key(number, DedupKey { key, body, id, at: now, commit });
         }

@@ -1,7 +1,9 @@
-//! Finds the queues that the primary reports as problems: those that stall, and those that drop jobs.
+//! Finds the queues that the primary reports as problems: those that stall, drop jobs or hold dead letters.
 
 use super::Machine;
+use super::expire::retention_ms;
 use crate::queue::Queue;
+use highwater_base::Millis;
 
 /// How long ready messages must have waited behind leases that nobody extends.
 const STALLED_MS: u64 = 120_000;
@@ -12,10 +14,14 @@ const STALLED_MS: u64 = 120_000;
 pub struct Trouble {
     /// Its name.
     pub queue: String,
-    /// Messages that expired without a delivery, since the last day on which none did.
+    /// Messages that expired, since the last day on which none did. Before format version 8, only those without a delivery.
     pub expired_undelivered: u64,
     /// Why its ready messages are not delivered.
     pub stall: Option<Stall>,
+    /// Its dead messages, and those that it holds as a dead-letter queue.
+    pub dead_letters: u64,
+    /// The earliest time at which one of them can expire. `None` while no retention runs, as in a paused queue.
+    pub dead_letters_expire_at: Option<Millis>,
 }
 
 /// Leases that nobody extends fill a limit.
@@ -35,10 +41,31 @@ impl Machine {
         let trouble = |queue: &Queue| {
             let expired_undelivered = queue.stored.undelivered.count(self.now);
             let stall = self.stall(queue);
-            let is_troubled = expired_undelivered > 0 || stall.is_some();
-            is_troubled.then(|| Trouble { queue: queue.stored.name.clone(), expired_undelivered, stall })
+            let dead_letters = queue.failed.len() as u64;
+            let is_troubled = dead_letters > 0 || expired_undelivered > 0 || stall.is_some();
+            is_troubled.then(|| Trouble {
+                queue: queue.stored.name.clone(),
+                expired_undelivered,
+                stall,
+                dead_letters,
+                dead_letters_expire_at: self.dead_letter_expiry(queue),
+            })
         };
         self.queues.values().filter(|queue| !queue.is_arriving()).filter_map(trouble).collect()
+    }
+
+    fn dead_letter_expiry(&self, queue: &Queue) -> Option<Millis> {
+        if queue.stored.paused {
+            return None;
+        }
+        let mut oldest = Vec::from_iter(queue.delivery.dead_by_age.first());
+        // The dead letters of other queues are ready messages here.
+        if queue.failed.len() as u64 > queue.dead {
+            oldest.extend(queue.delivery.ready_by_age.first());
+        }
+        let [retained_from, _] = oldest.into_iter().min()?;
+        let log_time = retained_from.max(queue.stored.resumed_at) + retention_ms(queue);
+        Some(Millis(self.wall.0 + log_time.saturating_sub(self.now)))
     }
 
     fn stall(&self, queue: &Queue) -> Option<Stall> {

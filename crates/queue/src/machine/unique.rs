@@ -77,6 +77,33 @@ impl Machine {
         self.restart_retention(id);
     }
 
+    /// Keeps a committed job from running later than it asked to. `id` is the message that does its work. That message, and
+    /// those with its unique key that it waits for, take the earlier due time and the higher priority.
+    pub(super) fn expedite(&mut self, number: u64, id: u64, due: u64, priority: u8) {
+        if self.version < Version::Eight {
+            return;
+        }
+        let mut ids = vec![id];
+        let (_, chunk, index) = self.chunks.find(id).expect("a chunk outlives its messages");
+        if let Some(key) = chunk.unique_keys.get(index) {
+            ids.extend(
+                self.queues[&number].unique.ids_from(&key, 0).take_while(|other| *other < id).take(EXAMINED_MAX),
+            );
+        }
+        for id in ids {
+            let old = self.chunks.detail(id).expect("a pending message exists");
+            let mut new = Detail { priority: old.priority.max(priority), ..old.clone() };
+            // A backoff or a snooze is the handler's decision. Cutting it short would use up the attempts.
+            if due < old.not_before && !old.has_returned() {
+                new.since = due;
+                new.not_before = due;
+            }
+            if new != old {
+                self.set_state(id, Some(new));
+            }
+        }
+    }
+
     /// Returns the follow-up that no longer waits, if there is one.
     pub(super) fn set_unique_key(&mut self, key: u64, index: usize, new: Option<Hash>) -> Option<u64> {
         let id = key + index as u64;

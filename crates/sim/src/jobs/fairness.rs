@@ -64,7 +64,7 @@ fn receive(spool: &mut Spool<()>) -> (usize, String) {
 
 pub(super) fn run(seed: u64, trace: &mut Trace) -> Checked {
     let mut draws = Draws(SplitMix::new(seed));
-    let mut spool = Spool::new(1, Version::Seven);
+    let mut spool = Spool::new(1, Version::Eight);
     let settings = Settings { lease_seconds: 900, max_attempts: 1_000, ..Settings::default() };
     call(&mut spool, Request::Manage(Manage::Put { settings, unlisted: false }));
     let mut tenants = Vec::from_iter((0..draws.between(2..9)).map(|_| Tenant {

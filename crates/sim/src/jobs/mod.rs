@@ -20,7 +20,7 @@ use highwater_queue::format::Version;
 /// # Errors
 /// The first invariant that broke.
 pub fn run(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_in_version(seed, print, Version::Seven)
+    run_in_version(seed, print, Version::Eight)
 }
 
 /// As [`run`], with the queue rules of a format version.

@@ -2,7 +2,7 @@
 
 use super::Api;
 use super::commands::queue;
-use crate::fixture::{ProcessOutput, Server, folder, signal, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, signal, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
 use std::fs;
@@ -42,6 +42,8 @@ fn a_failure_backs_off_unless_the_queue_sets_a_delay() {
     api.send("q", "job").is(201);
     ProcessOutput::of(&mut queue(&server, "work q --until-empty -- false"), b"").ok();
     assert_eq!(api.get("queues/q/stats")["dead"], 1);
+    let status = highwater(["status", &api.url]).ok();
+    assert!(status.contains("the queue q holds 1 dead letters, which begin to expire at 2"), "{status}");
 }
 
 #[test]

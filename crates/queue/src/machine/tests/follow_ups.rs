@@ -184,3 +184,34 @@ fn follow_ups_and_commits_move_with_their_queue() {
     world.target.fail_over();
     assert_eq!(world.target.describe("q").blocked, 3);
 }
+
+#[test]
+fn merged_job_keeps_the_earlier_due_time_and_the_higher_priority() {
+    for job in [unique("a"), keyed("a", "body")] {
+        let (late, now) = (tomorrow(job.clone()), urgent(job));
+        for [first, second] in [[late.clone(), now.clone()], [now, late]] {
+            let mut spool =
+                Spool::in_version(Version::Eight, Settings { dedup_window_seconds: 600, ..Settings::default() });
+            spool.fill(1);
+            assert_eq!(
+                spool.send(&[committed("shop", 1, first), committed("shop", 2, second)]),
+                sent(&[(2, false), (2, true)])
+            );
+            spool.fail_over();
+            let received = spool.receive("q", 2);
+            assert_eq!((ids_of(&received), received[0].content.priority), (vec![2, 1], 9));
+        }
+    }
+}
+
+#[test]
+fn committed_follow_up_does_not_wait_for_a_delay_and_a_direct_send_does() {
+    let mut spool = Spool::in_version(Version::Eight, Settings::default());
+    spool.send(&[committed("shop", 1, tomorrow(unique("a"))), urgent(unique("a"))]).expect("sent");
+    assert_eq!(spool.counts("q"), [0, 1, 0, 0]);
+    spool.fail_over();
+    assert_eq!(spool.send(&[committed("shop", 2, unique("a"))]), sent(&[(2, false)]));
+    let holder = spool.receive("q", 2).remove(0);
+    assert!(spool.settle(&holder, Settle::Ack));
+    assert_eq!(spool.ids("q"), [2]);
+}

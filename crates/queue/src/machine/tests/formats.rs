@@ -14,6 +14,17 @@ fn golden_of(spool: &mut Spool) -> Golden {
     (spool.log.clone(), spool.copy.checkpoint().0.to_vec(), objects)
 }
 
+fn compare_with_golden(spool: &mut Spool, path: &str) -> Vec<u8> {
+    let bytes = wire::encode(&[], &golden_of(spool));
+    let golden = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden.exists() {
+        std::fs::write(&golden, &bytes).expect("the folder is there");
+    }
+    let file = std::fs::read(golden).expect("the fixture exists");
+    assert!(bytes == file);
+    file
+}
+
 fn replay(file: &[u8]) -> Spool {
     let golden: Golden = wire::decode(file).expect("a golden file");
     let mut spool = Spool::empty(Version::One);
@@ -123,14 +134,28 @@ fn version_7_keeps_dropped_messages() {
     spool.fail_over();
     spool.manage("q", Manage::DeleteMessage(2)).expect("deleted");
 
-    let bytes = wire::encode(&[], &golden_of(&mut spool));
-    let golden = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/spool-7.bin");
-    if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden.exists() {
-        std::fs::write(&golden, &bytes).expect("the folder is there");
-    }
-    let file = std::fs::read(golden).expect("the fixture exists");
-    assert!(bytes == file);
+    let file = compare_with_golden(&mut spool, "golden/spool-7.bin");
     assert_eq!(replay(&file).send(&[job(5, "deleted"), job(6, "pending")]), sent(&[(4, false), (3, true)]));
+}
+
+#[test]
+fn version_8_expedites_merged_jobs_and_counts_every_expiry() {
+    let mut spool = Spool::in_version(Version::Seven, Settings::default());
+    for (version, key, commit) in [(Version::Seven, "a", 1), (Version::Eight, "b", 3)] {
+        spool.primary.set_cluster_version(version);
+        spool.send(&[Message { ttl_seconds: Some(1), ..Message::default() }]).expect("sent");
+        let failing = spool.receive("q", 1).remove(0);
+        assert!(spool.settle(&failing, NACK));
+        spool.advance_and_commit(2);
+        spool
+            .send(&[
+                committed("shop", commit, tomorrow(unique(key))),
+                committed("shop", commit + 1, urgent(unique(key))),
+            ])
+            .expect("sent");
+    }
+    let replayed = replay(&compare_with_golden(&mut spool, "golden/spool-8.bin"));
+    assert_eq!((replayed.counts("q"), replayed.primary.troubles()[0].expired_undelivered), ([1, 1, 0, 0], 1));
 }
 
 #[test]

@@ -70,6 +70,15 @@ fn committed(source: &str, commit: u64, mut message: Message) -> Message {
     message
 }
 
+fn tomorrow(message: Message) -> Message {
+    Message { delay_ms: Some(24 * HOUR_MS), ..message }
+}
+
+fn urgent(mut message: Message) -> Message {
+    message.content.priority = 9;
+    message
+}
+
 fn sent(results: &[(u64, bool)]) -> Result<Response, Error> {
     Ok(Response::Sent(results.to_vec()))
 }

@@ -165,8 +165,8 @@ fn counts_are_true_and_no_message_is_stuck() {
 
 #[test]
 fn counts_are_true_and_no_message_is_stuck_in_later_versions() {
-    for seed in 0..400 {
-        let version = [Version::Four, Version::Five, Version::Six, Version::Seven][seed as usize / 100];
+    for seed in 0..500 {
+        let version = [Version::Four, Version::Five, Version::Six, Version::Seven, Version::Eight][seed as usize / 100];
         let mut spool = Spool::in_version(version, settings(seed));
         let mut workload = Workload::new(seed);
         for _ in 0..300 {

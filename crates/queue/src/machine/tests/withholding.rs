@@ -117,3 +117,23 @@ fn stall_is_reported_while_nobody_extends_the_leases() {
         assert_eq!(stall(&spool), None);
     }
 }
+
+#[test]
+fn dead_letter_is_reported_with_its_expiry_and_every_expiry_afterwards() {
+    for (dead_letter, holder) in [(None, "q"), (Some("dead".to_owned()), "dead")] {
+        let mut spool =
+            Spool::in_version(Version::Eight, Settings { retention_seconds: 60, dead_letter, ..Settings::default() });
+        spool.manage("dead", Manage::Patch(vec![Setting::RetentionSeconds(60)])).expect("changed");
+        spool.fill(3);
+        let received = spool.receive("q", 2);
+        assert!(spool.settle(&received[0], Settle::DeadLetter(None)) && spool.settle(&received[1], NACK));
+        spool.fail_over();
+        let trouble = spool.primary.troubles().remove(0);
+        assert_eq!((trouble.queue.as_str(), trouble.dead_letters), (holder, 1));
+        assert_eq!(trouble.dead_letters_expire_at, Some(Millis(spool.wall + 60_000)));
+        pass(&mut spool, 70, false);
+        let troubles = spool.primary.troubles();
+        assert!(troubles.iter().all(|trouble| trouble.dead_letters == 0));
+        assert_eq!(troubles.iter().map(|trouble| trouble.expired_undelivered).sum::<u64>(), 3);
+    }
+}

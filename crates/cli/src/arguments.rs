@@ -198,6 +198,11 @@ pub enum BackupCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Make a running cluster the one that its off-site backup restores; the last point of any other is kept
+    TakeOver {
+        #[command(flatten)]
+        target: crate::manage::arguments::Target,
+    },
     /// List the restore points of an off-site backup
     List {
         /// Its s3:// or file:// URL

@@ -33,6 +33,7 @@ use std::time::Duration;
 pub fn run(mut arguments: BackupArguments, server: &str) -> Result<()> {
     match &arguments.command {
         Some(BackupCommand::Verify { backup, point, json }) => return verify(backup, point, *json),
+        Some(BackupCommand::TakeOver { target }) => return offsite::take_over::run(target),
         Some(BackupCommand::List { backup, key, json }) => {
             return offsite::list::run(backup, key.offsite_key_file.as_deref(), *json);
         }

@@ -22,14 +22,21 @@ pub fn run(location: &str, key_file: Option<&Path>, json: bool) -> Result<()> {
         let describe = |point: &Point| {
             json!({
                 "id": point.id(), "time": time(point), "time_ms": point.time.0,
-                "kind": point.kind.name(), "history": point.history(),
+                "kind": point.kind.name(), "history": point.history(), "line": point.line(),
             })
         };
         return output::json(&json!({ "url": bucket.url(), "points": Vec::from_iter(points.iter().map(describe)) }));
     }
-    println!("{:<18}{:<26}{:<10}HISTORY", "POINT", "TIME", "KIND");
+    println!("{:<18}{:<26}{:<10}{:<7}HISTORY", "POINT", "TIME", "KIND", "LINE");
     for point in &points {
-        println!("{:<18}{:<26}{:<10}{}", point.id(), time(point), point.kind.name(), point.history());
+        println!(
+            "{:<18}{:<26}{:<10}{:<7}{}",
+            point.id(),
+            time(point),
+            point.kind.name(),
+            point.line(),
+            point.history()
+        );
     }
     Ok(())
 }

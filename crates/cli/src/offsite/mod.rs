@@ -3,6 +3,7 @@
 pub mod arguments;
 pub mod firehose;
 pub mod list;
+pub mod take_over;
 
 use crate::exit::{self, Status};
 use anyhow::Result;
@@ -65,7 +66,9 @@ pub fn select(backup: &Path, arguments: &PointArguments, except_damaged: bool) -
         other => failure(other),
     })?;
     // A manual point has a history of its own.
-    let is_related = |other: &Point| other.history() == point.history() || point.kind == Kind::Manual;
+    let is_related = |other: &Point| {
+        (other.history(), other.line()) == (point.history(), point.line()) || point.kind == Kind::Manual
+    };
     let precedes = |other: &Point| is_related(other) && other.time <= point.time && *other != point;
     let last_complete = points.iter().rfind(|other| other.kind == Kind::Complete && precedes(other)).copied();
     let backup = if except_damaged { Backup::salvage(&bucket, point) } else { Backup::open(&bucket, point) };

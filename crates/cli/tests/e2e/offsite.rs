@@ -121,6 +121,8 @@ fn copy_with_a_new_address_uploads_nothing_and_a_moved_cluster_continues() {
     let bucket = Bucket::new(folder.path());
     let mut original = bucket.server(folder.path(), "100ms");
     cluster(&original, &["init", "--peer-address", &peer()]);
+    create(&original, &[]);
+    highwater(["queue", "create", "jobs", "--url", &base(&original)]).ok();
     append_and_wait(&base(&original), "one ");
     original.terminate();
     let mut copy = crate::operations::server(folder.path(), "copy");
@@ -149,6 +151,23 @@ fn copy_with_a_new_address_uploads_nothing_and_a_moved_cluster_continues() {
     copy.options = other.flags("100ms").map(str::to_owned).into();
     copy.restart();
     append_and_wait(&base(&copy), " again");
+
+    // Neither more writes nor a backup of its own make it the owner. The command does.
+    copy.terminate();
+    copy.options.clone_from(&original.options);
+    copy.restart();
+    let error = wait_for("the refusal", || status(&base(&copy))["offsite"]["error"].as_str().map(str::to_owned));
+    assert!(error.contains("highwater backup take-over"), "{error}");
+    for _ in 0..2 {
+        highwater(["backup", "take-over", "--url", &base(&copy)]).ok();
+    }
+    copy.terminate();
+    bucket.replace(&mut copy, &[]);
+    assert_eq!(notes(&copy), "one staging again");
+    let listed = bucket.run(&["backup", "list"], &[]).json();
+    let kept = listed["points"].as_array().into_iter().flatten().find(|point| point["kind"] == "kept");
+    bucket.replace(&mut original, &["--point", kept.and_then(|point| point["id"].as_str()).expect("a kept point")]);
+    assert_eq!(notes(&original), "one two three");
 }
 
 #[test]

@@ -30,6 +30,7 @@ pub(crate) fn routes(context: Context<Handle>) -> Router {
         .route("/v1/admin/cluster/verify", with_allowed_methods("POST", post(verify)))
         .route("/v1/admin/nodes", with_allowed_methods("POST", post(invite)))
         .route("/v1/admin/nodes/{id}/drain", with_allowed_methods("POST, DELETE", post(drain).delete(cancel_drain)))
+        .route("/v1/admin/offsite/take-over", with_allowed_methods("POST", post(take_over_offsite)))
         .route("/v1/admin/clock/accept", with_allowed_methods("POST", post(accept_clock)))
         .with_state(context)
 }
@@ -216,6 +217,12 @@ async fn accept_clock(app: App, head: RequestHead) -> Result<Response, Error> {
     let step_ms = app.service.accept_clock().await.map_err(rejected)?;
     tracing::info!(event = "clock_accepted", step_ms, by = caller_label(&head), "the server follows its system clock");
     Ok(json_response(StatusCode::OK, &ClockAccepted { step_ms }))
+}
+
+async fn take_over_offsite(app: App, head: RequestHead) -> Result<Response, Error> {
+    app.service.take_over_offsite().await.map_err(rejected)?;
+    tracing::info!(event = "offsite_taken_over", by = caller_label(&head), "this cluster owns the off-site backup");
+    Ok(json_response(StatusCode::OK, &serde_json::json!({})))
 }
 
 fn rejected(error: ClusterError) -> Error {

@@ -108,6 +108,8 @@ pub(crate) enum Request {
     QueueVersion7(u32, String, Version7<highwater_queue::Request>),
     /// Since version 9: reserves this much of the cluster's budget for large writes, until the call is cancelled.
     Reserve(u64),
+    /// Since version 10: makes the cluster the owner of its off-site backup. Responds with the result.
+    OffsiteTakeOver,
 }
 
 impl Encode for Request {

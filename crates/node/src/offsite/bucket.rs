@@ -3,7 +3,7 @@
 use super::cipher::{Cipher, Key, Salt, Version, draw_salt};
 use super::error::Error;
 use super::manifest::{Files, Manifest, PackId, Part, Range, are_valid};
-use super::point::{Point, history_name};
+use super::point::{Point, history_name, parse_listing};
 use super::timeout::WithTimeout;
 use crate::api::offsite::History;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ const OWNER_BYTES_MAX: u64 = 4 << 10;
 /// Written and deleted to test the credentials.
 const PROBE: &str = "offsite-probe";
 pub(super) const WORKERS: usize = 8;
-const POINTS: &str = "points";
+pub(super) const POINTS: &str = "points";
 /// The limit on a manifest, far above that of a cluster with the most groups and spools.
 const OBJECT_BYTES_MAX: u64 = 256 << 20;
 
@@ -128,10 +128,16 @@ impl Bucket {
     /// # Errors
     /// The bucket's.
     pub fn points(&self) -> Result<Vec<Point>, Error> {
-        let mut points =
-            Vec::from_iter(self.list(POINTS)?.iter().filter_map(|(name, bytes)| Point::parse(name, *bytes)));
-        points.sort_by_key(|point| (point.time, point.number));
-        Ok(points)
+        Ok(parse_listing(self.list(POINTS)?))
+    }
+
+    /// Writes objects that say all by their names, unless they exist. A bucket with a retention policy refuses a second write.
+    pub(super) fn put_markers(&self, folder: &str, names: impl IntoIterator<Item = String>) -> Result<(), Error> {
+        let listed = self.list(folder)?;
+        for name in names.into_iter().filter(|name| listed.iter().all(|(other, _)| other != name)) {
+            self.put(&format!("{folder}/{name}"), Bytes::from_static(b"\n"))?;
+        }
+        Ok(())
     }
 
     /// The packs of a history with their sizes, including unfinished ones.

@@ -8,7 +8,7 @@ use super::cipher::Version;
 use super::drafts;
 use super::error::Error;
 use super::manifest::{Files, PackId, Part, Range};
-use super::point::{Point, history_name};
+use super::point::{Point, Run, history_name};
 use super::retention::{self, DAY_MS, HOUR_MS};
 use super::round::salt;
 use super::source::Source;
@@ -51,10 +51,16 @@ impl Cleanup {
     }
 
     /// Begins a pass. Rounds from now on may name only new packs and those `in_use`.
-    pub fn begin(&mut self, in_use: &BTreeSet<PackId>, keep_ms: u64, source: &dyn Source) -> Result<(), Error> {
+    pub fn begin(
+        &mut self,
+        run: &Run,
+        in_use: &BTreeSet<PackId>,
+        keep_ms: u64,
+        source: &dyn Source,
+    ) -> Result<(), Error> {
         self.unused = self.bucket.packs(self.history)?.into_keys().filter(|pack| !in_use.contains(pack)).collect();
         let points = self.bucket.points()?;
-        let expired = retention::expired(&points, self.history, source.wall(), keep_ms);
+        let expired = retention::expired_for(run, &points, source.wall(), keep_ms);
         let expired_names = BTreeSet::from_iter(expired.iter().map(Point::name));
         let stays = |point: &Point| point.run.history == self.history && !expired_names.contains(&point.name());
         // Newest first, because those list the most copies of a page.

@@ -52,8 +52,8 @@ pub enum Error {
     },
     /// The server has a new peer address, and the bucket at this URL has writes that it lacks.
     #[error(
-        "{0} has writes that this cluster lacks, and this node has a new peer address, so it is taken for a copy and \
-         uploads nothing. Give `offsite` another prefix on every node, or remove it; see docs/operations/staging.md"
+        "this cluster has no backup. It has new addresses and lacks writes, so it is taken for a copy. If it replaces \
+         the original, run `highwater backup take-over`. Otherwise give `offsite` another prefix than {0}"
     )]
     CopiedCluster(String),
     /// No restore point matches.

@@ -4,6 +4,7 @@ use super::source::{Pinned, Source};
 use crate::api::Unavailable;
 use crate::api::backup::Files;
 use crate::api::offsite::{OffsiteStatus, Position};
+use crate::data_dir::member::Member;
 use crate::data_dir::move_marker;
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
@@ -14,6 +15,7 @@ use highwater_base::Millis;
 use highwater_cluster::PartitionId;
 use highwater_cluster::topology::Topology;
 use highwater_cluster::version::V8;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use tokio::runtime::Runtime;
@@ -99,6 +101,18 @@ impl Source for Live {
 
     fn has_moved(&self) -> bool {
         self.has_moved
+    }
+
+    fn peer_addresses(&self) -> BTreeSet<String> {
+        if !self.handle.is_member() {
+            return BTreeSet::new();
+        }
+        // In a copy, the topology and the members that are down may still have the original's addresses.
+        let routes = self.handle.routes();
+        let heard = routes.up.iter().filter_map(|node| routes.addresses.get(node).cloned());
+        let member = Member::read(&*self.handle.shared.disk, &self.handle.shared.data).ok().flatten();
+        let own = member.and_then(|mut member| member.addresses.remove(&self.handle.identity().node_id));
+        heard.chain(own).collect()
     }
 
     fn position(&mut self, id: PartitionId) -> Result<Position, Unavailable> {

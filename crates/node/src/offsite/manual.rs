@@ -3,6 +3,7 @@
 use super::bucket::Bucket;
 use super::cipher::draw_salt;
 use super::error::Error;
+use super::line::Line;
 use super::manifest::{Files, Manifest, Part};
 use super::packer::{Packer, Sizes};
 use super::point::{Kind, Point, Run};
@@ -68,8 +69,9 @@ pub fn upload_backup(
     let run_began_ms =
         point_with_other_writes(bucket, disk, folder, &backup)?.map(|point| point.time.0.saturating_sub(1));
     let backup::Manifest { cluster_id, node, groups, began_ms, .. } = backup;
-    let run = Run { history, after: 0, began_ms: run_began_ms.unwrap_or(began_ms), id: draw() as u32 };
-    let point = Point { run, number: 1, time: Millis(began_ms), kind: Kind::Manual, bytes: 0 };
+    let run =
+        Run { history, after: 0, began_ms: run_began_ms.unwrap_or(began_ms), id: draw() as u32, line: Line::FIRST };
+    let point = Point { run, number: 1, time: Millis(began_ms), kind: Kind::Manual, bytes: 0, line_ended_at: None };
     let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
     bucket.put_manifest(&point, &draw_salt(&mut draw), &manifest)?;
     Ok(point.id())

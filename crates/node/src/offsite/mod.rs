@@ -13,9 +13,11 @@ mod databases;
 mod download;
 mod drafts;
 mod error;
+mod line;
 mod live;
 mod manifest;
 mod manual;
+mod ownership;
 mod packer;
 mod partition;
 mod point;
@@ -53,4 +55,6 @@ pub fn fuzz(bytes: &[u8]) {
         assert_eq!(point.name().as_bytes(), bytes);
         drop(choose(&[point], None));
     }
+    let names = String::from_utf8_lossy(bytes);
+    drop(choose(&point::parse_listing(names.lines().map(|name| (name.to_owned(), 0))), None));
 }

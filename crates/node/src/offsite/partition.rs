@@ -14,6 +14,7 @@ use crate::shard::Export;
 use bytes::Bytes;
 use highwater_base::planted::{Bug, active};
 use highwater_cluster::PartitionId;
+use highwater_cluster::history::History;
 use highwater_store::mirror::{Source, StoreMirror, TailLimits};
 use std::collections::BTreeSet;
 use std::io;
@@ -42,19 +43,54 @@ pub(super) struct PartitionCopy {
     pub databases: Databases,
     /// Whether the last update met corruption.
     pub is_source_corrupt: bool,
+    /// Whether an update since the last point has dropped writes that the bucket had.
+    pub is_rolled_back: bool,
 }
 
-/// Whether the log of the checkpoint `new` is known to contain that of `old`.
-fn continues(id: PartitionId, old: (Bytes, u64), new: (Bytes, u64)) -> bool {
-    let history = |(bytes, applied)| Some(Meta::of_partition(id, bytes, applied).ok()?.history());
-    let (Some(old), Some(new)) = (history(old), history(new)) else { return false };
-    let last = old.last();
-    last.checksum.is_some() && new.term_at(last.index) == Some(last.term) && !new.contradicts(&old.summary())
+/// A checkpoint's metadata, and its last applied entry.
+type CheckpointMeta = (Bytes, u64);
+
+fn log_of(id: PartitionId, (bytes, applied): CheckpointMeta) -> Option<History> {
+    Some(Meta::of_partition(id, bytes, applied).ok()?.history())
+}
+
+/// Whether the log of the checkpoint `new` contains that of `old`, by their terms and by any checksums that they have.
+pub(super) fn contains_log(id: PartitionId, old: CheckpointMeta, new: CheckpointMeta) -> bool {
+    let (Some(old), Some(new)) = (log_of(id, old), log_of(id, new)) else { return false };
+    new.term_at(old.last().index) == Some(old.last().term) && !new.contradicts(&old.summary())
+}
+
+/// As [`contains_log`], but `old` must have a checksum.
+fn continues(id: PartitionId, old: CheckpointMeta, new: CheckpointMeta) -> bool {
+    log_of(id, old.clone()).is_some_and(|old| old.last().checksum.is_some()) && contains_log(id, old, new)
+}
+
+/// Whether the log of `new` is known to lack entries of `old`.
+fn lacks_entries(id: PartitionId, old: CheckpointMeta, new: CheckpointMeta) -> bool {
+    let (Some(old), Some(new)) = (log_of(id, old), log_of(id, new)) else { return false };
+    new.last().index < old.last().index || new.contradicts(&old.summary())
+}
+
+pub(super) fn export_meta(id: PartitionId, export: &dyn Export) -> io::Result<CheckpointMeta> {
+    let store = store_folder(id);
+    let folder = if id == PartitionId::Pds { &store[PREFIX.len()..] } else { "" };
+    let files =
+        export.list().into_iter().filter_map(|(name, bytes)| Some((name.strip_prefix(folder)?.to_owned(), bytes)));
+    let read = |name: &str, offset, length| export.read(&format!("{folder}{name}"), offset, length);
+    Ok(Source { files: files.collect(), read: &read }.read_index(id.owner())?.meta())
 }
 
 impl PartitionCopy {
     pub fn new(id: PartitionId, files: Files) -> Self {
-        Self { id, files, mirror: None, origin: None, databases: Databases::default(), is_source_corrupt: false }
+        Self {
+            id,
+            files,
+            mirror: None,
+            origin: None,
+            databases: Databases::default(),
+            is_source_corrupt: false,
+            is_rolled_back: false,
+        }
     }
 
     /// Uploads what the bucket lacks. Returns the number of bytes that are corrupt in the checkpoint and not in the bucket.
@@ -147,6 +183,8 @@ impl PartitionCopy {
             self.databases.apply(&changes);
         }
         if is_other_replica && !continues(self.id, mirror.meta(), changes.meta()) && !active(Bug::OffsiteTrustsNames) {
+            // The PDS is restored on its own, and on purpose.
+            self.is_rolled_back |= self.id != PartitionId::Pds && lacks_entries(self.id, mirror.meta(), changes.meta());
             self.keep_only_equal(source)?;
         }
         self.origin = Some(origin);

@@ -1,9 +1,10 @@
-//! Restore points, and which one a restore takes. A manifest's name says all that this needs, so a listing is enough.
+//! Restore points, and which one a restore takes. The names in one listing say all that this needs.
 
 use super::error::Error;
+use super::line::{self, Line};
 use crate::api::offsite::History;
 use highwater_base::Millis;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -20,6 +21,7 @@ pub(super) struct Run {
     pub after: u64,
     pub began_ms: u64,
     pub id: u32,
+    pub line: Line,
 }
 
 /// What a restore point is.
@@ -61,6 +63,8 @@ pub struct Point {
     pub kind: Kind,
     /// The size of the manifest.
     pub(super) bytes: u64,
+    /// When another line continued or replaced its own, if that has had no point since.
+    pub(super) line_ended_at: Option<Millis>,
 }
 
 pub(super) fn history_name(history: History) -> String {
@@ -80,6 +84,16 @@ impl Point {
         history_name(self.run.history)
     }
 
+    /// The name of its line within its history. A cluster begins a new one when it moves, or takes the backup over.
+    #[must_use]
+    pub fn line(&self) -> String {
+        format!("{:05x}", self.run.line.0)
+    }
+
+    pub(super) fn is_in_line_of(&self, run: &Run) -> bool {
+        self.run.history == run.history && self.run.line == run.line
+    }
+
     pub(super) fn name(&self) -> String {
         let Run { after, began_ms, .. } = self.run;
         format!("{}-{after}-{began_ms}-{}-{}-{}", self.history(), self.id(), self.time.0, self.kind.name())
@@ -91,10 +105,11 @@ impl Point {
         let decimal = |text: &str| text.parse().ok().filter(|number: &u64| *number <= NUMBER_MAX);
         let history = History { restores: decimal(restores)?, nonce: u64::from_str_radix(nonce, 16).ok()? };
         let id = u32::from_str_radix(id, 16).ok()?;
-        let run = Run { history, after: decimal(after)?, began_ms: decimal(began_ms)?, id };
+        let run = Run { history, after: decimal(after)?, began_ms: decimal(began_ms)?, id, line: Line::FIRST };
         let kinds = [Kind::Complete, Kind::Partial, Kind::Kept, Kind::Manual];
         let kind = kinds.into_iter().find(|known| known.name() == kind)?;
-        let point = Self { run, number: decimal(number)?, time: Millis(decimal(time)?), kind, bytes };
+        let point =
+            Self { run, number: decimal(number)?, time: Millis(decimal(time)?), kind, bytes, line_ended_at: None };
         (point.name() == name).then_some(point)
     }
 
@@ -106,13 +121,14 @@ impl Point {
     /// Whether `other` is an earlier point of the same server.
     pub(super) fn follows(&self, other: &Self) -> bool {
         let end = if other.run == self.run { self.number } else { self.run.after + 1 };
-        other.run.history == self.run.history && other.number < end
+        let may_lead_here = other.run.line == self.run.line || other.line_ended_at.is_some();
+        other.run.history == self.run.history && may_lead_here && other.number < end
     }
 
     /// Whether `run` took over from this point. A deposed leader's last manifest may arrive after that.
     fn is_continued_by(&self, run: &Run) -> bool {
         let arrived_late = self.number == run.after + 1 && self.time.0 <= run.began_ms + SKEW_MS && *run > self.run;
-        run.history == self.run.history && (self.number == run.after || arrived_late)
+        self.is_in_line_of(run) && (self.number == run.after || arrived_late)
     }
 
     /// Whether another server wrote this while `run` was writing.
@@ -124,8 +140,26 @@ impl Point {
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(self.time.0));
-        write!(f, "{} ({time}, history {})", self.id(), self.history())
+        write!(f, "{} ({time}, history {}, line {})", self.id(), self.history(), self.line())
     }
+}
+
+/// The points among these names and sizes, by their time.
+pub(super) fn parse_listing(listing: impl IntoIterator<Item = (String, u64)>) -> Vec<Point> {
+    let mut points = Vec::new();
+    let mut markers = BTreeSet::new();
+    for (name, bytes) in listing {
+        if let Some(point) = Point::parse(&name, bytes) {
+            points.push(point);
+        } else {
+            markers.insert(name);
+        }
+    }
+    if !markers.is_empty() {
+        line::apply_markers(&mut points, &markers);
+    }
+    points.sort_by_key(|point| (point.time, point.number));
+    points
 }
 
 pub(super) fn last_of_each_run(points: &[Point]) -> BTreeMap<Run, Point> {
@@ -141,13 +175,32 @@ pub(super) fn last_of_each_run(points: &[Point]) -> BTreeMap<Run, Point> {
 
 /// The newest point of each server: those that no other run has continued.
 pub(super) fn tips(points: &[Point]) -> Vec<Point> {
+    tips_at(points, None)
+}
+
+/// As [`tips`]. A line that ended after the time `at` was still live then.
+fn tips_at(points: &[Point], at: Option<Millis>) -> Vec<Point> {
     let last = last_of_each_run(points);
     let is_continued = |point: &Point| {
-        let first = Run { history: point.run.history, after: point.number.saturating_sub(1), began_ms: 0, id: 0 };
+        let first = Run {
+            history: point.run.history,
+            after: point.number.saturating_sub(1),
+            began_ms: 0,
+            id: 0,
+            line: Line::FIRST,
+        };
         let end = Run { after: point.number + 1, ..first };
         last.range(first..end).any(|(run, _)| point.is_continued_by(run))
     };
-    last.values().filter(|point| !is_continued(point)).copied().collect()
+    let is_superseded = |point: &Point| {
+        let ended_at = |point: &Point| point.line_ended_at.filter(|ended_at| at.is_none_or(|at| *ended_at <= at));
+        // Until its successor has a point, a line that has ended is the newest that there is.
+        let outlives = |other: &Point, end| {
+            other.run.history == point.run.history && ended_at(other).is_none_or(|later| later > end)
+        };
+        ended_at(point).is_some_and(|end| last.values().any(|other| outlives(other, end)))
+    };
+    last.values().filter(|point| !is_continued(point) && !is_superseded(point)).copied().collect()
 }
 
 /// The name of a server's history in this bucket. A new one counts more restores than any other, even if it began with
@@ -189,16 +242,17 @@ pub fn lines_after(points: &[Point], at: Millis) -> [Vec<Point>; 2] {
 
 /// The newest restore point, or the newest up to the time `at`.
 /// # Errors
-/// `NoPoint`, or `Ambiguous` if two servers wrote at the same time, or the times contradict the order.
+/// `NoPoint`, or `Ambiguous` if two lines are live, two servers wrote at the same time, or the times contradict the order.
 pub fn choose(points: &[Point], at: Option<Millis>) -> Result<Point, Error> {
     let candidates = Vec::from_iter(points.iter().filter(|point| at.is_none_or(|at| point.time <= at)).copied());
-    let tips = tips(&candidates);
+    let tips = tips_at(&candidates, at);
     let newest = *tips.iter().max_by_key(|point| point.time).ok_or(Error::NoPoint)?;
     let is_rival = |other: &&Point| {
         let is_further = other.run.history == newest.run.history && other.number > newest.number;
+        let is_other_line = other.run.history == newest.run.history && other.run.line != newest.run.line;
         let is_restored_later = other.run.history.restores > newest.run.history.restores;
         // A manual point has a history of its own. Its run overlaps only a point whose writes it lacks.
-        other.overlaps(&newest.run) || newest.kind != Kind::Manual && (is_further || is_restored_later)
+        other.overlaps(&newest.run) || newest.kind != Kind::Manual && (is_further || is_other_line || is_restored_later)
     };
     let rivals = Vec::from_iter(tips.iter().filter(is_rival));
     if rivals.is_empty() {

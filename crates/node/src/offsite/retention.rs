@@ -1,12 +1,28 @@
 //! Decides which restore points expire.
 
-use super::point::{Kind, Point, last_of_each_run, tips};
+use super::line;
+use super::point::{Kind, Point, Run, last_of_each_run, tips};
 use crate::api::offsite::History;
 use highwater_base::Millis;
 use highwater_base::planted::{Bug, active};
 
 pub(super) const HOUR_MS: u64 = 3_600_000;
 pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// The points that a run deletes: those of its own line, and of lines that have ended. Another live line has its own uploader.
+pub(super) fn expired_for(run: &Run, all: &[Point], now: Millis, keep_ms: u64) -> Vec<Point> {
+    let (others, own): (Vec<Point>, Vec<Point>) =
+        all.iter().partition(|point| point.run.history == run.history && point.run.line != run.line);
+    let mut found = expired(&own, run.history, now, keep_ms);
+    // Each line ages by itself. The points of two that ran side by side are in no order of time.
+    for head in line::heads(&others).into_iter().filter(|head| head.line_ended_at.is_some()) {
+        let is_ended = |point: &Point| point.is_in_line_of(&head.run);
+        let later = own.iter().copied().filter(|point| point.number > head.number);
+        let points = Vec::from_iter(others.iter().copied().filter(is_ended).chain(later));
+        found.extend(expired(&points, run.history, now, keep_ms).into_iter().filter(is_ended));
+    }
+    found
+}
 
 /// The points of `history` to delete, oldest first.
 ///

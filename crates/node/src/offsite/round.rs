@@ -5,6 +5,7 @@ use super::cipher::{Salt, draw_salt};
 use super::drafts;
 use super::error::Error;
 use super::manifest::{Files, Manifest, PackId, Part, Range};
+use super::ownership::{self, Start};
 use super::packer::{Packer, Sizes};
 use super::partition::PartitionCopy;
 use super::point::{Kind, Point, Run, is_replaced, ranked, tips};
@@ -70,6 +71,8 @@ pub(super) struct Rounds {
     /// When a run last ended because a database was deleted.
     deletion_at: Option<u64>,
     pub is_shared: bool,
+    /// The addresses with which the line was last recorded.
+    recorded: Option<BTreeSet<String>>,
 }
 
 pub(super) fn salt(source: &mut dyn Source) -> Salt {
@@ -109,17 +112,22 @@ fn history_of(cluster: &ClusterFile, source: &mut dyn Source) -> Result<History,
 }
 
 impl Rounds {
-    /// Begins a run after the newest point of the node's history.
-    pub fn begin(bucket: &Bucket, cluster: &ClusterFile, sizes: Sizes, source: &mut dyn Source) -> Result<Self, Error> {
+    /// Begins a run after the newest point of the cluster's line. See [`ownership::settle`].
+    pub fn begin(
+        bucket: &Bucket,
+        cluster: &ClusterFile,
+        sizes: Sizes,
+        takes_over: bool,
+        source: &mut dyn Source,
+    ) -> Result<Self, Error> {
         bucket.claim(&cluster.cluster_id, &mut || source.draw())?;
         let points = bucket.points()?;
         let history = ranked(&points, history_of(cluster, source)?);
-        let own = points.into_iter().filter(|point| point.run.history == history);
-        let point = own.max_by_key(|point| (point.order(), point.kind == Kind::Kept));
-        let after = point.map_or(0, |point| point.number);
+        let own = Vec::from_iter(points.into_iter().filter(|point| point.run.history == history));
+        let Start { line, base: point, after } = ownership::settle(bucket, &own, takes_over, source)?;
         let mut rounds = Self {
             bucket: bucket.clone(),
-            run: Run { history, after, began_ms: source.wall().0, id: source.draw() as u32 },
+            run: Run { history, after, began_ms: source.wall().0, id: line.run_id(source.draw()), line },
             point,
             manifest: Manifest {
                 cluster_id: cluster.cluster_id.clone(),
@@ -140,9 +148,12 @@ impl Rounds {
             fault_since: None,
             deletion_at: None,
             is_shared: false,
+            recorded: None,
         };
         if let Some(point) = point {
             rounds.is_manifest_lost = is_damaged(rounds.load(point, source))?;
+            // A new or ended line needs a point even without a new write.
+            rounds.is_manifest_lost |= point.run.line != line || point.line_ended_at.is_some();
         }
         for (id, files) in drafts::read(bucket, history, after)? {
             rounds.copies.insert(name_of(id), PartitionCopy::new(id, files));
@@ -156,13 +167,8 @@ impl Rounds {
             let saved = manifest.parts.get(&name_of(id)).and_then(|part| part.position);
             saved.is_some_and(|saved| source.position(id).is_ok_and(|now| now.is_rolled_back_from(&saved.to_actual())))
         });
-        // A cluster that has moved has all that it backed up. A copy's points would pass for the original's newest.
-        if is_rolled_back && source.has_moved() {
-            return Err(Error::CopiedCluster(self.bucket.url()));
-        }
-        if (is_rolled_back || source.looks_restored()) && point.kind != Kind::Kept {
-            self.bucket.put_manifest(&Point { kind: Kind::Kept, ..point }, &salt(source), &manifest)?;
-            tracing::warn!(event = "offsite_point_kept", %point, "the bucket may have writes that this server lacks; that restore point will not expire");
+        if is_rolled_back || source.looks_restored() {
+            ownership::keep(&self.bucket, &point, source)?;
         }
         for (name, part) in manifest.parts {
             let Some(id) = PartitionId::from_name(&name) else { continue };
@@ -188,6 +194,28 @@ impl Rounds {
         self.ranges().map(|range| range.pack).chain(self.usage.values().flat_map(Usage::keys).copied()).collect()
     }
 
+    fn last_number(&self) -> u64 {
+        self.point.map_or(0, |point| point.number).max(self.run.after)
+    }
+
+    /// Writes what must be in the bucket before the next manifest.
+    fn prepare_point(&mut self, source: &mut dyn Source) -> Result<(), Error> {
+        if self.copies.values().any(|copy| copy.is_rolled_back)
+            && let Some(point) = &self.point
+        {
+            ownership::keep(&self.bucket, point, source)?;
+        }
+        for copy in self.copies.values_mut() {
+            copy.is_rolled_back = false;
+        }
+        let addresses = source.peer_addresses();
+        if self.is_manifest_lost || self.recorded.as_ref() != Some(&addresses) {
+            ownership::record(&self.bucket, &self.run, &addresses)?;
+            self.recorded = Some(addresses);
+        }
+        Ok(())
+    }
+
     fn has_written(&self) -> bool {
         self.point.is_some_and(|point| point.run == self.run)
     }
@@ -195,9 +223,12 @@ impl Rounds {
     /// Looks for the newest manifest, and for those of other servers.
     fn audit_points(&mut self, source: &dyn Source) -> Result<(), Error> {
         let points = self.bucket.points()?;
+        // It also differs if a copy has ended this line. The next point then shows that the original still runs.
         self.is_manifest_lost |= self.point.is_some_and(|own| !points.contains(&own));
         let is_recent = |point: &Point| source.wall().0.abs_diff(point.time.0) < HOUR_MS;
-        let has_rival = self.has_written() && tips(&points).iter().any(|tip| tip.overlaps(&self.run) && is_recent(tip));
+        let is_other_line = |tip: &Point| tip.run.history == self.run.history && tip.run.line != self.run.line;
+        let is_rival = |tip: &Point| is_other_line(tip) || (tip.overlaps(&self.run) && is_recent(tip));
+        let has_rival = self.has_written() && tips(&points).iter().any(is_rival);
         self.is_shared = has_rival || is_replaced(&points, self.run.history);
         self.rivals_checked_at = source.monotonic();
         Ok(())
@@ -402,13 +433,14 @@ impl Rounds {
         if let Some(pack) = usage.values().flat_map(Usage::keys).find(|pack| self.packer.lost.contains(*pack)) {
             return Err(Error::Missing(super::bucket::pack_name(self.run.history, *pack)));
         }
+        self.prepare_point(source)?;
         if source.term() != Some(term) {
             return Err(Error::Deposed);
         }
         self.end_run_before_deletion(time, source);
         let kind = if manifest.defects().is_empty() { Kind::Complete } else { Kind::Partial };
-        let number = self.point.map_or(0, |point| point.number) + 1;
-        let point = Point { run: self.run, number, time, kind, bytes: 0 };
+        let number = self.last_number() + 1;
+        let point = Point { run: self.run, number, time, kind, bytes: 0, line_ended_at: None };
         assert!(number > self.run.after, "a point's number is above those of the run that it continues");
         assert!(self.packer.is_flushed() || active(Bug::OffsiteManifestFirst), "a manifest is written after its packs");
         let written = self.bucket.put_manifest(&point, &salt(source), &manifest);
@@ -435,7 +467,8 @@ impl Rounds {
         let now = source.monotonic();
         let is_due = has_deletion && self.deletion_at.is_none_or(|at| now >= at + DELETION_GAP_MS);
         if let Some(newest) = self.point.filter(|_| is_due && self.has_written()) {
-            self.run = Run { after: newest.number, began_ms: time.0, id: source.draw() as u32, ..self.run };
+            self.run =
+                Run { after: newest.number, began_ms: time.0, id: self.run.line.run_id(source.draw()), ..self.run };
             self.deletion_at = Some(now);
         }
     }
@@ -536,6 +569,7 @@ impl Rounds {
             self.copies.remove(&name);
             return Ok((Part { position: Some(position), ..Part::default() }, Usage::new()));
         };
+        let after = self.last_number();
         let copy = self.copies.entry(name.clone()).or_insert_with(|| PartitionCopy::new(id, Files::new()));
         let uploaded_bytes = || self.bucket.counters.uploaded_bytes.load(Ordering::Relaxed);
         let before = uploaded_bytes();
@@ -546,7 +580,6 @@ impl Rounds {
         let lost_bytes = updated?;
         if uploaded_bytes() - before > self.sizes.pack_bytes as u64 * DRAFT_PACKS_MIN {
             self.packer.flush()?;
-            let after = self.point.map_or(0, |point| point.number);
             drafts::write(&self.bucket, self.run.history, (after, source.wall()), id, &copy.files, &salt(source))?;
         }
         let fault =

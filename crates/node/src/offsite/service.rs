@@ -7,8 +7,12 @@ use super::uploader::{Options, POLL_MS, Uploader};
 use crate::api::offsite::OffsiteStatus;
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::handle::Handle;
+use crate::handle::cluster::ClusterError;
+use crate::handle::forward::{Request, Retry};
 use crate::threads::backups::OffsiteRequest;
 use highwater_base::NodeId;
+use highwater_cluster::version::V10;
+use highwater_cluster::{PartitionId, Rejection};
 use std::io;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
@@ -62,6 +66,10 @@ impl Service {
                 let pause_ms = uploader.step(&mut live).unwrap_or_else(|| follow_leader(&mut uploader, &mut live));
                 match requests.recv_timeout(Duration::from_millis(pause_ms)) {
                     Ok(OffsiteRequest::Flush(reply)) => _ = flush_for([reply], &mut uploader, &mut live),
+                    Ok(OffsiteRequest::TakeOver(reply)) => {
+                        let result = uploader.take_over(&mut live);
+                        drop(reply.send(result.map_err(|error| error.to_string())));
+                    }
                     Ok(OffsiteRequest::Stop) | Err(RecvTimeoutError::Disconnected) => break,
                     Err(RecvTimeoutError::Timeout) => {}
                 }
@@ -86,6 +94,20 @@ impl Service {
 }
 
 impl Handle {
+    /// See [`Uploader::take_over`]. Any node takes the call, and repeating it changes nothing.
+    /// # Errors
+    /// `Conflict` if there is no off-site backup, or its round fails.
+    pub async fn take_over_offsite(&self) -> Result<(), ClusterError> {
+        if !self.routes().topology.supports(V10) {
+            return Err(Rejection::Conflict("a takeover needs every node to be upgraded".to_owned()).into());
+        }
+        let local = || async { Ok(self.shared.backups.take_over_offsite().await) };
+        let result = self
+            .routed(self.number_of(PartitionId::Control), Retry::SNAPSHOT, || Request::OffsiteTakeOver, local)
+            .await?;
+        Ok(result.map_err(Rejection::Conflict)?)
+    }
+
     /// See [`OffsiteStatus::lag_ms_max`]. `None` without an off-site backup.
     #[must_use]
     pub fn offsite_lag_ms_max(&self) -> Option<u64> {
@@ -97,7 +119,7 @@ impl Handle {
 fn waiting(requests: &Receiver<OffsiteRequest>) -> impl Iterator<Item = oneshot::Sender<bool>> {
     requests.try_iter().filter_map(|request| match request {
         OffsiteRequest::Flush(reply) => Some(reply),
-        OffsiteRequest::Stop => None,
+        OffsiteRequest::TakeOver(_) | OffsiteRequest::Stop => None,
     })
 }
 

@@ -6,6 +6,7 @@ use crate::shard::Export;
 use highwater_base::Millis;
 use highwater_cluster::PartitionId;
 use highwater_cluster::topology::Topology;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The result of [`Source::pin`].
@@ -34,6 +35,11 @@ pub trait Source {
     /// Whether the node has a new peer address, and has not seen a complete backup since.
     fn has_moved(&self) -> bool {
         false
+    }
+
+    /// The peer addresses of this node and of the members that it hears. None for a single server.
+    fn peer_addresses(&self) -> BTreeSet<String> {
+        BTreeSet::new()
     }
 
     /// A position that covers every write acknowledged before the call.

@@ -145,11 +145,11 @@ fn the_golden_manifest_and_pack_of_version_2_are_read() {
 }
 
 fn run(after: u64, began_ms: u64) -> Run {
-    Run { history: History::default(), after, began_ms, id: after as u32 }
+    Run { history: History::default(), after, began_ms, id: after as u32, line: line::Line::FIRST }
 }
 
 fn point(run: Run, number: u64, time_ms: u64) -> Point {
-    Point { run, number, time: Millis(time_ms), kind: Kind::Complete, bytes: 0 }
+    Point { run, number, time: Millis(time_ms), kind: Kind::Complete, bytes: 0, line_ended_at: None }
 }
 
 #[test]
@@ -218,4 +218,37 @@ fn an_earlier_release_takes_a_stored_position_for_another_replica_without_a_roll
     let stored = actual.to_stored();
     assert!(stored.origin != actual.origin && !actual.is_rolled_back_from(&stored));
     assert_eq!((stored.to_actual(), actual.to_actual()), (actual, actual));
+}
+
+#[test]
+fn ended_line_is_live_again_after_its_next_point() {
+    // Stored names: a move or a copy at 20 s, a write of the original at 30 s, and its takeover at 50 s.
+    let names = [
+        "0-0000000000000000-0-1000-11111111-1-10000-complete",
+        "line-0-0000000000000000-00000-ended-1-20000",
+        "line-0-0000000000000000-aaaaa",
+        "0-0000000000000000-1-20000-aaaaa001-2-21000-complete",
+        "0-0000000000000000-0-1000-11111111-2-30000-complete",
+        "0-0000000000000000-2-40000-aaaaa002-3-41000-complete",
+        "line-0-0000000000000000-00000-ended-2-50000",
+        "line-0-0000000000000000-aaaaa-ended-3-50000",
+        "line-0-0000000000000000-bbbbb",
+        "0-0000000000000000-3-50000-bbbbb001-4-51000-complete",
+    ];
+    let chosen = |count: usize, at_ms: Option<u64>| {
+        let points = point::parse_listing(names[..count].iter().map(|name| ((*name).to_owned(), 0)));
+        choose(&points, at_ms.map(Millis)).ok().map(|point| point.line())
+    };
+    for (count, at_ms, expected) in [
+        (3, None, Some("00000")),
+        (4, None, Some("aaaaa")),
+        (5, None, None),
+        (6, None, None),
+        (9, None, None),
+        (10, None, Some("bbbbb")),
+        (10, Some(15_000), Some("00000")),
+        (10, Some(25_000), None),
+    ] {
+        assert_eq!(chosen(count, at_ms).as_deref(), expected, "{count} names, at {at_ms:?}");
+    }
 }

@@ -56,8 +56,10 @@ pub struct Uploader {
     is_pending: bool,
     round_due: u64,
     failing_since: Option<u64>,
-    /// Whether a round has found the cluster to be a copy. Its own writes would hide that from a later one.
+    /// Whether a round has found the cluster to be a copy. Only a takeover changes that.
     is_copy: bool,
+    /// Set during [`Self::take_over`].
+    takes_over: bool,
     status: OffsiteStatus,
 }
 
@@ -83,6 +85,7 @@ impl Uploader {
             round_due: now,
             failing_since: None,
             is_copy: false,
+            takes_over: false,
             status,
         }
     }
@@ -118,6 +121,19 @@ impl Uploader {
             Err(Error::Partition { .. } | Error::Deposed) => None,
             Err(_) => Some(false),
         }
+    }
+
+    /// Makes this cluster the one that a restore returns, and runs a round. The last point of every other is kept.
+    /// # Errors
+    /// That of the round, or `Deposed` if another node uploads.
+    pub fn take_over(&mut self, source: &mut dyn Source) -> Result<(), Error> {
+        self.session = None;
+        self.is_copy = false;
+        self.round_due = 0;
+        self.takes_over = true;
+        let result = self.upload_if_due(source);
+        self.takes_over = false;
+        result.unwrap_or(Err(Error::Deposed))
     }
 
     /// `None` if another node uploads.
@@ -190,7 +206,7 @@ impl Uploader {
         let session = match &mut self.session {
             Some(session) => session,
             empty => {
-                let rounds = Rounds::begin(&self.bucket, &self.cluster, sizes, source)?;
+                let rounds = Rounds::begin(&self.bucket, &self.cluster, sizes, self.takes_over, source)?;
                 let cleanup = Cleanup::new(self.bucket.clone(), rounds.run.history, now);
                 let scrub = Scrub::new(rounds.run.id, now);
                 empty.insert(Session { term, rounds, scrub, cleanup, cleanup_due: now + CLEANUP_DELAY_MS.min(keep_ms) })
@@ -258,7 +274,7 @@ impl Session {
             self.rounds.verify_manifest()?;
             let in_use = self.rounds.packs_in_use();
             self.scrub.begin(&in_use, source.monotonic());
-            self.cleanup.begin(&in_use, keep_ms, source)?;
+            self.cleanup.begin(&self.rounds.run, &in_use, keep_ms, source)?;
         }
         let mut steps = 0;
         while self.cleanup.is_running() && (steps < CLEANUP_STEPS_MIN || source.monotonic() < until) {

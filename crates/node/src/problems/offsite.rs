@@ -19,7 +19,8 @@ pub(super) fn add_problems(status: &OffsiteStatus, list: &mut List) {
     }
     if status.shared {
         let message = format!(
-            "another server also backs up to {}, and may have replaced this one; stop one of them, or give it another prefix",
+            "another server also backs up to {}, and may have replaced this one; stop one of them, or give it \
+             another prefix. Then run `highwater backup take-over` on the one that stays",
             status.url
         );
         list.add(&kind::OFFSITE_SHARED, SCOPE, message);

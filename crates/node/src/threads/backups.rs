@@ -38,6 +38,8 @@ pub(crate) struct Backups {
 pub(crate) enum OffsiteRequest {
     /// Run a round now, and reply whether it was complete. A node that does not upload sends no reply.
     Flush(oneshot::Sender<bool>),
+    /// Take the backup over, and reply with the result of the first round.
+    TakeOver(oneshot::Sender<Result<(), String>>),
     Stop,
 }
 
@@ -47,6 +49,14 @@ impl Backups {
         let (reply, flushed) = oneshot::channel();
         self.offsite_requests.get()?.send(OffsiteRequest::Flush(reply)).ok()?;
         flushed.await.ok()
+    }
+
+    /// See [`OffsiteRequest::TakeOver`].
+    pub async fn take_over_offsite(&self) -> Result<(), String> {
+        let requests = self.offsite_requests.get().ok_or("there is no off-site backup; set `offsite` on every node")?;
+        let (reply, result) = oneshot::channel();
+        drop(requests.send(OffsiteRequest::TakeOver(reply)));
+        result.await.unwrap_or_else(|_| Err("the node that uploads is stopping".to_owned()))
     }
 
     pub fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Session>>> {

@@ -59,7 +59,7 @@ mod world;
 pub use capture::{Captured, check_capture_locks};
 pub use databases::{Databases, Tenants};
 pub use forks::{Branches, Forks};
-pub use offsite::{offsite_scenario, run_offsite};
+pub use offsite::{offsite_scenario, run_offsite, run_offsite_clones};
 pub use pds_workload::Pds;
 pub use queues::Queues;
 pub use streams::Streams;

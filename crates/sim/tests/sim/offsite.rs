@@ -2,7 +2,7 @@
 
 use crate::cluster::explore;
 use crate::planted::search;
-use crate::scenarios::OFFSITE;
+use crate::scenarios::{OFFSITE, OFFSITE_CLONES};
 use highwater_base::planted::Bug;
 use highwater_sim::Invariant::{self, *};
 use highwater_sim::cluster::offsite_scenario;
@@ -29,6 +29,11 @@ fn every_restore_point_has_the_writes_before_its_round() {
         "older copy restored",
     ];
     explore(OFFSITE, &expected);
+}
+
+#[test]
+fn default_restore_never_returns_a_copy_of_a_cluster_that_wrote_later() {
+    explore(OFFSITE_CLONES, &["only a queue was written to", "a restore asked for the line"]);
 }
 
 #[test]

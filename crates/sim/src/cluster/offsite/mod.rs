@@ -1,5 +1,6 @@
 //! Scenarios of the off-site backup. Every manifest is restored when it appears, and again at the end.
 
+mod clones;
 mod extras;
 mod shop;
 mod site;
@@ -25,6 +26,8 @@ use site::{DAY_MS, Site, open, restore_onto, served_from, server_on};
 use std::path::Path;
 use std::sync::Arc;
 use store::Fault;
+
+pub use clones::run_offsite_clones;
 
 type Scenario = fn(&mut Site<'_>) -> Checked;
 

@@ -110,6 +110,16 @@ pub(super) fn jobs(cluster: &mut Cluster) -> Checked<BTreeSet<Item>> {
     Ok(items)
 }
 
+impl Shop {
+    pub fn send_job(&mut self, cluster: &mut Cluster, number: u64) {
+        let Some(primary) = cluster.leader(spool_partition(SPOOL)) else { return };
+        let message = Message { content: Content { body: record(number), ..Content::default() }, ..Message::default() };
+        let request = Request::Send(Batch::new(vec![message]).expect("a valid message"));
+        let send = |token| Input::Queue { token, spool: SPOOL, queue: "q".to_owned(), request };
+        self.pending.insert(cluster.request(primary, send), Item::Job(number));
+    }
+}
+
 impl Workload for Shop {
     fn act(&mut self, cluster: &mut Cluster) -> Checked {
         let path = PATHS[cluster.random.below(4) as usize];
@@ -151,12 +161,8 @@ impl Workload for Shop {
         };
         let Some(item) = self.pending.remove(&token).filter(|_| is_acknowledged) else { return Ok(()) };
         self.acknowledged.insert(item);
-        if let (Item::Order(_, number), Some(primary)) = (item, cluster.leader(spool_partition(SPOOL))) {
-            let message =
-                Message { content: Content { body: record(number), ..Content::default() }, ..Message::default() };
-            let request = Request::Send(Batch::new(vec![message]).expect("a valid message"));
-            let send = |token| Input::Queue { token, spool: SPOOL, queue: "q".to_owned(), request };
-            self.pending.insert(cluster.request(primary, send), Item::Job(number));
+        if let Item::Order(_, number) = item {
+            self.send_job(cluster, number);
         }
         Ok(())
     }

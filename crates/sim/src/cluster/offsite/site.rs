@@ -32,6 +32,8 @@ pub(super) struct Site<'a> {
     pub store: Arc<Store>,
     pub key: Option<Key>,
     pub clocks: Clocks,
+    /// What the peer addresses that the uploaders see begin with, if they see any.
+    pub network: Option<&'static str>,
     /// By node, with the ID of its process.
     pub uploaders: BTreeMap<u64, (u64, Uploader)>,
     /// The points that this site wrote, and what each restored then.
@@ -49,6 +51,11 @@ pub(super) fn server_on(disk: SimDisk, seed: u64) -> Cluster {
     cluster.disks = BTreeMap::from([(node, disk)]);
     cluster.schedule.after(0, Event::Start(node));
     cluster
+}
+
+/// Whether a point is listed, whatever has become of its line.
+pub(super) fn is_among(point: &Point, points: &[Point]) -> bool {
+    points.iter().any(|other| (other.time, other.kind) == (point.time, point.kind) && other.id() == point.id())
 }
 
 pub(super) fn open(bucket: &Bucket, point: Point) -> Result<Backup, Error> {
@@ -71,7 +78,7 @@ pub(super) fn served_from(disk: SimDisk) -> Checked<BTreeSet<Item>> {
 impl<'a> Site<'a> {
     pub fn new(cluster: &'a mut Cluster, store: Arc<Store>, key: Option<Key>) -> Self {
         let (shop, clocks, uploaders, written, seen_at) = Default::default();
-        Self { cluster, shop, store, key, clocks, uploaders, written, seen_at }
+        Self { cluster, shop, store, key, clocks, network: None, uploaders, written, seen_at }
     }
 
     /// The bucket as it is now. Reading it is not counted, and does not fail.
@@ -115,12 +122,20 @@ impl<'a> Site<'a> {
     pub fn step(&mut self) -> Checked<Option<OffsiteStatus>> {
         let mut status = None;
         for (node, process) in Vec::from_iter(self.cluster.up.iter().map(|(node, process)| (*node, process.id))) {
-            status = self.step_node(node, process)?.or(status);
+            status = self.step_node(node, process, false)?.or(status);
         }
         Ok(status)
     }
 
-    fn step_node(&mut self, node: u64, process: u64) -> Checked<Option<OffsiteStatus>> {
+    /// Runs `backup take-over`.
+    pub fn take_over(&mut self) -> Checked {
+        for (node, process) in Vec::from_iter(self.cluster.up.iter().map(|(node, process)| (*node, process.id))) {
+            self.step_node(node, process, true)?;
+        }
+        self.catch_up()
+    }
+
+    fn step_node(&mut self, node: u64, process: u64, takes_over: bool) -> Checked<Option<OffsiteStatus>> {
         let acknowledged = self.shop.acknowledged.clone();
         let extras = self.shop.extras.as_ref().map(|extras| (extras.acknowledged_forks.clone(), extras.firehose_seq()));
         let began = self.now();
@@ -149,21 +164,23 @@ impl<'a> Site<'a> {
             node,
             process,
             clocks: self.clocks,
+            network: self.network,
             checked: Ok(()),
         };
-        let uploads = uploader.step(&mut source).is_some();
+        let uploads =
+            if takes_over { uploader.take_over(&mut source).is_ok() } else { uploader.step(&mut source).is_some() };
         let wall = source.wall();
         source.checked?;
         let status = uploader.status(self.now());
         self.uploaders.insert(node, (process, uploader));
         let after = self.points();
-        for point in after.iter().filter(|point| point.kind != Kind::Kept && !before.contains(point)) {
+        for point in after.iter().filter(|point| point.kind != Kind::Kept && !is_among(point, &before)) {
             self.check_new_point(*point, &acknowledged)?;
             if let Some((forks, seq)) = extras.as_ref().filter(|_| point.kind == Kind::Complete) {
                 self.check_extras(*point, forks, *seq)?;
             }
         }
-        if before.iter().any(|point| !after.contains(point)) {
+        if before.iter().any(|point| !is_among(point, &after)) {
             self.cluster.trace.count("point expired");
             self.check_last_complete_stays()?;
         }
@@ -228,7 +245,7 @@ impl<'a> Site<'a> {
 
     pub fn check_last_complete_stays(&self) -> Checked {
         let last = self.written.iter().map(|(point, _)| point).rfind(|point| point.kind == Kind::Complete);
-        hold(Invariant::BackupIsKept, last.is_none_or(|last| self.points().contains(last)), || {
+        hold(Invariant::BackupIsKept, last.is_none_or(|last| is_among(last, &self.points())), || {
             format!("{last:?} is gone")
         })
     }

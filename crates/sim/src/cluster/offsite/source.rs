@@ -13,7 +13,7 @@ use highwater_node::Unavailable;
 use highwater_node::offsite::{OffsiteStatus, Position, Source};
 use highwater_node::shard::{Answer, Export, Input, request};
 use highwater_node::threadless::ThreadlessNode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, mpsc};
 
@@ -34,6 +34,7 @@ pub(super) struct NodeSource<'a> {
     pub node: u64,
     pub process: u64,
     pub clocks: Clocks,
+    pub network: Option<&'static str>,
     /// The first invariant that broke during a call.
     pub checked: Checked,
 }
@@ -115,6 +116,10 @@ impl Source for NodeSource<'_> {
 
     fn looks_restored(&self) -> bool {
         false
+    }
+
+    fn peer_addresses(&self) -> BTreeSet<String> {
+        self.cluster.up.keys().filter_map(|node| Some(format!("{}{node}", self.network?))).collect()
     }
 
     fn position(&mut self, id: PartitionId) -> Result<Position, Unavailable> {

@@ -1,0 +1,20 @@
+//! `highwater backup take-over`: makes a cluster the owner of its off-site backup.
+
+use crate::manage::Server;
+use crate::manage::arguments::Target;
+use crate::output;
+use anyhow::Result;
+use highwater_client::Verb;
+use serde_json::json;
+
+pub fn run(target: &Target) -> Result<()> {
+    eprintln!(
+        "highwater: waiting for a restore point. The upload goes on without this command; see `highwater status`"
+    );
+    let response = Server::new(target)?.change(Verb::Post, "/v1/admin/offsite/take-over", &json!({}))?;
+    if target.json {
+        return output::json(&response);
+    }
+    println!("This cluster owns the off-site backup.");
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! A *line* is the restore points of one cluster at one set of addresses. A history begins with one line.
+//!
+//! A cluster at new addresses has either moved or is a copy, and only its original's next write can show which. So it
+//! begins a new line, and *ends* the one that it continues. If that one gets another point, both are live, and a restore
+//! asks which is meant. Markers beside the manifests record this, so one listing shows it, and manifests keep their names.
+
+use super::point::{Kind, Point, history_name};
+use crate::api::offsite::History;
+use highwater_base::Millis;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The bits of a run's ID that do not name its line.
+const RUN_BITS: u32 = 12;
+
+/// The upper bits of the IDs of a line's runs. The first line, which is the default, has all other runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Line(pub u32);
+
+impl Line {
+    pub const FIRST: Self = Self(0);
+
+    /// A line that none of these points could be taken to belong to.
+    pub fn draw(points: &[Point], draw: &mut dyn FnMut() -> u64) -> Self {
+        loop {
+            let line = Self::named_by(draw() as u32);
+            if line != Self::FIRST && points.iter().all(|point| Self::named_by(point.run.id) != line) {
+                return line;
+            }
+        }
+    }
+
+    fn named_by(run_id: u32) -> Self {
+        Self(run_id >> RUN_BITS)
+    }
+
+    pub fn run_id(self, random: u64) -> u32 {
+        if self == Self::FIRST { random as u32 } else { (self.0 << RUN_BITS) | (random as u32 % (1 << RUN_BITS)) }
+    }
+
+    /// The name of the marker that declares it.
+    pub fn marker(self, history: History) -> String {
+        format!("line-{}-{:05x}", history_name(history), self.0)
+    }
+}
+
+fn end_prefix(head: &Point) -> String {
+    format!("{}-ended-{}-", head.run.line.marker(head.run.history), head.number)
+}
+
+/// The name of the marker that ends a line at its newest point. A later point makes it void.
+pub(super) fn end_marker(head: &Point, at: Millis) -> String {
+    format!("{}{}", end_prefix(head), at.0)
+}
+
+/// Gives each point its line and that line's end. `markers` are the other names in the listing.
+pub(super) fn apply_markers(points: &mut [Point], markers: &BTreeSet<String>) {
+    for point in points.iter_mut() {
+        let line = Line::named_by(point.run.id);
+        if markers.contains(&line.marker(point.run.history)) {
+            point.run.line = line;
+        }
+    }
+    for head in heads(points) {
+        let prefix = end_prefix(&head);
+        let ended_at = markers.iter().find_map(|name| name.strip_prefix(&prefix)?.parse().ok()).map(Millis);
+        for point in points.iter_mut().filter(|point| point.is_in_line_of(&head.run)) {
+            point.line_ended_at = ended_at;
+        }
+    }
+}
+
+/// The newest point of each line.
+pub(super) fn heads(points: &[Point]) -> Vec<Point> {
+    let rank = |point: &Point| (point.order(), point.kind == Kind::Kept);
+    let mut heads = BTreeMap::new();
+    for point in points {
+        let head = heads.entry((point.run.history, point.run.line)).or_insert(*point);
+        if rank(point) >= rank(head) {
+            *head = *point;
+        }
+    }
+    heads.into_values().collect()
+}

@@ -1,0 +1,123 @@
+//! Every volume is cloned, and the copies run at other addresses with the original's off-site backup.
+
+use super::shop::{self, Item};
+use super::site::{Site, is_among};
+use crate::cluster::recovery::NoClients;
+use crate::cluster::world::{Cluster, Event};
+use crate::cluster::{replay, run_workload};
+use crate::invariants::{Checked, Invariant, hold};
+use crate::report::{Failure, Report};
+use highwater_base::Random as _;
+use highwater_node::offsite::{Error, Kind, choose};
+use std::sync::Arc;
+
+/// Runs one seed, whose remainder selects what the original does after it is cloned. Odd seeds have three nodes.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    let run = |cluster: &mut Cluster, _: &mut NoClients| {
+        cluster.size = if seed.is_multiple_of(2) { 1 } else { 3 };
+        shop::set_up(cluster)?;
+        let mut original = Site::new(cluster, Arc::default(), None);
+        original.network = Some("production");
+        original.pass_days(1)?;
+        let mut cloned = clone_volumes(original.cluster);
+        let mut copy = Site::new(&mut cloned, Arc::clone(&original.store), None);
+        copy.network = Some("staging");
+        copy.clocks.skipped_ms = original.now();
+        match seed / 2 % 4 {
+            0 => return moved(&original, &mut copy),
+            1 => return both_write(&mut original, &mut copy),
+            2 => original.write()?,
+            _ => repeat_a_job(&mut original)?,
+        }
+        original.catch_up()?;
+        older_copy(&original, &mut copy)
+    };
+    run_workload(seed, print, run, replay(seed, "offsite::default"))
+}
+
+fn clone_volumes(original: &mut Cluster) -> Cluster {
+    let mut copy = Cluster::new(original.random.next_u64(), false);
+    copy.size = original.size;
+    for (node, disk) in &original.disks {
+        let disk = disk.fork(original.random.next_u64());
+        disk.power_loss();
+        copy.disks.insert(*node, disk);
+        copy.schedule.after(0, Event::Start(*node));
+    }
+    copy
+}
+
+/// Writes to the spool alone.
+fn repeat_a_job(site: &mut Site<'_>) -> Checked {
+    let Some(&Item::Order(_, number)) = site.shop.acknowledged.first() else {
+        unreachable!("the shop has had an order")
+    };
+    site.cluster.trace.count("only a queue was written to");
+    site.shop.send_job(site.cluster, number);
+    site.run_for(1_000)
+}
+
+fn restart(site: &mut Site<'_>) -> Checked {
+    for node in site.cluster.shuffled_nodes() {
+        site.cluster.crash(node, true, 1);
+    }
+    site.write()?;
+    site.run_for(5_000)
+}
+
+/// The original never runs again, so its points expire as the cluster's own.
+fn moved(original: &Site<'_>, copy: &mut Site<'_>) -> Checked {
+    copy.pass_days(1)?;
+    copy.check_default_point()?;
+    restart(copy)?;
+    copy.pass_days(10)?;
+    copy.check_default_point()?;
+    hold(Invariant::NothingStaysPending, !is_among(&original.newest(), &copy.points()), || {
+        "the last point before a move stays".to_owned()
+    })
+}
+
+/// The copy lacks nothing at its start. No restart of either lets a restore choose by itself.
+fn both_write<'a>(original: &mut Site<'a>, copy: &mut Site<'a>) -> Checked {
+    copy.pass_days(1)?;
+    original.pass_days(2)?;
+    for (site, days) in [(&mut *copy, 10), (&mut *original, 1)] {
+        restart(site)?;
+        site.pass_days(days)?;
+        let chosen = choose(&site.points(), None);
+        hold(Invariant::CopyStaysApart, matches!(chosen, Err(Error::Ambiguous(_))), || format!("chose {chosen:?}"))?;
+    }
+    original.cluster.trace.count("a restore asked for the line");
+    take_over(original, copy)
+}
+
+/// The copy outgrows the original's logs and terms before it first looks at the bucket.
+fn older_copy(original: &Site<'_>, copy: &mut Site<'_>) -> Checked {
+    copy.write()?;
+    for _ in 0..2 {
+        restart(copy)?;
+        let mut error = None;
+        for _ in 0..5 {
+            copy.run_for(500)?;
+            error = copy.step()?.and_then(|status| status.error);
+        }
+        hold(Invariant::CopyStaysApart, copy.written.is_empty(), || "a copy wrote a point".to_owned())?;
+        hold(Invariant::StatusIsHonest, error.is_some(), || "a copy has no backup, and does not say so".to_owned())?;
+        original.check_default_point()?;
+    }
+    take_over(copy, original)
+}
+
+fn take_over(owner: &mut Site<'_>, replaced: &Site<'_>) -> Checked {
+    owner.take_over()?;
+    owner.check_default_point()?;
+    restart(owner)?;
+    owner.pass_days(10)?;
+    owner.check_default_point()?;
+    let last = replaced.newest();
+    let is_kept = owner.points().iter().any(|point| point.kind == Kind::Kept && point.id() == last.id());
+    hold(Invariant::BackupIsKept, is_kept, || format!("{last} is gone"))?;
+    replaced.check_bucket()
+}

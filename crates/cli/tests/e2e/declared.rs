@@ -11,6 +11,7 @@ struct Site {
     nodes: Vec<Server>,
     addresses: Vec<String>,
     key: String,
+    has_pds: bool,
     folder: tempfile::TempDir,
 }
 
@@ -26,7 +27,7 @@ impl Site {
         }
         let mut addresses = Vec::from_iter((0..6).map(|_| format!("127.0.0.1:{}", free_port())));
         addresses.sort();
-        Self { nodes, addresses, key: key.trim().to_owned(), folder }
+        Self { nodes, addresses, key: key.trim().to_owned(), has_pds: true, folder }
     }
 
     fn start(&mut self, index: usize, peers: &[usize]) {
@@ -34,6 +35,7 @@ impl Site {
         let folder = text(self.folder.path());
         self.nodes[index].options = vec![
             "--groups=2".to_owned(),
+            format!("--pds-enabled={}", self.has_pds),
             format!("--peers={peers}"),
             format!("--peer-address={}", self.addresses[index]),
             format!("--cluster-secret-file={folder}/secret"),
@@ -67,7 +69,11 @@ impl Site {
 
     /// Forms a cluster of the first three machines, whose stream `a/b` holds "kept".
     fn formed() -> Self {
-        let mut site = Self::new();
+        Self::formed_with_pds(true)
+    }
+
+    fn formed_with_pds(has_pds: bool) -> Self {
+        let mut site = Self { has_pds, ..Self::new() };
         THREE.iter().for_each(|index| site.start(*index, THREE));
         site.await_ready(THREE);
         wait_for("the stream", || {
@@ -431,5 +437,38 @@ fn large_appends_through_every_node_take_turns_in_little_memory() {
         // An unoptimized server is larger at rest, so only the growth counts.
         let grown = node.memory_peak() - before;
         assert!(grown < 8 * BODY_BYTES, "a node grew by {} MiB", grown >> 20);
+    }
+}
+
+/// The first node is the home of a PDS that is not replicated, so it could not be drained.
+#[test]
+fn empty_machine_at_a_new_address_is_told_how_to_replace_a_dead_node() {
+    for has_pds in [false, true] {
+        let mut site = Site::formed_with_pds(has_pds);
+        site.nodes[0].kill();
+        site.start(3, &[1, 2, 3]);
+        site.await_reason(3, "highwater cluster replace 1 --url MEMBER_URL --data DIR --peer-address OWN_ADDRESS");
+        site.nodes[3].kill();
+        let data = text(&site.nodes[3].data);
+        site.run(
+            1,
+            &[
+                "cluster",
+                "replace",
+                "1",
+                "--url",
+                &base(&site.nodes[1]),
+                "--data",
+                data,
+                "--peer-address",
+                &site.addresses[3],
+            ],
+        )
+        .ok();
+        site.start(3, &[1, 2, 3]);
+        site.await_ready(&[1, 2, 3]);
+        site.await_data(3, "kept");
+        site.run(3, &["cluster", "status", "--wait", "60"]).ok();
+        site.run(3, &["backup", &base(&site.nodes[3]), text(&site.folder.path().join("backup"))]).ok();
     }
 }

@@ -14,8 +14,12 @@ pub enum Refusal {
     /// The sponsor cannot decide yet.
     #[error("the cluster is starting, upgrading or electing a leader")]
     Unsettled,
-    /// The newcomer may be a member under a mistyped name.
-    #[error("the list of peers lacks node {0} at {1}. List every member as `highwater cluster status` shows it")]
+    /// The newcomer may be a member under a mistyped name, or the successor of one at another address.
+    #[error(
+        "the list of peers lacks node {0} at {1}. If this machine takes its place, stop this server, run `highwater \
+         cluster replace {0} --url MEMBER_URL --data DIR --peer-address OWN_ADDRESS` here, and start it again. \
+         Otherwise list every member as `highwater cluster status` shows it"
+    )]
     Unlisted(u64, String),
     /// Its predecessor runs.
     #[error("node {0} has this peer address, and was running a moment ago")]

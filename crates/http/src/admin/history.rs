@@ -16,6 +16,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The first sample comes sooner, so that a new server has something to show.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_MAX: usize = 360;
+/// More queues than this are described again only after a write to a spool. One with messages logs a heartbeat each minute,
+/// so a lease or the end of a delay shows at most that late.
+const ALWAYS_DESCRIBED_MAX: usize = 500;
 
 /// Rates are per second since the previous sample.
 #[derive(Debug, Clone, Serialize)]
@@ -53,9 +56,9 @@ impl History {
 
     /// Takes samples until the task is dropped.
     pub async fn record(self: Arc<Self>, context: Context<Handle>) {
-        let Some(mut before) = Reading::take(&context).await else { return };
+        let Some(mut before) = Reading::take(&context, None).await else { return };
         tokio::time::sleep(FIRST_INTERVAL).await;
-        while let Some(now) = Reading::take(&context).await {
+        while let Some(now) = Reading::take(&context, Some(&before)).await {
             self.push(now.since(&before, context.service.wall().0));
             before = now;
             tokio::time::sleep(INTERVAL).await;
@@ -80,20 +83,31 @@ struct Reading {
     server_errors: u64,
     status: Status,
     /// By spool and name.
-    queues: BTreeMap<u32, BTreeMap<String, Description>>,
+    queues: Arc<BTreeMap<u32, BTreeMap<String, Description>>>,
+    /// The last applied entry of each spool copy on this node.
+    spools_applied: Vec<u64>,
     has_all_spools: bool,
 }
 
 impl Reading {
     /// `None` once the node has stopped.
-    async fn take(context: &Context<Handle>) -> Option<Self> {
+    async fn take(context: &Context<Handle>, before: Option<&Self>) -> Option<Self> {
         let node = context.service.clone();
         let spools = node.active_spools().await.ok()?;
-        let queues = node.describe_queues(spools.keys().copied().collect()).await;
+        let spools_applied = Vec::from_iter(node.spool_copies().await.ok()?.iter().map(|copy| copy.applied));
+        let is_reusable = |before: &&Self| {
+            let is_unchanged = spools_applied.len() == spools.len() && spools_applied == before.spools_applied;
+            let is_served = before.has_all_spools && spools.values().all(|spool| spool.primary.is_some());
+            is_unchanged && is_served && before.queues.values().map(BTreeMap::len).sum::<usize>() > ALWAYS_DESCRIBED_MAX
+        };
+        let queues = match before.filter(is_reusable) {
+            Some(before) => Arc::clone(&before.queues),
+            None => Arc::new(node.describe_queues(spools.keys().copied().collect()).await),
+        };
         let status = spawn_blocking(move || node.status()).await.ok()?;
         let (responses, server_errors) = context.counts.totals();
         let has_all_spools = queues.len() == spools.len();
-        Some(Self { at: Instant::now(), responses, server_errors, status, queues, has_all_spools })
+        Some(Self { at: Instant::now(), responses, server_errors, status, queues, spools_applied, has_all_spools })
     }
 
     fn since(&self, before: &Self, at_ms: u64) -> Sample {
@@ -145,8 +159,11 @@ impl Reading {
     /// How much a counter grew over the queues that are in both readings. Any other queue would add its lifetime total
     /// at once.
     fn growth(&self, before: &Self, counter: fn(&Description) -> u64) -> u64 {
+        if Arc::ptr_eq(&self.queues, &before.queues) {
+            return 0;
+        }
         let mut growth = 0;
-        for (spool, queues) in &self.queues {
+        for (spool, queues) in self.queues.iter() {
             for (name, queue) in queues {
                 let earlier = before.queues.get(spool).and_then(|queues| queues.get(name));
                 growth += earlier.map_or(0, |earlier| counter(queue).saturating_sub(counter(earlier)));

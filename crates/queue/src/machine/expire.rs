@@ -92,6 +92,18 @@ impl Machine {
         count as u64
     }
 
+    /// The log time before which no retention of the queue's ready and dead messages ends.
+    pub(super) fn earliest_expiry(&self, queue: &Queue) -> Option<u64> {
+        if queue.stored.paused {
+            return None;
+        }
+        let index = &queue.delivery;
+        let indexed = [index.ready_by_age.first(), index.dead_by_age.first()].into_iter().flatten().map(|[at, _]| at);
+        let plain = queue.next_plain(&self.chunks, index.cursor).and_then(|id| self.chunks.detail(id));
+        let oldest = indexed.chain(plain.map(|detail| detail.since)).min()?;
+        Some(oldest.max(queue.stored.resumed_at) + retention_ms(queue) + 1_000)
+    }
+
     /// The messages that the primary should expire now.
     pub(super) fn expired_messages(&self, queue: &Queue) -> Vec<u64> {
         let index = &queue.delivery;

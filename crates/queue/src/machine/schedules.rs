@@ -17,7 +17,10 @@ impl Machine {
     /// Whether any queue has a schedule.
     #[must_use]
     pub fn has_schedules(&self) -> bool {
-        self.queues.values().any(|queue| !queue.stored.schedules.is_empty())
+        self.visits
+            .maybe_scheduled()
+            .filter_map(|number| self.queues.get(number))
+            .any(|queue| !queue.stored.schedules.is_empty())
     }
 
     /// Whether all schedules are suspended.

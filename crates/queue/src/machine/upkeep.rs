@@ -1,21 +1,24 @@
 //! Background work, in steps of limited size. Every replica runs the timers. The primary also builds the log records
 //! that no client requests (expiry, attempt counts, scheduled messages, sweeps and task steps).
 
+use super::expire::retention_ms;
 use super::settle::hold_while_logged;
 use super::{Machine, STEP_MAX};
 use crate::chunk::Slot;
 use crate::cost;
 use crate::delivery::Hold;
 use crate::format::Version;
+use crate::outages::heartbeat_interval_ms;
 use crate::queue::Queue;
 use crate::record::{Operation, Record, Settlement};
 use crate::timers::Timers;
 use std::collections::BTreeSet;
 
-/// Idle queues are visited in rotation, for retention and heartbeats: at least this many in a tick, and each within
-/// this many ticks. Five seconds more must not turn the shortest heartbeat interval into an outage.
-const ROTATED_MIN: usize = 32;
-const ROTATION_TICKS: usize = 50;
+/// Idle queues that a tick visits in rotation, for what need not be punctual, such as dropping old dedup keys.
+const ROTATED_MAX: usize = 32;
+
+/// How often a queue is visited while an outage or a limit keeps messages beyond their retention.
+const OVERDUE_INTERVAL_MS: u64 = 5_000;
 
 /// A set of queues that is emptied round-robin, so that one which keeps coming back does not starve the rest.
 #[derive(Debug, Default)]
@@ -41,10 +44,19 @@ pub(super) struct Visits {
     for_records: WorkList,
     /// The log time of each queue's next timer.
     wake_ups: Timers,
+    /// The heartbeat interval of each queue with messages. A heartbeat of the first serves them all.
+    heartbeats: Timers,
+    /// The queues that had schedules at their last visit.
+    scheduled: BTreeSet<u64>,
     next_rotated: u64,
 }
 
 impl Visits {
+    /// Includes every queue with a schedule, because a change is followed by a visit.
+    pub fn maybe_scheduled(&self) -> impl Iterator<Item = &u64> {
+        self.scheduled.iter().chain(&self.for_timers.numbers)
+    }
+
     pub fn touch(&mut self, queue: u64) {
         self.for_timers.numbers.insert(queue);
     }
@@ -58,9 +70,12 @@ impl Machine {
         while let Some(number) = self.visits.wake_ups.pop_due(self.now) {
             self.visits.touch(number);
         }
+        if let Some((_, number)) = self.visits.heartbeats.first() {
+            self.visits.touch(number);
+        }
         let start = self.visits.next_rotated;
         let rotation = self.queues.range(start..).chain(self.queues.range(..start));
-        for (number, _) in rotation.take(self.queues.len().div_ceil(ROTATION_TICKS).max(ROTATED_MIN)) {
+        for (number, _) in rotation.take(ROTATED_MAX) {
             self.visits.touch(*number);
             self.visits.next_rotated = number + 1;
         }
@@ -77,6 +92,8 @@ impl Machine {
         cost::count_unit();
         let Some(queue) = self.queues.get(&number) else {
             self.visits.for_records.numbers.remove(&number);
+            self.visits.heartbeats.set(number, None);
+            self.visits.scheduled.remove(&number);
             return 0;
         };
         let mut steps = 0;
@@ -86,12 +103,22 @@ impl Machine {
             self.visits.for_timers.numbers.remove(&number);
             next = self.next_timer(&self.queues[&number]);
         }
-        self.visits.wake_ups.set(number, next);
+        let queue = &self.queues[&number];
+        let expiry =
+            self.earliest_expiry(queue).map(|at| if at > self.now { at } else { self.now + OVERDUE_INTERVAL_MS });
+        self.visits.wake_ups.set(number, next.into_iter().chain(expiry).min());
+        let needs_heartbeat = queue.stored.messages > 0 && !queue.is_arriving() && !self.is_frozen(queue);
+        self.visits.heartbeats.set(number, needs_heartbeat.then(|| heartbeat_interval_ms(retention_ms(queue))));
+        if queue.stored.schedules.is_empty() {
+            self.visits.scheduled.remove(&number);
+        } else {
+            self.visits.scheduled.insert(number);
+        }
         self.visits.for_records.numbers.insert(number);
         steps
     }
 
-    /// The log time at which a queue next needs attention, apart from what the rotation finds.
+    /// The log time at which a queue next needs attention, apart from retention and what the rotation finds.
     fn next_timer(&self, queue: &Queue) -> Option<u64> {
         let index = &queue.delivery;
         let from_monotonic = |time: u64| self.now + time.saturating_sub(self.monotonic);

@@ -24,6 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The pause between two searches for queues that the cluster does not list.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
+/// With many queues the pause grows, so that the searches take no more CPU time.
+const RECOVERY_INTERVAL_PER_QUEUE: Duration = Duration::from_millis(20);
 
 /// The pause between two steps of a compaction, which limits it to about 10 MB a second.
 const COMPACTION_PAUSE: Duration = Duration::from_millis(50);
@@ -92,13 +94,15 @@ impl Handle {
     }
 
     async fn recover_unlisted_queues(self) {
+        let mut searched = 0;
         loop {
-            tokio::time::sleep(RECOVERY_INTERVAL).await;
+            tokio::time::sleep(RECOVERY_INTERVAL.max(RECOVERY_INTERVAL_PER_QUEUE * searched)).await;
             let spools = self.query_core(|core| {
                 let led = core.spools().filter(|(.., is_primary)| *is_primary);
                 Vec::from_iter(led.map(|(spool, machine, _)| (spool, Vec::from_iter(machine.nonempty_queues()))))
             });
             let Ok(spools) = spools.await else { return };
+            searched = spools.iter().map(|(_, queues)| queues.len() as u32).sum();
             for (spool, queues) in spools {
                 let result = routing::recover_unlisted(&Operation::begin(&self, STEP_WAIT), spool, &queues).await;
                 // After any other error the queue was deleted or moved meanwhile, or the next search tries again.

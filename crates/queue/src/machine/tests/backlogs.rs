@@ -110,3 +110,21 @@ fn timers_are_exact_among_many_idle_queues() {
     }
     assert_eq!(spool.describe("q").expired, 1);
 }
+
+#[test]
+fn idle_queues_cost_a_tick_nothing_and_delay_no_expiry() {
+    let costs = [50, 5_000].map(|queues| {
+        let mut spool = Spool::in_version(Version::Eight, Settings { retention_seconds: 60, ..Settings::default() });
+        for number in 0..queues {
+            spool.create(&format!("idle-{number}"), Settings::default());
+        }
+        spool.fill(1);
+        for _ in 0..62 {
+            assert_eq!(spool.describe("q").overdue, 0, "a heartbeat was missed");
+            spool.advance_and_commit(1);
+        }
+        assert_eq!(spool.describe("q").expired, 1);
+        cost_of(|| spool.advance_and_commit(1))
+    });
+    assert_eq!(costs[0], costs[1]);
+}

@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { BATCH_MAX, decodeMessage, encodeSettlement, type Encoded, type LeasedMessage, type Settlement } from "./messages.js";
-import type { Retries, Transport } from "./transport.js";
+import { QueueError, type Retries, type Transport } from "./transport.js";
 
 export interface ReceiveOptions {
   /** Defaults to 1. */
@@ -37,4 +37,15 @@ export async function settle(transport: Transport, settlements: Settlement[], re
     settled.push(...results.map(({ status }) => status === 204));
   }
   return settled;
+}
+
+/** A new lease for a running message whose lease ended with its primary, unless it is too late. */
+export async function retake(transport: Transport, message: LeasedMessage, leaseSeconds: number, retries: Retries): Promise<string | undefined> {
+  const { id, sentAt, lease } = message;
+  try {
+    return (await transport.request<{ lease: string }>("POST", "/retake", { id, sentAt, lease, leaseSeconds }, retries)).lease;
+  } catch (error) {
+    if (error instanceof QueueError && error.code === "stale_token") return undefined;
+    throw error;
+  }
 }

@@ -5,10 +5,10 @@ import { once, setMaxListeners } from "node:events";
 import type { Replicated } from "./database.js";
 import type { Connection } from "./driver.js";
 import { Inbox, type Progress } from "./inbox.js";
-import { receive, settle } from "./leases.js";
+import { receive, retake, settle } from "./leases.js";
 import { BATCH_MAX, PermanentFailure, RetryAfter, Snooze, type LeasedMessage, type Settlement } from "./messages.js";
 import { onSigterm } from "./sigterm.js";
-import { pause, QueueError, type Transport } from "./transport.js";
+import { pause, QueueError, type Retries, type Transport } from "./transport.js";
 
 /** Bounds how long an idle worker takes to stop. */
 const POLL_SECONDS = 2;
@@ -67,6 +67,7 @@ interface Running {
 interface Settings {
   leaseSeconds: number;
   retryDelay?: object | null;
+  retakeSeconds?: number;
   maxDeliveriesPerSecond?: number | null;
   paused: boolean;
   stats: { ready: number; blocked: number };
@@ -92,6 +93,8 @@ export class QueueWorker {
   /** Ends every request when `run` returns. */
   readonly #ended = new AbortController();
   readonly #running = new Set<Running>();
+  /** The messages of cancelled jobs, which are not retaken. */
+  readonly #cancelled = new WeakSet<LeasedMessage>();
   readonly #concurrency: number;
   readonly #inbox?: Inbox;
   #unsettled: Settlement[] = [];
@@ -220,13 +223,36 @@ export class QueueWorker {
 
   private async settleBatch(batch: Settlement[]): Promise<boolean[]> {
     try {
-      return await settle(this.transport, batch, { cancel: this.#ended.signal });
+      return await this.settleOrRetake(batch, { cancel: this.#ended.signal });
     } catch (error) {
       // An older server rejects the whole batch for one snooze.
       if (!(error instanceof QueueError && [400, 409].includes(error.status) && batch.some(({ op }) => op === "snooze"))) throw error;
       this.report(error);
       return this.settleBatch(batch.map((one) => (one.op === "snooze" ? { ...one, op: "nack" } : one)));
     }
+  }
+
+  /** Resolves for each job whether its lease was still valid, or could be retaken. */
+  private async settleOrRetake(batch: Settlement[], retries: Retries): Promise<boolean[]> {
+    const messages = batch.map(({ message }) => message as LeasedMessage);
+    // An extension may retake a message meanwhile. With the same old token, both get the same new one.
+    const leases = messages.map(({ lease }) => lease);
+    const results = await settle(this.transport, batch, retries);
+    if (!this.#settings?.retakeSeconds) return results;
+    const leaseSeconds = this.options.leaseSeconds ?? this.#settings.leaseSeconds;
+    for (const [index, message] of messages.entries()) {
+      if (results[index] || this.#cancelled.has(message)) continue;
+      const lease = await retake(this.transport, { ...message, lease: leases[index] }, leaseSeconds, retries);
+      if (lease === undefined) continue;
+      message.lease = lease;
+      [results[index]] = await settle(this.transport, [batch[index]], retries);
+    }
+    return results;
+  }
+
+  /** Only an extension shows that the primary has changed, so several fit into the period for retakes too. */
+  private extensionIntervalMs(leaseSeconds: number): number {
+    return (Math.min(leaseSeconds, this.#settings?.retakeSeconds ?? Infinity) * 1000) / 3;
   }
 
   private slotFreed(): Promise<void> {
@@ -303,7 +329,7 @@ export class QueueWorker {
         controller: new AbortController(),
         leaseSeconds,
         leasedUntil: now + leaseSeconds * 1000,
-        extendAt: now + (leaseSeconds * 1000) / 3,
+        extendAt: now + this.extensionIntervalMs(leaseSeconds),
         timeoutAt: now + (timeoutSeconds ?? Infinity) * 1000,
       };
       this.#slotsUsed += 1;
@@ -366,11 +392,11 @@ export class QueueWorker {
     const extensions = jobs.map(({ message, leaseSeconds }): Settlement => ({ message, op: "extend", leaseSeconds }));
     try {
       // One attempt, so that no retry outlives the jobs. A later tick repeats it.
-      const results = await settle(this.transport, extensions, { signal: AbortSignal.abort(), cancel: this.#ended.signal });
+      const results = await this.settleOrRetake(extensions, { signal: AbortSignal.abort(), cancel: this.#ended.signal });
       for (const [index, job] of jobs.entries()) {
         if (results[index]) {
           job.leasedUntil = requestedAt + job.leaseSeconds * 1000;
-          job.extendAt = requestedAt + (job.leaseSeconds * 1000) / 3;
+          job.extendAt = requestedAt + this.extensionIntervalMs(job.leaseSeconds);
         } else if (this.#running.has(job)) this.cancel(job, "AbortError", "the lease was lost");
       }
     } catch (error) {
@@ -382,6 +408,7 @@ export class QueueWorker {
   private cancel(job: Running, name: "AbortError" | "TimeoutError", reason: string): void {
     if (job.cancellation) return;
     job.cancellation = this.failure(job.message, reason);
+    this.#cancelled.add(job.message);
     const error = new DOMException(`message ${job.message.id}: ${reason}`, name);
     this.report(error);
     job.controller.abort(error);

@@ -24,6 +24,7 @@ export interface Settings {
   maxDeliveriesPerSecond?: number | null;
   deadLetterExpired?: boolean;
   receiveWithoutMajority?: boolean;
+  retakeSeconds?: number;
 }
 
 export interface Stats {

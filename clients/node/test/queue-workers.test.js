@@ -4,7 +4,9 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
+import { mkdtemp, rm } from "node:fs/promises";
 import { createServer } from "node:http";
+import { tmpdir } from "node:os";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { PermanentFailure, Queue, RetryAfter } from "highwater-db";
@@ -175,4 +177,33 @@ test("a job whose lease expired twice is the only one that its worker holds", as
   await queue.work(async () => leased.push((await queue.stats()).leased), { concurrency: 3, untilEmpty: true });
   assert.deepEqual(leased, [1, 1, 1]);
   await assertStats(queue, { acked: 3 });
+});
+
+test("restarts repeat no running job of a queue with retakes", async (context) => {
+  const free = createServer().listen(0, "127.0.0.1");
+  await once(free, "listening");
+  const address = `127.0.0.1:${free.address().port}`;
+  free.close();
+  const data = await mkdtemp(`${tmpdir()}/retakes-`);
+  let server;
+  const stop = async () => server?.kill() && once(server, "exit");
+  const restart = async () => {
+    await stop();
+    server = spawn("highwater", ["serve", "--listen", address, "--groups", "1", "--data", data], { stdio: "ignore" });
+  };
+  context.after(() => stop().then(() => rm(data, { recursive: true })));
+  await restart();
+  const queue = new Queue("long", { url: `http://${address}` });
+  await queue.create({ leaseSeconds: 300, retakeSeconds: 15 });
+  await queue.send("long");
+  let starts = 0;
+  await queue.work(async ({ signal }) => {
+    starts += 1;
+    if (starts > 1) return;
+    await restart();
+    while ((await queue.stats()).leased === 0) await setTimeout(100, undefined, { signal });
+    await restart();
+  }, quietly);
+  assert.equal(starts, 1);
+  await assertStats(queue, { acked: 1 });
 });

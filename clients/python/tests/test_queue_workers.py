@@ -4,8 +4,10 @@ import asyncio
 import os
 import pickle
 import signal
+import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -14,7 +16,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from unittest import mock
 
-from fixture import TOKEN, Case, outage
+from fixture import TOKEN, Case, eventually, outage
 from highwater_db import AsyncQueue, Message, NewMessage, PermanentFailure, Queue, RetryAfter, Settlement
 from highwater_db._queue import worker
 
@@ -280,7 +282,34 @@ class Isolation(QueueCase):
         for _ in range(4):
             with self.process(code) as process:
                 process.wait(PATIENCE)
-            deadline = time.monotonic() + PATIENCE
-            while queue.stats()["leased"] and time.monotonic() < deadline:
-                time.sleep(0.1)
+            eventually(lambda: queue.stats()["leased"] == 0)
         self.assert_stats(queue, acked=3, dead=1)
+
+
+class Retakes(QueueCase):
+    def test_restarts_repeat_no_running_job(self) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            address = f"127.0.0.1:{free.getsockname()[1]}"
+        data = self.enterContext(tempfile.TemporaryDirectory())
+        server = self.enterContext(ExitStack())
+
+        def restart() -> None:
+            server.close()
+            command = ["highwater", "serve", "--listen", address, "--groups", "1", "--data", data]
+            server.callback(server.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL)).terminate)
+
+        def handle(message: Message) -> None:
+            starts.append(message.id)
+            if len(starts) == 1:
+                restart()
+                eventually(lambda: queue.stats()["leased"] == 1)
+                restart()
+
+        starts: list[str] = []
+        restart()
+        queue = self.enterContext(Queue(self.name, f"http://{address}"))
+        queue.create(lease_seconds=300, retake_seconds=15)
+        sent = queue.send("long")
+        queue.work(handle, until_empty=True)
+        self.assertEqual(starts, [sent])
+        self.assert_stats(queue, acked=1)

@@ -67,6 +67,7 @@ fn with_queue_defaults(command: Command) -> Command {
             "dedup_window_seconds" => defaults.dedup_window_seconds.to_string(),
             "dead_letter_expired" => defaults.dead_letter_expired.to_string(),
             "receive_without_majority" => defaults.receive_without_majority.to_string(),
+            "retake_seconds" => "0".to_owned(),
             "dead_letter" | "retry_delay" | "max_messages" | "max_bytes" => "none".to_owned(),
             _ => return arg,
         };

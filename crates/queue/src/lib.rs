@@ -8,7 +8,7 @@
 //! # Modules
 //! - [`api`]: requests and responses; [`message`]: what is sent; [`settings`]: a queue's settings
 //! - [`schedule`]: recurring messages; [`task`]: redrives and moves; [`transfer`]: the protocol of a move
-//! - [`limits`]: sizes, counts and name syntax; [`mod@format`]: format versions
+//! - [`limits`]: sizes, counts and name syntax; [`mod@format`]: format versions; [`retake`]: running jobs across a change of primary
 //! - `record`: log records; `chunk`: messages stored together; `dedup`: deduplication keys and dropped messages
 //! - `queue`: one queue's replicated state; `delivery`: its leases and timers; `ready`: the order of delivery
 //! - `merging`: when a send is merged into an earlier message; `hashing`: hashes of keys and names
@@ -49,6 +49,7 @@ mod rate;
 mod ready;
 mod record;
 mod restored;
+pub mod retake;
 pub mod schedule;
 pub mod settings;
 mod shares;

@@ -189,7 +189,18 @@ impl Machine {
             self.visits.touch(*number);
         }
         self.forget_all_deliveries();
+        self.allow_retakes_from(monotonic);
         self.tick();
+    }
+
+    /// Begins each queue's period for [retakes](crate::retake) at this monotonic time. A primary calls it after
+    /// [`Self::lead`] if it cannot take receives at once.
+    pub fn allow_retakes_from(&mut self, monotonic: u64) {
+        for queue in self.queues.values_mut() {
+            let period_ms = crate::retake::seconds(&queue.stored.tags) * 1_000;
+            queue.retakes_until =
+                (period_ms > 0 && queue.stored.messages > queue.dead).then_some(monotonic + period_ms);
+        }
     }
 
     /// Sets the primary's clocks.

@@ -148,6 +148,8 @@ pub(crate) struct Queue {
     pub rate_limiter: RateLimiter,
     /// Set while a receiver may be waiting for the delivery rate.
     pub is_throttled: bool,
+    /// The monotonic time until which workers can retake their messages. Nothing is delivered or expires meanwhile.
+    pub retakes_until: Option<u64>,
     /// The log time and the size of the last send, if a limit rejected it.
     pub rejected_send: Option<(u64, u64)>,
 }

@@ -119,6 +119,7 @@ class Settings(TypedDict, total=False):
     max_deliveries_per_second: float | None
     dead_letter_expired: bool
     receive_without_majority: bool
+    retake_seconds: int
 
 
 def _camel_case(name: str) -> str:

@@ -73,6 +73,8 @@ class Job:
     # It waits for its inbox's write lock, for replication or to run alone, not for its handler.
     waiting: bool = False
     on_abandon: Callable[[], None] | None = None
+    # The token that replaces the message's after a change of primary.
+    retaken_lease: str | None = None
 
 
 class Released(Exception):
@@ -277,13 +279,14 @@ class Worker:
         alone_id = next(iter(response.get("runAlone", [])), None)
         alone = None
         now = time.monotonic()
+        extend_at = now + self._extension_interval(lease)
         timeout_at = now + (self.options.timeout_seconds or math.inf)
         with self._lock:
             for got in received:
                 message = decode_message(got)
                 # Creates the event before two threads can race to do so.
                 message.cancelled.clear()
-                job = Job(message, lease, now + lease, now + lease / 3, timeout_at, timeout_at + _GRACE_SECONDS)
+                job = Job(message, lease, now + lease, extend_at, timeout_at, timeout_at + _GRACE_SECONDS)
                 self._slots_used += 1
                 self._running.add(job)
                 if alone_id is None:
@@ -316,6 +319,33 @@ class Worker:
         self._start(job)
         self._slot_freed.wait_for(lambda: self._slots_used == 0)
 
+    def _extension_interval(self, lease_seconds: int) -> float:
+        """Only an extension shows that the primary has changed, so several fit into the period for retakes too."""
+        return min(lease_seconds, int(self._settings.get("retakeSeconds") or lease_seconds)) / 3
+
+    def _settle_jobs(self, batch: list[tuple[Job, Settlement]], give_up: Callable[[], bool]) -> list[bool]:
+        """Returns for each job whether its lease was still valid, or could be retaken."""
+        sent = [replace(one, message=job.retaken_lease) if job.retaken_lease else one for job, one in batch]
+        results = self._settle(sent, give_up)
+        if not self._settings.get("retakeSeconds"):
+            return results
+        for index, (job, _) in enumerate(batch):
+            if results[index] or job.cancellation is not None:
+                continue
+            if lease := self._retake(job, encode_settlement(sent[index])["lease"], give_up):
+                job.retaken_lease = lease
+                [results[index]] = self._settle([replace(sent[index], message=lease)], give_up)
+        return results
+
+    def _retake(self, job: Job, lease: str, give_up: Callable[[], bool]) -> str | None:
+        body = {"id": job.message.id, "sentAt": job.message.sent_at, "lease": lease, "leaseSeconds": job.lease_seconds}
+        try:
+            return str(complete(self._transport.request("POST", "/retake", body, give_up=give_up))["lease"])
+        except QueueError as error:
+            if error.code != "stale_token":
+                raise
+            return None
+
     def _settle(self, settlements: list[Settlement], give_up: Callable[[], bool]) -> list[bool]:
         body = {"operations": [encode_settlement(settlement) for settlement in settlements]}
         try:
@@ -339,7 +369,7 @@ class Worker:
                 return
             why: object = "its lease has ended"
             try:
-                results = self._settle([settlement for _, settlement in batch], lambda: self._aborted)
+                results = self._settle_jobs(batch, lambda: self._aborted)
             except Exception as error:
                 results, why = [False] * len(batch), error
             for (job, settlement), settled in zip(batch, results, strict=False):
@@ -359,9 +389,9 @@ class Worker:
 
     def _extend(self, jobs: list[Job]) -> None:
         requested_at = time.monotonic()
-        extensions = [Settlement(job.message, "extend", lease_seconds=job.lease_seconds) for job in jobs]
+        extensions = [(job, Settlement(job.message, "extend", lease_seconds=job.lease_seconds)) for job in jobs]
         try:
-            results = self._settle(extensions, lambda: self._running.isdisjoint(jobs))
+            results = self._settle_jobs(extensions, lambda: self._running.isdisjoint(jobs))
         except Exception as error:
             if not self._running.isdisjoint(jobs):
                 _log.warning("cannot extend leases: %s", error)
@@ -370,7 +400,7 @@ class Worker:
             return
         for job, extended in zip(jobs, results, strict=False):
             job.leased_until = requested_at + job.lease_seconds if extended else -math.inf
-            job.extend_at = requested_at + job.lease_seconds / 3 if extended else math.inf
+            job.extend_at = requested_at + self._extension_interval(job.lease_seconds) if extended else math.inf
 
     def _deadline_loop(self) -> None:
         """Makes no request, so that it notices a lease's end while the server does not respond."""

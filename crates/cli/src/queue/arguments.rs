@@ -211,6 +211,10 @@ pub struct Settings {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     #[serde(skip_serializing_if = "Option::is_none")]
     receive_without_majority: Option<bool>,
+    /// After a restart or failover, deliver nothing for this long, so that workers keep their running jobs
+    #[arg(long)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retake_seconds: Option<u64>,
 }
 
 #[derive(Debug, Args)]

@@ -7,11 +7,12 @@ use crate::guard::Guarded;
 use crate::response;
 use anyhow::{Context as _, Result};
 use highwater_api::queues::Queue;
-use highwater_base::Backoff;
-use highwater_client::queue::{Message, Queues, Receive, Settle, path};
+use highwater_base::{Backoff, Lock as _};
+use highwater_client::queue::{Message, QueueError, Queues, Receive, Settle, path};
 use highwater_queue::limits::RETENTION_SECONDS_MAX;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
@@ -29,6 +30,8 @@ const POLL_SECONDS: u64 = 2;
 /// Between the receives of `--until-empty` while a limit withholds messages.
 const WITHHELD_PAUSE: Duration = Duration::from_millis(100);
 
+const SETTINGS_AGE_MAX: Duration = Duration::from_secs(10);
+
 const BACKOFF_SECONDS_MAX: u64 = 600;
 
 /// `EX_TEMPFAIL` of sysexits.h.
@@ -45,6 +48,8 @@ const RELEASE: Outcome = Outcome::Settle(Settle::Release);
 /// A message whose command runs.
 struct Job<'a> {
     message: &'a Message,
+    /// The token of its current lease.
+    lease: Mutex<String>,
     begun: Instant,
     /// When the lease ends, in milliseconds after `begun`.
     leased_until_ms: AtomicU64,
@@ -65,6 +70,8 @@ struct Worker<'a> {
     queues: &'a Queues,
     lease_seconds: u64,
     slots: Slots,
+    /// The queue's setting, and when it was read.
+    retake_seconds: Mutex<(Option<u64>, Instant)>,
 }
 
 pub fn run(work: &Work, queues: &Queues) -> Result<()> {
@@ -81,8 +88,14 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
         ));
     }
     let default = settings(queues, &work.name)?.lease_seconds;
-    let worker =
-        Worker { work, queues, lease_seconds: work.lease.lease_seconds.unwrap_or(default), slots: Slots::default() };
+    let retake_seconds = Mutex::new((read_retake_seconds(queues, &work.name)?, Instant::now()));
+    let worker = Worker {
+        work,
+        queues,
+        lease_seconds: work.lease.lease_seconds.unwrap_or(default),
+        slots: Slots::default(),
+        retake_seconds,
+    };
     watch_signals()?;
     thread::scope(|scope| {
         let run = || {
@@ -102,6 +115,10 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
 
 fn settings(queues: &Queues, name: &str) -> Result<Queue> {
     response::parse(&queues.get(&path(name, ""))?)
+}
+
+fn read_retake_seconds(queues: &Queues, name: &str) -> Result<Option<u64>> {
+    Ok(queues.get(&path(name, ""))?["retakeSeconds"].as_u64())
 }
 
 fn watch_signals() -> Result<()> {
@@ -130,6 +147,9 @@ impl Worker<'_> {
             Receive { max: None, wait_seconds, lease_seconds: Some(self.lease_seconds), groups: lease.group.clone() };
         let mut reserved = None;
         loop {
+            if !STOP.load(Relaxed) {
+                self.refresh_retake_seconds();
+            }
             let mut slot = reserved.take().unwrap_or_else(|| self.slots.take());
             if STOP.load(Relaxed) {
                 break;
@@ -164,7 +184,12 @@ impl Worker<'_> {
     }
 
     fn handle(&self, message: &Message, runs_alone: bool, slot: &mut Slot<'_>) -> Result<()> {
-        let job = &Job { message, begun: Instant::now(), leased_until_ms: AtomicU64::new(self.lease_seconds * 1_000) };
+        let job = &Job {
+            message,
+            lease: Mutex::new(message.lease.clone()),
+            begun: Instant::now(),
+            leased_until_ms: AtomicU64::new(self.lease_seconds * 1_000),
+        };
         thread::scope(|scope| {
             let (running, finished) = mpsc::channel();
             scope.spawn(move || self.extend(job, &finished));
@@ -173,12 +198,8 @@ impl Worker<'_> {
             let may_run = is_admitted && !STOP.load(Relaxed) && !job.has_lost_lease();
             let outcome = if may_run { self.execute(job) } else { Ok(RELEASE) };
             drop(running);
-            let settled = match outcome.as_ref().unwrap_or(&RELEASE) {
-                Outcome::Settle(how) => self.queues.settle(&self.work.name, &[&message.lease], how),
-                Outcome::Snooze(seconds) => self.queues.snooze(&self.work.name, &[&message.lease], *seconds),
-            };
-            let why = match settled {
-                Ok(settled) => (settled != [true]).then(|| "its lease has ended".to_owned()),
+            let why = match self.settle(job, outcome.as_ref().unwrap_or(&RELEASE)) {
+                Ok(is_settled) => (!is_settled).then(|| "its lease has ended".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
             if let Some(why) = why {
@@ -188,18 +209,52 @@ impl Worker<'_> {
         })
     }
 
+    /// Returns whether the lease was still valid, or could be retaken.
+    fn settle(&self, job: &Job, outcome: &Outcome) -> Result<bool, QueueError> {
+        let name = &self.work.name;
+        let send = |lease: &str| match outcome {
+            Outcome::Settle(how) => self.queues.settle(name, &[lease], how),
+            Outcome::Snooze(seconds) => self.queues.snooze(name, &[lease], *seconds),
+        };
+        let lease = job.lease.locked().clone();
+        if send(&lease)? == [true] {
+            return Ok(true);
+        }
+        if self.retake_seconds().is_none() || job.has_lost_lease() {
+            return Ok(false);
+        }
+        let Some(lease) = self.queues.retake(name, job.message, &lease, self.lease_seconds)? else { return Ok(false) };
+        job.lease.locked().clone_from(&lease);
+        Ok(send(&lease)? == [true])
+    }
+
+    fn retake_seconds(&self) -> Option<u64> {
+        self.retake_seconds.locked().0
+    }
+
+    /// Keeps the earlier value after an error, which the next receive reports.
+    fn refresh_retake_seconds(&self) {
+        let (_, read_at) = *self.retake_seconds.locked();
+        if read_at.elapsed() >= SETTINGS_AGE_MAX
+            && let Ok(seconds) = read_retake_seconds(self.queues, &self.work.name)
+        {
+            *self.retake_seconds.locked() = (seconds, Instant::now());
+        }
+    }
+
     fn extend(&self, job: &Job, finished: &Receiver<()>) {
-        let extend = Settle::Extend { lease_seconds: self.lease_seconds };
-        let interval = Duration::from_secs(self.lease_seconds) / 3;
+        let extend = Outcome::Settle(Settle::Extend { lease_seconds: self.lease_seconds });
+        // Only an extension shows that the primary has changed.
+        let interval = Duration::from_secs(self.lease_seconds.min(self.retake_seconds().unwrap_or(u64::MAX))) / 3;
         let mut pause = interval;
         while finished.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
             let requested_ms = job.elapsed_ms();
-            match self.queues.settle(&self.work.name, &[&job.message.lease], &extend) {
-                Ok(extended) if extended == [true] => {
+            match self.settle(job, &extend) {
+                Ok(true) => {
                     job.leased_until_ms.store(requested_ms + self.lease_seconds * 1_000, Relaxed);
                     pause = interval;
                 }
-                Ok(_) => return job.leased_until_ms.store(0, Relaxed),
+                Ok(false) => return job.leased_until_ms.store(0, Relaxed),
                 Err(error) => {
                     eprintln!("highwater: cannot extend the lease of message {}: {error}", job.message.id);
                     pause = interval.min(Duration::from_secs(1));

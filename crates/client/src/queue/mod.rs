@@ -171,6 +171,24 @@ impl Queues {
         self.settle_as(queue, leases, json!({"op": "snooze", "delaySeconds": delay_seconds}), false)
     }
 
+    /// Gets a new lease for a running message whose `lease` ended with its primary. `None` if the queue's `retakeSeconds`
+    /// have passed, or another worker has the message.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn retake(
+        &self,
+        queue: &str,
+        message: &Message,
+        lease: &str,
+        lease_seconds: u64,
+    ) -> Result<Option<String>, QueueError> {
+        let body = json!({"id": message.id, "sentAt": message.sent_at, "lease": lease, "leaseSeconds": lease_seconds});
+        match self.retry(&RetryPolicy::Always, || self.post(&path(queue, "/retake"), body.to_string().as_bytes())) {
+            Err(QueueError::Rejected(problem)) if problem.status == 410 => Ok(None),
+            response => decode(&response?["lease"]).map(Some),
+        }
+    }
+
     fn settle_as(
         &self,
         queue: &str,

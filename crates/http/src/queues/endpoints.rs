@@ -89,6 +89,8 @@ endpoints! {
     POST "/v1/queues/{queue}/snooze" [Receive] leases::snooze(leases::Snooze) -> Empty, 204;
     /// Set a new end for a lease.
     POST "/v1/queues/{queue}/extend" [Receive] leases::extend(leases::Extend) -> api::messages::Extended, 200;
+    /// Lease a running message again after a change of primary, within the queue's `retakeSeconds`.
+    POST "/v1/queues/{queue}/retake" [Receive] leases::retake(leases::Retake) -> api::messages::Extended, 200;
     /// Give up on a leased message.
     POST "/v1/queues/{queue}/dead-letter" [Receive] leases::dead_letter(leases::DeadLetter) -> Empty, 204;
     /// Store up to 100 messages of a backup atomically, with their times and senders. Also needs the scope send.
@@ -102,11 +104,11 @@ endpoints! {
     /// List queues by name.
     GET "/v1/queues" [Send Receive Manage] manage::list_queues(manage::List) -> api::queues::QueuePage, 200;
     /// Create a queue. Returns 200 if it exists with the same settings.
-    PUT "/v1/queues/{queue}" [Manage] manage::create_queue(manage::QueueSettings) -> api::queues::Queue, 201 200;
+    PUT "/v1/queues/{queue}" [Manage] manage::create_queue(manage::QueueSettings) -> manage::QueueDetails, 201 200;
     /// Read a queue's settings and statistics.
-    GET "/v1/queues/{queue}" [Send Receive Manage] manage::get_queue(Empty) -> api::queues::Queue, 200;
+    GET "/v1/queues/{queue}" [Send Receive Manage] manage::get_queue(Empty) -> manage::QueueDetails, 200;
     /// Change settings.
-    PATCH "/v1/queues/{queue}" [Manage] manage::update_queue(manage::QueueSettings) -> api::queues::Queue, 200;
+    PATCH "/v1/queues/{queue}" [Manage] manage::update_queue(manage::QueueSettings) -> manage::QueueDetails, 200;
     /// Set what only SQS requests use, and add tags.
     PUT "/v1/queues/{queue}/sqs" [Manage] restore::put_sqs_settings(restore::SqsQueue) -> Empty, 204;
     /// Delete a queue and its messages.

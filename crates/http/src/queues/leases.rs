@@ -100,6 +100,19 @@ pub(super) struct Extend {
     lease_seconds: u64,
 }
 
+/// Has the fields of the message as it was received.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Retake {
+    id: String,
+    sent_at: String,
+    /// The lease that has ended.
+    lease: String,
+    #[cfg_attr(test, schema(minimum = 1, maximum = 43200))]
+    lease_seconds: Option<u64>,
+}
+
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
@@ -199,6 +212,21 @@ pub(super) async fn extend(call: &mut Call<'_>, Extend { lease, lease_seconds }:
     let now = call.node.wall();
     one(call, lease.clone(), Settle::Extend(lease_seconds)).await?;
     reply(200, Extended { lease, lease_expires_at: date::render(Millis(now.0 + lease_seconds * 1_000)) })
+}
+
+pub(super) async fn retake(call: &mut Call<'_>, given: Retake) -> Reply<Extended> {
+    let (Ok(id), true) = (given.id.parse(), call.node.supports_retakes()) else { return Err(Error::StaleToken.into()) };
+    let now = call.node.wall();
+    let request = highwater_queue::retake::request(id, &given.lease, given.lease_seconds);
+    let Response::Messages(mut found, _) = call.run(request).await? else { return Err(Problem::unexpected()) };
+    let message = found.pop().ok_or(Error::StaleToken)?;
+    let (lease, remaining_ms) = message.lease.ok_or_else(Problem::unexpected)?;
+    // After lost writes the ID can be another message's, which the worker's ack would delete.
+    if date::render(message.content.sent_at) != given.sent_at {
+        run(call, vec![(lease, Settle::Release)]).await?;
+        return Err(Error::StaleToken.into());
+    }
+    reply(200, Extended { lease, lease_expires_at: date::render(Millis(now.0 + remaining_ms)) })
 }
 
 impl Operation {

@@ -7,8 +7,8 @@ use super::reply::{Reply, no_content, reply};
 use highwater_api::queues::{LimitUse, ListedQueue, Purged, Queue, QueuePage, RetryDelay, Stats, UnavailableQueue};
 use highwater_node::handle::queues::DEFAULT_SPOOL;
 use highwater_queue::api::{Description, Manage};
-use highwater_queue::{Rate, Request, Response, Setting, Settings};
-use serde::Deserialize;
+use highwater_queue::{Error, Rate, Request, Response, Setting, Settings, retake};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 const PAGE_DEFAULT: usize = 100;
@@ -61,6 +61,21 @@ pub(super) struct QueueSettings {
     dead_letter_expired: Option<bool>,
     /// The last primary keeps delivering while it cannot reach a majority, and may then repeat an acked message.
     receive_without_majority: Option<bool>,
+    /// For this long after a change of primary, nothing is delivered, and workers can retake their running messages.
+    #[cfg_attr(test, schema(minimum = 0, maximum = 300))]
+    retake_seconds: Option<u64>,
+}
+
+/// A queue with the setting that listings leave out.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub(super) struct QueueDetails {
+    #[serde(flatten)]
+    queue: Queue,
+    /// Absent if it is 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retake_seconds: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -83,6 +98,13 @@ pub(super) struct Purge {
 }
 
 impl QueueSettings {
+    fn retake_change(&self, call: &Call<'_>) -> Result<Option<Request>, Problem> {
+        if self.retake_seconds.is_some() && !call.node.supports_retakes() {
+            return Err(Error::UpgradeNeeded.into());
+        }
+        Ok(self.retake_seconds.map(retake::set_seconds).transpose()?)
+    }
+
     fn changes(self, call: &Call<'_>) -> Result<Vec<Setting>, Problem> {
         self.dead_letter.iter().flatten().try_for_each(|name| call.require_name(name))?;
         let changes = [
@@ -158,7 +180,26 @@ async fn describe(call: &mut Call<'_>, request: Request) -> Result<Queue, Proble
     Ok(render_queue(call.spool_name(spool), *queue))
 }
 
-pub(super) async fn create_queue(call: &mut Call<'_>, mut given: QueueSettings) -> Reply<Queue> {
+/// Reads `retakeSeconds`, or makes this change to it.
+async fn with_retake_seconds(
+    call: &mut Call<'_>,
+    queue: Queue,
+    change: Option<Request>,
+) -> Result<QueueDetails, Problem> {
+    if !call.node.supports_retakes() {
+        return Ok(QueueDetails { queue, retake_seconds: None });
+    }
+    let durability = call.durability.take();
+    let Response::Tags(tags) = call.run(change.unwrap_or(Request::Tags)).await? else {
+        return Err(Problem::unexpected());
+    };
+    // A read has none, and must not hide that of the write before it.
+    call.durability = call.durability.take().or(durability);
+    Ok(QueueDetails { queue, retake_seconds: Some(retake::seconds(&tags)).filter(|seconds| *seconds > 0) })
+}
+
+pub(super) async fn create_queue(call: &mut Call<'_>, mut given: QueueSettings) -> Reply<QueueDetails> {
+    let retake_change = given.retake_change(call)?;
     let spool = given.spool.take().unwrap_or_else(|| DEFAULT_SPOOL.to_owned());
     call.require_spool(&spool)?;
     let mut settings = Settings { ordered: given.ordered.unwrap_or(false), ..Settings::default() };
@@ -173,7 +214,7 @@ pub(super) async fn create_queue(call: &mut Call<'_>, mut given: QueueSettings) 
         served => served?,
     };
     let (_, Response::Queue(queue, created)) = call.served(served) else { return Err(Problem::unexpected()) };
-    reply(if created { 201 } else { 200 }, render_queue(spool, *queue))
+    reply(if created { 201 } else { 200 }, with_retake_seconds(call, render_queue(spool, *queue), retake_change).await?)
 }
 
 /// Adds the settings in which the existing queue differs from the requested one.
@@ -192,15 +233,17 @@ async fn name_conflicts(call: &mut Call<'_>, mut problem: Problem, spool: String
     problem
 }
 
-pub(super) async fn get_queue(call: &mut Call<'_>, _: Empty) -> Reply<Queue> {
-    reply(200, describe(call, Request::Describe).await?)
+pub(super) async fn get_queue(call: &mut Call<'_>, _: Empty) -> Reply<QueueDetails> {
+    let queue = describe(call, Request::Describe).await?;
+    reply(200, with_retake_seconds(call, queue, None).await?)
 }
 
 pub(super) async fn stats(call: &mut Call<'_>, _: Empty) -> Reply<Stats> {
     reply(200, describe(call, Request::Describe).await?.stats)
 }
 
-pub(super) async fn update_queue(call: &mut Call<'_>, given: QueueSettings) -> Reply<Queue> {
+pub(super) async fn update_queue(call: &mut Call<'_>, given: QueueSettings) -> Reply<QueueDetails> {
+    let retake_change = given.retake_change(call)?;
     let current = describe(call, Request::Describe).await?;
     if given.spool.as_ref().is_some_and(|spool| *spool != current.spool) {
         return Err(Problem::field(Kind::Immutable, "spool", "cannot be patched; move the queue instead"));
@@ -213,7 +256,8 @@ pub(super) async fn update_queue(call: &mut Call<'_>, given: QueueSettings) -> R
         current.dead_letter.iter().try_for_each(|name| call.require_name(name))?;
     }
     let request = Request::Manage(Manage::Patch(given.changes(call)?));
-    reply(200, describe(call, request).await?)
+    let queue = describe(call, request).await?;
+    reply(200, with_retake_seconds(call, queue, retake_change).await?)
 }
 
 pub(super) async fn pause(call: &mut Call<'_>, _: Empty) -> Reply<Queue> {

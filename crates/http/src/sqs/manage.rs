@@ -50,8 +50,11 @@ pub(super) async fn run(call: &mut Call<'_>, operation: QueueOperation, region: 
             Ok(json!({}))
         }
         QueueOperation::ListTags => match call.run(Request::Tags).await? {
-            Response::Tags(tags) if tags.is_empty() => Ok(json!({})),
-            Response::Tags(tags) => Ok(json!({ "Tags": tags })),
+            Response::Tags(mut tags) => {
+                // It is a setting. A tool that manages tags would remove it.
+                tags.remove(highwater_queue::retake::TAG);
+                Ok(if tags.is_empty() { json!({}) } else { json!({ "Tags": tags }) })
+            }
             _ => Err(SqsError::unexpected()),
         },
         QueueOperation::Change(request) => {

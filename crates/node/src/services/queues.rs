@@ -186,7 +186,8 @@ impl<T: Token> Queues<T> {
 
     /// Whether it takes this request as the last primary: one that writes nothing, for a queue that allows it.
     fn accepts_as_last_primary(&self, queue: &str, request: &Request) -> bool {
-        let is_delivery = matches!(request, Request::Receive(_) | Request::Settle(_) | Request::Describe);
+        let is_delivery =
+            matches!(request, Request::Receive(_) | Request::Settle(_) | Request::Describe | Request::Tags);
         let settings = || self.machine.settings(self.machine.number(queue).ok()?);
         is_delivery
             && !request.is_write()
@@ -386,6 +387,7 @@ impl<T: Token> Service<T> for Queues<T> {
             self.key = *blake3::hash(&self.key).as_bytes();
             self.machine.lead(epoch, self.key, cx.now.monotonic, cx.now.wall);
             self.unapplied = Unapplied::default();
+            self.machine.allow_retakes_from(cx.now.monotonic.max(self.partition.replication.exclusive_from()));
             self.upkeep_lsn = 0;
         }
         self.holding = cx.now.monotonic < self.partition.replication.exclusive_from();

@@ -3,7 +3,7 @@
 
 use super::tokens::{DeliveryId, EarlierReceive};
 use super::{Machine, STEP_MAX};
-use crate::api::{Delivery, Receive, Response};
+use crate::api::{Delivery, Receive, Response, State};
 use crate::delivery::{Hold, Lease};
 use crate::details::Detail;
 use crate::error::Error;
@@ -42,10 +42,13 @@ impl Machine {
         if let Some(repeated) = self.repeat(number, receive, end) {
             return Ok(repeated);
         }
+        if let Some((id, receive_id)) = receive.retaken_id().zip(receive.receive_id.as_ref()) {
+            return self.retake(number, id, receive_id, end).map(Vec::from_iter);
+        }
         let queue = &self.queues[&number];
         let export = queue.stored.moving.and_then(|task| self.exports.get(&task));
         let is_held = export.is_some_and(|session| session.holds_deliveries(self.monotonic));
-        if queue.stored.paused || queue.delivery.has_stale_leases || is_held {
+        if queue.stored.paused || queue.delivery.has_stale_leases || queue.retakes_until.is_some() || is_held {
             return Ok(Vec::new());
         }
         if queue.delivery.leased >= LEASES_MAX {
@@ -81,6 +84,27 @@ impl Machine {
             );
         }
         Ok(deliveries)
+    }
+
+    /// Leases a message to the worker that had it under an earlier primary.
+    fn retake(&mut self, number: u64, public_id: u64, receive_id: &str, end: u64) -> Result<Option<Delivery>, Error> {
+        let queue = &self.queues[&number];
+        let (Some(_), Ok(id)) = (queue.retakes_until, self.find_message(number, public_id)) else { return Ok(None) };
+        if queue.delivery.has_stale_leases {
+            return Err(Error::Switching);
+        }
+        let detail = self.chunks.detail(id).expect("found above");
+        // The old token cannot be verified, so a retake gets only what a receive could: it breaks no order and no limit.
+        let is_free = !queue.delivery.leases.contains_key(&id) && queue.state(id, &detail, self.now) == State::Ready;
+        let is_limited =
+            queue.is_saturated() || queue.is_group_saturated(&detail) || queue.delivery.leased >= LEASES_MAX;
+        if id >= queue.deliveries_known_from || !is_free || is_limited || queue.is_blocked(id, &detail) {
+            return Ok(None);
+        }
+        let lease = self.lease(id, &detail, end, false);
+        let earlier = EarlierReceive { delivered: vec![lease], at: self.monotonic, lease_end: end };
+        self.tokens.remember_receive(number, receive_id, earlier);
+        Ok(self.leased(number, lease))
     }
 
     /// The response to a receive that returns these messages. An empty one says whether ready messages are withheld.

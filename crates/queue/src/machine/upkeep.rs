@@ -127,6 +127,7 @@ impl Machine {
             (index.has_stale_leases || !index.unlogged_attempts.is_empty()).then_some(0),
             index.deadlines.first().map(|(end, _)| from_monotonic(*end)),
             queue.is_throttled.then(|| from_monotonic(queue.rate_allows_from())),
+            queue.retakes_until.map(from_monotonic),
             index.delayed.first().map(|[due, _]| due),
             index.delayed_chunks.next_due.first().map(|(due, _)| due),
             index.by_ttl.first().map(|[end, _]| end),
@@ -155,6 +156,8 @@ impl Machine {
                 steps += self.end_delays(number, key, due);
             } else if queue.is_throttled && queue.rate_allows_from() <= monotonic {
                 queue.is_throttled = false;
+            } else if queue.retakes_until.is_some_and(|until| until <= monotonic) {
+                queue.retakes_until = None;
             } else {
                 break;
             }
@@ -245,7 +248,8 @@ impl Machine {
         }
         // The heartbeat may reveal an outage, so expiry waits for it. Any record serves as one.
         let is_heartbeat_due = self.is_heartbeat_due(queue);
-        let expired = if is_heartbeat_due { Vec::new() } else { self.expired_messages(queue) };
+        let expired =
+            if is_heartbeat_due || queue.retakes_until.is_some() { Vec::new() } else { self.expired_messages(queue) };
         let messages = attempted + expired.len();
         let mut needs_expire = queue.expired_key_page(self.now).is_some()
             || queue.expired_dropped_page(self.now).is_some()

@@ -22,7 +22,7 @@ pub(super) struct Spool<T> {
     payloads: BTreeMap<u64, Vec<u8>>,
     number: u32,
     epoch: u64,
-    now: u64,
+    pub now: u64,
 }
 
 impl<T> Spool<T> {

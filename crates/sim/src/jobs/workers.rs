@@ -3,20 +3,39 @@
 use super::draws::QUEUE;
 use super::ledger::Run;
 use super::world::{Running, Waiter, World};
+use crate::invariants::{Checked, Invariant, hold};
 use highwater_queue::api::{Delivery, Receive, Settle};
-use highwater_queue::{Request, Response};
+use highwater_queue::{Request, Response, retake};
 
 impl World {
-    pub(super) fn run_workers(&mut self) {
+    pub(super) fn run_workers(&mut self) -> Checked {
         for worker in 0..self.workers.len() {
+            if let Some(running) = self.workers[worker].take_if(|running| running.must_retake) {
+                self.workers[worker] = self.retake(running);
+            }
             let now = self.now;
             if let Some(running) = self.workers[worker].take_if(|running| running.ends_at <= now) {
                 self.finish(running);
             }
             if self.workers[worker].is_none() && now >= self.workers_return_at {
                 self.workers[worker] = self.receive();
+                let is_held = self.workers[worker].is_none() || now >= self.retakes_until;
+                hold(Invariant::JobsOnceInOrder, is_held, || {
+                    "a job was delivered while workers could retake it".to_owned()
+                })?;
             }
         }
+        Ok(())
+    }
+
+    /// `None` if the job is cancelled.
+    fn retake(&mut self, running: Running) -> Option<Running> {
+        let (old_lease, _) = running.message.lease.as_ref()?;
+        let response = self.request(QUEUE, retake::request(running.message.id, old_lease, None), Waiter::Nobody);
+        let Some(Ok(Response::Messages(mut messages, _))) = response else { return None };
+        let message = messages.pop()?;
+        self.trace.count("a job was retaken");
+        Some(Running { message, must_retake: false, ..running })
     }
 
     fn receive(&mut self) -> Option<Running> {
@@ -28,7 +47,7 @@ impl World {
             return None;
         };
         let Some(message) = messages.pop() else {
-            if takes_any && is_withheld.is_some() && !self.is_moving() {
+            if takes_any && is_withheld.is_some() && self.now >= self.retakes_until && !self.is_moving() {
                 self.trace.count("a limit withheld a job");
                 self.unlogged_withheld_at = Some(self.now);
             }
@@ -37,7 +56,7 @@ impl World {
         self.trace.note(self.now, format_args!("delivered {}", message.id));
         let slowest_ms = if self.has_faults && self.draws.chance(15) { 12_000 } else { self.job_ms };
         let ends_at = self.now + self.draws.between(0..if self.has_faults { slowest_ms } else { 1_000 });
-        Some(Running { message, saw_commit: self.database.commit, ends_at })
+        Some(Running { message, saw_commit: self.database.commit, ends_at, must_retake: false })
     }
 
     fn finish(&mut self, Running { message, saw_commit, .. }: Running) {

@@ -13,7 +13,7 @@ use highwater_queue::format::Version;
 use highwater_queue::message::Origin;
 use highwater_queue::schedule::Definition;
 use highwater_queue::transfer::{Listing, Mover, Step};
-use highwater_queue::{Batch, Content, Error, Message, Request, Response, Setting, Settings};
+use highwater_queue::{Batch, Content, Error, Message, Request, Response, Setting, Settings, retake};
 use highwater_sqlite::outbox::machine::{self as relay, Action, Cause, View};
 use std::collections::BTreeMap;
 
@@ -38,6 +38,8 @@ pub(super) struct Running {
     pub message: Delivery,
     pub saw_commit: u64,
     pub ends_at: u64,
+    /// The primary has changed since it got its lease.
+    pub must_retake: bool,
 }
 
 pub(super) struct World {
@@ -54,6 +56,9 @@ pub(super) struct World {
     /// When a limit last withheld messages, until the primary has had the chance to log that.
     pub unlogged_withheld_at: Option<u64>,
     settings: Settings,
+    pub retake_seconds: u64,
+    /// No message may be delivered before this time.
+    pub retakes_until: u64,
     spools: [Spool<Waiter>; 2],
     /// The index of each queue's spool.
     directory: BTreeMap<String, usize>,
@@ -77,6 +82,8 @@ impl World {
             job_ms: draws.between(500..4_000),
             unlogged_withheld_at: None,
             settings: draws.settings(),
+            retake_seconds: if version >= Version::Eight { draws.sometimes(50, 2..10).unwrap_or(0) } else { 0 },
+            retakes_until: 0,
             spools: [1, 2].map(|number| Spool::new(number, version)),
             directory: [QUEUE, DEAD_LETTERS].map(|queue| (queue.to_owned(), 0)).into(),
             mover: None,
@@ -116,6 +123,10 @@ impl World {
         self.trace.note(0, format_args!("{:?}", self.settings));
         for (queue, settings) in [(DEAD_LETTERS, Settings::default()), (QUEUE, self.settings.clone())] {
             self.manage(queue, Manage::Put { settings, unlisted: false });
+            self.commit_all(0)?;
+        }
+        if self.retake_seconds > 0 {
+            self.request(QUEUE, retake::set_seconds(self.retake_seconds).expect("within the limit"), Waiter::Nobody);
             self.commit_all(0)?;
         }
         if self.draws.chance(25) {
@@ -161,7 +172,7 @@ impl World {
             }
         }
         self.run_relay();
-        self.run_workers();
+        self.run_workers()?;
         self.run_mover()
     }
 
@@ -323,6 +334,7 @@ impl World {
             Some(Step::Target(request)) => self.call(1 - source, request)?,
             Some(Step::Bind(queue)) => {
                 self.trace.count("a queue moved");
+                self.retakes_until = 0;
                 self.directory.insert(queue, 1 - source);
                 Ok(Response::Done)
             }
@@ -420,6 +432,14 @@ impl World {
         }
         self.mover = None;
         self.unlogged_withheld_at = None;
+        if self.retake_seconds > 0 && spool == self.directory[QUEUE] {
+            let queue = self.spools[spool].describe(QUEUE);
+            let is_held = queue.ready + queue.delayed > 0;
+            self.retakes_until = if is_held { self.spools[spool].now + self.retake_seconds * 1_000 } else { 0 };
+            for running in self.workers.iter_mut().flatten() {
+                running.must_retake = true;
+            }
+        }
         if !self.is_moving() && self.draws.chance(5) {
             self.note("an outage");
             self.now += self.draws.between(20_000..200_000);

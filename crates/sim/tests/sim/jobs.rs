@@ -19,6 +19,8 @@ fn random_faults_lose_no_committed_job() {
             "a redrive",
             "a message was deleted",
             "a job was merged",
+            "a job was retaken",
+            "a worker crashed before its commit",
             "a job expired",
             "a dropped job was repeated",
             "a limit withheld a job",

@@ -138,6 +138,7 @@ fn valid_body(operation: &str) -> Value {
         "send_batch" => json!({"messages": [{"body": "job"}]}),
         "restore_messages" => json!({"source": "backup", "messages": []}),
         "ack" | "nack" | "release" | "dead_letter" => json!({"lease": "1-1-1"}),
+        "retake" => json!({"id": "1", "sentAt": "", "lease": "1-1-1"}),
         "snooze" => json!({"lease": "1-1-1", "delaySeconds": 1}),
         "extend" => json!({"lease": "1-1-1", "leaseSeconds": 1}),
         "settle" => json!({"operations": [{"lease": "1-1-1", "op": "ack"}]}),

@@ -111,3 +111,34 @@ fn job_whose_lease_expired_twice_is_the_only_one_that_its_worker_holds() {
     assert!(worker.wait().expect("it ends").success());
     assert_eq!(api.get("queues/q/stats")["acked"], 3);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn restarts_repeat_no_running_job_of_a_queue_with_retakes() {
+    let folder = folder();
+    let mut server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"retakeSeconds": 301})).is(400);
+    ProcessOutput::of(&mut queue(&server, "create q --lease-seconds 5m --retake-seconds 15s"), b"").ok();
+    assert_eq!(api.get("queues/q")["retakeSeconds"], 15);
+    api.send("q", "job").is(201);
+    let script = "echo started >> pids; until [ -e finish ]; do sleep 0.05; done";
+    let mut worker =
+        queue(&server, "work q --until-empty --timeout-seconds 2m -- sh -c").arg(script).spawn().expect("it runs");
+    pids(folder.path());
+    server.terminate();
+    server.restart();
+    wait_for("an extension's retake", || (api.get("queues/q/stats")["leased"] == 1).then_some(()));
+    server.terminate();
+    fs::write(folder.path().join("finish"), "").expect("written");
+    server.restart();
+    assert!(worker.wait().expect("it ends").success());
+    assert_eq!((pids(folder.path()).as_str(), &api.get("queues/q/stats")["acked"]), ("started\n", &json!(1)));
+
+    api.send("q", "job").is(201);
+    let id = api.get("queues/q/messages")["messages"][0]["id"].clone();
+    server.terminate();
+    server.restart();
+    api.call("POST queues/q/retake", json!({"id": id, "sentAt": "2020-01-01T00:00:00.000Z", "lease": "old"})).is(410);
+    assert_eq!(api.get("queues/q/stats")["ready"], 1, "another message with that ID is left alone");
+}

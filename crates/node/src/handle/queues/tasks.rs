@@ -9,7 +9,7 @@ use super::moves::STEP_WAIT;
 use super::routing;
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
-use highwater_cluster::version::{V7, V8};
+use highwater_cluster::version::{V7, V8, V10};
 use highwater_control::{KeyId, Resource};
 use highwater_queue::api::{Manage, Task, TaskKind, TaskState};
 use highwater_queue::{Request, Response};
@@ -58,6 +58,12 @@ impl Handle {
     #[must_use]
     pub fn supports_queue_format_5(&self) -> bool {
         self.routes().topology.supports(V8)
+    }
+
+    /// The same for retakes.
+    #[must_use]
+    pub fn supports_retakes(&self) -> bool {
+        self.routes().topology.supports(V10)
     }
 
     /// Runs the moves out of the spools whose primary this node is, cancels the tasks of revoked keys, and holds the

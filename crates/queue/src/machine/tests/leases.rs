@@ -215,3 +215,44 @@ fn message_runs_alone_after_two_expired_leases_until_a_worker_settles_it() {
     }
     assert!(!spool.receive("q", 1)[0].should_run_alone());
 }
+
+fn retake(spool: &mut Spool, id: u64, old_lease: &str) -> Option<Delivery> {
+    let Request::Receive(receive) = crate::retake::request(id, old_lease, None) else { panic!("not a receive") };
+    spool.receive_with("q", receive).pop()
+}
+
+#[test]
+fn running_message_is_retaken_once_and_nothing_is_delivered_meanwhile() {
+    for change_primary in [Spool::fail_over, Spool::hand_over] {
+        let mut spool = Spool::in_version(Version::Eight, Settings::default());
+        spool.send(&[Message { ttl_seconds: Some(1), ..Message::default() }]).expect("sent");
+        spool.fill(3);
+        change_primary(&mut spool);
+        assert_eq!(retake(&mut spool, 1, "a"), None, "it is off by default");
+        spool.run("q", crate::retake::set_seconds(10).expect("valid")).expect("set");
+        let old = spool.receive("q", 3);
+        change_primary(&mut spool);
+        spool.advance_and_commit(9);
+        assert!(spool.ids("q").is_empty() && !spool.settle(&old[0], Settle::Ack));
+
+        let new = retake(&mut spool, 1, "a").expect("it has not expired");
+        assert_eq!(new.attempts, 1);
+        assert_eq!(retake(&mut spool, 1, "a"), Some(new.clone()));
+        assert_eq!(retake(&mut spool, 1, "another worker's"), None);
+        assert!(retake(&mut spool, 3, "c").is_some());
+        spool.advance_and_commit(1);
+        assert_eq!(retake(&mut spool, 2, "late"), None);
+        assert_eq!(spool.ids("q"), [2, 4]);
+        assert!(spool.settle(&new, Settle::Ack));
+    }
+}
+
+#[test]
+fn retake_keeps_the_order_and_the_limits() {
+    let mut spool = Spool::in_version(Version::Eight, Settings { ordered: true, ..Settings::default() });
+    spool.set(Setting::MaxInFlight(Some(1)));
+    spool.run("q", crate::retake::set_seconds(10).expect("valid")).expect("set");
+    spool.send(&[grouped("a"), grouped("a"), grouped("b")]).expect("sent");
+    spool.fail_over();
+    assert_eq!([2, 1, 3].map(|id| retake(&mut spool, id, "old").is_some()), [false, true, false]);
+}

@@ -9,6 +9,7 @@ use super::moves::STEP_WAIT;
 use super::routing;
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
+use highwater_cluster::PartitionId;
 use highwater_cluster::version::{V7, V8, V10};
 use highwater_control::{KeyId, Resource};
 use highwater_queue::api::{Manage, Task, TaskKind, TaskState};
@@ -24,8 +25,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The pause between two searches for queues that the cluster does not list.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
-/// With many queues the pause grows, so that the searches take no more CPU time.
-const RECOVERY_INTERVAL_PER_QUEUE: Duration = Duration::from_millis(20);
 
 /// The pause between two steps of a compaction, which limits it to about 10 MB a second.
 const COMPACTION_PAUSE: Duration = Duration::from_millis(50);
@@ -100,17 +99,30 @@ impl Handle {
     }
 
     async fn recover_unlisted_queues(self) {
-        let mut searched = 0;
+        let mut searched = None;
         loop {
-            tokio::time::sleep(RECOVERY_INTERVAL.max(RECOVERY_INTERVAL_PER_QUEUE * searched)).await;
+            tokio::time::sleep(RECOVERY_INTERVAL).await;
+            // A search reads every queue. It finds nothing new until a spool or the directory changes.
+            let state = self.query_core(|core| {
+                let position = |spool| core.position(core.number_of(PartitionId::Spool(spool)));
+                let spools = core.spools().map(|(spool, _, is_primary)| (is_primary, position(spool)));
+                (core.routes().control_applied, Vec::from_iter(spools))
+            });
+            let Ok(state) = state.await else { return };
+            if searched.as_ref() == Some(&state) {
+                continue;
+            }
+            searched = Some(state);
             let spools = self.query_core(|core| {
                 let led = core.spools().filter(|(.., is_primary)| *is_primary);
                 Vec::from_iter(led.map(|(spool, machine, _)| (spool, Vec::from_iter(machine.nonempty_queues()))))
             });
             let Ok(spools) = spools.await else { return };
-            searched = spools.iter().map(|(_, queues)| queues.len() as u32).sum();
             for (spool, queues) in spools {
                 let result = routing::recover_unlisted(&Operation::begin(&self, STEP_WAIT), spool, &queues).await;
+                if result.is_err() {
+                    searched = None;
+                }
                 // After any other error the queue was deleted or moved meanwhile, or the next search tries again.
                 if let Err(QueueError::Control(ClusterError::Rejected(rejection))) = result {
                     tracing::warn!(event = "queue_unlisted", spool, %rejection, "cannot list a queue with messages");

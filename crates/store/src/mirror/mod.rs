@@ -309,7 +309,9 @@ impl StoreMirror {
             }
             // A base needs the state of every object.
             (None, None) => {
-                return self.update_merging(source.read_index(self.data.owner)?, source, limits, pass.write);
+                // The caller sees one update, and may join its writes. So no later merge may begin at the second part.
+                let whole = source.read_index(self.data.owner)?;
+                return self.update_merging(whole, source, TailLimits::default(), pass.write);
             }
         };
         if index.end == 0 || has_changed {

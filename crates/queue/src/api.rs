@@ -398,7 +398,22 @@ impl Description {
     }
 }
 
+/// The reason of a failed attempt that no receiver settled. Checkpoints store it.
+pub(crate) const LEASE_EXPIRED: &str = "lease expired";
+
 impl Delivery {
+    /// Whether a worker should run this received message with no other beside it: two attempts have failed, and the last
+    /// logged one was never settled. It may crash its worker, which would cost every running job an attempt.
+    #[must_use]
+    pub fn should_run_alone(&self) -> bool {
+        self.attempts > 2 && self.reason.as_deref() == Some(LEASE_EXPIRED)
+    }
+
+    /// Takes the stored content. A merge may have raised the priority since that was written.
+    pub fn set_content(&mut self, stored: Content) {
+        self.content = Content { priority: stored.priority.max(self.content.priority), ..stored };
+    }
+
     /// The length of its stored content.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
@@ -427,10 +442,23 @@ impl Settle {
     }
 }
 
+pub(crate) const RETAKE_PREFIX: &str = "retake/";
+
 impl Receive {
+    /// The ID of its message, if it is a retake.
+    pub(crate) fn retaken_id(&self) -> Option<u64> {
+        if self.max > 0 {
+            return None;
+        }
+        let (id, _) = self.receive_id.as_ref()?.strip_prefix(RETAKE_PREFIX)?.split_once('/')?;
+        id.parse().ok()
+    }
+
     fn check(&self) -> Result<(), Error> {
         let shortest_lease = if self.sqs { 0 } else { 1 };
-        check_range("max", self.max as u64, 1..=BATCH_MAX as u64)?;
+        if self.retaken_id().is_none() {
+            check_range("max", self.max as u64, 1..=BATCH_MAX as u64)?;
+        }
         check_range("waitSeconds", self.wait_seconds, 0..=WAIT_SECONDS_MAX)?;
         check_range("leaseSeconds", self.lease_seconds, shortest_lease..=LEASE_SECONDS_MAX)?;
         check_text("receiveId", self.receive_id.as_ref(), 1..=LABEL_CHARS_MAX)?;
@@ -592,7 +620,7 @@ impl Response {
                         run = ranges.next().unwrap_or_default();
                     }
                     let bytes = run.split_to(run.len().min(message.stored_bytes() as usize));
-                    message.content = Content::decode(&bytes).map_err(|_| message.id)?;
+                    message.set_content(Content::decode(&bytes).map_err(|_| message.id)?);
                 }
             }
             Self::Compaction(compaction) => compaction.payload = ranges.concat().into(),

@@ -70,7 +70,7 @@ pub(crate) struct Stored {
     pub undelivered: Undelivered,
 }
 
-/// The messages that expired without a delivery, since the last day on which none did.
+/// The messages that expired, since the last day on which none did. Before version 8, only those without a delivery.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Undelivered {
     count: u64,
@@ -148,6 +148,8 @@ pub(crate) struct Queue {
     pub rate_limiter: RateLimiter,
     /// Set while a receiver may be waiting for the delivery rate.
     pub is_throttled: bool,
+    /// The monotonic time until which workers can retake their messages. Nothing is delivered or expires meanwhile.
+    pub retakes_until: Option<u64>,
     /// The log time and the size of the last send, if a limit rejected it.
     pub rejected_send: Option<(u64, u64)>,
 }

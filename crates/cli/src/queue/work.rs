@@ -1,16 +1,18 @@
 //! `highwater queue work`: runs a command for each message.
 
 use super::arguments::Work;
+use super::slots::{Slot, Slots};
 use crate::exit::{self, Status};
 use crate::guard::Guarded;
 use crate::response;
 use anyhow::{Context as _, Result};
 use highwater_api::queues::Queue;
-use highwater_base::Backoff;
-use highwater_client::queue::{Message, Queues, Receive, Settle, path};
+use highwater_base::{Backoff, Lock as _};
+use highwater_client::queue::{Message, QueueError, Queues, Receive, Settle, path};
 use highwater_queue::limits::RETENTION_SECONDS_MAX;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
@@ -28,6 +30,8 @@ const POLL_SECONDS: u64 = 2;
 /// Between the receives of `--until-empty` while a limit withholds messages.
 const WITHHELD_PAUSE: Duration = Duration::from_millis(100);
 
+const SETTINGS_AGE_MAX: Duration = Duration::from_secs(10);
+
 const BACKOFF_SECONDS_MAX: u64 = 600;
 
 /// `EX_TEMPFAIL` of sysexits.h.
@@ -44,6 +48,8 @@ const RELEASE: Outcome = Outcome::Settle(Settle::Release);
 /// A message whose command runs.
 struct Job<'a> {
     message: &'a Message,
+    /// The token of its current lease.
+    lease: Mutex<String>,
     begun: Instant,
     /// When the lease ends, in milliseconds after `begun`.
     leased_until_ms: AtomicU64,
@@ -53,12 +59,19 @@ impl Job<'_> {
     fn elapsed_ms(&self) -> u64 {
         self.begun.elapsed().as_millis() as u64
     }
+
+    fn has_lost_lease(&self) -> bool {
+        self.elapsed_ms() >= self.leased_until_ms.load(Relaxed)
+    }
 }
 
 struct Worker<'a> {
     work: &'a Work,
     queues: &'a Queues,
     lease_seconds: u64,
+    slots: Slots,
+    /// The queue's setting, and when it was read.
+    retake_seconds: Mutex<(Option<u64>, Instant)>,
 }
 
 pub fn run(work: &Work, queues: &Queues) -> Result<()> {
@@ -75,7 +88,14 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
         ));
     }
     let default = settings(queues, &work.name)?.lease_seconds;
-    let worker = Worker { work, queues, lease_seconds: work.lease.lease_seconds.unwrap_or(default) };
+    let retake_seconds = Mutex::new((read_retake_seconds(queues, &work.name)?, Instant::now()));
+    let worker = Worker {
+        work,
+        queues,
+        lease_seconds: work.lease.lease_seconds.unwrap_or(default),
+        slots: Slots::default(),
+        retake_seconds,
+    };
     watch_signals()?;
     thread::scope(|scope| {
         let run = || {
@@ -95,6 +115,10 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
 
 fn settings(queues: &Queues, name: &str) -> Result<Queue> {
     response::parse(&queues.get(&path(name, ""))?)
+}
+
+fn read_retake_seconds(queues: &Queues, name: &str) -> Result<Option<u64>> {
+    Ok(queues.get(&path(name, ""))?["retakeSeconds"].as_u64())
 }
 
 fn watch_signals() -> Result<()> {
@@ -121,12 +145,26 @@ impl Worker<'_> {
         let wait_seconds = if *until_empty { 0 } else { POLL_SECONDS };
         let receive =
             Receive { max: None, wait_seconds, lease_seconds: Some(self.lease_seconds), groups: lease.group.clone() };
-        while !STOP.load(Relaxed) {
-            match self.queues.poll(name, &receive).map(|mut polled| (polled.messages.pop(), polled.is_withheld)) {
-                Ok((Some(message), _)) => self.handle(&message)?,
-                Ok((None, _)) if !*until_empty => {}
-                Ok((None, is_withheld)) if is_withheld || self.is_rate_limited() => thread::sleep(WITHHELD_PAUSE),
-                Ok((None, _)) => break,
+        let mut reserved = None;
+        loop {
+            if !STOP.load(Relaxed) {
+                self.refresh_retake_seconds();
+            }
+            let mut slot = reserved.take().unwrap_or_else(|| self.slots.take());
+            if STOP.load(Relaxed) {
+                break;
+            }
+            match self.queues.poll(name, &receive) {
+                Ok(polled) if !polled.messages.is_empty() => {
+                    self.handle(&polled.messages[0], !polled.run_alone.is_empty(), &mut slot)?;
+                    // The other jobs of the same crash probably come next.
+                    if slot.has_reserved() {
+                        reserved = Some(slot);
+                    }
+                }
+                Ok(_) if !*until_empty => {}
+                Ok(polled) if polled.is_withheld || self.is_rate_limited() => thread::sleep(WITHHELD_PAUSE),
+                Ok(_) => break,
                 Err(error) if error.is_transient() => {
                     eprintln!("highwater: cannot receive: {error}; retrying");
                     thread::sleep(Duration::from_secs(1));
@@ -145,19 +183,23 @@ impl Worker<'_> {
         self.work.lease.group.is_empty() && settings(self.queues, &self.work.name).is_ok_and(is_limited)
     }
 
-    fn handle(&self, message: &Message) -> Result<()> {
-        let job = &Job { message, begun: Instant::now(), leased_until_ms: AtomicU64::new(self.lease_seconds * 1_000) };
+    fn handle(&self, message: &Message, runs_alone: bool, slot: &mut Slot<'_>) -> Result<()> {
+        let job = &Job {
+            message,
+            lease: Mutex::new(message.lease.clone()),
+            begun: Instant::now(),
+            leased_until_ms: AtomicU64::new(self.lease_seconds * 1_000),
+        };
         thread::scope(|scope| {
             let (running, finished) = mpsc::channel();
             scope.spawn(move || self.extend(job, &finished));
-            let outcome = if STOP.load(Relaxed) { Ok(RELEASE) } else { self.execute(job) };
+            let is_admitted = slot.admit(runs_alone);
+            slot.wait_for_others();
+            let may_run = is_admitted && !STOP.load(Relaxed) && !job.has_lost_lease();
+            let outcome = if may_run { self.execute(job) } else { Ok(RELEASE) };
             drop(running);
-            let settled = match outcome.as_ref().unwrap_or(&RELEASE) {
-                Outcome::Settle(how) => self.queues.settle(&self.work.name, &[&message.lease], how),
-                Outcome::Snooze(seconds) => self.queues.snooze(&self.work.name, &[&message.lease], *seconds),
-            };
-            let why = match settled {
-                Ok(settled) => (settled != [true]).then(|| "its lease has ended".to_owned()),
+            let why = match self.settle(job, outcome.as_ref().unwrap_or(&RELEASE)) {
+                Ok(is_settled) => (!is_settled).then(|| "its lease has ended".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
             if let Some(why) = why {
@@ -167,18 +209,52 @@ impl Worker<'_> {
         })
     }
 
+    /// Returns whether the lease was still valid, or could be retaken.
+    fn settle(&self, job: &Job, outcome: &Outcome) -> Result<bool, QueueError> {
+        let name = &self.work.name;
+        let send = |lease: &str| match outcome {
+            Outcome::Settle(how) => self.queues.settle(name, &[lease], how),
+            Outcome::Snooze(seconds) => self.queues.snooze(name, &[lease], *seconds),
+        };
+        let lease = job.lease.locked().clone();
+        if send(&lease)? == [true] {
+            return Ok(true);
+        }
+        if self.retake_seconds().is_none() || job.has_lost_lease() {
+            return Ok(false);
+        }
+        let Some(lease) = self.queues.retake(name, job.message, &lease, self.lease_seconds)? else { return Ok(false) };
+        job.lease.locked().clone_from(&lease);
+        Ok(send(&lease)? == [true])
+    }
+
+    fn retake_seconds(&self) -> Option<u64> {
+        self.retake_seconds.locked().0
+    }
+
+    /// Keeps the earlier value after an error, which the next receive reports.
+    fn refresh_retake_seconds(&self) {
+        let (_, read_at) = *self.retake_seconds.locked();
+        if read_at.elapsed() >= SETTINGS_AGE_MAX
+            && let Ok(seconds) = read_retake_seconds(self.queues, &self.work.name)
+        {
+            *self.retake_seconds.locked() = (seconds, Instant::now());
+        }
+    }
+
     fn extend(&self, job: &Job, finished: &Receiver<()>) {
-        let extend = Settle::Extend { lease_seconds: self.lease_seconds };
-        let interval = Duration::from_secs(self.lease_seconds) / 3;
+        let extend = Outcome::Settle(Settle::Extend { lease_seconds: self.lease_seconds });
+        // Only an extension shows that the primary has changed.
+        let interval = Duration::from_secs(self.lease_seconds.min(self.retake_seconds().unwrap_or(u64::MAX))) / 3;
         let mut pause = interval;
         while finished.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
             let requested_ms = job.elapsed_ms();
-            match self.queues.settle(&self.work.name, &[&job.message.lease], &extend) {
-                Ok(extended) if extended == [true] => {
+            match self.settle(job, &extend) {
+                Ok(true) => {
                     job.leased_until_ms.store(requested_ms + self.lease_seconds * 1_000, Relaxed);
                     pause = interval;
                 }
-                Ok(_) => return job.leased_until_ms.store(0, Relaxed),
+                Ok(false) => return job.leased_until_ms.store(0, Relaxed),
                 Err(error) => {
                     eprintln!("highwater: cannot extend the lease of message {}: {error}", job.message.id);
                     pause = interval.min(Duration::from_secs(1));
@@ -212,6 +288,7 @@ impl Worker<'_> {
             ("HIGHWATER_ATTRIBUTES", serde_json::to_string(&message.attributes)?),
         ];
         let mut command = Guarded::spawn(&self.work.command, &environment, body)?;
+        let started = Instant::now();
         let mut interruption = None;
         let status = loop {
             if let Some(status) = command.poll()? {
@@ -220,7 +297,7 @@ impl Worker<'_> {
             if KILL.load(Relaxed) {
                 command.kill();
             } else if interruption.is_none()
-                && let Some(reason) = self.reason_to_interrupt(job)
+                && let Some(reason) = self.reason_to_interrupt(job, started)
             {
                 command.terminate();
                 interruption = Some(reason);
@@ -238,11 +315,11 @@ impl Worker<'_> {
         })
     }
 
-    fn reason_to_interrupt(&self, job: &Job) -> Option<String> {
-        if job.elapsed_ms() >= job.leased_until_ms.load(Relaxed) {
+    fn reason_to_interrupt(&self, job: &Job, started: Instant) -> Option<String> {
+        if job.has_lost_lease() {
             return Some("the lease was lost".to_owned());
         }
-        let exceeded = self.work.timeout_seconds.filter(|seconds| job.begun.elapsed().as_secs() >= *seconds);
+        let exceeded = self.work.timeout_seconds.filter(|seconds| started.elapsed().as_secs() >= *seconds);
         exceeded.map(|seconds| format!("timed out after {seconds} s"))
     }
 

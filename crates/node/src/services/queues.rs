@@ -13,7 +13,7 @@ use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::{Failure, Request as ServiceRequest};
 use crate::runtime::service::{Applied, Context, Service};
-use highwater_cluster::version::{V4, V6, V7, V8, V9};
+use highwater_cluster::version::{V4, V6, V7, V8, V9, V10};
 use highwater_consensus::Entry;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_queue::api::Receive;
@@ -158,7 +158,8 @@ impl<T> Queues<T> {
             V6..V7 => Version::Three,
             V7..V8 => Version::Four,
             V8..V9 => Version::Five,
-            V9.. => Version::Seven,
+            V9..V10 => Version::Seven,
+            V10.. => Version::Eight,
         };
         self.machine.set_cluster_version(version);
     }
@@ -185,7 +186,8 @@ impl<T: Token> Queues<T> {
 
     /// Whether it takes this request as the last primary: one that writes nothing, for a queue that allows it.
     fn accepts_as_last_primary(&self, queue: &str, request: &Request) -> bool {
-        let is_delivery = matches!(request, Request::Receive(_) | Request::Settle(_) | Request::Describe);
+        let is_delivery =
+            matches!(request, Request::Receive(_) | Request::Settle(_) | Request::Describe | Request::Tags);
         let settings = || self.machine.settings(self.machine.number(queue).ok()?);
         is_delivery
             && !request.is_write()
@@ -385,6 +387,7 @@ impl<T: Token> Service<T> for Queues<T> {
             self.key = *blake3::hash(&self.key).as_bytes();
             self.machine.lead(epoch, self.key, cx.now.monotonic, cx.now.wall);
             self.unapplied = Unapplied::default();
+            self.machine.allow_retakes_from(cx.now.monotonic.max(self.partition.replication.exclusive_from()));
             self.upkeep_lsn = 0;
         }
         self.holding = cx.now.monotonic < self.partition.replication.exclusive_from();

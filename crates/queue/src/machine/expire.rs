@@ -38,7 +38,7 @@ fn cutoff_without_outages(queue: &Queue, now: u64) -> Option<u64> {
     (!queue.stored.paused && queue.stored.resumed_at <= cutoff).then_some(cutoff)
 }
 
-fn retention_ms(queue: &Queue) -> u64 {
+pub(super) fn retention_ms(queue: &Queue) -> u64 {
     queue.stored.settings.retention_seconds * 1_000
 }
 
@@ -90,6 +90,18 @@ impl Machine {
             count += self.chunks.by_key[key].count_plain(index.cursor.saturating_sub(*key) as usize, cutoff);
         }
         count as u64
+    }
+
+    /// The log time before which no retention of the queue's ready and dead messages ends.
+    pub(super) fn earliest_expiry(&self, queue: &Queue) -> Option<u64> {
+        if queue.stored.paused {
+            return None;
+        }
+        let index = &queue.delivery;
+        let indexed = [index.ready_by_age.first(), index.dead_by_age.first()].into_iter().flatten().map(|[at, _]| at);
+        let plain = queue.next_plain(&self.chunks, index.cursor).and_then(|id| self.chunks.detail(id));
+        let oldest = indexed.chain(plain.map(|detail| detail.since)).min()?;
+        Some(oldest.max(queue.stored.resumed_at) + retention_ms(queue) + 1_000)
     }
 
     /// The messages that the primary should expire now.
@@ -157,10 +169,12 @@ impl Machine {
             };
             let is_kept = queue.stored.settings.dead_letter_expired && !detail.is_dead();
             let is_undelivered = self.version >= Version::Six && detail.failed_in.is_none() && !detail.has_returned();
+            // One that is kept shows as a dead letter.
+            let is_reported = is_undelivered || (self.version >= Version::Eight && !is_kept);
             let new = is_kept.then(|| self.dead_letter(Detail { reason: Some(reason.into()), ..detail }));
             let stored = &mut self.edit(number).stored;
             stored.expired += 1;
-            if is_undelivered {
+            if is_reported {
                 stored.undelivered.add(now);
             }
             self.set_state(id, new);

@@ -2,7 +2,7 @@
 
 use super::Api;
 use super::commands::queue;
-use crate::fixture::{ProcessOutput, Server, folder, signal, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, signal, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
 use std::fs;
@@ -42,6 +42,8 @@ fn a_failure_backs_off_unless_the_queue_sets_a_delay() {
     api.send("q", "job").is(201);
     ProcessOutput::of(&mut queue(&server, "work q --until-empty -- false"), b"").ok();
     assert_eq!(api.get("queues/q/stats")["dead"], 1);
+    let status = highwater(["status", &api.url]).ok();
+    assert!(status.contains("the queue q holds 1 dead letters, which begin to expire at 2"), "{status}");
 }
 
 #[test]
@@ -81,4 +83,62 @@ fn a_lost_lease_or_a_killed_worker_ends_every_descendant() {
     signal(&worker, Signal::KILL);
     worker.wait().expect("it ends");
     wait_for("the second job to end", || all_ended(&second).then_some(()));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn job_whose_lease_expired_twice_is_the_only_one_that_its_worker_holds() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"maxAttempts": 3})).is(201);
+    for _ in 0..3 {
+        api.send("q", "job").is(201);
+    }
+    for _ in 0..2 {
+        api.call("POST queues/q/receive", json!({"max": 3, "leaseSeconds": 1})).is(200);
+        wait_for("the leases to expire", || (api.get("queues/q/stats")["ready"] == 3).then_some(()));
+    }
+    let script = "touch running; while [ -e running ]; do sleep 0.05; done";
+    let mut work = queue(&server, "work q --until-empty --concurrency 3 --timeout-seconds 60 -- sh -c");
+    let mut worker = work.arg(script).spawn().expect("it runs");
+    let running = folder.path().join("running");
+    for _ in 0..3 {
+        wait_for("a job", || running.exists().then_some(()));
+        assert_eq!(api.get("queues/q/stats")["leased"], 1);
+        fs::remove_file(&running).expect("it exists");
+    }
+    assert!(worker.wait().expect("it ends").success());
+    assert_eq!(api.get("queues/q/stats")["acked"], 3);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn restarts_repeat_no_running_job_of_a_queue_with_retakes() {
+    let folder = folder();
+    let mut server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"retakeSeconds": 301})).is(400);
+    ProcessOutput::of(&mut queue(&server, "create q --lease-seconds 5m --retake-seconds 15s"), b"").ok();
+    assert_eq!(api.get("queues/q")["retakeSeconds"], 15);
+    api.send("q", "job").is(201);
+    let script = "echo started >> pids; until [ -e finish ]; do sleep 0.05; done";
+    let mut worker =
+        queue(&server, "work q --until-empty --timeout-seconds 2m -- sh -c").arg(script).spawn().expect("it runs");
+    pids(folder.path());
+    server.terminate();
+    server.restart();
+    wait_for("an extension's retake", || (api.get("queues/q/stats")["leased"] == 1).then_some(()));
+    server.terminate();
+    fs::write(folder.path().join("finish"), "").expect("written");
+    server.restart();
+    assert!(worker.wait().expect("it ends").success());
+    assert_eq!((pids(folder.path()).as_str(), &api.get("queues/q/stats")["acked"]), ("started\n", &json!(1)));
+
+    api.send("q", "job").is(201);
+    let id = api.get("queues/q/messages")["messages"][0]["id"].clone();
+    server.terminate();
+    server.restart();
+    api.call("POST queues/q/retake", json!({"id": id, "sentAt": "2020-01-01T00:00:00.000Z", "lease": "old"})).is(410);
+    assert_eq!(api.get("queues/q/stats")["ready"], 1, "another message with that ID is left alone");
 }

@@ -9,7 +9,8 @@ use super::moves::STEP_WAIT;
 use super::routing;
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
-use highwater_cluster::version::{V7, V8};
+use highwater_cluster::PartitionId;
+use highwater_cluster::version::{V7, V8, V10};
 use highwater_control::{KeyId, Resource};
 use highwater_queue::api::{Manage, Task, TaskKind, TaskState};
 use highwater_queue::{Request, Response};
@@ -58,6 +59,12 @@ impl Handle {
         self.routes().topology.supports(V8)
     }
 
+    /// The same for retakes.
+    #[must_use]
+    pub fn supports_retakes(&self) -> bool {
+        self.routes().topology.supports(V10)
+    }
+
     /// Runs the moves out of the spools whose primary this node is, cancels the tasks of revoked keys, and holds the
     /// schedules of accounts that are revoked or at a limit, until the node stops. A server spawns it once.
     pub async fn run_moves(self) {
@@ -92,8 +99,20 @@ impl Handle {
     }
 
     async fn recover_unlisted_queues(self) {
+        let mut searched = None;
         loop {
             tokio::time::sleep(RECOVERY_INTERVAL).await;
+            // A search reads every queue. It finds nothing new until a spool or the directory changes.
+            let state = self.query_core(|core| {
+                let position = |spool| core.position(core.number_of(PartitionId::Spool(spool)));
+                let spools = core.spools().map(|(spool, _, is_primary)| (is_primary, position(spool)));
+                (core.routes().control_applied, Vec::from_iter(spools))
+            });
+            let Ok(state) = state.await else { return };
+            if searched.as_ref() == Some(&state) {
+                continue;
+            }
+            searched = Some(state);
             let spools = self.query_core(|core| {
                 let led = core.spools().filter(|(.., is_primary)| *is_primary);
                 Vec::from_iter(led.map(|(spool, machine, _)| (spool, Vec::from_iter(machine.nonempty_queues()))))
@@ -101,6 +120,9 @@ impl Handle {
             let Ok(spools) = spools.await else { return };
             for (spool, queues) in spools {
                 let result = routing::recover_unlisted(&Operation::begin(&self, STEP_WAIT), spool, &queues).await;
+                if result.is_err() {
+                    searched = None;
+                }
                 // After any other error the queue was deleted or moved meanwhile, or the next search tries again.
                 if let Err(QueueError::Control(ClusterError::Rejected(rejection))) = result {
                     tracing::warn!(event = "queue_unlisted", spool, %rejection, "cannot list a queue with messages");

@@ -200,7 +200,7 @@ impl backend::Buckets for Buckets {
 
     fn audit_once(&self, url: &str) {
         if let Ok(stream) = self.stream(url) {
-            stream.audit(Instant::now(), FINISH_PATIENCE);
+            stream.audit_at_exit(Instant::now(), FINISH_PATIENCE);
         }
     }
 

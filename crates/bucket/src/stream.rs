@@ -35,6 +35,8 @@ struct Schedule {
 struct Audit {
     incarnation: Incarnation,
     next_at: Instant,
+    /// The end of the writes that it covered.
+    offset: u64,
     failures: u32,
 }
 
@@ -141,10 +143,11 @@ impl Stream {
         }
         let result = self.run(patience, Some(incarnation), async |log| log.audit(end).await);
         *last = Some(match result {
-            Ok(()) => Audit { incarnation, next_at: now + AUDIT_INTERVAL, failures: 0 },
+            Ok(()) => Audit { incarnation, offset: end.offset, next_at: now + AUDIT_INTERVAL, failures: 0 },
             Err(_) => Audit {
                 incarnation,
                 next_at: now + Duration::from_millis(AUDIT_RETRY.delay(failures)),
+                offset: end.offset,
                 failures: failures + 1,
             },
         });
@@ -158,6 +161,14 @@ impl Stream {
         } else if self.has_lost_history() {
             self.warn(format!("{url}: the bucket has lost a part of the history. The latest state can be restored"));
         }
+    }
+
+    /// The machine may be discarded next, and only its files can repair the bucket. So only a fresh audit counts.
+    pub fn audit_at_exit(&self, now: Instant, patience: Duration) {
+        let written = self.memory.locked().owned().map(|(_, end)| end.offset);
+        let is_old = |last: &Audit| last.next_at + RECORD_INTERVAL < now + AUDIT_INTERVAL;
+        self.audit.locked().take_if(|last| is_old(last) || Some(last.offset) != written);
+        self.audit(now, patience);
     }
 
     fn has_lost_history(&self) -> bool {

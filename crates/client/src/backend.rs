@@ -24,7 +24,7 @@ pub trait Buckets: Send + Sync {
     fn open(&self, url: &str, patience: Duration) -> std::sync::Arc<dyn Backend>;
     /// Whether this process has found that a restore would stop at a missing or corrupt object. It makes no request.
     fn needs_repair(&self, url: &str) -> bool;
-    /// Looks for lost objects now, unless this process has done so since it claimed the stream.
+    /// Looks for lost objects now, unless this process has just done so and has not written since.
     fn audit_once(&self, _url: &str) {}
     /// The least time between two appends to a stream while a caller waits for them.
     fn interval(&self) -> Duration;

@@ -124,7 +124,8 @@ impl Log<'_> {
         let skip = |root: &mut Root| {
             require_owner(root, epoch)?;
             root.packed = root.packed.max(end);
-            if root.has_snapshot_from(end) { Ok(()) } else { Err(damage.clone()) }
+            // Of a stream without an owner, only the end is ever read.
+            if epoch == 0 || root.has_snapshot_from(end) { Ok(()) } else { Err(damage.clone()) }
         };
         self.change(&tail.root, skip).await.map(drop)
     }

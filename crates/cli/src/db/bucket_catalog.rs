@@ -8,7 +8,9 @@ use highwater_api::databases::{Contents, Database};
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{From, Nodes, Read};
 use highwater_sqlite::batch::CONTENT_TYPE;
+use highwater_sqlite::capture::{DirectoryStream, WriterStream};
 use highwater_sqlite::catalog::Stored;
+use std::collections::BTreeSet;
 use std::io;
 
 /// Databases that are described at a time.
@@ -22,10 +24,15 @@ pub(super) fn find(url: &str) -> Result<Vec<Database>> {
 /// Like [`find`], and also the paths of the other streams.
 pub(super) fn search(url: &str) -> Result<(Vec<Database>, Vec<String>)> {
     let found = buckets().search(url).map_err(|error| failure(url, &error))?;
+    let paths = BTreeSet::from_iter(found.iter().map(|stream| format!("/{}", stream.path)));
+    let is_record = |path: &str| {
+        [WriterStream::SUFFIX, DirectoryStream::SUFFIX].iter().any(|suffix| path.ends_with(suffix))
+            || path.strip_suffix("/file-access").is_some_and(|database| paths.contains(database))
+    };
     // A stream whose type is hidden by damage may be a database, and must not be left out of a restore.
     let is_database = |stream: &highwater_bucket::Found| match &stream.content_type {
         Ok(content_type) => content_type == CONTENT_TYPE,
-        Err(_) => !format!("/{}", stream.path).ends_with(highwater_sqlite::capture::WriterStream::SUFFIX),
+        Err(_) => !is_record(&format!("/{}", stream.path)),
     };
     let (databases, others): (Vec<_>, Vec<_>) = found.into_iter().partition(is_database);
     let undescribed = |stream: highwater_bucket::Found| Database {

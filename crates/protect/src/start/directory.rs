@@ -111,7 +111,14 @@ impl DirectoryStart<'_> {
 
     /// Follows the databases' claims, whose starts may be refused.
     fn claim(&mut self, stream: &DirectoryStream) -> Result<()> {
-        match self.directory.ownership.enter().and_then(|()| Ok(stream.claim()?)) {
+        let ownership = &self.directory.ownership;
+        // That stream holds no data, so one that has lost its root begins again.
+        let claim_again = |error| {
+            let is_abandoned =
+                self.start.catalog.abandon_remains(&format!("{}{}", ownership.url, DirectoryStream::SUFFIX));
+            if is_abandoned { stream.claim() } else { Err(error) }
+        };
+        match ownership.enter().and_then(|()| Ok(stream.claim().or_else(claim_again)?)) {
             Ok(()) => {}
             Err(error @ (Error::WrongDeployment(_) | Error::Usage(_))) => return Err(error),
             Err(error) => log!("warning: another machine with this directory may not notice this start: {error}"),

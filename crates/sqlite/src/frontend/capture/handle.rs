@@ -367,7 +367,10 @@ impl Capture {
         let Some(mirror) = self.shared.mirror.get() else {
             return captured.map(|()| Finished { commits: 0, lsn: 0 });
         };
-        let sent = self.send_pending(mirror);
+        let mut sent = self.send_pending(mirror);
+        if captured.is_ok() && sent.is_ok() {
+            sent = self.repair_bucket(mirror);
+        }
         if sent.is_ok() && (mirror.replication.has_sent() || mirror.replication.needs_repair()) {
             mirror.snapshots.finish(SNAPSHOT_TIMEOUT);
         }
@@ -383,6 +386,17 @@ impl Capture {
             .and(sent)
             .map_err(|error| self.context.naming_file(error))
             .map(|()| Finished { commits: lsn - self.first_lsn, lsn })
+    }
+
+    fn repair_bucket(&self, mirror: &Mirror) -> Result<()> {
+        let is_restorable = mirror.snapshots.repair(self.context.options.timeout);
+        if is_restorable {
+            return Ok(());
+        }
+        let start = advice::plain_start(&self.context, &mirror.engine.binding().url);
+        let text =
+            format!("cannot be restored, because its bucket has lost objects. Keep this disk until {start} succeeds");
+        Err(self.context.error(Code::SyncedTimeout, text))
     }
 
     fn send_pending(&self, mirror: &Mirror) -> Result<()> {

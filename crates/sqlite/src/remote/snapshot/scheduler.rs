@@ -30,6 +30,7 @@ const IDLE_POLLS: u64 = 10;
 
 /// The longest time between two attempts to repair a bucket. Responses wait for that, so it does not back off further.
 const REPAIR_PAUSE_MS_MAX: u64 = 10_000;
+const REPAIR_POLL: Duration = Duration::from_millis(100);
 
 /// This process's ID while it runs an attempt: one at a time bounds its memory and disk use.
 static RUNNING: AtomicU32 = AtomicU32::new(0);
@@ -45,6 +46,7 @@ pub(crate) struct Scheduler {
     polls: AtomicU64,
     /// When the last attempt began, in Unix milliseconds.
     started_ms: AtomicU64,
+    progressed_ms: AtomicU64,
 }
 
 impl Scheduler {
@@ -56,6 +58,7 @@ impl Scheduler {
             idle_polls: AtomicU64::new(0),
             polls: AtomicU64::new(0),
             started_ms: AtomicU64::new(0),
+            progressed_ms: AtomicU64::new(0),
         })
     }
 
@@ -75,11 +78,6 @@ impl Scheduler {
 
     /// At process exit, runs a snapshot of a small database if one is due, and waits up to `at_most` for it.
     pub fn finish(self: &Arc<Self>, at_most: Duration) {
-        // A short job ends before the background check.
-        let url = self.engine.binding().url;
-        if let Some(buckets) = buckets_for(&url) {
-            buckets.audit_once(&url);
-        }
         let started = Instant::now();
         let wait = || {
             while RUNNING.load(SeqCst) == std::process::id() && started.elapsed() < at_most {
@@ -91,6 +89,27 @@ impl Scheduler {
             self.start(Trigger::Idle);
             wait();
         }
+    }
+
+    /// At process exit, looks for lost objects in a bucket and replaces them, whatever the database's size. Attempts
+    /// begin for `timeout`, and each may take as long as it makes progress. Returns whether a restore would work.
+    pub fn repair(self: &Arc<Self>, timeout: Duration) -> bool {
+        let url = self.engine.binding().url;
+        let Some(buckets) = buckets_for(&url) else { return true };
+        buckets.audit_once(&url);
+        let started = Instant::now();
+        while needs_repair(&self.engine) && started.elapsed() < timeout {
+            if self.is_due(true, true) {
+                self.start(Trigger::Idle);
+            }
+            std::thread::sleep(REPAIR_POLL);
+            let silence = || Duration::from_millis(wall().0.abs_diff(self.progressed_ms.load(SeqCst)));
+            while RUNNING.load(SeqCst) == std::process::id() && silence() < timeout {
+                std::thread::sleep(REPAIR_POLL);
+            }
+            buckets.audit_once(&url);
+        }
+        !needs_repair(&self.engine)
     }
 
     fn since_attempt_ms(&self) -> u64 {
@@ -129,7 +148,11 @@ impl Scheduler {
         let run = move || {
             if let Some(_only) = this.engine.shared.try_lock(Lock::Snapshot) {
                 // The status shows a failure.
-                let attempt = || attempt(&this.engine, (this.client)().into(), trigger, &mut |_| ());
+                let attempt = || {
+                    attempt(&this.engine, (this.client)().into(), trigger, &mut |_| {
+                        this.progressed_ms.store(wall().0, SeqCst)
+                    })
+                };
                 drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(attempt)));
             }
             RUNNING.store(0, SeqCst);

@@ -121,3 +121,32 @@ fn parallel_uploads_on_a_slow_link_are_not_repeated() {
     let uploads = bucket.control(json!({}))["uploads"].to_string().matches("/chunk/").count();
     assert!(uploads > 4 && uploads == keys(&bucket, "/chunk/").len(), "{uploads}");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn object_that_is_lost_just_before_a_stop_is_repaired() {
+    let machine = Machine::with_directory();
+    machine.sql("app.db", CREATE).ok();
+    let gated = machine.gated("app.db");
+    machine.confirm(&gated, "app.db", 2);
+    // The checks that follow a start must not be the ones that find it.
+    std::thread::sleep(Duration::from_secs(4));
+    machine.confirm(&gated, "app.db", 3);
+    fs::remove_file(machine.objects("log").iter().nth_back(1).unwrap()).unwrap();
+    gated.capture.stop();
+    assert_eq!(machine.restored(&[]), rows(3));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn directory_starts_after_the_loss_of_the_root_of_its_starts() {
+    let machine = Machine::with_directory();
+    let sql =
+        |sql| machine.run(&["protect", "URL", "data/", "--", SHELL, "-cmd", ".timeout 10000", "data/a.db", sql]).ok();
+    sql(CREATE);
+    let root = machine.path("replica/app/.protect/root");
+    fs::remove_file(&root).unwrap();
+    fs::remove_dir_all(machine.path("data")).unwrap();
+    assert_eq!(sql(ROWS).trim(), "1");
+    assert!(root.exists());
+}

@@ -16,6 +16,9 @@ const POLL_SECONDS = 2;
 const GRACE_MS = 2000;
 /** How long a stopping worker waits for the server after its last handler has ended. */
 const STOP_MS = 5000;
+/** Jobs may wait for each other, so one waits to run alone, and then does, for one lease each, within these bounds. */
+const ALONE_SECONDS_MIN = 5;
+const ALONE_SECONDS_MAX = 60;
 const TICK_MS = 100;
 const OUTBOX_WAIT_MS = 30_000;
 /** After the event loop has stalled this long, an extension gets as long before its lease counts as lost. */
@@ -352,11 +355,25 @@ export class QueueWorker {
   /** Starts a job that may crash the process once every other is settled, and resolves when it is settled too. */
   private async runAlone(job: Running): Promise<void> {
     const progress = this.progressOf(job);
+    const limitMs = Math.min(Math.max(job.leaseSeconds, ALONE_SECONDS_MIN), ALONE_SECONDS_MAX) * 1000;
+    const log = (state: string): void => {
+      console.warn(`highwater: message ${job.message.id} ${state}`);
+    };
+    log("may have crashed a worker; pausing receives to run it alone");
     progress.setWaiting(true);
-    while (this.#slotsUsed > 1) await this.slotFreed();
+    if (!(await this.drainTo(1, limitMs))) log("starts beside jobs that are still running");
     progress.setWaiting(false);
     this.start(job);
-    while (this.#slotsUsed > 0) await this.slotFreed();
+    if (!(await this.drainTo(0, limitMs))) log("or an earlier one is still running; resuming receives");
+  }
+
+  /** Resolves whether the slots in use fell to `slots` in time. */
+  private async drainTo(slots: number, limitMs: number): Promise<boolean> {
+    const deadline = performance.now() + limitMs;
+    while (this.#slotsUsed > slots && performance.now() < deadline && !this.#ended.signal.aborted) {
+      await Promise.race([this.slotFreed(), pause(TICK_MS)]);
+    }
+    return this.#slotsUsed <= slots;
   }
 
   private tick(): void {

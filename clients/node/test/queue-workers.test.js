@@ -179,6 +179,21 @@ test("a job whose lease expired twice is the only one that its worker holds", as
   await assertStats(queue, { acked: 3 });
 });
 
+test("jobs that should run alone can wait for each other", async () => {
+  const queue = await create(["a", "b"], { leaseSeconds: 5, maxAttempts: 3 });
+  for (let crashes = 0; crashes < 2; crashes += 1) {
+    await queue.receive({ max: 2, leaseSeconds: 1 });
+    while ((await queue.stats()).leased > 0) await setTimeout(100);
+  }
+  let started = 0;
+  const waitForBoth = async ({ signal }) => {
+    started += 1;
+    while (started < 2) await setTimeout(100, undefined, { signal });
+  };
+  await queue.work(waitForBoth, { concurrency: 2, untilEmpty: true, timeoutSeconds: 30 });
+  await assertStats(queue, { acked: 2 });
+});
+
 test("restarts repeat no running job of a queue with retakes", async (context) => {
   const free = createServer().listen(0, "127.0.0.1");
   await once(free, "listening");

@@ -285,6 +285,15 @@ class Isolation(QueueCase):
             eventually(lambda: queue.stats()["leased"] == 0)
         self.assert_stats(queue, acked=3, dead=1)
 
+    def test_jobs_that_should_run_alone_can_wait_for_each_other(self) -> None:
+        queue = self.create("a", "b", lease_seconds=5, max_attempts=3)
+        for _ in range(2):
+            queue.receive(max=2, lease_seconds=1)
+            eventually(lambda: queue.stats()["leased"] == 0)
+        both = threading.Barrier(2)
+        queue.work(lambda _: both.wait(PATIENCE), concurrency=2, until_empty=True)
+        self.assert_stats(queue, acked=2)
+
 
 class Retakes(QueueCase):
     def test_restarts_repeat_no_running_job(self) -> None:

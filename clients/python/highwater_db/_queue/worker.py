@@ -35,6 +35,9 @@ _TICK_SECONDS = 0.1
 # After the process has stalled this long, an extension gets as long before its lease counts as lost.
 _STALL_SECONDS = 0.5
 _SETTINGS_AGE_SECONDS_MAX = 10
+# A job waits to run alone, and then does, for one lease each, within these bounds.
+_ALONE_SECONDS_MIN = 5
+_ALONE_SECONDS_MAX = 60
 _BACKOFF_SECONDS_MAX = 600
 
 
@@ -312,12 +315,19 @@ class Worker:
         self.finish(job, None)
 
     def _run_alone(self, job: Job) -> None:
-        """Starts a job that may crash the process once every other is settled, and returns when it is settled too."""
+        """Starts a job that may crash the process once every other is settled, and returns when it is settled too.
+
+        Both waits are bounded, because jobs may wait for each other.
+        """
+        limit = min(max(job.lease_seconds, _ALONE_SECONDS_MIN), _ALONE_SECONDS_MAX)
+        _log.warning("message %s may have crashed a worker; pausing receives to run it alone", job.message.id)
         self.mark_waiting(job)
-        self._slot_freed.wait_for(lambda: self._slots_used <= 1)
+        if not self._slot_freed.wait_for(lambda: self._slots_used <= 1, limit):
+            _log.warning("message %s starts beside jobs that are still running", job.message.id)
         self.mark_running(job)
         self._start(job)
-        self._slot_freed.wait_for(lambda: self._slots_used == 0)
+        if not self._slot_freed.wait_for(lambda: self._slots_used == 0, limit):
+            _log.warning("message %s or an earlier one is still running; resuming receives", job.message.id)
 
     def _extension_interval(self, lease_seconds: int) -> float:
         """Only an extension shows that the primary has changed, so several fit into the period for retakes too."""

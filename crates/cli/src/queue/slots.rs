@@ -1,7 +1,8 @@
 //! Lets one thread of `queue work` run a job while the others hold no message.
 
 use highwater_base::Lock as _;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
 #[derive(Default)]
 struct State {
@@ -26,12 +27,9 @@ pub(super) struct Slot<'a> {
 impl Slots {
     /// Waits while another thread has reserved the worker.
     pub fn take(&self) -> Slot<'_> {
-        self.wait_while(|state| state.is_reserved).used += 1;
+        let waited = self.changed.wait_while(self.state.locked(), |state| state.is_reserved);
+        waited.unwrap_or_else(PoisonError::into_inner).used += 1;
         Slot { slots: self, has_reserved: false }
-    }
-
-    fn wait_while(&self, condition: impl FnMut(&mut State) -> bool) -> MutexGuard<'_, State> {
-        self.changed.wait_while(self.state.locked(), condition).unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -53,9 +51,10 @@ impl Slot<'_> {
         self.has_reserved
     }
 
-    /// If it has reserved the worker, waits until every other job is settled.
-    pub fn wait_for_others(&self) {
-        drop(self.slots.wait_while(|state| self.has_reserved && state.used > 1));
+    /// Returns whether every other job was settled within `limit`.
+    pub fn wait_for_others(&self, limit: Duration) -> bool {
+        let waited = self.slots.changed.wait_timeout_while(self.slots.state.locked(), limit, |state| state.used > 1);
+        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 }
 

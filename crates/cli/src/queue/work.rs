@@ -32,6 +32,10 @@ const WITHHELD_PAUSE: Duration = Duration::from_millis(100);
 
 const SETTINGS_AGE_MAX: Duration = Duration::from_secs(10);
 
+/// Jobs may wait for each other, so one waits to run alone, and then does, for one lease each, within these bounds.
+const ALONE_SECONDS_MIN: u64 = 5;
+const ALONE_SECONDS_MAX: u64 = 60;
+
 const BACKOFF_SECONDS_MAX: u64 = 600;
 
 /// `EX_TEMPFAIL` of sysexits.h.
@@ -194,10 +198,24 @@ impl Worker<'_> {
             let (running, finished) = mpsc::channel();
             scope.spawn(move || self.extend(job, &finished));
             let is_admitted = slot.admit(runs_alone);
-            slot.wait_for_others();
+            let (running_alone, finished_alone) = mpsc::channel::<()>();
+            if slot.has_reserved() {
+                let id = &message.id;
+                let limit = Duration::from_secs(self.lease_seconds.clamp(ALONE_SECONDS_MIN, ALONE_SECONDS_MAX));
+                eprintln!("highwater: message {id} may have crashed a worker; pausing receives to run it alone");
+                if !slot.wait_for_others(limit) {
+                    eprintln!("highwater: message {id} starts beside jobs that are still running");
+                }
+                scope.spawn(move || {
+                    if finished_alone.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+                        eprintln!("highwater: message {id} is still running; resuming receives");
+                        slot.admit(false);
+                    }
+                });
+            }
             let may_run = is_admitted && !STOP.load(Relaxed) && !job.has_lost_lease();
             let outcome = if may_run { self.execute(job) } else { Ok(RELEASE) };
-            drop(running);
+            drop((running, running_alone));
             let why = match self.settle(job, outcome.as_ref().unwrap_or(&RELEASE)) {
                 Ok(is_settled) => (!is_settled).then(|| "its lease has ended".to_owned()),
                 Err(error) => Some(error.to_string()),

@@ -142,3 +142,23 @@ fn restarts_repeat_no_running_job_of_a_queue_with_retakes() {
     api.call("POST queues/q/retake", json!({"id": id, "sentAt": "2020-01-01T00:00:00.000Z", "lease": "old"})).is(410);
     assert_eq!(api.get("queues/q/stats")["ready"], 1, "another message with that ID is left alone");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn jobs_that_should_run_alone_can_wait_for_each_other() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"leaseSeconds": 5, "maxAttempts": 3})).is(201);
+    for body in ["a", "b"] {
+        api.send("q", body).is(201);
+    }
+    for _ in 0..2 {
+        api.call("POST queues/q/receive", json!({"max": 2, "leaseSeconds": 1})).is(200);
+        wait_for("the leases to expire", || (api.get("queues/q/stats")["ready"] == 2).then_some(()));
+    }
+    let script = "touch $(cat); until [ -e a ] && [ -e b ]; do sleep 0.05; done";
+    let mut work = queue(&server, "work q --until-empty --concurrency 2 --timeout-seconds 60 -- sh -c");
+    ProcessOutput::of(work.arg(script), b"").ok();
+    assert_eq!(api.get("queues/q/stats")["acked"], 2);
+}

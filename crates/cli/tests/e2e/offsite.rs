@@ -165,9 +165,13 @@ fn copy_with_a_new_address_uploads_nothing_and_a_moved_cluster_continues() {
     bucket.replace(&mut copy, &[]);
     assert_eq!(notes(&copy), "one staging again");
     let listed = bucket.run(&["backup", "list"], &[]).json();
-    let kept = listed["points"].as_array().into_iter().flatten().find(|point| point["kind"] == "kept");
-    bucket.replace(&mut original, &["--point", kept.and_then(|point| point["id"].as_str()).expect("a kept point")]);
-    assert_eq!(notes(&original), "one two three");
+    let mut kept = Vec::new();
+    for point in listed["points"].as_array().into_iter().flatten().filter(|point| point["kind"] == "kept") {
+        bucket.replace(&mut original, &["--point", point["id"].as_str().expect("an ID")]);
+        kept.push(notes(&original));
+        original.terminate();
+    }
+    assert_eq!(kept, ["one ", "one two three"], "the last points before the move and the takeover");
 }
 
 #[test]

@@ -52,6 +52,11 @@ pub(super) fn end_marker(head: &Point, at: Millis) -> String {
     format!("{}{}", end_prefix(head), at.0)
 }
 
+/// The name of the marker by which a takeover forbids continuing an ended line. A later point makes it void.
+pub(super) fn takeover_marker(head: &Point) -> String {
+    format!("{}-replaced-{}", head.run.line.marker(head.run.history), head.number)
+}
+
 /// Gives each point its line and that line's end. `markers` are the other names in the listing.
 pub(super) fn apply_markers(points: &mut [Point], markers: &BTreeSet<String>) {
     for point in points.iter_mut() {

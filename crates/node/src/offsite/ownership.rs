@@ -47,16 +47,21 @@ pub(super) fn settle(
     let is_live = |head: &&Point| head.line_ended_at.is_none() || **head == newest;
     let mut replaced = Vec::new();
     for head in heads.iter().filter(is_live).filter(|head| Some(**head) != home) {
-        if takes_over {
-            keep(bucket, head, source)?;
-        }
         if takes_over || has_writes_of(bucket, head, source)? {
+            // What looks like a move may be a copy. The original then needs this point, for its data and to find its line.
+            keep(bucket, head, source)?;
             replaced.push(*head);
         }
     }
+    if takes_over && source.topology().supports(V10) {
+        bucket.put_markers(POINTS, heads.iter().filter(|head| Some(**head) != home).map(line::takeover_marker))?;
+    }
     let continuing = |head: Point| Start { line: head.run.line, base: Some(head), after: head.number };
     let Some(&last_replaced) = replaced.last() else {
-        return home.map(continuing).ok_or_else(|| Error::CopiedCluster(bucket.url()));
+        return match home {
+            Some(home) if is_live(&&home) || !was_taken_over(bucket, &home)? => Ok(continuing(home)),
+            _ => Err(Error::CopiedCluster(bucket.url())),
+        };
     };
     // An uploader of an earlier release would add its points to the first line, and so revive it.
     if !source.topology().supports(V10) {
@@ -64,11 +69,19 @@ pub(super) fn settle(
     }
     let now = source.wall();
     let live_home = home.filter(|home| home.line_ended_at.is_none());
+    if let Some(home) = &live_home {
+        keep(bucket, home, source)?;
+    }
     for head in replaced.iter().chain(&live_home).filter(|head| head.line_ended_at.is_none()) {
         bucket.put_markers(POINTS, [line::end_marker(head, now)])?;
     }
     let after = heads.iter().map(|head| head.number).fold(0, u64::max);
     Ok(Start { line: Line::draw(points, &mut || source.draw()), base: live_home.or(Some(last_replaced)), after })
+}
+
+fn was_taken_over(bucket: &Bucket, head: &Point) -> Result<bool, Error> {
+    let marker = line::takeover_marker(head);
+    Ok(bucket.list(POINTS)?.iter().any(|(name, _)| *name == marker))
 }
 
 /// Keeps a point from expiring, unless it is damaged.

@@ -28,7 +28,7 @@ use std::sync::atomic::Ordering;
 const AUDIT_MS: u64 = 480_000;
 /// The same while there are no rounds.
 const IDLE_AUDIT_MS: u64 = 3_000_000;
-/// How often rounds look for another server's points.
+/// How often rounds, and an idle cluster, look for another server's points.
 const RIVAL_CHECK_MS: u64 = 40_000;
 /// A partition that uploads more packs than this in one round gets a draft.
 const DRAFT_PACKS_MIN: u64 = 2;
@@ -227,11 +227,27 @@ impl Rounds {
         self.is_manifest_lost |= self.point.is_some_and(|own| !points.contains(&own));
         let is_recent = |point: &Point| source.wall().0.abs_diff(point.time.0) < HOUR_MS;
         let is_other_line = |tip: &Point| tip.run.history == self.run.history && tip.run.line != self.run.line;
-        let is_rival = |tip: &Point| is_other_line(tip) || (tip.overlaps(&self.run) && is_recent(tip));
-        let has_rival = self.has_written() && tips(&points).iter().any(is_rival);
+        let is_rival = |tip: &Point| {
+            let is_concurrent = self.has_written() && tip.overlaps(&self.run) && is_recent(tip);
+            is_concurrent || (is_other_line(tip) && tip.line_ended_at.is_none())
+        };
+        let has_rival = tips(&points).iter().any(is_rival);
         self.is_shared = has_rival || is_replaced(&points, self.run.history);
         self.rivals_checked_at = source.monotonic();
         Ok(())
+    }
+
+    /// Looks between rounds for a copy that has ended this line. A restore takes its data until this run adds a point.
+    pub fn watch_line(&mut self, source: &dyn Source) {
+        let now = source.monotonic();
+        if now < self.rivals_checked_at + RIVAL_CHECK_MS || source.peer_addresses().is_empty() {
+            return;
+        }
+        self.rivals_checked_at = now;
+        // No write is waiting. The next round or audit reports a failure that lasts.
+        if let Err(error) = self.audit_points(source) {
+            tracing::debug!(event = "offsite_round_failed", %error, "cannot list the restore points");
+        }
     }
 
     /// Compares the bucket with what this run takes to be there. The next round replaces what is missing or truncated.

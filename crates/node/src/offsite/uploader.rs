@@ -180,6 +180,11 @@ impl Uploader {
         if self.failing_since.is_none() {
             self.clean(source);
         }
+        if !self.is_pending
+            && let Some(session) = &mut self.session
+        {
+            session.rounds.watch_line(source);
+        }
         let is_cleaning =
             self.failing_since.is_none() && self.session.as_ref().is_some_and(|session| session.cleanup.is_running());
         let pause_ms = match self.round_due.saturating_sub(source.monotonic()) {

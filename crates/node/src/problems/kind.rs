@@ -92,7 +92,7 @@ kinds! {
     CLOCK_JUMPED = Kind::new("clock_jumped", Warning, "highwater clock accept");
     CLOCK_UNCONFIRMED = Kind::new("clock_unconfirmed", Warning, "timedatectl");
     LOOKS_RESTORED = Kind::new("looks_restored", Warning, "highwater mark-restored --help");
-    OFFSITE_SHARED = Kind::new("offsite_shared", Warning, "highwater backup list --help");
+    OFFSITE_SHARED = Kind::new("offsite_shared", Warning, "highwater backup take-over --help");
     OFFSITE_CLEANUP_FAILING = Kind::new("offsite_cleanup_failing", Warning, CHECK_CONFIG);
     OPEN_FILES_LOW = Kind::new("open_files_low", Warning, "systemctl edit highwater").reported();
     SEND_LIMIT_REACHED = Kind::new("send_limit_reached", Warning, "highwater queue list").reported();

@@ -355,6 +355,7 @@ fn any_sequence_of_restores_raises_the_firehose_and_lets_databases_rejoin() {
     original.port = server.port;
     original.restart();
     wait_for("the report", || has_problem(&original, "offsite_shared").then_some(()));
+    assert!(status(&base(&original))["details"].to_string().contains("highwater backup take-over --help"));
 }
 
 #[test]

@@ -26,13 +26,13 @@ pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>
         copy.network = Some("staging");
         copy.clocks.skipped_ms = original.now();
         match seed / 2 % 4 {
-            0 => return moved(&original, &mut copy),
+            0 => return moved(&mut original, &mut copy),
             1 => return both_write(&mut original, &mut copy),
             2 => original.write()?,
             _ => repeat_a_job(&mut original)?,
         }
         original.catch_up()?;
-        older_copy(&original, &mut copy)
+        older_copy(&mut original, &mut copy)
     };
     run_workload(seed, print, run, replay(seed, "offsite::default"))
 }
@@ -67,34 +67,50 @@ fn restart(site: &mut Site<'_>) -> Checked {
     site.run_for(5_000)
 }
 
-/// The original never runs again, so its points expire as the cluster's own.
-fn moved(original: &Site<'_>, copy: &mut Site<'_>) -> Checked {
+/// The original is down for longer than points stay. Only its last is kept, from which it resumes.
+fn moved(original: &mut Site<'_>, copy: &mut Site<'_>) -> Checked {
     copy.pass_days(1)?;
     copy.check_default_point()?;
     restart(copy)?;
     copy.pass_days(10)?;
     copy.check_default_point()?;
     hold(Invariant::NothingStaysPending, !is_among(&original.newest(), &copy.points()), || {
-        "the last point before a move stays".to_owned()
-    })
+        "the points before a move do not expire".to_owned()
+    })?;
+    check_last_is_kept(original)?;
+    restart(original)?;
+    original.catch_up()?;
+    check_restore_asks(original)
+}
+
+fn check_restore_asks(site: &Site<'_>) -> Checked {
+    let chosen = choose(&site.points(), None);
+    hold(Invariant::CopyStaysApart, matches!(chosen, Err(Error::Ambiguous(_))), || format!("chose {chosen:?}"))
 }
 
 /// The copy lacks nothing at its start. No restart of either lets a restore choose by itself.
 fn both_write<'a>(original: &mut Site<'a>, copy: &mut Site<'a>) -> Checked {
     copy.pass_days(1)?;
+    // The original notices within a minute, without a write.
+    original.clocks.skipped_ms += 60_000;
+    let status = original.step()?;
+    hold(Invariant::StatusIsHonest, status.is_some_and(|status| status.shared), || {
+        "the copy is not reported".to_owned()
+    })?;
+    original.catch_up()?;
+    check_restore_asks(original)?;
     original.pass_days(2)?;
     for (site, days) in [(&mut *copy, 10), (&mut *original, 1)] {
         restart(site)?;
         site.pass_days(days)?;
-        let chosen = choose(&site.points(), None);
-        hold(Invariant::CopyStaysApart, matches!(chosen, Err(Error::Ambiguous(_))), || format!("chose {chosen:?}"))?;
+        check_restore_asks(site)?;
     }
     original.cluster.trace.count("a restore asked for the line");
     take_over(original, copy)
 }
 
 /// The copy outgrows the original's logs and terms before it first looks at the bucket.
-fn older_copy(original: &Site<'_>, copy: &mut Site<'_>) -> Checked {
+fn older_copy(original: &mut Site<'_>, copy: &mut Site<'_>) -> Checked {
     copy.write()?;
     for _ in 0..2 {
         restart(copy)?;
@@ -110,14 +126,24 @@ fn older_copy(original: &Site<'_>, copy: &mut Site<'_>) -> Checked {
     take_over(copy, original)
 }
 
-fn take_over(owner: &mut Site<'_>, replaced: &Site<'_>) -> Checked {
+fn take_over(owner: &mut Site<'_>, replaced: &mut Site<'_>) -> Checked {
     owner.take_over()?;
     owner.check_default_point()?;
     restart(owner)?;
     owner.pass_days(10)?;
     owner.check_default_point()?;
+    restart(replaced)?;
+    for _ in 0..5 {
+        replaced.run_for(500)?;
+        replaced.step()?;
+    }
+    owner.check_default_point()?;
+    check_last_is_kept(replaced)
+}
+
+fn check_last_is_kept(replaced: &Site<'_>) -> Checked {
     let last = replaced.newest();
-    let is_kept = owner.points().iter().any(|point| point.kind == Kind::Kept && point.id() == last.id());
+    let is_kept = replaced.points().iter().any(|point| point.kind == Kind::Kept && point.id() == last.id());
     hold(Invariant::BackupIsKept, is_kept, || format!("{last} is gone"))?;
     replaced.check_bucket()
 }

@@ -201,6 +201,9 @@ fn idle_file_is_whole_by_itself_and_each_commit_stays_a_restore_point() {
     for (row, rows) in [(2, "1,2,2"), (3, "1,2,2,3,3")] {
         stock_write(&place.path("a.db"), &format!("{0}; {0}", insert(row)));
         await_empty_wal(&place, "a.db");
+        let reader = Connection::open(format!("file:{}?mode=ro&readonly_shm=1", place.path("a.db").display())).unwrap();
+        assert_eq!(reader.query_row(ROWS, [], |row| row.get::<_, String>(0)).unwrap(), rows);
+        drop(reader);
         fs::copy(place.path("a.db"), place.path("backup.db")).unwrap();
         assert_eq!(stock(&place.path("backup.db"), ROWS).trim(), rows);
     }
@@ -251,5 +254,43 @@ fn directories_come_back_with_their_modes() {
     place.run("protect URL elsewhere/ -- true").ok();
     for (name, mode) in modes {
         assert_eq!(place.path("elsewhere").join(name).metadata().unwrap().mode() & 0o777, mode, "{name}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn swapped_tenants_keep_their_own_rows_or_nothing_is_confirmed() {
+    for (part, is_idle) in [("", false), ("/x.db", true), ("/x.db", false)] {
+        let place = Place::new(Kind::Folder);
+        let files = ["data/a/x.db", "data/b/x.db"];
+        create(&place, files[0], 1);
+        create(&place, files[1], 5);
+        let gated = place.gated("URL data/");
+        let mut connections = Vec::from(files.map(|file| Connection::open(place.path(file)).unwrap()));
+        for open in &connections {
+            open.execute_batch("PRAGMA journal_mode = WAL; INSERT INTO t SELECT n + 1 FROM t").unwrap();
+        }
+        confirm(&gated);
+        if is_idle {
+            connections.clear();
+            files.iter().for_each(|file| await_empty_wal(&place, file));
+            confirm(&gated);
+        }
+        let (client, mut response) = gated.connection();
+        // The program is faster than capture.
+        signal(&gated.capture.process, Signal::STOP);
+        drop(connections);
+        let [a, b, spare] = [&format!("data/a{part}"), &format!("data/b{part}"), "data/t"].map(|name| place.path(name));
+        fs::rename(&a, &spare).and_then(|()| fs::rename(&b, &a)).and_then(|()| fs::rename(&spare, &b)).unwrap();
+        // A write in the same tick of the file system's clock cannot be told from an earlier one, and stops the program.
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        stock_write(&place.path(files[0]), &insert(7));
+        stock_write(&place.path(files[1]), &insert(3));
+        signal(&gated.capture.process, Signal::CONT);
+        drop(response.write_all(b"saved\n"));
+        let is_whole = is_idle || part.is_empty();
+        assert_eq!(line(&client) == Ok("saved\n".to_owned()), is_whole, "{part} {is_idle}");
+        let rows = if is_whole { ["5,6,7", "1,2,3"] } else { ["1,2", "5,6"] };
+        assert_eq!(["URL/a/x.db", "URL/b/x.db"].map(|url| place.restored(url)), rows);
     }
 }

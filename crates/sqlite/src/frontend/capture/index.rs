@@ -65,6 +65,18 @@ impl Index {
         })
     }
 
+    /// The header that SQLite's recovery of an empty `-wal` leaves.
+    pub fn empty_header() -> [[u8; 4]; HEADER_WORDS] {
+        let mut words = [[0; 4]; HEADER_WORDS];
+        words[0] = VERSION.to_ne_bytes();
+        words[word::INITIALISED][0] = 1;
+        let sum = Checksum::default().update(words[..word::CHECKSUM].as_flattened(), cfg!(target_endian = "big"));
+        words[word::CHECKSUM..word::HEADER].copy_from_slice(&sum.0.map(u32::to_ne_bytes));
+        words.copy_within(..word::HEADER, word::HEADER);
+        words[word::READ_MARKS..][1..5].fill(UNUSED_MARK.to_ne_bytes());
+        words
+    }
+
     pub fn frames(&self) -> u32 {
         self.end.map_or(0, |end| end.frames)
     }

@@ -3,6 +3,8 @@
 //! The database and the `-wal` are written only under SQLite's exclusive lock, or that of the wal-index, when no
 //! connection uses them.
 
+mod departure;
+
 use super::code::Code;
 use super::context::{CaptureError, Context, Result};
 use super::frames::merge_published;
@@ -24,7 +26,7 @@ use crate::local::engine::open::{is_hot, remove_if_exists};
 use crate::sys::permissions;
 use highwater_disk::{File, OpenMode};
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,6 +66,8 @@ pub(super) struct Source {
     pub had_unlocked_writer: AtomicBool,
     /// Its name has held another file, or none.
     has_left: AtomicBool,
+    /// It has given up its locks since.
+    is_unlocked: AtomicBool,
     /// The `-wal` had commits while the database was in place, and has not been emptied since.
     pub has_frames: AtomicBool,
     /// Some of them were not checkpointed when the database was last seen in place.
@@ -174,6 +178,7 @@ impl Source {
             has_split: false.into(),
             had_unlocked_writer: false.into(),
             has_left: false.into(),
+            is_unlocked: false.into(),
             has_frames: false.into(),
             is_wal_behind: false.into(),
             has_leaked: false.into(),
@@ -241,8 +246,11 @@ impl Source {
             wal.sync_data()?;
             all.backfill(&*self.wal, &*self.database)?;
         }
-        // First, because an index without its frames would fail every read.
-        self.shm_lock.0.set_len(0)?;
+        // First, because an index without its frames would fail every read. It stays built, because a connection that may
+        // only read cannot build it.
+        if index.is_built {
+            self.shm_lock.0.write_all_at(Index::empty_header().as_flattened(), 0)?;
+        }
         wal.set_length(0)?;
         self.has_frames.store(false, Ordering::SeqCst);
         // Otherwise some of the old frames could return, and hide later pages of the database.
@@ -281,29 +289,6 @@ impl Source {
 
     pub fn has_left(&self) -> bool {
         !self.is_in_place(0) || self.has_left.load(Ordering::SeqCst)
-    }
-
-    /// Deletes the empty `-wal` and `-shm` that [`Self::close`] has left beside no database.
-    pub fn remove_leftovers(&self) {
-        for file in [1, 2] {
-            if self.is_in_place(file) && self.wal.length().is_ok_and(|bytes| bytes == 0) && !self.paths[0].exists() {
-                // They do no harm.
-                drop(fs::remove_file(&self.paths[file]));
-            }
-        }
-    }
-
-    /// Whether a connection to another file uses this one's frames, or has checkpointed them at its close.
-    fn is_wal_taken(&self) -> io::Result<bool> {
-        if self.is_in_place(0) || !self.paths[0].exists() || !self.has_frames.load(Ordering::SeqCst) {
-            return Ok(false);
-        }
-        let index = self.index()?;
-        let is_checkpointed = index.frames() > 0
-            && self.shm_lock.0.metadata()?.nlink() == 0
-            && self.is_wal_behind.load(Ordering::SeqCst)
-            && index.backfilled == index.frames();
-        Ok(if self.is_in_place(1) { self.is_attached()? && !self.has_connections()? } else { is_checkpointed })
     }
 
     /// A file that was deleted, renamed or replaced.
@@ -352,10 +337,9 @@ impl Source {
     /// Returns whether it did that.
     pub fn close(&self, context: &Context) -> io::Result<bool> {
         if context.root().is_some() && !self.is_in_place(0) && !self.is_overwritten.load(Ordering::SeqCst) {
-            self.has_leaked.fetch_or(self.is_wal_taken()?, Ordering::SeqCst);
-            let has_split = self.is_used_under_another_name()? && self.published()?.is_some();
-            if !has_split {
-                return self.leave_name().map(|()| false);
+            let is_closed = self.leave_name(context)?;
+            if is_closed {
+                return Ok(false);
             }
         }
         let is_excluded = self.try_exclude()?;
@@ -374,20 +358,6 @@ impl Source {
         self.shm_lock.lock(Access::Unlocked, ATTACHED)?;
         self.database_lock.lock(Access::Unlocked, EXCLUSIVE)?;
         Ok(is_last)
-    }
-
-    /// Closes a database that has left its name. The program may be moving the other files too, or may have opened them
-    /// for a new database, so none is deleted.
-    fn leave_name(&self) -> io::Result<()> {
-        if self.is_in_place(1)
-            && self.may_delete_wal()?
-            && let Some(_alone) = self.try_detach_others()?
-        {
-            // A new database's last connection would have deleted the `-wal`, so these frames are the old one's.
-            self.empty_wal()?;
-        }
-        self.shm_lock.lock(Access::Unlocked, ATTACHED)?;
-        self.database_lock.lock(Access::Unlocked, EXCLUSIVE)
     }
 
     /// Whether the database has left its `-wal` behind, and a connection has or had another one.

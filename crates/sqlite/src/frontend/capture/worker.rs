@@ -40,7 +40,7 @@ const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's checkpoints, so n
 enum Done {
     Plain(Outcome),
     /// Frames are followed from this image on.
-    Compared(Image),
+    Compared(Box<Image>),
     /// The file stays watched. The mirror has this commit, which is current while the marks are.
     Watched(Box<Marks>, u64),
 }
@@ -135,11 +135,7 @@ impl Worker {
             }));
         }
         drop(self.shared.work.wait_while(lock(&self.shared.queue), |queue| !queue.machine.is_finishing()));
-        // Once the locks are gone, frames in an emptied `-wal` are those of the file that has taken the name.
-        let is_handed_over = |source: &Arc<Source>| source.has_left() && !source.has_frames.load(Ordering::SeqCst);
-        if self.context.root().is_none() || !self.source.as_ref().is_some_and(is_handed_over) {
-            drop(close());
-        }
+        drop(close());
         Err(error)
     }
 
@@ -249,7 +245,7 @@ impl Worker {
         }
         match done {
             Done::Plain(outcome) => _ = lock(&self.shared.queue).step(Input::Done(outcome)),
-            Done::Compared(image) => lock_thread::follow(&self.shared, image, Some(Outcome::Succeeded))?,
+            Done::Compared(image) => lock_thread::follow(&self.shared, *image, Some(Outcome::Succeeded))?,
             Done::Watched(marks, lsn) => {
                 let mut queue = lock(&self.shared.queue);
                 queue.marks = Some(*marks);
@@ -296,7 +292,7 @@ impl Worker {
             return Ok(Done::Plain(Outcome::Unexplained));
         }
         mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
-        Ok(Done::Compared(image))
+        Ok(Done::Compared(Box::new(image)))
     }
 
     fn maintain(&mut self, mirror: Option<&Mirror>) -> Result<Outcome> {

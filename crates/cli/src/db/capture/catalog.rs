@@ -20,7 +20,7 @@ fn typed(error: anyhow::Error) -> Error {
     }
 }
 
-pub(in crate::db) fn listing(below: list::Below) -> Listing {
+pub(crate) fn listing(below: list::Below) -> Listing {
     let mut listing = Listing::default();
     listing.is_database = below.is_database;
     listing.databases = below.databases.into_iter().map(|(name, _)| name).collect();

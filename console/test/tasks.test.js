@@ -18,7 +18,7 @@ let crawlStatus = 200;
 const relay = createServer((request, response) => {
   const isCrawl = request.method === "POST";
   response.writeHead(isCrawl ? crawlStatus : 200, { "Content-Type": "application/json", Connection: "close" });
-  response.end(JSON.stringify(isCrawl ? { error: "HostBanned", message: MARKUP } : { hostname: "localhost", seq: 7, accountCount: 1, status: "active" }));
+  response.end(JSON.stringify(isCrawl ? { error: "HostBanned", message: MARKUP } : { hostname: "localhost", seq: 0, accountCount: 1, status: "active" }));
 });
 
 /** Presses a button and returns its question. `reply` is the text to type, or false to cancel. */
@@ -151,7 +151,7 @@ test("a database shows its writer, lag and own jobs, and is restored to a chosen
 
 test("a PDS account is created, locked and erased, and a relay's refusal is shown", async () => {
   await click("PDS", "link");
-  await row(/127.0.0.1:\d+ active 1 7/).waitFor();
+  await row(/127.0.0.1:\d+ active 1 0/).waitFor();
   await fill("Handle", "alice");
   await click("Create account");
   const password = (await page.getByText("Copy its password").innerText()).split(" ").at(-1);

@@ -42,8 +42,13 @@ impl Failure {
         if self.text.is_empty() && self.code != code::BUSY {
             return;
         }
+        // A garbage collector may close another connection before the cause is fetched, and that meets a lock.
+        let outlasts = |last: &Remembered| self.text.is_empty() && last.failure.code & 0xff != code::BUSY;
         // It fails only while the thread ends.
-        let _ended = LAST.try_with(|last| last.set(Some(Remembered { failure: self.clone(), origin })));
+        let _ended = LAST.try_with(|last| {
+            let kept = last.take().filter(outlasts);
+            last.set(kept.or_else(|| Some(Remembered { failure: self.clone(), origin })));
+        });
     }
 }
 
@@ -105,6 +110,7 @@ mod tests {
 
         Failure::new(code::IOERR, "fenced: gone").remember(Origin::File);
         Failure::code(code::IOERR_SHORT_READ).remember(Origin::File);
+        Failure::code(code::BUSY).remember(Origin::File);
         for _ in 0..2 {
             assert_eq!(take_cause(code::IOERR_READ, "disk I/O error").as_deref(), Some("fenced: gone"));
         }

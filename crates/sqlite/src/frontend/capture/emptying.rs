@@ -12,14 +12,21 @@ use std::sync::Arc;
 /// A new connection waits meanwhile, and gives up after ten seconds.
 const BYTES_MAX: u64 = 32 << 20;
 
-/// The worker calls this during maintenance, so no frame is being logged.
-pub(super) fn empty_idle_wal(shared: &Arc<Shared>, source: &Arc<Source>) -> io::Result<()> {
-    if source.wal.length()? == 0 || source.has_connections()? || !source.may_delete_wal()? {
-        return Ok(());
+/// Whether the `-wal` has frames, no connection, and few enough to copy.
+pub(super) fn is_due(source: &Source) -> io::Result<bool> {
+    if source.wal.length()? == 0 || source.has_connections()? {
+        return Ok(false);
     }
     let index = source.index()?;
     let frames = if index.is_built { u64::from(index.frames().saturating_sub(index.backfilled)) } else { u64::MAX };
-    if frames.saturating_mul(source.page_size.into()).min(source.wal.length()?) > BYTES_MAX {
+    let bytes = frames.saturating_mul(source.page_size.into()).min(source.wal.length()?);
+    Ok(bytes <= BYTES_MAX && source.may_delete_wal()?)
+}
+
+/// The worker calls this during maintenance, so no frame is being logged.
+pub(super) fn empty_idle_wal(shared: &Arc<Shared>, source: &Arc<Source>) -> io::Result<()> {
+    let index = source.index()?;
+    if !is_due(source)? {
         return Ok(());
     }
     // The slow syncs precede the lock.

@@ -4,6 +4,7 @@
 //! stream lacks from then on follows a write to one of those paths, which must make the caller wake the capture.
 
 use super::context::Result;
+use super::emptying;
 use super::handle::Capture;
 use super::lock_thread;
 use super::queue::Queue;
@@ -109,6 +110,8 @@ impl Capture {
             && mirror.replication.trouble().is_empty()
             && mirror.owner.lasting_failure().is_none()
             && !self.context.flush_request().exists()
+            // A commit or a close may have followed the last maintenance, and only the worker empties the `-wal`.
+            && !self.shared.source.get().is_some_and(|source| emptying::is_due(source).unwrap_or(false))
     }
 }
 

@@ -64,6 +64,10 @@ impl Watched {
         Ok(self.file.other_lock(EXCLUSIVE)? != Access::Unlocked || (may_be_idle && self.file.has_writer()))
     }
 
+    fn is_locked(&self) -> bool {
+        !matches!(self.file.other_lock(EXCLUSIVE), Ok(Access::Unlocked))
+    }
+
     pub fn has_new_header(&self) -> bool {
         header(&self.file) != self.first_header
     }
@@ -140,6 +144,9 @@ pub(super) fn review(context: &Context, watched: Option<&Watched>, signs: &Mutex
     let index_lock = LockFile::open_to_read(&layout.sidecar("-shm")).and_then(|shm| shm.other_lock(ATTACHED));
     let mut signs = lock(signs);
     signs.had_wal_index |= index_lock.is_ok_and(|lock| lock != Access::Unlocked);
+    // A connection leaves both behind if it closes while the capture of the file's earlier name still has its lock.
+    let has_bytes = |suffix| layout.sidecar(suffix).metadata().is_ok_and(|file| file.len() > 0);
+    signs.had_wal_index |= has_bytes("-shm") && has_bytes("-wal") && watched.is_some_and(|it| !it.is_locked());
     signs.had_dot_lock |= layout.sidecar(".lock").is_dir();
     signs.has_journal = layout.sidecar("-journal").exists();
     signs.is_rollback = context.has_rollback_journal();

@@ -109,7 +109,8 @@ fn replace(context: &Context, meta: &Meta, found: &Examination, keep: Option<Rea
     if let Some(commit @ 1..) = commit.filter(|_| keep.is_none() && found.facts.origin == Origin::Copied) {
         let rollback = advice::rollback(&meta.binding.url, commit);
         context.notice(format!(
-            "it is a copy of commit {commit}, and is restored. To return to that commit, run {rollback}"
+            "it is a copy of commit {commit}, and is replaced with the stream's newer database. To return to that \
+             commit, run {rollback}"
         ));
     }
     if found.facts.file == File::Missing {

@@ -19,6 +19,10 @@ pub(crate) trait Host {
     fn wake(&mut self, member: &Self::Handle) -> Result<()>;
     /// Returns whether the stream has all its commits, and it now sleeps.
     fn try_sleep(&mut self, member: &Self::Handle) -> bool;
+    /// It could not sleep, so one that was started without threads may need them.
+    fn keep_awake(&mut self, _member: &Self::Handle, _is_watched: bool) -> Result<()> {
+        Ok(())
+    }
     /// Returns whether it may go on sleeping.
     fn check_sleep(&mut self, member: &Self::Handle) -> bool;
     /// Ends its capture if its file has left its name, and is closed. Returns whether it did.
@@ -111,6 +115,9 @@ impl<F: Files, H: Host> Driver<F, H> {
             (Output::TrySleep(member), Some(tree)) => {
                 let is_watched = tree.watch_member(&member.file);
                 let is_asleep = is_watched && host.try_sleep(&member.handle);
+                if !is_asleep {
+                    host.keep_awake(&member.handle, is_watched)?;
+                }
                 is_asleep.then_some(Input::Slept(member.file))
             }
             (Output::CheckSleep(member), _) => {

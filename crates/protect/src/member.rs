@@ -86,6 +86,11 @@ impl Database {
         self.refusal()
     }
 
+    /// Behind a symbolic link, its events would carry a name that is not the database's.
+    fn has_events(&self) -> bool {
+        Watcher::IS_EXACT && self.capture.watched_paths()[0] == self.name.file
+    }
+
     /// Why it may not claim its stream.
     pub fn refusal(&self) -> Option<Error> {
         self.guard.refusal()
@@ -117,14 +122,16 @@ pub(crate) struct Launcher {
     pub paused_at: Option<Instant>,
 }
 
+/// A [`Database`] whose capture has yet to start.
+pub(crate) struct Launch {
+    pub name: Named,
+    has_stopped: Arc<AtomicBool>,
+    guard: Arc<Guard>,
+}
+
 impl Launcher {
-    /// Runs `start` with the database's settings. `is_listed` says that its stream is known to have no other owner.
-    pub fn launch(
-        &self,
-        name: Named,
-        is_listed: bool,
-        start: impl FnOnce(&Named, Options, Setup) -> Result<Option<Capture>>,
-    ) -> Result<Option<Arc<Database>>> {
+    /// The database's settings. `is_listed` says that its stream is known to have no other owner.
+    pub fn prepare(&self, name: Named, is_listed: bool) -> (Launch, Options, Setup) {
         let has_stopped = Arc::new(AtomicBool::new(false));
         let (flag, alarm, print) = (has_stopped.clone(), self.alarm.clone(), self.options.report.clone());
         let report = move |event| match event {
@@ -143,14 +150,18 @@ impl Launcher {
         setup.root = self.directory.as_ref().filter(|_| name.is_in_directory()).map(|directory| directory.root.clone());
         setup.leaves_alone = name.matches(&self.left_alone);
         let options = Options { report: Arc::new(report), ..self.options.clone() };
-        let Some(capture) = start(&name, options, setup)? else { return Ok(None) };
+        (Launch { name, has_stopped, guard }, options, setup)
+    }
+
+    pub fn complete(&self, launch: Launch, capture: Capture) -> Arc<Database> {
+        let Launch { name, has_stopped, guard } = launch;
         match &self.directory {
             Some(directory) if name.is_in_directory() => {
                 DirectoryRecord::store(&name.file, &directory.root, &directory.excluded)
             }
             _ => DirectoryRecord::remove(&name.file),
         }
-        Ok(Some(Arc::new(Database { name, capture, has_stopped, guard })))
+        Arc::new(Database { name, capture, has_stopped, guard })
     }
 
     /// Whether its capture can end while the program goes on.
@@ -192,10 +203,10 @@ impl Host for Launcher {
         let name = self.directory.as_ref().expect("only a directory gains members").name(file)?;
         // A new database claims no stream that this run has not had, so only a folder above it can have another owner.
         let is_listed = !name.relative.contains('/');
-        let start = |name: &Named, options, setup| Ok(Some(Capture::start_new(&name.url, &name.file, options, setup)?));
-        let database = match self.launch(name, is_listed, start) {
+        let (launch, options, setup) = self.prepare(name, is_listed);
+        let database = match Capture::start_new(&launch.name.url, file, options, setup) {
             Err(_) if !file.exists() => return Ok(None),
-            started => started?.expect("that start is never skipped"),
+            started => self.complete(launch, started?),
         };
         log!("capturing {} to {}", file.display(), database.name.url);
         self.registry.databases.locked().push(database.clone());
@@ -211,9 +222,14 @@ impl Host for Launcher {
     }
 
     fn try_sleep(&mut self, database: &Arc<Database>) -> bool {
-        // Behind a symbolic link, its events would carry a name that is not the database's.
-        let has_events = Watcher::IS_EXACT && database.capture.watched_paths()[0] == database.name.file;
-        has_events && database.capture.try_sleep()
+        database.has_events() && database.capture.try_sleep()
+    }
+
+    fn keep_awake(&mut self, database: &Arc<Database>, is_watched: bool) -> Result<()> {
+        if !is_watched || !database.has_events() || database.capture.needs_waking() {
+            database.capture.wake()?;
+        }
+        Ok(())
     }
 
     fn check_sleep(&mut self, database: &Arc<Database>) -> bool {

@@ -3,6 +3,7 @@
 use crate::captures::Captures;
 use crate::config::{Catalog, Config, Target};
 use crate::error::Error;
+use crate::finishing::finish_all;
 use crate::gate::Gates;
 use crate::member::{Database, Directory, Launcher};
 use crate::metrics::{self, Waits};
@@ -12,10 +13,9 @@ use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Setup, Usage};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
-use std::thread::{Builder, ScopedJoinHandle};
+use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 const STOP_POLL: Duration = Duration::from_millis(20);
@@ -84,7 +84,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         Ok(ready) => Captures::follow(ready, launcher, alarms)?,
         Err(error) => {
             // The failed start is the error to report.
-            finish(&launcher.registry.databases.locked());
+            finish(config, &launcher.registry.databases.locked());
             return Err(error);
         }
     };
@@ -166,7 +166,7 @@ fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
     if databases.is_empty() && failure.is_none() {
         log!("{} has no database, so nothing was replicated; check its path", config.path.display());
     }
-    let mut ending = Ending { status, ..finish(&databases) };
+    let mut ending = Ending { status, ..finish(config, &databases) };
     // The last commits may have been the first to need a claim.
     let reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
     ending.stop_reason = reason.filter(|reason| !ending.errors.contains(reason));
@@ -177,18 +177,8 @@ fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
     ending
 }
 
-/// Finishes all databases at once, so that they share the timeout.
-fn finish(databases: &[Arc<Database>]) -> Ending {
-    let results = std::thread::scope(|scope| {
-        let threads =
-            Vec::from_iter(databases.iter().map(|it| (it, Builder::new().spawn_scoped(scope, || it.capture.finish()))));
-        // Without a thread, a database still gets its last commits sent.
-        let join = |(database, thread): (&Arc<Database>, io::Result<ScopedJoinHandle<'_, _>>)| match thread {
-            Ok(thread) => thread.join().expect("finishing a capture does not panic"),
-            Err(_) => database.capture.finish(),
-        };
-        Vec::from_iter(threads.into_iter().map(join))
-    });
+fn finish(config: &Config, databases: &[Arc<Database>]) -> Ending {
+    let results = finish_all(databases, config.options.timeout);
     let commits = results.iter().flatten().filter(|done| done.lsn > 0).map(|done| done.commits).max();
     let mut ending = Ending { is_unwritten: commits == Some(0), ..Ending::default() };
     for (result, database) in results.into_iter().zip(databases) {

@@ -1,6 +1,5 @@
 //! Prepares every database before the program runs, and says what it did.
 
-mod agreement;
 mod checks;
 mod clashes;
 mod directory;
@@ -12,18 +11,23 @@ pub(crate) use checks::{Checked, check};
 
 use crate::config::{Catalog, Config};
 use crate::error::{Error, Result};
-use crate::member::{Database, Launcher, Named};
+use crate::member::{Database, Launch, Launcher, Named};
 use crate::ownership::{Nesting, Ownership};
+use crate::pool;
 use crate::tree::Tree;
 use crate::tree::classify::{has_stream, is_database};
 use crate::tree::files::OsFiles;
-use agreement::Agreement;
 use directory::DirectoryStart;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Capture, DirectoryStream, Started, awaits_first_upload};
-use std::cell::Cell;
+use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, awaits_first_upload};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+
+/// Each start may restore a database, with its own buffers and connections.
+const WORKING_MAX: usize = 16;
+/// If a directory has more databases, each gets its threads only once it needs them.
+const AWAKE_MAX: usize = 32;
 
 /// What a start leaves to the run, besides the databases in the launcher's registry.
 pub(crate) struct Ready {
@@ -109,23 +113,21 @@ impl Start<'_> {
 
     /// No stream is claimed unless every start can go ahead. A refused one would fence the machine that runs them.
     fn start_all(&self, planned: Vec<Planned>) -> Result<()> {
-        let agreement = &Agreement::among(planned.len());
-        let results = std::thread::scope(|scope| {
-            let mut threads = Vec::new();
-            let mut results = Vec::new();
-            for it in planned {
-                match std::thread::Builder::new().spawn_scoped(scope, move || self.start_one(it, agreement)) {
-                    Ok(thread) => threads.push(thread),
-                    Err(error) => {
-                        // It votes against, or the others would wait for it.
-                        drop(agreement.voter());
-                        results.push(Err(Error::no_thread(error)));
-                        break;
-                    }
-                }
+        let starts_asleep = planned.len() > AWAKE_MAX;
+        let is_refused = AtomicBool::new(false);
+        let decided = pool::map(WORKING_MAX, planned, |it| {
+            if is_refused.load(Ordering::SeqCst) {
+                return None;
             }
-            results.extend(threads.into_iter().map(|thread| thread.join().expect("starting a capture does not panic")));
-            results
+            let decided = self.decide(it, starts_asleep);
+            is_refused.fetch_or(decided.is_err(), Ordering::SeqCst);
+            Some(decided)
+        });
+        let may_claim = || !is_refused.load(Ordering::SeqCst) && self.enter().is_ok();
+        let results = pool::map(WORKING_MAX, decided.into_iter().flatten().collect(), |decided| -> Result<_> {
+            let (launch, pending) = decided?;
+            let capture = pending.claim(&may_claim)?;
+            Ok(capture.map(|capture| self.launcher.complete(launch, capture)))
         });
         let mut failure = self.entered.get().cloned().and_then(Result::err);
         for result in results {
@@ -139,27 +141,22 @@ impl Start<'_> {
         failure.or_else(refusal).map_or(Ok(()), Err)
     }
 
-    /// `None` if another start has failed, or for a directory's file that exists neither here nor in its stream.
-    fn start_one(&self, planned: Planned, agreement: &Agreement) -> Result<Option<Arc<Database>>> {
+    fn decide(&self, planned: Planned, starts_asleep: bool) -> Result<(Launch, PendingStart)> {
         let Planned { name, objection, is_listed } = planned;
-        let Some(voter) = agreement.voter() else { return Ok(None) };
         self.make_room_for_adoption(&name);
-        let started = self.launcher.launch(name, is_listed, |name, options, mut setup| {
-            let exists = Cell::new(false);
-            let may_claim = || {
-                exists.set(true);
-                name.ownership.add_database(&name.relative, awaits_first_upload(&name.file));
-                voter.await_all() && self.enter().is_ok()
-            };
-            setup.skips_missing = name.is_in_directory() || objection.is_some();
-            let capture = Capture::start_if(&name.url, &name.file, options, setup, &may_claim)?;
-            match objection {
-                Some(objection) if !exists.get() => Err(objection),
-                _ => Ok(capture),
-            }
-        });
-        voter.vote(started.is_ok());
-        started
+        let (launch, options, mut setup) = self.launcher.prepare(name, is_listed);
+        let name = &launch.name;
+        setup.skips_missing = name.is_in_directory() || objection.is_some();
+        setup.starts_asleep = name.is_in_directory() && starts_asleep;
+        let pending = PendingStart::decide(&name.url, &name.file, options, setup)?;
+        if pending.exists() {
+            name.ownership.add_database(&name.relative, awaits_first_upload(&name.file));
+        } else if let Some(objection) = objection {
+            // This only removes capture's folder.
+            pending.claim(&|| false)?;
+            return Err(objection);
+        }
+        Ok((launch, pending))
     }
 
     /// A bucket that was emptied under its writer keeps that writer's last upload, which blocks a new stream. Only an

@@ -2,6 +2,7 @@
 
 use super::directories::{confirm, create, prepare, rows};
 use super::gate::{Gated, assert_silent, line};
+use super::place::{Kind, Place};
 use super::protect::metric;
 use super::site::{Running, Site, insert};
 use crate::content::stock_write;
@@ -152,4 +153,27 @@ fn sleeping_database_notices_that_it_was_fenced() {
     let sleepy = Sleepy::start(&site, &["a.db"]);
     highwater(["db", "rollback", &format!("{}/a.db", site.url), "--commit", "1", "--yes"]).ok();
     sleepy.gated.capture.ends(100, "fenced");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn many_databases_start_without_threads_and_their_commits_are_confirmed() {
+    let place = Place::new(Kind::Folder);
+    fs::create_dir(place.path("data")).unwrap();
+    let open = |n: u32| Connection::open(place.path(&format!("data/{n}.db"))).unwrap();
+    let connections = Vec::from_iter((0..40).map(open));
+    for (connection, mode) in connections.iter().zip(["WAL", "DELETE"].iter().cycle()) {
+        connection.execute_batch(&format!("PRAGMA journal_mode = {mode}; CREATE TABLE t AS SELECT 1 AS n")).unwrap();
+    }
+    let sleepy = Sleepy { gated: place.gated("URL data/"), metrics: 0 };
+    // One stays awake to warn if the program opens no database.
+    assert!(sleepy.count_threads("highwater-capt") <= 1 && sleepy.count_threads("highwater-locks") <= 1);
+    for connection in &connections[20..22] {
+        connection.execute_batch("INSERT INTO t VALUES (2)").unwrap();
+    }
+    confirm(&sleepy.gated);
+    assert_eq!(["URL/20.db", "URL/21.db", "URL/22.db"].map(|url| place.restored(url)), ["1,2", "1,2", "1"]);
+    connections[38].execute_batch("INSERT INTO t VALUES (3)").unwrap();
+    sleepy.gated.capture.stop();
+    assert_eq!(place.restored("URL/38.db"), "1,3");
 }

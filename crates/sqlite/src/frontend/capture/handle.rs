@@ -12,13 +12,11 @@ use super::queue::{Queue, Shared};
 use super::reading::awaits_first_commit;
 use super::setup::Setup;
 use super::sleep::Thread;
-use super::start::undo::Undo;
-use super::start::{Prepared, Started};
-use super::state::State;
+use super::start::Started;
 use super::watching::Watched;
 use super::worker::{Exit, Worker};
-use super::{access, advice, lock_thread, offline, start, succession};
-use crate::local::bind::{BindError, bound_to};
+use super::{advice, lock_thread, succession};
+use crate::local::bind::bound_to;
 use crate::remote::replicator::errors::cause_suffix;
 use crate::sys::guard::lock;
 use highwater_disk::File;
@@ -42,7 +40,7 @@ pub struct Capture {
     pub(super) shared: Arc<Shared>,
     pub(super) worker: Mutex<Thread>,
     pub(super) first_lsn: u64,
-    started: Started,
+    pub(super) started: Started,
     /// The last commit that the replicator was told to send without delay.
     requested_lsn: AtomicU64,
     hold_reported_at: Mutex<Option<Instant>>,
@@ -59,51 +57,6 @@ pub struct Finished {
 }
 
 impl Capture {
-    /// Restores `file` if necessary, claims the stream, and captures every commit from now on.
-    /// # Errors
-    /// The file or the stream cannot be used.
-    pub fn start(url: &str, file: &Path, options: Options) -> Result<Self> {
-        Ok(Self::start_if(url, file, options, Setup::default(), &|| true)?.expect("nothing withholds the claim"))
-    }
-
-    /// Like [`Self::start`], but asks `may_claim` before each attempt to claim an existing database. If that declines,
-    /// the result is `None`, and no other machine is fenced. It is also `None` by [`Setup::skips_missing`].
-    /// # Errors
-    /// The file or the stream cannot be used.
-    pub fn start_if(
-        url: &str,
-        file: &Path,
-        options: Options,
-        setup: Setup,
-        may_claim: &dyn Fn() -> bool,
-    ) -> Result<Option<Self>> {
-        if let Some(parent) = file.parent() {
-            lock(&setup.new_directories).extend(parent.ancestors().take_while(|it| !it.exists()).map(Path::to_owned));
-            access::create_directories(parent).map_err(BindError::io(&crate::local::engine::Layout::of(file)))?;
-        }
-        let (skips_missing, abandoned) = (setup.skips_missing, setup.abandoned.clone());
-        let mut context = Context::new(file, options).with_setup(setup);
-        let folder_lock = context.lock()?;
-        State::load_handling(&context)?;
-        let undo = Undo::before_start(&context);
-        let prepared =
-            offline::move_from_extension(&context, url).and_then(|()| start::prepare(&mut context, url, may_claim));
-        if let Err(error) = &prepared {
-            undo.after_failure(&context, error);
-        }
-        let (ready, started) = match prepared.map_err(|error| context.naming_file(error))? {
-            Prepared::Declined => return Ok(None),
-            Prepared::Absent if skips_missing => {
-                undo.remove_folder(&context);
-                lock(&abandoned).extend(context.abandoned.map(|stream| (file.to_owned(), stream)));
-                return Ok(None);
-            }
-            Prepared::Absent => (None, Started::Empty),
-            Prepared::Ready(ready, started) => (Some(*ready), started),
-        };
-        Ok(Some(Self { started, ..Self::run(context, url, folder_lock, ready)? }))
-    }
-
     /// What its start did.
     #[must_use]
     pub fn started(&self) -> Started {
@@ -145,7 +98,12 @@ impl Capture {
         lock(&self.shared.signs).note(sidecar);
     }
 
-    fn run(context: Context, url: &str, folder_lock: Arc<dyn File>, ready: Option<(Mirror, Image)>) -> Result<Self> {
+    pub(super) fn run(
+        context: Context,
+        url: &str,
+        folder_lock: Arc<dyn File>,
+        ready: Option<(Mirror, Image)>,
+    ) -> Result<Self> {
         let (shared, source, first_lsn) = match ready {
             None => (Arc::new(Shared::new(Machine::unopened())), None, 0),
             Some((mirror, image)) => {
@@ -154,6 +112,7 @@ impl Capture {
                 let machine = if source.is_some() { Machine::following } else { Machine::watching };
                 let shared = Arc::new(Shared::new(machine(first_lsn)));
                 shared.mirror.get_or_init(|| mirror);
+                lock(&shared.queue).is_asleep = context.setup.as_ref().is_some_and(|setup| setup.starts_asleep);
                 if let Some(reading) = image.reading() {
                     let watched = Watched::open(&context, image.identity)?;
                     shared.watched.get_or_init(|| watched);
@@ -166,7 +125,8 @@ impl Capture {
         };
         let mut worker = Box::new(Worker::new(context.clone(), url, shared.clone(), source));
         worker.publish_access();
-        let worker = Mutex::new(Thread::Running(worker.spawn()?));
+        let is_asleep = lock(&shared.queue).is_asleep;
+        let worker = Mutex::new(if is_asleep { Thread::Asleep(worker) } else { Thread::Running(worker.spawn()?) });
         Ok(Self {
             context,
             shared,
@@ -354,12 +314,24 @@ impl Capture {
         drop(mirror.replication.wait_until(HOLD_POLL, |_| mirror.engine.meta().acknowledged_lsn >= lsn));
     }
 
+    /// Has it capture its last commits now, unless it sleeps. [`Self::finish`] must follow.
+    pub fn begin_finish(&self) {
+        lock(&self.shared.queue).step(Input::Finish);
+        self.shared.work.notify_one();
+    }
+
     /// Captures the last commits, checkpoints the file unless it is open, and waits until the stream has everything.
     /// # Errors
     /// Why capture stopped, or `synced_timeout`. Unsent commits stay in the mirror.
     pub fn finish(&self) -> Result<Finished> {
-        lock(&self.shared.queue).step(Input::Finish);
-        self.shared.work.notify_one();
+        self.finish_within(self.context.options.timeout)
+    }
+
+    /// Like [`Self::finish`], with another limit on the time without progress.
+    /// # Errors
+    /// As [`Self::finish`].
+    pub fn finish_within(&self, timeout: Duration) -> Result<Finished> {
+        self.begin_finish();
         let captured = self.wake().and_then(|()| match lock(&self.worker).join() {
             Some(Exit::Ended(result)) => result,
             _ => Err(self.context.error(Code::Internal, "is no longer captured")),
@@ -367,7 +339,7 @@ impl Capture {
         let Some(mirror) = self.shared.mirror.get() else {
             return captured.map(|()| Finished { commits: 0, lsn: 0 });
         };
-        let mut sent = self.send_pending(mirror);
+        let mut sent = self.send_pending(mirror, timeout);
         if captured.is_ok() && sent.is_ok() {
             sent = self.repair_bucket(mirror);
         }
@@ -399,7 +371,7 @@ impl Capture {
         Err(self.context.error(Code::SyncedTimeout, text))
     }
 
-    fn send_pending(&self, mirror: &Mirror) -> Result<()> {
+    fn send_pending(&self, mirror: &Mirror, timeout: Duration) -> Result<()> {
         let total = mirror.engine.pending_bytes();
         let mut pending = total;
         let mut progressed_at = Instant::now();
@@ -418,7 +390,7 @@ impl Capture {
                     with the new URL and --adopt keeps them, unless another machine has started there: it would \
                     replace that machine's writes";
                 return Err(self.context.error(Code::SyncedTimeout, text));
-            } else if progressed_at.elapsed() >= self.context.options.timeout {
+            } else if progressed_at.elapsed() >= timeout {
                 let cause = cause_suffix(&mirror.replication.trouble());
                 let push = advice::on_file(&self.context, "push", &[]);
                 let text = format!("has unsent commits{cause}; {push} or the next start sends them");

@@ -41,7 +41,9 @@ pub(super) fn follow(shared: &Arc<Shared>, image: Image, outcome: Option<Outcome
 pub(super) fn attach(shared: &Arc<Shared>, queue: &mut Queue, image: Image) -> io::Result<()> {
     let mut tail = Tail::after(image);
     queue.generation += 1;
-    start(shared, &mut tail, queue.generation)?;
+    if !queue.is_asleep {
+        start(shared, &mut tail, queue.generation)?;
+    }
     queue.tail = Some(tail);
     queue.marks = None;
     Ok(())

@@ -30,6 +30,7 @@ mod mirror;
 mod monitor;
 mod offline;
 mod os;
+mod pending;
 mod processes;
 mod queue;
 mod reading;
@@ -58,6 +59,7 @@ pub use history::recode_history;
 pub use offline::{
     awaits_first_upload, differing_pages, explain_stop, log_changes, mirror_of, move_to_extension, source_of, status,
 };
+pub use pending::PendingStart;
 pub use setup::{ClaimGuard, Setup, Usage};
 pub use start::Started;
 pub use start::stream::holds_database;

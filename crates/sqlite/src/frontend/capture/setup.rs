@@ -34,6 +34,8 @@ pub struct Setup {
     pub root: Option<PathBuf>,
     /// The file is always only watched.
     pub leaves_alone: bool,
+    /// The capture starts without threads, and counts as idle. The caller must wake it, or try to put it to sleep.
+    pub starts_asleep: bool,
     /// The directories that this start has created, and that get their recorded owner and mode.
     pub new_directories: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// The last database under each name that was deleted or replaced during this run.

@@ -12,9 +12,12 @@ use super::worker::{Exit, Worker};
 use crate::sys::guard::lock;
 use std::path::PathBuf;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 /// Maintenance runs once a second. The first idle round checkpoints the mirror.
 const IDLE_ROUNDS: u32 = 3;
+/// Only a worker reports an upload that hangs without an error.
+const UNMONITORED_UPLOAD: Duration = Duration::from_secs(60);
 
 /// The worker's thread.
 pub(super) enum Thread {
@@ -34,7 +37,17 @@ impl Capture {
     /// Whether it has had nothing to do for a few seconds. This does no I/O.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        is_idle(&lock(&self.shared.queue))
+        let queue = lock(&self.shared.queue);
+        queue.is_asleep || is_idle(&queue)
+    }
+
+    /// Whether it lacks threads and needs them. An upload that is going well does not.
+    #[must_use]
+    pub fn needs_waking(&self) -> bool {
+        let Thread::Asleep(worker) = &*lock(&self.worker) else { return false };
+        worker.has_timed_work()
+            || !self.has_no_local_work(&mut lock(&self.shared.queue))
+            || self.shared.mirror.get().is_some_and(|mirror| mirror.oldest_pending() >= UNMONITORED_UPLOAD)
     }
 
     /// The database, its `-wal` and `-shm`, and the directory in which other commands leave their requests.
@@ -50,6 +63,14 @@ impl Capture {
         let Some(mirror) = self.shared.mirror.get() else { return false };
         let mut thread = lock(&self.worker);
         let mut queue = lock(&self.shared.queue);
+        if let Thread::Asleep(worker) = &*thread {
+            let is_settled = !worker.has_timed_work() && self.is_settled(&mut queue);
+            drop(queue);
+            if is_settled {
+                mirror.replication.watch(false);
+            }
+            return is_settled;
+        }
         // A worker that waits for its deadline ends without starting another job.
         if !is_idle(&queue) || !self.is_settled(&mut queue) || queue.worker_wakes_at_ms == 0 {
             self.shared.wake_worker(&mut queue);
@@ -102,10 +123,13 @@ impl Capture {
     }
 
     fn is_settled(&self, queue: &mut Queue) -> bool {
-        let Some(mirror) = self.shared.mirror.get() else { return false };
         // Only a complete queue keeps the mirror from getting further commits, so that comes first.
+        self.has_no_local_work(queue) && self.shared.mirror.get().is_some_and(|it| it.engine.pending_bytes() == 0)
+    }
+
+    fn has_no_local_work(&self, queue: &mut Queue) -> bool {
+        let Some(mirror) = self.shared.mirror.get() else { return false };
         queue.is_complete()
-            && mirror.engine.pending_bytes() == 0
             && mirror.require_running().is_ok()
             && mirror.replication.trouble().is_empty()
             && mirror.owner.lasting_failure().is_none()

@@ -105,6 +105,10 @@ impl Worker {
         }
     }
 
+    pub fn has_timed_work(&self) -> bool {
+        self.monitor.awaits_use() || self.access.will_retry()
+    }
+
     /// The thread ends once it was told to sleep, or was told to finish and has closed the source.
     pub fn spawn(mut self: Box<Self>) -> io::Result<JoinHandle<Exit>> {
         std::thread::Builder::new().name("highwater-capture".into()).spawn(move || {
@@ -320,7 +324,7 @@ impl Worker {
         mirror.forget_sent();
         self.monitor.check_replication(&self.context, mirror);
         self.publish_access();
-        let is_idle = !had_commits && !self.monitor.awaits_use() && !self.access.will_retry();
+        let is_idle = !had_commits && !self.has_timed_work();
         let mut queue = lock(&self.shared.queue);
         queue.idle_rounds = if is_idle { queue.idle_rounds.saturating_add(1) } else { 0 };
         Ok(Outcome::Maintained { epoch: progress.epoch, acknowledged_lsn: progress.acknowledged_lsn })

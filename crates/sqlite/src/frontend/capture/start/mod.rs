@@ -55,10 +55,28 @@ pub(super) enum Prepared {
     Absent,
     Ready(Box<(Mirror, Image)>, Started),
     /// The caller did not allow the claim.
-    Declined,
+    Declined(Box<Decided>),
 }
 
-pub(super) fn prepare(context: &mut Context, url: &str, may_claim: &dyn Fn() -> bool) -> Result<Prepared> {
+/// A start that has got as far as its claim.
+pub(super) struct Decided {
+    meta: Meta,
+    stream: Stream,
+    plan: reconcile::Plan,
+    retired: Option<Retired>,
+    is_mirror_new: bool,
+}
+
+impl Decided {
+    pub fn abandon(self, context: &Context) {
+        if let Some(retired) = self.retired {
+            retired.settle(context, None);
+        }
+    }
+}
+
+/// Claims nothing. [`resume`] goes on from [`Prepared::Declined`].
+pub(super) fn prepare(context: &mut Context, url: &str) -> Result<Prepared> {
     let url = StreamUrl::parse(url).map_err(StreamError::from)?;
     replay::clean_up(context);
     if is_on_other_mount(&context.source.database, &context.folder) {
@@ -67,8 +85,19 @@ pub(super) fn prepare(context: &mut Context, url: &str, may_claim: &dyn Fn() -> 
              its directory instead",
         );
     }
+    resume(context, url.as_str(), None, &|| false)
+}
+
+pub(super) fn resume(
+    context: &mut Context,
+    url: &str,
+    decided: Option<Box<Decided>>,
+    may_claim: &dyn Fn() -> bool,
+) -> Result<Prepared> {
+    let url = StreamUrl::parse(url).map_err(StreamError::from)?;
     let mut start = Start {
         context,
+        decided,
         url: url.as_str(),
         may_claim,
         started: Instant::now(),
@@ -91,6 +120,7 @@ pub(super) fn prepare(context: &mut Context, url: &str, may_claim: &dyn Fn() -> 
 
 struct Start<'a> {
     context: &'a mut Context,
+    decided: Option<Box<Decided>>,
     url: &'a str,
     may_claim: &'a dyn Fn() -> bool,
     started: Instant,
@@ -134,6 +164,11 @@ impl Start<'_> {
     }
 
     fn attempt(&mut self) -> Result<Next> {
+        if let Some(decided) = self.decided.take() {
+            self.retired = decided.retired;
+            self.is_mirror_new = decided.is_mirror_new;
+            return self.claim(&decided.meta, decided.stream, decided.plan);
+        }
         let survey = self.survey()?;
         let context = &*self.context;
         if let (MirrorState::Usable, Some(meta)) = (survey.mirror, &survey.meta) {
@@ -240,8 +275,15 @@ impl Start<'_> {
         let context = &*self.context;
         // Before the claim, so that a start that is refused fences no other machine.
         let plan = reconcile::plan(context, meta, stream, self.is_mirror_new)?;
+        self.claim(meta, stream, plan)
+    }
+
+    fn claim(&mut self, meta: &Meta, stream: Stream, plan: reconcile::Plan) -> Result<Next> {
+        let context = &*self.context;
         if !(self.may_claim)() {
-            return Ok(Next::Done(Prepared::Declined));
+            let retired = self.retired.take();
+            let decided = Decided { meta: meta.clone(), stream, plan, retired, is_mirror_new: self.is_mirror_new };
+            return Ok(Next::Done(Prepared::Declined(Box::new(decided))));
         }
         let mirror = Mirror::open(context)?;
         if stream::claim(context, &mirror, stream != Stream::Unreadable) {

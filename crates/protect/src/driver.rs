@@ -27,6 +27,10 @@ pub(crate) trait Host {
     fn check_sleep(&mut self, member: &Self::Handle) -> bool;
     /// Ends its capture if its file has left its name, and is closed. Returns whether it did.
     fn remove_if_deleted(&mut self, member: &Self::Handle) -> Result<bool>;
+    /// Whether even an empty file under the name of this removed member continues its stream.
+    fn has_freed_name(&self, _member: &Self::Handle) -> bool {
+        false
+    }
     /// It never waits, and is `false` if in doubt.
     fn has_nothing_pending(&self, member: &Self::Handle) -> bool;
     fn stop_program(&mut self);
@@ -101,6 +105,11 @@ impl<F: Files, H: Host> Driver<F, H> {
                 let is_removed = host.remove_if_deleted(&member.handle)?;
                 // Another file may have its name, and no further event would show that.
                 tree.revisited.extend(is_removed.then(|| member.file.clone()));
+                if is_removed && host.has_freed_name(&member.handle) {
+                    tree.freed.insert(member.file.clone());
+                } else {
+                    tree.freed.remove(&member.file);
+                }
                 is_removed.then_some(Input::Removed(member.file))
             }
             (Output::Start(_), Some(tree)) if !machine.has_room() => return Err(too_many_databases(&tree.root)),

@@ -172,7 +172,7 @@ impl Launcher {
             return capture.is_deleted();
         }
         if !capture.has_left() {
-            return false;
+            return capture.await_overwriting();
         }
         if self.paused_at.is_none_or(|at| at.elapsed() >= REMOVAL_PAUSE) {
             std::thread::sleep(REMOVAL_PAUSE);
@@ -247,8 +247,13 @@ impl Host for Launcher {
         self.paused_at = Some(Instant::now());
         finished?;
         // A start that failed may have left a stream without a database.
-        if database.capture.has_existed() && !is_database(&OsFiles::default(), &database.name.file) {
-            let Named { url, file, .. } = &database.name;
+        let Named { url, file, .. } = &database.name;
+        let is_blank = database.capture.has_freed_name() && file.metadata().is_ok_and(|it| it.len() == 0);
+        if database.capture.has_existed() && !is_blank && !is_database(&OsFiles::default(), file) {
+            if file.is_file() {
+                log!("{} is no longer a complete database. Its stream keeps the last one", file.display());
+                return Ok(true);
+            }
             log!(
                 "{} was deleted or renamed. The next start restores it, unless you run `highwater db delete {}{}`",
                 file.display(),
@@ -257,6 +262,10 @@ impl Host for Launcher {
             );
         }
         Ok(true)
+    }
+
+    fn has_freed_name(&self, database: &Arc<Database>) -> bool {
+        database.capture.has_freed_name()
     }
 
     fn has_nothing_pending(&self, database: &Arc<Database>) -> bool {

@@ -38,6 +38,8 @@ pub(crate) struct Tree<F> {
     doubtful: BTreeMap<PathBuf, Uncovered>,
     /// The paths that the next examination includes without an event.
     pub revisited: BTreeSet<PathBuf>,
+    /// The names that databases have left, under which an empty file is a database too.
+    pub freed: BTreeSet<PathBuf>,
     /// The header with which each [unsupported](Uncovered::Unsupported) database was found.
     headers: BTreeMap<PathBuf, Vec<u8>>,
     recheck_turn: usize,
@@ -58,6 +60,7 @@ impl<F: Files> Tree<F> {
             foreign: BTreeSet::new(),
             doubtful: BTreeMap::new(),
             revisited: BTreeSet::new(),
+            freed: BTreeSet::new(),
             headers: BTreeMap::new(),
             recheck_turn: 0,
             named: BTreeSet::new(),
@@ -137,7 +140,9 @@ impl<F: Files> Tree<F> {
             let owners = path.ancestors().filter_map(|folder| without_suffix(folder, CAPTURE_SUFFIX));
             changes.touched.extend(owners.filter(|file| members.contains_key(file)));
         }
-        let found = self.walk(changed.iter().cloned().collect(), &|file| members.contains_key(file))?;
+        let mut found = self.walk(changed.iter().cloned().collect(), &|file| members.contains_key(file))?;
+        let blank = found.uncovered.iter().filter(|(file, it)| **it == Uncovered::Empty && self.freed.contains(*file));
+        found.databases.extend(blank.map(|(file, _)| file.clone()));
         // The gate must not confirm a commit that has no stream to go to.
         let is_used = |file: &PathBuf| changed.contains(file) || !self.doubtful.contains_key(file);
         if let Some(file) = found.databases.iter().find(|file| self.is_foreign(file) && is_used(file)) {

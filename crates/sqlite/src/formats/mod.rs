@@ -11,6 +11,7 @@
 
 pub mod batch;
 pub mod btree;
+pub(crate) mod first_page;
 pub mod journal_format;
 pub(crate) mod layout;
 pub mod meta;

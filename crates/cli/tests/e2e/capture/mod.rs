@@ -18,6 +18,7 @@ mod place;
 mod programs;
 mod protect;
 mod rebuilds;
+mod replacements;
 mod running;
 mod site;
 mod starts;

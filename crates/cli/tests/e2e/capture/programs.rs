@@ -15,12 +15,12 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 const FILL: &str = "WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 50) \
     INSERT INTO filler SELECT randomblob(3000) FROM c";
 
-fn create(place: &Place, name: &str, row: u32) {
+pub fn create(place: &Place, name: &str, row: u32) {
     fs::create_dir_all(place.path(name).parent().expect("a parent")).expect("a folder");
     stock_write(&place.path(name), &format!("CREATE TABLE t AS SELECT {row} AS n"));
 }
 
-fn await_empty_wal(place: &Place, name: &str) {
+pub fn await_empty_wal(place: &Place, name: &str) {
     wait_for("an empty -wal", || place.path(&format!("{name}-wal")).metadata().ok().filter(|wal| wal.len() == 0));
 }
 

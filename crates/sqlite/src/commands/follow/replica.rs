@@ -5,6 +5,7 @@
 
 use super::position::{HEADER_BYTES, Position, Saved};
 use crate::formats::batch::Boundary;
+use crate::formats::first_page::other_page_size;
 use crate::formats::journal_format;
 use crate::formats::record::lock_page;
 use crate::local::bind::install::require_vacant;
@@ -236,12 +237,12 @@ fn write(
         if number == 1 {
             page[18..20].copy_from_slice(&READ_ONLY);
             let Counters { changes, schema } = counters;
-            let fields = [
-                (CHANGE_COUNTER, changes),
-                (PAGE_COUNT, source.pages()),
-                (SCHEMA_COOKIE, schema),
-                (VALID_FOR, changes),
-            ];
+            // The stream's pages are then not SQLite's, and only the header has their number.
+            let is_resized = other_page_size(&page, source.page_size()).is_some();
+            let pages =
+                if is_resized { u32::from_be_bytes(page.as_chunks().0[PAGE_COUNT / 4]) } else { source.pages() };
+            let fields =
+                [(CHANGE_COUNTER, changes), (PAGE_COUNT, pages), (SCHEMA_COOKIE, schema), (VALID_FOR, changes)];
             for (at, value) in fields {
                 page[at..at + 4].copy_from_slice(&value.to_be_bytes());
             }

@@ -94,7 +94,8 @@ impl Access {
 
     /// That of the source.
     pub fn of(context: &Context) -> Option<Self> {
-        let is_rollback = !context.handling().is_followed() && context.has_rollback_journal();
+        let is_rollback =
+            !context.handling().is_followed() && (context.has_rollback_journal() || context.is_source_empty());
         Some(Self::at(&context.source.database)?.handled(context.handling(), is_rollback))
     }
 

@@ -59,10 +59,6 @@ pub(super) fn restore(url: &str, commit: u64) -> String {
     format!("`highwater db restore {} earlier.db --commit {commit}{}`", quoted(url), key_flag(url))
 }
 
-pub(super) fn delete(url: &str) -> String {
-    format!("`highwater db delete {}{}`", quoted(url), key_flag(url))
-}
-
 pub(super) fn leave_wal(context: &Context) -> String {
     format!("`sqlite3 {} 'PRAGMA journal_mode=DELETE'`", quoted(context.name()))
 }

@@ -15,7 +15,7 @@ use highwater_disk::{Disk, File, OpenMode};
 use std::fmt::Display;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -81,6 +81,8 @@ pub(super) struct Context {
     pub abandoned: Option<crate::local::bind::BoundStream>,
     /// How many reads in a row of a watched source the application's writes have spoiled.
     pub spoiled_reads: Arc<AtomicU32>,
+    /// The source has taken a database's name while empty, and counts as one without tables until its first commit.
+    pub is_blank: Arc<AtomicBool>,
     handling: Arc<Mutex<Handling>>,
 }
 
@@ -98,6 +100,7 @@ impl Context {
             setup: None,
             abandoned: None,
             spoiled_reads: Arc::default(),
+            is_blank: Arc::default(),
             handling: Arc::default(),
         }
     }
@@ -118,6 +121,11 @@ impl Context {
             _ if is_named && !self.leaves_alone() => Handling::Followed,
             handling => handling,
         };
+    }
+
+    /// For a file that cannot be followed, whatever the command line says.
+    pub fn watch_for_now(&self) {
+        *lock(&self.handling) = Handling::Watched;
     }
 
     /// The database that had the source's name earlier in this run.

@@ -85,6 +85,9 @@ impl Capture {
         if context.mirror.folder.exists() {
             succession::discard_mirror(&context)?;
         }
+        // Otherwise a start would take it for a missing file, and bring the old rows back.
+        let is_blank = predecessor.as_ref().is_some_and(|it| it.has_moved) && context.is_source_empty();
+        context.is_blank.store(is_blank, Ordering::SeqCst);
         context.set_handling(match predecessor.map(|predecessor| predecessor.handling) {
             Some(Handling::AlwaysWatched) => Handling::AlwaysWatched,
             _ if context.root().is_some() => Handling::Watched,
@@ -213,7 +216,9 @@ impl Capture {
         let context = &self.context;
         // A file that was found and is gone may have been renamed, with its commits.
         let has_vanished = context.root().is_some() && !context.source.database.exists();
-        !has_vanished && (context.is_source_empty() || awaits_first_commit(context))
+        !has_vanished
+            && !context.is_blank.load(Ordering::SeqCst)
+            && (context.is_source_empty() || awaits_first_commit(context))
     }
 
     /// Waits until the stream has the ticket's commits. Returns `false` after `timeout` without progress, or if

@@ -1,12 +1,15 @@
 //! The source as of one commit, and its comparison with the mirror.
 
+use super::code::Code;
 use super::context::{Context, Result};
 use super::frames::Span;
 use super::handling::Handling;
 use super::os::Identity;
 use super::reading::{Reading, UNLOCKED_READS_MAX};
+use super::resized::{self, is_resized, stream_page_size};
 use super::source::{ReadLocks, Source, Stamp};
 use crate::formats::btree::{self, CheckError, ReadPage, Uses};
+use crate::formats::first_page::other_page_size;
 use crate::formats::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
 use crate::formats::meta::Checkpoint;
 use crate::formats::record::{is_zero, lock_page, page_hash};
@@ -32,7 +35,7 @@ pub(super) enum Basis {
         locks: ReadLocks,
         stamp: Stamp,
     },
-    Watched(Box<Reading>),
+    Watched(Arc<Reading>),
 }
 
 pub(super) struct Image {
@@ -46,6 +49,8 @@ pub(super) struct Image {
     pub pages: PageNumber,
     /// The last frame of each page that is in the `-wal`.
     frames: BTreeMap<PageNumber, u32>,
+    /// The same file in its own pages, if these are its stream's.
+    original: Option<Box<Self>>,
 }
 
 /// How an image differs from the mirror.
@@ -63,6 +68,9 @@ pub(super) struct Difference {
 impl Image {
     /// Opens the source as its handling says. `None` if it holds no commit.
     pub fn open(context: &Context) -> Result<Option<Self>> {
+        if context.handling().is_followed() && is_resized(context, &context.mirror) {
+            context.watch_for_now();
+        }
         if context.handling().is_followed() {
             let source = Source::open(context, context.options.timeout)?;
             return Ok(source.map(|source| Self::take(&Arc::new(source))).transpose()?);
@@ -72,12 +80,54 @@ impl Image {
         let may_follow = context.handling() == Handling::Watched && context.root().is_some() && !context.leaves_alone();
         if is_busy
             && may_follow
+            && !is_resized(context, &context.source)
             && let Ok(Some(source)) = Source::open(context, SWITCH_TIMEOUT)
         {
             context.set_handling(Handling::Followed);
             return Ok(Some(Self::take(&Arc::new(source))?));
         }
-        Ok(Reading::take(context)?.map(Self::of))
+        let Some(image) = Reading::take(context)?.map(Self::of) else { return Ok(None) };
+        let page_size = stream_page_size(context).filter(|size| image.fits(*size)).unwrap_or(image.page_size);
+        image.in_pages_of(context, page_size).map(Some)
+    }
+
+    fn count_pages_of(&self, page_size: u32) -> u64 {
+        (u64::from(self.pages) * u64::from(self.page_size)).div_ceil(page_size.into())
+    }
+
+    /// A stream leaves out its lock-byte page, which must not cover smaller pages that hold data.
+    fn fits(&self, page_size: u32) -> bool {
+        let pages_max = if page_size > self.page_size { lock_page(page_size) } else { PageNumber::MAX };
+        self.count_pages_of(page_size) < pages_max.into()
+    }
+
+    /// The same bytes in the pages of its stream.
+    pub fn in_pages_of(self, context: &Context, page_size: u32) -> Result<Self> {
+        let reading = match &self.basis {
+            _ if page_size == self.page_size => return Ok(self),
+            Basis::Watched(reading) if self.fits(page_size) => reading.clone(),
+            _ => {
+                self.require_unchanged()?;
+                let text =
+                    format!("does not fit its stream. VACUUM it with PRAGMA page_size={page_size}, or rename it");
+                return Err(context.error(Code::PageSize, text));
+            }
+        };
+        Ok(Self {
+            basis: Basis::Watched(reading),
+            identity: self.identity,
+            page_size,
+            database: self.database.clone(),
+            wal: self.wal.clone(),
+            end: None,
+            pages: self.count_pages_of(page_size) as PageNumber,
+            frames: BTreeMap::new(),
+            original: Some(Box::new(self)),
+        })
+    }
+
+    pub fn is_resized(&self) -> bool {
+        self.original.is_some()
     }
 
     pub fn of(reading: Reading) -> Self {
@@ -89,7 +139,8 @@ impl Image {
             end: reading.marks.end,
             pages: reading.pages,
             frames: reading.commits.as_ref().map(|commits| commits.frames.clone()).unwrap_or_default(),
-            basis: Basis::Watched(Box::new(reading)),
+            basis: Basis::Watched(Arc::new(reading)),
+            original: None,
         }
     }
 
@@ -113,6 +164,7 @@ impl Image {
             end,
             pages,
             frames,
+            original: None,
         })
     }
 
@@ -239,6 +291,10 @@ impl Image {
 
     /// Fills `buffer` with whole pages from `first` on. Pages beyond the end are zero.
     pub fn read(&self, first: PageNumber, buffer: &mut [u8]) -> io::Result<()> {
+        if let Some(original) = &self.original {
+            let mut read = |number, page: &mut [u8]| original.read(number, page);
+            return resized::read_bytes(original.page_size, &mut read, self.offset(first), buffer);
+        }
         let page_size = self.page_size;
         let read = self.database.read_at(buffer, self.offset(first))?;
         buffer[read..].fill(0);
@@ -323,13 +379,19 @@ pub(super) fn check_structure(
     read: ReadPage<'_>,
 ) -> io::Result<Option<Uses>> {
     let total = u64::from(pages) * u64::from(page_size);
+    let mut first = vec![0; page_size as usize];
+    read(1, &mut first)?;
+    let own_size = other_page_size(&first, page_size).unwrap_or(page_size);
     let mut done = 0;
-    let checked = btree::check(page_size, pages, &mut |number, page| {
-        done += u64::from(page_size);
+    let checked = btree::check(own_size, (total / u64::from(own_size)) as PageNumber, &mut |number, page| {
+        done += u64::from(own_size);
         if done.is_multiple_of(BLOCK_BYTES as u64) {
             context.progress("checking", done, total);
         }
-        read(number, page)
+        if own_size == page_size {
+            return read(number, page);
+        }
+        resized::read_bytes(page_size, read, u64::from(number - 1) * u64::from(own_size), page)
     });
     context.progress("checking", total, total);
     match checked {

@@ -328,6 +328,11 @@ impl Machine {
         self.phase == Phase::Following
     }
 
+    /// Whether a comparison has yet to judge a write to the database file.
+    pub(super) fn is_verifying(&self) -> bool {
+        self.phase == Phase::Interrupted(Evidence::DatabaseChanged)
+    }
+
     /// Whether capture has ended, in order or not.
     #[must_use]
     pub fn is_stopped(&self) -> bool {

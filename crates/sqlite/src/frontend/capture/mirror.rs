@@ -10,7 +10,7 @@ use super::setup::Setup;
 use super::state::State;
 use super::{access, advice};
 use crate::formats::meta::Meta;
-use crate::formats::record::{Event, page_hash};
+use crate::formats::record::{Event, lock_page, page_hash};
 use crate::local::engine::open::{Observer, open_meta, recover_closed, remove_if_exists};
 use crate::local::engine::pages::PageTable;
 use crate::local::engine::{AppendFailed, CommitShape, Engine, Layout, OpenError, OpenOptions, StopCode, StopReason};
@@ -254,6 +254,19 @@ impl Mirror {
         // A lost checkpoint would uncover these pages, which may never have been logged.
         self.record(image.hidden_hashes()?);
         self.note_logged();
+        Ok(())
+    }
+
+    /// Makes the mirror equal to the image of another database. That may have the same schema cookie, so the commit has
+    /// every page, which tells replicas to read the schema again.
+    pub fn log_replacement(&self, image: &Image, mut difference: Difference) -> Logged {
+        if difference.pages.is_empty() {
+            return self.log_difference(image, &difference);
+        }
+        let restore = advice::restore(&self.engine.binding().url, self.engine.last_lsn());
+        difference.pages = (1..=image.pages).filter(|number| *number != lock_page(image.page_size)).collect();
+        self.log_difference(image, &difference)?;
+        self.context.notice(format!("it replaces the database that had its name; {restore} restores that"));
         Ok(())
     }
 

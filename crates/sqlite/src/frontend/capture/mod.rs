@@ -35,6 +35,7 @@ mod processes;
 mod queue;
 mod reading;
 mod removal;
+mod resized;
 mod setup;
 mod sleep;
 mod source;

@@ -9,6 +9,7 @@ use super::context::{Context, Options, Result};
 use super::image::{Basis, Image};
 use super::mirror::{self, Mirror};
 use super::os::Identity;
+use super::resized::is_resized;
 use super::start::install::{self, Replacement};
 use super::start::reconcile::{self, Plan};
 use super::state::State;
@@ -228,6 +229,9 @@ pub fn move_to_extension(file: &Path, url: &str, options: Options) -> Result<()>
     let _lock = lock?;
     require_url(context, &context.mirror, url)?;
     let meta = mirror::recover(context)?;
+    if is_resized(context, &context.mirror) {
+        return Err(context.error(Code::PageSize, "has another page size than its stream; bind a copy to a new URL"));
+    }
     let is_closed = match reconcile::plan_offline(context, &meta)? {
         Plan::Replace(replacement) => install::replace_source(context, &meta, &replacement).map(|()| true)?,
         Plan::Continue(image, difference) if difference.pages.is_empty() => close(context, &image)?,

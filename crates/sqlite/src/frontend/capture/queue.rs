@@ -47,6 +47,8 @@ pub(super) struct Queue {
     pub idle_rounds: u32,
     /// The worker and the lock thread have ended, or must end, until the capture is woken.
     pub is_asleep: bool,
+    /// The worker has failed, and has dealt with the `-wal`.
+    pub has_closed_source: bool,
     started: Instant,
 }
 
@@ -68,6 +70,7 @@ impl Shared {
             worker_wakes_at_ms: 0,
             idle_rounds: 0,
             is_asleep: false,
+            has_closed_source: false,
             started: Instant::now(),
         };
         Self {

@@ -8,10 +8,12 @@ use super::frames::merge_published;
 use super::index::Index;
 use super::marks::{Marks, Version, has_commit_frame, header_of, open_sidecar};
 use super::os::{Access, LockFile};
+use super::resized::stream_page_size;
 use super::source::{ATTACHED, EXCLUSIVE, ReadLocks, SHARED};
 use crate::formats::journal_format::Undo;
 use crate::formats::wal_format::{self, Chain, Transaction, committed};
 use crate::local::bind::existing::{FileGeometry, roll_back_journal};
+use crate::local::bind::fresh::empty_page;
 use crate::local::bind::install::require_regular_file;
 use crate::local::engine::open::remove_if_exists;
 use highwater_disk::{File, OpenMode};
@@ -35,6 +37,8 @@ pub(super) struct Reading {
     pub undo: Option<(Arc<dyn File>, Undo)>,
     pub page_size: u32,
     pub pages: u32,
+    /// The file has no commit, and `database` stands in for it.
+    pub is_blank: bool,
     lock: LockFile,
     _read_locks: Option<ReadLocks>,
     spoiled_reads: Arc<AtomicU32>,
@@ -51,7 +55,7 @@ impl Reading {
     /// `None` if the file is missing, or has no commit yet.
     pub fn take(context: &Context) -> Result<Option<Self>> {
         require_regular_file(&context.source)?;
-        if context.is_source_empty() {
+        if context.is_source_empty() && !(context.is_blank.load(Ordering::SeqCst) && context.source.database.exists()) {
             return Ok(None);
         }
         let lock = LockFile::open_to_read(&context.source.database)?;
@@ -72,7 +76,7 @@ impl Reading {
         let wal_version = Version::at(&layout.sidecar("-wal"))?;
         wal_version.into_iter().chain([version]).for_each(Version::await_next_tick);
         let is_exclusive = lock.other_lock(SHARED)? == Access::Exclusive;
-        let database = disk.open(&layout.database, OpenMode::Read)?;
+        let mut database = disk.open(&layout.database, OpenMode::Read)?;
         let journal = open_sidecar(&**disk, layout, "-journal")?;
         let wal = open_sidecar(&**disk, layout, "-wal")?;
         if is_exclusive && journal.is_none() && wal.is_none() {
@@ -96,11 +100,18 @@ impl Reading {
             is_indexed: false,
         };
         let commits = wal.as_deref().map(|wal| read_commits(context, wal, &lock, &mut marks)).transpose()?.flatten();
-        let (page_size, pages) = match (&commits, &undo) {
+        let (mut page_size, mut pages) = match (&commits, &undo) {
             (Some(commits), _) => (commits.end.page_size, commits.pages_after),
             (None, Some(undo)) => (undo.page_size, undo.pages),
+            (None, None) if database.length()? == 0 => (0, 0),
             (None, None) => FileGeometry::of(&*database, layout).map(|file| (file.page_size, file.pages))?,
         };
+        let is_blank = pages == 0 && context.is_blank.load(Ordering::SeqCst);
+        if is_blank {
+            page_size = stream_page_size(context).expect("a blank file continues a stream");
+            pages = 1;
+            database = blank_database(context, page_size)?;
+        }
         Ok((pages > 0).then(|| Self {
             marks,
             database,
@@ -109,6 +120,7 @@ impl Reading {
             undo: journal.zip(undo),
             page_size,
             pages,
+            is_blank,
             lock,
             _read_locks: read_locks,
             spoiled_reads: spoiled_reads.clone(),
@@ -158,6 +170,14 @@ impl Reading {
         }
         Ok(true)
     }
+}
+
+fn blank_database(context: &Context, page_size: u32) -> io::Result<Arc<dyn File>> {
+    let path = context.folder.join("blank.new");
+    let file = context.disk.open(&path, OpenMode::Create)?;
+    file.write_at(&empty_page(page_size, 0), 0)?;
+    context.disk.remove(&path)?;
+    Ok(file)
 }
 
 /// Writers then wait as they would for any reader. One that keeps the exclusive lock, or takes none, is not held back.

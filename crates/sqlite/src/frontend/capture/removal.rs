@@ -3,9 +3,15 @@
 use super::code::Code;
 use super::context::Result;
 use super::handle::Capture;
+use super::machine::Input;
+use super::queue::Queue;
 use super::setup::Predecessor;
 use crate::sys::guard::lock;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long the comparison of a file that may have been overwritten can hold up its directory.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Capture {
     /// Whether the file has been a database during this run.
@@ -26,6 +32,37 @@ impl Capture {
         self.is_missing()
             || self.shared.source.get().is_some_and(|source| source.has_left())
             || self.shared.watched.get().is_some_and(|watched| watched.has_left(&self.context))
+    }
+
+    /// Whether another database was copied over the followed file while that was closed. It waits for the worker to
+    /// judge any change so far.
+    #[must_use]
+    pub fn await_overwriting(&self) -> bool {
+        let Some(source) = self.shared.source.get().filter(|source| !source.has_left()) else { return false };
+        let is_undecided = |queue: &mut Queue| {
+            !queue.has_closed_source && (queue.machine.is_verifying() || source.replaced().is_some())
+        };
+        let mut queue = lock(&self.shared.queue);
+        queue.poll();
+        let needs_worker = is_undecided(&mut queue);
+        if needs_worker {
+            queue.step(Input::Check);
+        }
+        self.shared.wake_worker(&mut queue);
+        drop(queue);
+        if needs_worker {
+            // The end of the capture reports a failure.
+            drop(self.wake());
+            drop(self.shared.logged.wait_timeout_while(lock(&self.shared.queue), VERDICT_TIMEOUT, is_undecided));
+        }
+        source.is_handed_on.load(Ordering::SeqCst)
+    }
+
+    /// After [`Self::finish_deleted`], whether even an empty file under its name would be a new database. One that was
+    /// only truncated is not, and the next start restores it.
+    #[must_use]
+    pub fn has_freed_name(&self) -> bool {
+        self.context.predecessor().is_some_and(|predecessor| predecessor.has_moved)
     }
 
     /// Whether no connection has the file open, wherever that is now.
@@ -62,7 +99,9 @@ impl Capture {
         if let Some((mirror, setup)) = mirror.zip(self.context.setup.as_ref().filter(|setup| setup.root.is_some())) {
             let meta = mirror.engine.meta().clone();
             let checksum = mirror.engine.last_commit().checksum;
-            let predecessor = Predecessor { meta, checksum, handling: self.context.handling() };
+            let has_moved = self.shared.source.get().is_some_and(|source| source.has_left())
+                || self.shared.watched.get().is_some_and(|watched| watched.has_moved(&self.context));
+            let predecessor = Predecessor { meta, checksum, has_moved, handling: self.context.handling() };
             lock(&setup.predecessors).insert(self.context.source.database.clone(), predecessor);
         }
         // The folder may have moved with the file, whose next capture needs it.

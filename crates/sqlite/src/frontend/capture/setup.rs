@@ -49,6 +49,8 @@ pub(super) struct Predecessor {
     /// That of its last commit.
     pub checksum: u64,
     pub handling: Handling,
+    /// Its file has left the name, rather than being truncated or overwritten.
+    pub has_moved: bool,
 }
 
 /// Keeps a capture from taking over a stream that belongs to another application.

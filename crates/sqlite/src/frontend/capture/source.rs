@@ -4,6 +4,7 @@
 //! connection uses them.
 
 mod departure;
+mod overwriting;
 
 use super::code::Code;
 use super::context::{CaptureError, Context, Result};
@@ -74,6 +75,10 @@ pub(super) struct Source {
     pub is_wal_behind: AtomicBool,
     /// A connection may have applied those commits to the file that replaced the database.
     pub has_leaked: AtomicBool,
+    /// It had a connection when it was last seen unchanged.
+    pub was_open: AtomicBool,
+    /// The file is in place, but is now a new database to capture, on which the old `-wal` has no effect.
+    pub is_handed_on: AtomicBool,
 }
 
 /// Keeps connections from the wal-index until it is dropped. They wait for that even without a busy timeout.
@@ -182,6 +187,8 @@ impl Source {
             has_frames: false.into(),
             is_wal_behind: false.into(),
             has_leaked: false.into(),
+            was_open: false.into(),
+            is_handed_on: false.into(),
         };
         Ok(source.replaced().is_none().then_some(source))
     }

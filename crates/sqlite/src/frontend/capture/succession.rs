@@ -2,7 +2,6 @@
 //!
 //! The new contents become the stream's next commit, so the old rows stay in its history.
 
-use super::advice;
 use super::code::Code;
 use super::context::{CaptureError, Context, Result};
 use super::image::Image;
@@ -73,24 +72,12 @@ fn has_other_writer(context: &Context, meta: &Meta) -> Result<bool> {
 }
 
 /// Logs the image as the next commit of the downloaded mirror.
-pub(super) fn replace(context: &Context, mirror: &Mirror, image: &Image) -> Result<()> {
-    let binding = mirror.engine.binding();
-    if image.page_size != binding.page_size {
-        let text = format!(
-            "has another page size than the database that had its name. Give it another name, or run {}, which deletes \
-             that database and its history",
-            advice::delete(&binding.url)
-        );
-        return Err(context.error(Code::PageSize, text));
-    }
-    let before = mirror.engine.last_lsn();
-    let difference = mirror.compare(image)?;
-    require_structure(context, image, mirror)?;
+pub(super) fn replace(context: &Context, mirror: &Mirror, image: Image) -> Result<()> {
+    let image = image.in_pages_of(context, mirror.engine.page_size())?;
+    let difference = mirror.compare(&image)?;
+    require_structure(context, &image, mirror)?;
     mirror.engine.leave_standby();
-    mirror.log_difference(image, &difference).map_err(|failed| mirror.error(failed))?;
+    mirror.log_replacement(&image, difference).map_err(|failed| mirror.error(failed))?;
     mirror.engine.sync_log()?;
-    State::following(context, Some(image.identity)).save(context)?;
-    let restore = advice::restore(&binding.url, before);
-    context.notice(format!("it replaces the database that had its name; {restore} restores that"));
-    Ok(())
+    Ok(State::following(context, Some(image.identity)).save(context)?)
 }

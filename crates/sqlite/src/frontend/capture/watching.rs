@@ -8,8 +8,10 @@ use super::marks::Marks;
 use super::mirror::Mirror;
 use super::os::{Access, Identity, LockFile};
 use super::reading::{Reading, UNLOCKED_READS_MAX};
+use super::resized::is_resized;
 use super::source::{ATTACHED, EXCLUSIVE};
 use super::state::State;
+use crate::formats::first_page::is_other_database;
 use crate::formats::record::pages_of;
 use crate::sys::guard::lock;
 use std::io;
@@ -26,7 +28,7 @@ const SLOW_COMPARISON: Duration = Duration::from_secs(1);
 pub(super) struct Watched {
     file: LockFile,
     identity: Identity,
-    first_header: [u8; 100],
+    first_header: Mutex<[u8; 100]>,
     /// Its name has held another file, or none, or it has stopped being a database.
     has_left: AtomicBool,
     is_reported_slow: AtomicBool,
@@ -48,19 +50,27 @@ pub(super) fn until_unspoiled<T>(context: &Context, mut read: impl FnMut() -> Re
 impl Watched {
     pub fn open(context: &Context, identity: Identity) -> io::Result<Self> {
         let file = LockFile::open_to_read(&context.source.database)?;
-        let first_header = header(&file);
+        let first_header = Mutex::new(header(&file));
         Ok(Self { file, identity, first_header, has_left: false.into(), is_reported_slow: false.into() })
     }
 
+    pub fn has_moved(&self, context: &Context) -> bool {
+        Identity::at(&context.source.database) != Some(self.identity)
+    }
+
+    /// Records that the file has stopped being a database.
+    pub fn leave(&self) {
+        self.has_left.store(true, Ordering::SeqCst);
+    }
+
     pub fn has_left(&self, context: &Context) -> bool {
-        let is_elsewhere = Identity::at(&context.source.database) != Some(self.identity);
+        let is_elsewhere = self.has_moved(context);
         self.has_left.fetch_or(is_elsewhere, Ordering::SeqCst) || is_elsewhere
     }
 
     /// An idle connection with a rollback journal holds no lock. A file that is only stored may be open for other reasons.
     pub fn has_connections(&self, context: &Context, may_be_used: bool) -> io::Result<bool> {
-        let has_moved = Identity::at(&context.source.database) != Some(self.identity);
-        let may_be_idle = has_moved && (may_be_used || context.leaves_alone());
+        let may_be_idle = self.has_moved(context) && (may_be_used || context.leaves_alone());
         Ok(self.file.other_lock(EXCLUSIVE)? != Access::Unlocked || (may_be_idle && self.file.has_writer()))
     }
 
@@ -69,17 +79,13 @@ impl Watched {
     }
 
     pub fn has_new_header(&self) -> bool {
-        header(&self.file) != self.first_header
+        header(&self.file) != *lock(&self.first_header)
     }
 
     /// Makes the mirror equal to the file, as of a commit that is no earlier than this call.
     pub fn compare(&self, context: &Context, mirror: &Mirror, signs: &Mutex<Signs>) -> Result<Marks> {
         let started = Instant::now();
-        let image = self.read(context)?;
-        if image.page_size != mirror.engine.binding().page_size {
-            image.require_unchanged()?;
-            return Err(context.error(Code::PageSize, "has a new page size; capture it to a new URL"));
-        }
+        let image = self.read(context)?.in_pages_of(context, mirror.engine.page_size())?;
         let difference = mirror.compare(&image);
         // First, because a spoiled read can fail in any way.
         image.require_unchanged()?;
@@ -87,10 +93,20 @@ impl Watched {
         if !difference.is_only_in_wal {
             require_structure(context, &image, mirror)?;
         }
-        mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
+        let has_changed = !difference.pages.is_empty();
+        let logged = if has_changed && was_overwritten(&image, mirror)? {
+            mirror.log_replacement(&image, difference)
+        } else {
+            mirror.log_difference(&image, &difference)
+        };
+        logged.map_err(|failed| mirror.error(failed))?;
         let reading = image.reading().expect("a watched file is read");
+        let was_blank = context.is_blank.swap(reading.is_blank, Ordering::SeqCst);
+        if was_blank {
+            *lock(&self.first_header) = header(&self.file);
+        }
         lock(signs).had_private_wal |= reading.has_private_wal();
-        if started.elapsed() >= SLOW_COMPARISON && !difference.pages.is_empty() {
+        if started.elapsed() >= SLOW_COMPARISON && has_changed {
             self.report_slowness(context, started.elapsed());
         }
         Ok(reading.marks.clone())
@@ -101,7 +117,7 @@ impl Watched {
             Ok(Some(reading)) if reading.marks.database.identity == self.identity => Ok(Image::of(reading)),
             Err(error) if !Code::NotADatabase.is(&error) => Err(error),
             _ => {
-                self.has_left.store(true, Ordering::SeqCst);
+                self.leave();
                 Err(context.error(Code::FileReplaced, "no longer holds the database that was captured"))
             }
         }
@@ -109,10 +125,23 @@ impl Watched {
 
     fn report_slowness(&self, context: &Context, time: Duration) {
         let is_reported = self.is_reported_slow.swap(true, Ordering::Relaxed);
-        if !is_reported && (context.leaves_alone() || context.handling() == Handling::AlwaysWatched) {
+        if !is_reported
+            && (context.leaves_alone()
+                || context.handling() == Handling::AlwaysWatched
+                || is_resized(context, &context.source))
+        {
             context.notice(format!("warning: each change needs a comparison of the whole file, which took {time:.1?}"));
         }
     }
+}
+
+/// The mirror's file has all its commits.
+fn was_overwritten(image: &Image, mirror: &Mirror) -> io::Result<bool> {
+    let mut pages = vec![0; 2 * image.page_size as usize];
+    let (before, after) = pages.split_at_mut(image.page_size as usize);
+    mirror.engine.database().read_at(before, 0)?;
+    image.read(1, after)?;
+    Ok(is_other_database(before, after))
 }
 
 fn header(file: &LockFile) -> [u8; 100] {
@@ -150,11 +179,11 @@ pub(super) fn review(context: &Context, watched: Option<&Watched>, signs: &Mutex
     signs.had_dot_lock |= layout.sidecar(".lock").is_dir();
     signs.has_journal = layout.sidecar("-journal").exists();
     signs.is_rollback = context.has_rollback_journal();
-    signs.has_new_header = watched.is_some_and(Watched::has_new_header);
+    signs.has_new_header = watched.is_some_and(Watched::has_new_header) && !context.is_blank.load(Ordering::SeqCst);
     let handling = signs.handling();
     drop(signs);
     if handling == Handling::AlwaysWatched {
         State::set_handling(context, handling)?;
     }
-    Ok(handling.is_followed())
+    Ok(handling.is_followed() && !is_resized(context, &context.source))
 }

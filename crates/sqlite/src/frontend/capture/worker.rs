@@ -11,7 +11,7 @@ use super::health::Condition;
 use super::image::Image;
 use super::lock_thread;
 use super::machine::{Comparison, Input, Job, Obstacle, Outcome};
-use super::marks::Marks;
+use super::marks::{Marks, Version};
 use super::mirror::Mirror;
 use super::monitor::Monitor;
 use super::queue::{Shared, Taken};
@@ -58,6 +58,8 @@ pub(super) struct Worker {
     shared: Arc<Shared>,
     source: Option<Arc<Source>>,
     created_at: Option<Instant>,
+    /// The file as it was found.
+    first_version: Option<Version>,
     monitor: Monitor,
     access: Publisher,
     maintained_lsn: u64,
@@ -79,6 +81,7 @@ impl Worker {
             shared.source.get_or_init(|| source.clone());
         }
         Self {
+            first_version: Version::at(&context.source.database).ok().flatten(),
             access: Publisher::new(url),
             monitor: Monitor::new(context.setup.as_ref().and_then(|setup| setup.usage.clone()).unwrap_or_default()),
             context,
@@ -128,7 +131,12 @@ impl Worker {
         let Err(error) = result else { return State::mark_ended(&self.context, close()? && self.is_excluded) };
         // At once, so that the old `-wal` is not applied to a file that has replaced the database. If this fails, the
         // `-wal` stays for the next connection.
+        let in_directory = self.source.as_ref().filter(|_| self.context.root().is_some());
+        let is_handed_on = in_directory.is_some_and(|source| source.hand_on().unwrap_or(false));
+        let close = || if is_handed_on { Ok(false) } else { close() };
         drop(close());
+        lock(&self.shared.queue).has_closed_source = true;
+        self.shared.logged.notify_all();
         self.show_condition(Some(Condition::of(&error)));
         (self.context.options.report)(Event::Stopped);
         // The program may be deleting the whole folder, and a new file there would fail that.
@@ -284,8 +292,20 @@ impl Worker {
             }
             source.clear_index()?;
         }
-        let image = Image::take(source)?;
-        let difference = mirror.compare(&image)?;
+        // A backup can have the header of its original. With commits in the `-wal`, a stray write must not pass for one.
+        let may_be_copy =
+            comparison == Comparison::Verify && context.root().is_some() && source.was_whole_and_closed()?;
+        let compared = Image::take(source).and_then(|image| Ok((mirror.compare(&image)?, image)));
+        let is_other_file = match &compared {
+            Ok((difference, _)) => !difference.is_only_in_wal,
+            Err(error) => error.kind() == io::ErrorKind::InvalidData,
+        };
+        if may_be_copy && is_other_file {
+            // Any frames that the image has found are not known to be the old file's.
+            source.has_frames.store(false, Ordering::SeqCst);
+            source.is_overwritten.store(true, Ordering::SeqCst);
+        }
+        let (difference, image) = compared?;
         self.require_in_place()?;
         // A writer without locks may have been stopped in the middle of a checkpoint.
         if !difference.is_only_in_wal && comparison == Comparison::Recover && image.structure(context)?.is_none() {
@@ -311,6 +331,16 @@ impl Worker {
             drop(mirror.checkpoint());
         }
         let had_commits = std::mem::replace(&mut self.maintained_lsn, progress.last_lsn) < progress.last_lsn;
+        if let Some(source) = &self.source
+            && self.context.root().is_some()
+        {
+            let is_open = source.has_connections()?;
+            // After a change, the connection may be to the next database.
+            let is_unchanged = lock(&self.shared.queue).poll().is_some();
+            if is_unchanged {
+                source.was_open.store(is_open, Ordering::SeqCst);
+            }
+        }
         match &self.source {
             Some(source) if had_commits => self.monitor.check_wal_size(&self.context, source),
             Some(source) => empty_idle_wal(&self.shared, source)?,

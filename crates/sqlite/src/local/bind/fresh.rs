@@ -53,7 +53,7 @@ pub(super) fn check_options(options: BindOptions) -> Result<(), BindError> {
 /// Page 1 of an empty database in WAL mode.
 ///
 /// Source: SQLite, "Database File Format", sections 1.3 and 1.6.
-pub(super) fn empty_page(page_size: u32, auto_vacuum: u8) -> Vec<u8> {
+pub(crate) fn empty_page(page_size: u32, auto_vacuum: u8) -> Vec<u8> {
     let mut page = vec![0; page_size as usize];
     page[..16].copy_from_slice(b"SQLite format 3\0");
     // 65536 is stored as 1.

@@ -6,7 +6,7 @@
 //! finishes the steps after it. A new or restored database file is renamed into place last.
 
 pub(crate) mod existing;
-mod fresh;
+pub(crate) mod fresh;
 pub(crate) mod install;
 mod restored;
 #[cfg(test)]

@@ -5,8 +5,9 @@
 
 use super::role::Role;
 use super::{AppendFailed, CommitShape, Engine, PageNumber};
+use crate::formats::first_page::{has_other_page_size, hides_new_schema, other_page_size};
 use crate::formats::meta::Meta;
-use crate::formats::record::Header;
+use crate::formats::record::{Header, lock_page};
 use crate::formats::wal_format::{Chain, FRAME_HEADER_BYTES, Frame, frame_offset};
 use crate::local::outbox::detect::mentions_outbox;
 use crate::local::shared::wal_index::Index;
@@ -177,6 +178,7 @@ impl Engine {
             self.confirm();
             return Ok(());
         };
+        self.require_readable(commit)?;
         let last_frame = commit.chain.frames;
         let frame_end = self.shared.entry(Table::FrameEnds, last_frame as usize)?;
         self.begin_commit(last_frame);
@@ -188,6 +190,31 @@ impl Engine {
         };
         let published = publish();
         self.end_commit().and(published)
+    }
+
+    /// Capture can continue a stream with another file, which open connections would misread.
+    fn require_readable(&self, commit: &IncomingCommit) -> io::Result<()> {
+        let Header { page_size, pages_after, .. } = commit.header;
+        let refuse = |why| Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        let mut is_resized = has_other_page_size(&*self.database, page_size)?;
+        if commit.pages.first() == Some(&1) {
+            let first_frame = commit.chain.frames - commit.pages.len() as u32 + 1;
+            let mut pages = vec![0; 2 * page_size as usize];
+            let (before, after) = pages.split_at_mut(page_size as usize);
+            self.read_published(1, before)?;
+            commit.wal.read_exact_at(after, frame_offset(first_frame, page_size) + FRAME_HEADER_BYTES as u64)?;
+            is_resized |= other_page_size(after, page_size).is_some();
+            let lock_pages = u32::from(pages_after >= lock_page(page_size));
+            let is_whole = commit.pages.len() as u32 + lock_pages >= pages_after;
+            if is_whole && hides_new_schema(before, after) {
+                return refuse("another database has replaced this one");
+            }
+        }
+        if is_resized {
+            refuse("the database has a new page size, which only `db follow` keeps up with")
+        } else {
+            Ok(())
+        }
     }
 
     fn log_incoming(&self, commit: &IncomingCommit, checksum: u64) -> io::Result<()> {

@@ -171,7 +171,7 @@ impl Examination {
         // Frames are chained by checksums, so one that was never logged vouches for all that precede it.
         let is_wal_later = pages().any(|(number, hash)| image.is_in_wal(number) && !is_earlier(number, hash));
         let is_lost_write = |(number, hash)| {
-            let is_free = uses.as_ref().is_some_and(|uses| uses.is_free(number));
+            let is_free = !image.is_resized() && uses.as_ref().is_some_and(|uses| uses.is_free(number));
             is_earlier(number, hash) && !is_free && !(is_wal_later && image.is_in_wal(number))
         };
         let has_nothing_later = pages().all(|(number, hash)| is_earlier(number, hash));

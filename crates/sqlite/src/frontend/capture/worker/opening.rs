@@ -6,8 +6,10 @@ use crate::frontend::capture::context::Result;
 use crate::frontend::capture::handling::Handling;
 use crate::frontend::capture::image::{Image, SWITCH_TIMEOUT};
 use crate::frontend::capture::machine::Outcome;
+use crate::frontend::capture::marks::Version;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::reading::Reading;
+use crate::frontend::capture::resized::is_resized;
 use crate::frontend::capture::source::Source;
 use crate::frontend::capture::start::rebuild::upload;
 use crate::frontend::capture::state::State;
@@ -50,7 +52,7 @@ impl Worker {
             if self.context.has_mirror()? {
                 let mirror = Mirror::open(&self.context)?;
                 let Some(image) = self.take_image()? else { return Ok(None) };
-                return succession::replace(&self.context, &mirror, &image).map(|()| Some(mirror));
+                return succession::replace(&self.context, &mirror, image).map(|()| Some(mirror));
             }
         }
         let Some(image) = self.take_image()? else { return Ok(None) };
@@ -64,7 +66,16 @@ impl Worker {
         if self.context.handling().is_followed() {
             return Ok(self.source.as_ref().map(Image::take).transpose()?);
         }
-        let Some(image) = Reading::take(&self.context)?.map(Image::of) else { return Ok(None) };
+        let reading = Reading::take(&self.context);
+        if reading.as_ref().is_err_and(|error| Code::NotADatabase.is(error))
+            && let Some(version) = Version::at(&self.context.source.database)?
+            && Some(version) != self.first_version
+        {
+            // It is being overwritten, and is found again once it is a database.
+            let watched = Watched::open(&self.context, version.identity)?;
+            self.shared.watched.get_or_init(|| watched).leave();
+        }
+        let Some(image) = reading?.map(Image::of) else { return Ok(None) };
         let watched = Watched::open(&self.context, image.identity)?;
         self.shared.watched.get_or_init(|| watched);
         self.require_in_place()?;
@@ -96,6 +107,11 @@ impl Worker {
         match Source::open(&self.context, SWITCH_TIMEOUT) {
             Err(error) if Code::JournalMode.is(&error) => {
                 State::set_handling(&self.context, Handling::AlwaysWatched).map(|()| None)
+            }
+            // A `VACUUM` has come in between.
+            Ok(Some(source)) if is_resized(&self.context, &self.context.source) => {
+                source.close(&self.context)?;
+                Ok(None)
             }
             // Any other obstacle either passes, or fails the comparison too.
             opened => Ok(opened.ok().flatten()),

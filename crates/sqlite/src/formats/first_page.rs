@@ -1,0 +1,46 @@
+//! What page 1 shows of a database that has taken another's place in a stream.
+//!
+//! Source: SQLite, "Database File Format", section 1.3.
+
+use super::record::{header_page_size, is_page_size};
+use highwater_disk::File;
+use std::io;
+use std::ops::Range;
+
+const MAGIC: &[u8] = b"SQLite format 3\0";
+const HEADER_BYTES: usize = 100;
+const RESERVED_BYTES: usize = 20;
+const CHANGE_COUNTER: Range<usize> = 24..28;
+const SCHEMA_COOKIE: Range<usize> = 40..44;
+
+/// The size of SQLite's pages, if that is not `stream_page_size`.
+pub(crate) fn other_page_size(page: &[u8], stream_page_size: u32) -> Option<u32> {
+    let size = header_page_size(page);
+    (page.starts_with(MAGIC) && is_page_size(size) && size != stream_page_size).then_some(size)
+}
+
+pub(crate) fn has_other_page_size(database: &dyn File, stream_page_size: u32) -> io::Result<bool> {
+    let mut header = [0; HEADER_BYTES];
+    database.read_at(&mut header, 0)?;
+    Ok(other_page_size(&header, stream_page_size).is_some())
+}
+
+/// Checksums and encryption change the rest of the page with every write.
+fn is_plain(page: &[u8]) -> bool {
+    page.starts_with(MAGIC) && page[RESERVED_BYTES] == 0
+}
+
+/// Whether the schema table has changed under the same cookie, so that an open connection would keep the old schema.
+pub(crate) fn hides_new_schema(before: &[u8], after: &[u8]) -> bool {
+    let has_schema = before[SCHEMA_COOKIE] != [0; 4];
+    // The stream's first page may hold several of SQLite's.
+    let table = HEADER_BYTES..before.len().min(header_page_size(before) as usize).max(HEADER_BYTES);
+    let has_same_cookie = before[SCHEMA_COOKIE] == after[SCHEMA_COOKIE];
+    is_plain(before) && has_schema && has_same_cookie && before[table.clone()] != after[table]
+}
+
+/// Whether no commits of SQLite lead from one page to the other. It only raises its big-endian counters.
+pub(crate) fn is_other_database(before: &[u8], after: &[u8]) -> bool {
+    let has_gone_back = after[CHANGE_COUNTER] < before[CHANGE_COUNTER] || after[SCHEMA_COOKIE] < before[SCHEMA_COOKIE];
+    (is_plain(before) && has_gone_back) || hides_new_schema(before, after)
+}

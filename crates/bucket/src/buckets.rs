@@ -42,6 +42,8 @@ pub struct Buckets {
     settings: Settings,
     meter: Arc<Meter>,
     connections: Mutex<BTreeMap<String, Arc<Connection>>>,
+    /// The prefixes that have their own key.
+    rekeyed: Mutex<Vec<(StreamLocation, Arc<Connection>)>>,
     /// All handles on a stream share what the process remembers of it.
     streams: Arc<Mutex<BTreeMap<StreamLocation, Arc<Stream>>>>,
     upkeep: Once,
@@ -51,9 +53,9 @@ impl Buckets {
     /// Makes the URLs of buckets and directories stream URLs in this process.
     #[must_use]
     pub fn install(settings: Settings) -> &'static Self {
-        let (meter, connections, streams) = Default::default();
+        let (meter, connections, rekeyed, streams) = Default::default();
         let buckets: &'static Self =
-            Box::leak(Box::new(Self { settings, meter, connections, streams, upkeep: Once::new() }));
+            Box::leak(Box::new(Self { settings, meter, connections, rekeyed, streams, upkeep: Once::new() }));
         backend::install(buckets);
         buckets
     }
@@ -64,19 +66,38 @@ impl Buckets {
             Entry::Occupied(entry) => return Ok(entry.get().clone()),
             Entry::Vacant(entry) => entry,
         };
+        let key = self.settings.key.as_ref().map(|(key, _)| key.clone());
+        Ok(entry.insert(self.connect(bucket, key)?).clone())
+    }
+
+    fn connect(&self, bucket: &str, key: Option<Key>) -> Result<Arc<Connection>> {
         let store: Arc<dyn Store> = match Scheme::of(bucket) {
             Some(Scheme::File) => Arc::new(FileSystem),
             _ => (self.settings.open_s3)(bucket).map_err(Error::Setup)?,
         };
-        let sealer = Sealer::new(self.settings.key.as_ref().map(|(key, _)| key.clone()));
+        let sealer = Sealer::new(key);
         let random = Box::new(|| SystemRandom.next_u64());
         let connection = Connection::new(store, sealer, self.meter.clone(), self.settings.warn, random);
-        Ok(entry.insert(Arc::new(connection)).clone())
+        Ok(Arc::new(connection))
+    }
+
+    /// Gives the streams at and below `url` their own key. It must precede their first use.
+    /// # Errors
+    /// The URL or the connection settings are wrong.
+    pub fn use_key_below(&self, url: &str, key: Key) -> Result<()> {
+        let location = StreamLocation::parse(url)?;
+        let connection = self.connect(&location.bucket, Some(key))?;
+        self.rekeyed.locked().push((location, connection));
+        Ok(())
     }
 
     fn stream(&self, url: &str) -> Result<Arc<Stream>> {
         let location = StreamLocation::parse(url)?;
-        let connection = self.connection(&location.bucket)?;
+        let is_above =
+            |it: &StreamLocation| it.bucket == location.bucket && Path::new(&location.prefix).starts_with(&it.prefix);
+        let rekeyed =
+            self.rekeyed.locked().iter().find(|(it, _)| is_above(it)).map(|(_, connection)| connection.clone());
+        let connection = rekeyed.map_or_else(|| self.connection(&location.bucket), Ok)?;
         let prefix = location.prefix.clone();
         Ok(self
             .streams

@@ -8,6 +8,8 @@ use crate::values;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Arg, ArgMatches, Command};
 pub use highwater_protect::names::below;
+use std::any::TypeId;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 const STREAM_ROOT: &str = "/v1/stream/";
@@ -27,11 +29,35 @@ enum Swapped {
     UrlForFile,
 }
 
+/// An argument that may name a local path or a stream, read both ways.
+#[derive(Debug, Clone)]
+pub struct Operand {
+    pub path: PathBuf,
+    pub url: String,
+}
+
+impl From<OsString> for Operand {
+    fn from(text: OsString) -> Self {
+        Self { url: text.to_string_lossy().into_owned(), path: text.into() }
+    }
+}
+
+impl Operand {
+    /// Whether it cannot be meant as a path.
+    pub fn is_whole_url(&self) -> bool {
+        file(values::url(&self.path.to_string_lossy()).into()).is_err()
+    }
+}
+
+fn is_operand(arg: &Arg) -> bool {
+    arg.get_value_parser().type_id() == TypeId::of::<Operand>()
+}
+
 /// Adds `--url` to the commands that name their server in a positional argument.
 pub fn add_flag(command: Command) -> Command {
     values::map_commands(command, &|name, command| {
         let has_flag = command.get_arguments().any(|arg| arg.get_long() == Some("url"));
-        let takes_streams = command.get_positionals().any(|arg| is_stream(name, arg));
+        let takes_streams = command.get_positionals().any(|arg| is_stream(name, arg) || is_operand(arg));
         if has_flag || !(takes_streams || name == "backup" || SERVER_COMMANDS.contains(&name)) {
             return command;
         }
@@ -57,6 +83,11 @@ pub fn resolve(command: Command, server: &'static str) -> Command {
     values::map_commands(command, &|name, command| {
         let has_file = command.get_positionals().any(|arg| arg.get_id() == "file");
         command.mut_args(|arg| match arg.get_id().as_str() {
+            _ if is_operand(&arg) => {
+                arg.value_parser(PathBufValueParser::new().try_map(move |path| {
+                    stream(&path.to_string_lossy(), server, false).map(|url| Operand { path, url })
+                }))
+            }
             "url" if name == "db list" => {
                 arg.env(None).default_value(server).value_parser(move |text: &str| prefix(text, server))
             }

@@ -1,7 +1,7 @@
 //! What the executable passes to a run.
 
 use crate::error::Error;
-use highwater_sqlite::capture::Options;
+use highwater_sqlite::capture::{Options, Retention};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -31,6 +31,8 @@ pub struct Config {
     pub deployment: Option<String>,
     /// Whether the program may start without a database.
     pub if_empty: IfEmpty,
+    /// The window of every database, in place of its stream's.
+    pub retention: Option<Retention>,
     /// The gates.
     pub gate: GateConfig,
     /// Where `/metrics` and `/healthz` are served.

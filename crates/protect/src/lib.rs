@@ -36,6 +36,7 @@ mod machine;
 mod member;
 mod metrics;
 pub mod names;
+mod notices;
 pub mod ownership;
 pub mod platform;
 mod run;

@@ -6,6 +6,7 @@ use crate::error::Error;
 use crate::gate::Gates;
 use crate::member::{Database, Directory, Launcher};
 use crate::metrics::{self, Waits};
+use crate::notices;
 use crate::start;
 use crate::supervisor::{self, STOP_GRACE, Supervisor};
 use highwater_base::Lock as _;
@@ -89,6 +90,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         }
     };
 
+    notices::announce_start(config, &captures);
     let finished = move || drop(end.send(End::Finished));
     if config.command.is_empty() {
         supervisor.on_stop_signal(Box::new(finished.clone()));
@@ -117,6 +119,7 @@ fn setup(config: &Config, directory: Option<&Directory>) -> Setup {
     setup.has_gate = !config.gate.routes.is_empty();
     setup.is_required = config.target != Target::Exec;
     setup.usage = matches!(config.target, Target::Directory { .. }).then(Usage::default);
+    setup.retention = config.retention;
     setup.deployment.clone_from(&config.deployment);
     setup.new_directories.locked().extend(directory.filter(|it| it.is_new).map(|it| it.root.clone()));
     setup

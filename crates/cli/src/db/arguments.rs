@@ -1,6 +1,7 @@
 //! The command line of `highwater db`.
 
 use super::times::{self, Window};
+use crate::addresses::Operand;
 use clap::Subcommand;
 use highwater_base::Millis;
 use std::path::PathBuf;
@@ -30,8 +31,9 @@ pub enum DbCommand {
     Exec(super::exec::Arguments),
     /// Show a database's replication status
     Status {
-        /// Database file, or a directory for all databases below it
-        file: PathBuf,
+        /// Database file, directory, or the URL of either
+        #[arg(value_name = "PATH_OR_URL")]
+        file: Operand,
         /// Exit with status 5 unless every database is protected
         #[arg(long)]
         check: bool,
@@ -114,8 +116,11 @@ pub enum DbCommand {
     Move(super::relocate::Arguments),
     /// Delete a database and its history from the server or bucket
     Delete {
-        /// Stream URL
-        url: String,
+        /// URL of a database, or of a directory
+        url: Operand,
+        /// Delete all the databases of a directory
+        #[arg(long)]
+        recursive: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -134,18 +139,20 @@ pub enum DbCommand {
     },
     /// Compare a database with its stream, page by page
     Verify {
-        /// Database file; must have no open connection
-        file: PathBuf,
-        /// Stream URL
-        url: String,
+        /// Database file without an open connection, or a directory. For the URL of either, check that it can be restored
+        #[arg(value_name = "PATH_OR_URL")]
+        file: Operand,
+        /// Stream URL [default: the path's own]
+        url: Option<String>,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
     /// List the commits that can be restored
     History {
-        /// Stream URL
-        url: String,
+        /// Database file, directory, or the URL of either
+        #[arg(value_name = "PATH_OR_URL")]
+        url: Operand,
         /// How many of the last commits to list
         #[arg(long, default_value_t = 20)]
         limit: usize,
@@ -168,19 +175,27 @@ pub enum DbCommand {
     },
     /// Show or set how far back a database can be restored
     Retention {
-        /// Database file
-        file: PathBuf,
+        /// Database file, directory, or the URL of either
+        #[arg(value_name = "PATH_OR_URL")]
+        file: Operand,
         /// A duration such as 7d or 0, or "forever"; older history is deleted at the next snapshot
         #[arg(value_parser = times::window)]
         window: Option<Window>,
+        /// With a URL, fence its writer without asking
+        #[arg(long)]
+        yes: bool,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
     /// Take a snapshot now, replace a corrupt one, and apply retention
     Snapshot {
-        /// Database file
-        file: PathBuf,
+        /// Database file, directory, or the URL of either
+        #[arg(value_name = "PATH_OR_URL")]
+        file: Operand,
+        /// With a URL, fence its writer without asking
+        #[arg(long)]
+        yes: bool,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,

@@ -46,6 +46,9 @@ impl<A: clap::Args> WithBucket<A> {
                 Err(exit::with(Status::Wrong, format!("cannot use --key-file {}: {error:#}", file.display())))
             }
         };
+        if self.key_file.is_none() && std::env::var_os("HIGHWATER_KEY_FILE").is_some_and(|file| !file.is_empty()) {
+            eprintln!("highwater: warning: HIGHWATER_KEY_FILE is ignored, and encrypts nothing; use --key-file");
+        }
         let settings = Settings {
             key: self.key_file.map(read).transpose()?,
             interval: self.bucket_interval,
@@ -114,6 +117,14 @@ pub(super) fn probe(url: &str) -> Result<()> {
 /// Like [`check`], for the URL that a database is about to be replicated to.
 pub(super) fn check_target(url: &str) -> Result<()> {
     if contact(url)? == Contact::Responded { probe(url) } else { Ok(()) }
+}
+
+/// Encrypts the streams at and below `url` with another key than `--key-file`.
+pub(super) fn use_new_key(url: &str, file: &std::path::Path) -> Result<()> {
+    let wrong = |why: String| exit::with(Status::Wrong, format!("cannot use --new-key-file {}: {why}", file.display()));
+    let buckets = holding(url).ok_or_else(|| wrong(format!("it encrypts a bucket, but {url} is on a server")))?;
+    let key = read_key(file).map_err(|error| wrong(format!("{error:#}")))?;
+    buckets.use_key_below(url, key).map_err(|error| failure(url, &error))
 }
 
 /// A user who gives a key expects encryption, which a server's stream does not have.

@@ -1,6 +1,9 @@
 //! `highwater db delete`: deletes a database's stream, after naming the branches that depend on it.
 
 use super::bucket_catalog;
+use super::each::{self, Page};
+use super::subject::{Prefer, resolve};
+use crate::addresses::Operand;
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, segment, text};
@@ -9,23 +12,55 @@ use anyhow::Result;
 use highwater_api::databases::{Database, DatabasePage};
 use highwater_base::Incarnation;
 use highwater_client::{Nodes, Verb};
-use highwater_sqlite::capture::{Options, forget_access};
+use highwater_sqlite::capture::{DirectoryStream, Options, forget_access, key_flag, quoted};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 
 /// Branches that a message names. `--json` has all of them.
 const NAMES_MAX: usize = 20;
 
-pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()> {
+pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {
+    let subject = resolve(operand, Prefer::Url, nodes)?.require_url()?;
+    if !subject.is_directory {
+        return each::run(&subject, json, &|member, page| database(&member.url, nodes.cloned(), yes, page));
+    }
+    let (url, count) = (&subject.url, subject.members.len());
+    if !recursive {
+        let command = format!("`highwater db delete --recursive {}{}`", quoted(url), key_flag(url));
+        let text =
+            format!("not_found: {url} is no database, but {count} database(s) are below it. {command} deletes them");
+        return Err(exit::with(Status::NotFound, text));
+    }
+    if !yes {
+        eprintln!(
+            "This deletes {count} database(s) with their history, and stops a running program. It cannot be undone."
+        );
+        for member in &subject.members {
+            eprintln!("  {}", member.url);
+        }
+        subject.confirm("delete them")?;
+    }
+    each::run(&subject, json, &|member, page| database(&member.url, nodes.cloned(), true, page))?;
+    // Last, because they keep other applications away from the databases.
+    forget_records(url, Options { nodes: nodes.cloned(), ..Options::default() });
+    let starts =
+        stream::open(&format!("{url}{}", DirectoryStream::SUFFIX), &nodes::or_from_environment(nodes.cloned())?)?;
+    match stream::fetch_head(&starts) {
+        Err(error) if exit::is(&error, Status::NotFound) => Ok(()),
+        head => stream::into_result(&starts, starts.delete(Some(head?.incarnation)).1).map(drop),
+    }
+}
+
+fn database(url: &str, nodes: Option<Nodes>, yes: bool, page: &mut Page) -> Result<()> {
     if super::bucket::holding(url).is_some() {
-        return from_bucket(url, yes, json);
+        return from_bucket(url, yes, page);
     }
     let nodes = nodes::or_from_environment(nodes)?;
     let stream = stream::open(url, &nodes)?;
     let url = stream.url().as_str();
     let (server, path) = stream::fork::split(url)?;
     let path = percent_decode_str(path).decode_utf8()?;
-    let server = Server::new(&Target { url: server.to_owned(), key: None, json })?.with_nodes(&nodes);
+    let server = Server::new(&Target { url: server.to_owned(), key: None, json: page.is_json })?.with_nodes(&nodes);
     // The server lists only the branches that the key may read.
     let describe = || -> Result<Option<Database>> {
         let page: DatabasePage = response::parse(&server.get(&format!("/v1/databases?path={}", segment(&path)))?)?;
@@ -41,8 +76,8 @@ pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()>
         if head.as_ref().is_err_and(|error| exit::is(error, Status::NotFound))
             && server.request(Verb::Delete, &format!("/v1/databases?expired={}", segment(&path)), None, None).is_ok()
         {
-            if json {
-                return output::json(&json!({ "url": url, "branches": [], "data_kept": false }));
+            if page.is_json {
+                return page.set(&json!({ "url": url, "branches": [], "data_kept": false }));
             }
             println!("{url} was a branch that has expired; its path is free again");
             return Ok(());
@@ -61,9 +96,9 @@ pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()>
     // If the server has gone since, the deletion still succeeded.
     let remaining = describe().unwrap_or(Some(database));
     let kept = remaining.filter(|database| database.deleted || !database.branches.is_empty());
-    if json {
+    if page.is_json {
         let branches = Vec::from_iter(kept.iter().flat_map(|database| &database.branches));
-        return output::json(&json!({ "url": url, "branches": branches, "data_kept": kept.is_some() }));
+        return page.set(&json!({ "url": url, "branches": branches, "data_kept": kept.is_some() }));
     }
     println!("{url} is deleted");
     if let Some(remaining) = kept {
@@ -72,7 +107,7 @@ pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()>
     Ok(())
 }
 
-fn from_bucket(url: &str, yes: bool, json: bool) -> Result<()> {
+fn from_bucket(url: &str, yes: bool, page: &mut Page) -> Result<()> {
     let stream = stream::open(url, &Nodes::default())?;
     let url = stream.url().as_str();
     let head = stream::fetch_head(&stream);
@@ -89,8 +124,8 @@ fn from_bucket(url: &str, yes: bool, json: bool) -> Result<()> {
     }
     stream::into_result(&stream, stream.delete(Some(incarnation)).1)?;
     forget_records(url, Options::default());
-    if json {
-        return output::json(&json!({ "url": url, "branches": [], "data_kept": false }));
+    if page.is_json {
+        return page.set(&json!({ "url": url, "branches": [], "data_kept": false }));
     }
     println!("{url} is deleted");
     Ok(())

@@ -1,7 +1,7 @@
 //! `highwater db history`, `retention` and `snapshot`: list the commits that can be restored, set how long they are
 //! kept, and take a snapshot.
 
-use super::list::{NAME_ONE, explain_directory};
+use super::each::Page;
 use super::local::disk;
 use super::times::{Window, show, show_window};
 use crate::exit::{self, Status};
@@ -25,19 +25,23 @@ fn explain_file(error: anyhow::Error, url: &str) -> anyhow::Error {
     let path = url.split_once("/v1/stream/").map(|(_, path)| percent_decode_str(path).decode_utf8_lossy());
     let is_file = path.is_some_and(|path| [".", "/"].iter().any(|root| Path::new(root).join(&*path).is_file()));
     if is_file && exit::is(&error, Status::NotFound) {
-        let advice = "This command takes a stream, not a file; `highwater db status FILE` shows a file's stream";
+        let advice = "The file of that name is not replicated";
         return exit::with(Status::NotFound, format!("{error}. {advice}"));
     }
     error
 }
 
-pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptions, json: bool) -> Result<()> {
+pub(super) fn list(
+    url: &str,
+    limit: usize,
+    until: Option<Millis>,
+    client: ConnectOptions,
+    page: &mut Page,
+) -> Result<()> {
     let (mut progress, until) =
         (Progress::new("reading"), until.map_or(Until::END, |time| Until { time, ..Until::END }));
-    let nodes = client.nodes.clone();
     let history = restore::history(url, client, until, limit, &mut |at| progress.set(at.bytes, at.bytes_total))
         .map_err(exit::of(StreamError::code))
-        .map_err(|error| explain_directory(error, url, nodes, NAME_ONE))
         .map_err(|error| explain_file(error, url))?;
     drop(progress);
     // `history.last.time` is the highest commit time so far, which is an earlier commit's if a clock was ahead.
@@ -51,13 +55,13 @@ pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptio
         ("snapshot", history.snapshot.map(|at| (at.lsn, at.time))),
         ("last", history.oldest.map(|_| (history.last.lsn, last_time))),
     ];
-    if json {
+    if page.is_json {
         let entry = |commit: &Commit| json!({ "commit": commit.lsn, "time": show(commit.time), "pages": commit.pages, "bytes": commit.bytes });
-        let mut page = json!({ "url": url, "commits": Vec::from_iter(history.commits.iter().map(entry)) });
+        let mut fields = json!({ "url": url, "commits": Vec::from_iter(history.commits.iter().map(entry)) });
         for (name, point) in points {
-            page[name] = point.map(|(lsn, time)| json!({ "commit": lsn, "time": show(time) })).into();
+            fields[name] = point.map(|(lsn, time)| json!({ "commit": lsn, "time": show(time) })).into();
         }
-        return output::json(&page);
+        return page.set(&fields);
     }
     let time = |time| show(time).unwrap_or_else(|| "no time".into());
     output::table(
@@ -72,37 +76,42 @@ pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptio
     Ok(())
 }
 
-pub fn retention(file: &Path, window: Option<Window>, client: ConnectOptions, json: bool) -> Result<()> {
+pub(super) fn set_retention(file: &Path, Window(window): Window, client: ConnectOptions) -> Result<()> {
+    settings::set_retention_ms(&*disk(), file, window)?;
+    match push::record_retention(disk(), file, client, RECORD_TIMEOUT) {
+        Ok(true) => {}
+        Ok(false) => eprintln!("this file is a standby; the stream gets the window when the file is first written"),
+        Err(error) => {
+            let status = if error.code() == "synced_timeout" { Status::Later } else { Status::Failed };
+            let text = format!("the window is saved in the file, but the stream does not have it yet: {error}");
+            return Err(exit::with(status, text));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn retention(file: &Path, window: Option<Window>, client: ConnectOptions, page: &mut Page) -> Result<()> {
     if !Engine::is_bound(&*disk(), file)? {
         return Err(exit::of(OpenError::code)(OpenError::NotBound { path: file.display().to_string() }));
     }
-    if let Some(Window(window)) = window {
-        settings::set_retention_ms(&*disk(), file, window)?;
-        match push::record_retention(disk(), file, client, RECORD_TIMEOUT) {
-            Ok(true) => {}
-            Ok(false) => eprintln!("this file is a standby; the stream gets the window when the file is first written"),
-            Err(error) => {
-                let status = if error.code() == "synced_timeout" { Status::Later } else { Status::Failed };
-                let text = format!("the window is saved in the file, but the stream does not have it yet: {error}");
-                return Err(exit::with(status, text));
-            }
-        }
+    if let Some(window) = window {
+        set_retention(file, window, client)?;
     }
     let window = settings::retention_ms(&*disk(), file);
-    if json {
-        output::json(&json!({ "path": file, "retention_ms": window }))
+    if page.is_json {
+        page.set(&json!({ "path": file, "retention_ms": window }))
     } else {
         output::table(&[("retention", show_window(window))])
     }
 }
 
-pub fn snapshot(file: &Path, client: ConnectOptions, json: bool) -> Result<()> {
+pub(super) fn snapshot(file: &Path, client: ConnectOptions, page: &mut Page) -> Result<()> {
     let mut progress = Progress::new("building the snapshot");
     let state = snapshot::snapshot(&disk(), file, client, &mut |at| progress.set(at.bytes, at.bytes_total))
         .map_err(exit::of(StreamError::code))?;
     drop(progress);
-    if json {
-        return output::json(&state);
+    if page.is_json {
+        return page.set(&state);
     }
     let (size, removed) = (output::bytes(state.bytes), output::bytes(state.retained_offset));
     let uploaded = output::bytes(state.uploaded_bytes);

@@ -1,5 +1,6 @@
 //! `highwater db list`: lists the databases on a server or in a bucket.
 
+use super::subject::{Member, Subject};
 use super::times::show_window;
 use super::{bucket, bucket_catalog};
 use crate::exit::{self, Status};
@@ -7,11 +8,11 @@ use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
 use crate::{nodes, output, response, values};
 use anyhow::{Result, ensure};
-use highwater_api::databases::{Database, DatabasePage, Point};
+use highwater_api::databases::{Contents, Database, DatabasePage, Point};
 use highwater_client::Nodes;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Explains a 404, which means that the server has no route for listing databases.
 fn explain(error: anyhow::Error) -> anyhow::Error {
@@ -39,9 +40,6 @@ pub struct Below {
     /// The relative paths of all other streams. A server lists only databases.
     pub other_streams: Option<BTreeSet<String>>,
 }
-
-/// The advice of a command that takes one database.
-pub(super) const NAME_ONE: &str = "Name one of them, as `highwater db list` shows it";
 
 /// Adds `advice` if a missing stream is the URL of a protected directory, which has no stream although nothing is lost.
 pub(super) fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<Nodes>, advice: &str) -> anyhow::Error {
@@ -113,6 +111,38 @@ fn described(url: &str, nodes: Option<Nodes>) -> Result<Vec<Database>> {
     Ok(databases)
 }
 
+/// What the streams of a URL's members hold, by the members' names.
+pub(super) struct Described(BTreeMap<String, Database>);
+
+impl Described {
+    pub fn of(subject: &Subject, nodes: Option<&Nodes>) -> Result<Self> {
+        let url = &subject.url;
+        let is_bucket = bucket::holding(url).is_some();
+        let unnamed = |database| (String::new(), database);
+        let mut databases = if subject.is_directory {
+            below(url, nodes.cloned())?.databases
+        } else if is_bucket {
+            bucket_catalog::find(url)?.into_iter().filter(|it| it.path.is_empty()).map(unnamed).collect()
+        } else {
+            let (server, path) = connect(url.trim_end_matches('/'), nodes.cloned())?;
+            let page: DatabasePage = response::parse(&server.get(&format!("/v1/databases?path={}", segment(&path)))?)?;
+            page.databases.into_iter().filter(|it| !it.deleted).map(unnamed).collect()
+        };
+        if is_bucket {
+            bucket_catalog::describe(url, databases.iter_mut().map(|(_, database)| database));
+        }
+        Ok(Self(BTreeMap::from_iter(databases)))
+    }
+
+    pub fn get(&self, Member { name, url, .. }: &Member) -> Result<(&Database, &Contents)> {
+        match self.0.get(name) {
+            Some(database @ Database { contents: Some(contents), .. }) => Ok((database, contents)),
+            Some(database) => Err(exit::with(Status::Failed, format!("cannot read {url}: {}", text(&database.error)))),
+            None => Err(exit::with(Status::NotFound, format!("not_found: there is no database at {url}"))),
+        }
+    }
+}
+
 /// The point-in-time window of the database at `url`. `None` keeps all history.
 pub(super) fn retention_ms(url: &str, nodes: &Nodes) -> Result<Option<u64>> {
     // Its path is a prefix of all the others.
@@ -149,19 +179,22 @@ pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
     Ok(())
 }
 
-fn row(database: &Database) -> Vec<String> {
-    let point = |point: &Point| match point.time_ms {
+pub(super) fn show_point(point: &Point) -> String {
+    match point.time_ms {
         Some(ms) => format!("{} ({})", point.commit, output::time(ms)),
         None => point.commit.to_string(),
-    };
+    }
+}
+
+fn row(database: &Database) -> Vec<String> {
     let contents = database.contents.as_ref();
     let size = contents.and_then(|contents| contents.database_bytes).map(output::bytes);
     let cells = [
         Some(database.path.clone()),
         if database.deleted { Some("deleted".to_owned()) } else { size },
         Some(output::bytes(database.stored_bytes)),
-        contents.and_then(|contents| contents.last.as_ref()).map(point),
-        contents.and_then(|contents| contents.oldest.as_ref()).map(point),
+        contents.and_then(|contents| contents.last.as_ref()).map(show_point),
+        contents.and_then(|contents| contents.oldest.as_ref()).map(show_point),
         contents.filter(|contents| contents.last.is_some()).map(|contents| show_window(contents.retention_ms)),
         Some(database.branches.len().to_string()),
         database.source.clone(),

@@ -12,6 +12,8 @@ mod delete;
 mod deployment;
 mod directory;
 mod dismiss;
+mod each;
+mod everyday;
 mod exec;
 mod follow;
 mod history;
@@ -22,14 +24,15 @@ mod promote;
 pub mod protect;
 mod push;
 mod relocate;
+mod remote;
 mod repair;
 mod restore;
 mod rollback;
 mod status;
+mod subject;
 pub mod times;
 mod verify;
 
-use crate::exit::{self, Status};
 use anyhow::{Context as _, Result};
 use arguments::DbCommand;
 use highwater_client::{Nodes, Options};
@@ -42,15 +45,15 @@ use std::path::{Path, PathBuf};
 
 /// Runs one command.
 pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
-    let client = ConnectOptions { client: Options::from_environment(), nodes };
+    let client = connect_options(nodes.as_ref());
+    let nodes = nodes.as_ref();
     check_bucket(&command)?;
     match command {
         DbCommand::Bind { file, url, page_size, auto_vacuum, json } => {
             bind::run(&absolute(&file)?, &url, page_size, auto_vacuum.as_deref(), client, json)
         }
         DbCommand::Exec(arguments) => exec::run(&arguments, client.nodes.as_ref()),
-        DbCommand::Status { file, check, json } if file.is_dir() => directory::status(&file, check, json),
-        DbCommand::Status { file, check, json } => status::run(&absolute(&file)?, check, json),
+        DbCommand::Status { file, check, json } => everyday::status(&file, check, nodes, json),
         DbCommand::Deployment(arguments) => deployment::run(&arguments, client.nodes),
         DbCommand::Dismiss { url } => dismiss::run(&url, client.nodes),
         DbCommand::Push { file, timeout_s, json } if file.is_dir() => {
@@ -93,17 +96,11 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         }
         DbCommand::Rollback(arguments) => rollback::run(&arguments, client.nodes),
         DbCommand::Move(arguments) => relocate::run(&arguments, client.nodes.as_ref()),
-        DbCommand::Delete { url, yes, json } => delete::run(&url, client.nodes, yes, json),
+        DbCommand::Delete { url, recursive, yes, json } => delete::run(&url, recursive, yes, nodes, json),
         DbCommand::List { url, json } => list::run(&url, client.nodes, json),
-        DbCommand::History { url, limit, until, json } => history::list(&url, limit, until, client, json),
-        DbCommand::Retention { file, .. } | DbCommand::Snapshot { file, .. } if file.is_dir() => {
-            let message = format!("{} is a directory; name one of its databases", file.display());
-            Err(exit::with(Status::NotFound, message))
-        }
-        DbCommand::Retention { file, window, json } => {
-            history::retention(&captured::bound(&absolute(&file)?), window, client, json)
-        }
-        DbCommand::Snapshot { file, json } => history::snapshot(&captured::bound(&absolute(&file)?), client, json),
+        DbCommand::History { url, limit, until, json } => everyday::history(&url, limit, until, nodes, json),
+        DbCommand::Retention { file, window, yes, json } => everyday::retention(&file, window, yes, nodes, json),
+        DbCommand::Snapshot { file, yes, json } => everyday::snapshot(&file, yes, nodes, json),
         DbCommand::Follow { url, file, json } => follow::run(&url, &absolute(&file)?, client, json),
         DbCommand::Adopt { file, force, timeout_s, json } => {
             repair::adopt(&absolute(&file)?, force, timeout_s, client, json)
@@ -119,8 +116,12 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             json,
         ),
         DbCommand::SetUrl { file, url, json } => repair::set_url(&absolute(&file)?, &url, client, json),
-        DbCommand::Verify { file, url, json } => verify::run(&absolute(&file)?, &url, client, json),
+        DbCommand::Verify { file, url, json } => everyday::verify(&file, url.as_deref(), nodes, json),
     }
+}
+
+fn connect_options(nodes: Option<&Nodes>) -> ConnectOptions {
+    ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() }
 }
 
 /// Refuses what a bucket cannot do, and finds wrong settings before the command's first request.
@@ -135,9 +136,7 @@ fn check_bucket(command: &DbCommand) -> Result<()> {
             bucket::require_server(url, "dismissing a vanished writer", "A bucket does not watch its writers")
         }
         DbCommand::Restore { url, .. }
-        | DbCommand::Delete { url, .. }
-        | DbCommand::Verify { url, .. }
-        | DbCommand::History { url, .. }
+        | DbCommand::Verify { url: Some(url), .. }
         | DbCommand::Follow { url, .. }
         | DbCommand::SetUrl { url, .. } => bucket::check(url),
         _ => Ok(()),
@@ -154,7 +153,7 @@ fn absolute(file: &Path) -> Result<PathBuf> {
     };
     let folder = folder.canonicalize().with_context(|| {
         let may_be_stream = file.is_relative() && file.extension().is_none();
-        let advice = if may_be_stream { " (this argument is the database's file, not its stream)" } else { "" };
+        let advice = if may_be_stream { " (this argument is read as the database's file, not its stream)" } else { "" };
         format!("the directory {} does not exist{advice}", folder.display())
     })?;
     Ok(folder.join(name))

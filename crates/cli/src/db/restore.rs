@@ -64,10 +64,7 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
             "the first write claims the stream and fences its current writer; until then the file follows the stream"
         );
     } else {
-        println!(
-            "it is a plain SQLite file, which you can protect at a new URL. To replace the database at the old one, copy it over \
-             the closed database and run `highwater db adopt` (with --force if that is captured)"
-        );
+        println!("this is a copy, as a plain SQLite file. The database at that URL is unchanged");
     }
     Ok(())
 }
@@ -123,7 +120,7 @@ pub fn directory(
 }
 
 /// `false` only if its first commit is known to be later. History that retention has removed is an error instead.
-fn existed(database: &Database, at: Option<Millis>) -> bool {
+pub(super) fn existed(database: &Database, at: Option<Millis>) -> bool {
     let Some(contents) = &database.contents else { return true };
     let first_ms = contents.oldest.as_ref().filter(|oldest| oldest.commit <= 1).and_then(|first| first.time_ms);
     contents.last.is_some() && first_ms.zip(at).is_none_or(|(first_ms, at)| first_ms <= at.0)

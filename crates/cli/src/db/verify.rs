@@ -1,9 +1,10 @@
 //! Comparing a database with its stream.
 
 use super::captured;
+use super::each::Page;
 use super::local::disk;
 use crate::exit::{self, Status};
-use crate::output::{self, Progress};
+use crate::output::Progress;
 use anyhow::Result;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::RestoreProgress;
@@ -14,7 +15,7 @@ use std::path::Path;
 const LISTED_PAGES_MAX: usize = 20;
 
 /// Compares `file` with the stream at `url`, page by page.
-pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result<()> {
+pub(super) fn run(file: &Path, url: &str, client: ConnectOptions, page: &mut Page) -> Result<()> {
     let mut progress = Progress::new("comparing");
     let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
     let mut found = verify::verify_with(&disk(), &captured::bound(file), url, client, &mut report)
@@ -24,8 +25,8 @@ pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result
         if found.different == 0 && captured::is_captured(file) { captured::differing_pages(file)? } else { Vec::new() };
     found.different += uncaptured.len() as u64;
     found.different_pages.extend(uncaptured.iter().take(LISTED_PAGES_MAX));
-    if json {
-        output::json(&json!({
+    if page.is_json {
+        page.set(&json!({
             "path": file, "url": url, "acknowledged": found.acknowledged_lsn, "commit": found.lsn,
             "pages": found.pages, "different": found.different, "different_pages": found.different_pages,
             "stopped": found.stopped.as_ref().map(|stopped| stopped.reason.code.as_str()),
@@ -75,7 +76,7 @@ pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result
         );
         return Err(exit::with(Status::Differs, message));
     }
-    if !json {
+    if !page.is_json {
         println!("the file matches its stream");
     }
     Ok(())

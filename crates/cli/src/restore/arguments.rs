@@ -27,7 +27,7 @@ pub struct RestoreArguments {
     /// Bytes of data files that stay on the disk with --object-store
     #[arg(long, value_name = "BYTES", env = "HIGHWATER_OBJECT_STORE_LOCAL_BYTES", default_value = "16GiB")]
     pub object_store_local_bytes: u64,
-    /// Restore only the database with this stream path
+    /// Restore only the database with this stream path, or those of a protected directory
     #[arg(long, value_name = "PATH")]
     pub database: Option<String>,
     /// Restore only this stream

@@ -11,7 +11,7 @@ use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode, replace_file};
 use highwater_store::Verified;
 use highwater_store::mirror::{Excerpt, Source, Wanted};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -140,6 +140,31 @@ pub fn stream_object(disk: &Arc<dyn Disk>, data: &Path, groups: u32, path: &str)
     let index = read_index(disk, data, PartitionId::Streams(group_of(path, groups).0))?;
     let machine = load_streams(index.meta, index.objects).ok()?;
     machine.list(0).find_map(|(object, summary)| (summary?.listed.path == path).then_some(object))
+}
+
+/// The content type of each stream below `folder`, by its relative path. It copies the indexes into `data`.
+/// # Errors
+/// The backup lacks an index, which may list such a stream.
+pub fn streams_below(
+    reader: &dyn Reader,
+    disk: &Arc<dyn Disk>,
+    data: &Path,
+    folder: &str,
+) -> Result<BTreeMap<String, String>, RestoreError> {
+    let contents = reader.describe();
+    let mut indexes = Indexes { reader, contents: &contents, disk, data, copied: BTreeSet::new() };
+    let prefix = format!("{folder}/");
+    let mut streams = BTreeMap::new();
+    for id in (0..contents.groups).map(PartitionId::Streams) {
+        let index = indexes.read(id)?;
+        let machine = load_streams(index.meta, index.objects).map_err(|_| absent(id))?;
+        for listed in machine.list(0).filter_map(|(_, summary)| Some(summary?.listed)) {
+            if let Some(path) = listed.path.strip_prefix(&prefix) {
+                streams.insert(path.to_owned(), listed.content_type);
+            }
+        }
+    }
+    Ok(streams)
 }
 
 impl Item {

@@ -28,7 +28,7 @@ pub mod verify;
 pub use copy::{Copied, CopyError, Local, Source, copy};
 pub use directory::{Directory, PdsDirectory};
 pub use examine::{Findings, Loss};
-pub use item::{Item, stream_object};
+pub use item::{Item, stream_object, streams_below};
 pub use manifest::{AbsentGroup, Entry, Manifest, ManifestError};
 pub use queue::{RestoredQueue, StoredMessage};
 pub use reader::{Contents, Event, FileRanges, Observer, Reader};

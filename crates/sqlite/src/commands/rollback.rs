@@ -127,6 +127,16 @@ impl Rollback {
         self.has_outbox && system_sqlite().is_some()
     }
 
+    /// Fences the writer ahead of [`Self::apply`], and counts what it has committed meanwhile.
+    /// # Errors
+    /// As [`fence`].
+    pub fn fence(&mut self) -> Result<(), RepairError> {
+        let last = fence(self.disk.clone(), &self.current, self.client)?;
+        self.is_current &= last == self.last;
+        self.last = last;
+        Ok(())
+    }
+
     /// Takes the database over, and commits the earlier state. Readers of the stream see all of it or none.
     /// # Errors
     /// `unavailable`, a replication condition, or `fenced` if another machine took the stream over meanwhile.
@@ -240,6 +250,27 @@ impl Rollback {
             progress("sending", acknowledged.since(start.acknowledged), start.confirmed_end.since(start.acknowledged));
         }
     }
+}
+
+/// Makes a restored database its stream's writer, and returns the last commit of the writer before it.
+/// # Errors
+/// `unavailable` if the stream cannot be claimed.
+pub fn fence(disk: Arc<dyn Disk>, path: &Path, client: fn() -> Options) -> Result<u64, RepairError> {
+    let engine = Engine::open(disk, path, OpenOptions { timer: false, sync_close_ms: 0, ..OpenOptions::default() })?;
+    let identity = Report { planned: true, ..copies::identify(&engine) };
+    let claimed = Standby::new(engine.clone(), Box::new(client)).acquire(&identity);
+    if let Ok(remote) = Remote::new(&engine.binding().url, client().into()) {
+        // Otherwise the server lists this copy as running until it times out.
+        let closing = Report { intent: Intent::Close, ..copies::report(&engine, &identity) };
+        drop(copies::send(&remote.until(Some(Instant::now())), closing, 0));
+    }
+    let result = claimed.map(|()| engine.last_lsn()).map_err(|_| {
+        let cause = Trouble::load(&engine.shared).rejection().map(|cause| format!(", because of {cause}"));
+        let text = format!("cannot take {} over from its writer{}", engine.binding().url, cause.unwrap_or_default());
+        RepairError::Refused("unavailable", text)
+    });
+    engine.close();
+    result
 }
 
 fn count_undone_effects(remote: &Remote, states: (&Path, &Path), target: u64) -> Option<u64> {

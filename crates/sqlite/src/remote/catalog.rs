@@ -260,6 +260,11 @@ impl Stored<'_> {
             description.last = description.last.filter(|_| lsn > 0);
             description.epoch = header.epoch;
         }
+        // Claims may follow that commit.
+        let epoch = batches(Offset(0), &tail).last().map_or(description.epoch, |(_, batch)| batch.header.epoch);
+        if let Some(note) = self.last_claim_note(start, self.next, epoch)? {
+            description.retention_ms = note.retention_ms;
+        }
         Ok(())
     }
 

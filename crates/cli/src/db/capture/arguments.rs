@@ -1,7 +1,9 @@
 //! The flags of `protect` and `db exec --capture`.
 
+use crate::db::times::{self, Window};
 use anyhow::{Context as _, bail};
 use highwater_protect::{Config, IfEmpty, Route};
+use highwater_sqlite::capture::Retention;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,9 +12,18 @@ const DEPLOYMENT_BYTES_MAX: usize = 128;
 
 /// Makes the flags of [`Arguments`] depend on `--capture`.
 pub fn require_capture(argument: clap::Arg) -> clap::Arg {
-    let is_captures =
-        ["also", "gate", "metrics", "max_pending_bytes", "deployment", "must_exist", "start_empty", "leave_alone"]
-            .contains(&argument.get_id().as_str());
+    let is_captures = [
+        "also",
+        "gate",
+        "metrics",
+        "max_pending_bytes",
+        "deployment",
+        "must_exist",
+        "start_empty",
+        "leave_alone",
+        "retention",
+    ]
+    .contains(&argument.get_id().as_str());
     if is_captures { argument.requires("capture") } else { argument }
 }
 
@@ -40,6 +51,9 @@ pub struct Arguments {
     /// Only read the databases that match, by name or path, and compare them after each change. Their journal mode and locking stay the program's; can be repeated
     #[arg(long, value_name = "GLOB")]
     leave_alone: Vec<String>,
+    /// How far back every database can be restored, such as 30d or "forever" [default: its stream's window, or 1d for a new one]
+    #[arg(long, value_name = "DURATION", value_parser = times::window)]
+    retention: Option<Window>,
     /// Mark the URL with this name. A start with another name, or with none, is then refused
     #[arg(long, value_name = "NAME", value_parser = deployment_name)]
     deployment: Option<String>,
@@ -58,6 +72,7 @@ impl Arguments {
         config.gate.timeout = Duration::from_secs(self.gate_timeout_s.into());
         config.gate.connections = self.gate_connections;
         config.left_alone.clone_from(&self.leave_alone);
+        config.retention = self.retention.map(|window| Retention(window.0));
         config.metrics = self.metrics;
         config.options.max_pending_bytes = self.max_pending_bytes;
         config.deployment.clone_from(&self.deployment);

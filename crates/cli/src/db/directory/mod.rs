@@ -18,6 +18,15 @@ pub fn find(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(Vec::from_iter(complete_inventory(directory)?.replicated))
 }
 
+/// Like [`find`], without those that `protect` has been told to leave out.
+pub fn protected(directory: &Path) -> Result<Vec<PathBuf>> {
+    let inventory = complete_inventory(directory)?;
+    for gap in &inventory.gaps {
+        eprintln!("highwater: warning: {} {}", gap.display(), inventory.uncovered[gap].describe());
+    }
+    Ok(inventory.replicated.difference(&inventory.excluded).cloned().collect())
+}
+
 fn inventory(directory: &Path) -> Result<Inventory> {
     let inventory = Inventory::of(directory)?;
     // In a protected directory, the verdict names such a folder.

@@ -16,7 +16,6 @@ use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID, Until};
 use highwater_sqlite::capture::{self, Capture, CaptureError, DirectoryStream};
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
 use highwater_sqlite::restore::{self, RestoreMode, RestoreProgress};
-use highwater_sqlite::{push, settings};
 use serde_json::json;
 use std::fs::File;
 use std::io::{Seek as _, SeekFrom};
@@ -41,6 +40,9 @@ pub struct Arguments {
     /// Its new URL, which must hold no database
     #[arg(value_name = "NEW_URL")]
     destination: String,
+    /// Encrypt the new URL with this key, while --key-file opens the old one
+    #[arg(long, value_name = "FILE")]
+    new_key_file: Option<std::path::PathBuf>,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -60,6 +62,12 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     let (from, to) = (arguments.source.trim_end_matches('/'), arguments.destination.trim_end_matches('/'));
     let nodes = nodes::or_from_environment(nodes.cloned())?;
     bucket::refuse_unused_key(from).or_else(|_| bucket::refuse_unused_key(to))?;
+    if let Some(file) = &arguments.new_key_file {
+        if from.starts_with(&format!("{to}/")) {
+            return Err(exit::with(Status::Wrong, "with --new-key-file, the old URL must not lie below the new one"));
+        }
+        bucket::use_new_key(to, file)?;
+    }
     bucket::check_target(from)?;
     bucket::check_target(to)?;
     let mut moves = plan(from, to, &nodes)?;
@@ -211,15 +219,12 @@ impl Move<'_> {
             }
         };
         let options = capture::Options { report: std::sync::Arc::new(only_progress), ..options };
-        let sent = Capture::start(&self.to, file, options.clone()).and_then(|capture| capture.finish());
-        sent.and_then(|_| capture::copy_access(&self.from, &self.to, options)).map_err(exit::of(CaptureError::code))?;
-        let window = list::retention_ms(&self.from, self.nodes)?;
-        if window != Some(settings::RETENTION_MS_DEFAULT) {
-            let mirror = super::captured::bound(file);
-            settings::set_retention_ms(&*disk(), &mirror, window)?;
-            push::record_retention(disk(), &mirror, self.client(), TIMEOUT)?;
-        }
-        Ok(())
+        // The first claim records the window, so no interruption leaves the new stream with a shorter one.
+        let mut setup = capture::Setup::default();
+        setup.retention = Some(capture::Retention(list::retention_ms(&self.from, self.nodes)?));
+        let started = Capture::start_if(&self.to, file, options.clone(), setup, &|| true);
+        let sent = started.and_then(|capture| capture.expect("nothing withholds the claim").finish());
+        sent.and_then(|_| capture::copy_access(&self.from, &self.to, options)).map_err(exit::of(CaptureError::code))
     }
 }
 

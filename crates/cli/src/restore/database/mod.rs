@@ -1,5 +1,6 @@
 //! `highwater restore --database`.
 
+mod directory;
 mod later;
 
 use super::arguments::RestoreArguments;
@@ -55,7 +56,18 @@ pub(super) fn run(name: &str, arguments: &RestoreArguments) -> Result<()> {
         None => scratch.path().join("restored.db"),
     };
     let rebuild = Rebuild { name, file, scratch: scratch.path(), arguments };
-    let Rebuilt { source, commit, contents, as_of, lacking } = rebuild.run()?;
+    let Rebuilt { source, commit, contents, as_of, lacking } = match rebuild.run() {
+        Err(error) if exit::is(&error, Status::NotFound) => {
+            return match directory::members(name, scratch.path(), arguments) {
+                Ok(members) if !members.is_empty() => directory::run(name, &members, scratch.path(), arguments),
+                Err(cause) if !exit::is(&cause, Status::NotFound) => {
+                    Err(error.context(format!("cannot look for databases below {name} ({cause:#})")))
+                }
+                _ => Err(error),
+            };
+        }
+        rebuilt => rebuilt?,
+    };
     if let Some(to) = &arguments.to {
         let as_of = as_of.map(|time| output::time(time.0));
         item::print_file(&source, (name, to), as_of, json!({ "commit": commit }), arguments)?;

@@ -300,11 +300,7 @@ fn commands_for_one_database_explain_a_directory() {
     let site = Site::empty();
     create(&site, "data/a.db");
     prepare(&site, "data", &[]).ok();
-    let directory = site.path("data");
-    highwater(["db", "history", &site.url]).fails(3, &["Name one of them"]);
     highwater(["db", "rollback", &site.url, "--commit", "1", "--yes"]).fails(3, &["Name one of them"]);
-    highwater(["db", "retention", text(&directory), "7d"]).fails(3, &["is a directory"]);
-    highwater(["db", "snapshot", text(&directory)]).fails(3, &["is a directory"]);
 }
 
 #[test]

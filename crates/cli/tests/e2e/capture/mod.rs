@@ -7,6 +7,7 @@ mod deployments;
 mod differential;
 mod directories;
 mod empty_starts;
+mod everyday;
 mod evidence;
 mod forms;
 mod gate;

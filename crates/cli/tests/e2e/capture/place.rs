@@ -57,6 +57,8 @@ pub struct Place {
     environment: Vec<(&'static str, &'static str)>,
     pub link: Arc<Link>,
     pub url: String,
+    /// Nothing listens there if the place is a bucket.
+    pub server_url: String,
 }
 
 impl Place {
@@ -76,7 +78,11 @@ impl Place {
                 (format!("{}/v1/stream/apps/app", link.lead_to(server.port)), Holder::Server(Box::new(server)))
             }
         };
-        Self { holder, folder, environment, link, url }
+        let server_url = match url.split_once("/v1/") {
+            Some((server, _)) => server.to_owned(),
+            None => format!("http://127.0.0.1:{}", crate::fixture::free_port()),
+        };
+        Self { holder, folder, environment, link, url, server_url }
     }
 
     /// A directory goes down as an unmounted disk does.
@@ -102,6 +108,8 @@ impl Place {
             |word: &String| word.strip_prefix("URL").map_or(word.clone(), |rest| format!("{}{rest}", self.url));
         let mut command = program(env!("CARGO_BIN_EXE_highwater"));
         command.args(words.iter().map(with_url)).envs(self.environment.iter().copied()).current_dir(self.folder.path());
+        // A path may be looked up as a stream, which must not reach a developer's own server.
+        command.env("HIGHWATER_URL", &self.server_url);
         command
     }
 

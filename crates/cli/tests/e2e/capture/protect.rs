@@ -194,9 +194,9 @@ fn common_mistakes_are_named() {
         ("capture app.db", 2, "highwater protect URL PATH"),
         ("serve --port 1", 2, "--listen HOST:PORT"),
         ("restore apps/site x.db", 2, "highwater db restore URL FILE"),
-        ("db status apps/site", 1, "not its stream"),
-        ("db retention apps/site 7d", 1, "not its stream"),
-        ("db history app.db", 3, "takes a stream, not a file"),
+        ("db status apps/typo", 1, "not its stream"),
+        ("db retention apps/site 7d", 1, "fences a running program"),
+        ("db delete app.db --yes", 3, "/v1/stream/apps/site"),
         ("protect apps/site sqlite:///app.db -- true", 2, "a file belongs here"),
     ] {
         let ran = run(line);

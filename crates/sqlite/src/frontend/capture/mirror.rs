@@ -144,6 +144,7 @@ impl Mirror {
             Err(OpenError::Reset { reason, url }) => return Err(stopped(context, &url, reason)),
             attached => attached?,
         };
+        super::Retention::apply(context)?;
         engine.copy_id_suffix.get_or_init(|| context.setup.as_ref().map_or("", Setup::id_suffix));
         let guarded = context.clone();
         engine.before_claim.get_or_init(|| Box::new(move |engine| before_claim(&guarded, engine)));

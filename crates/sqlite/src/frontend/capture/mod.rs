@@ -34,6 +34,7 @@ mod processes;
 mod queue;
 mod reading;
 mod removal;
+mod retention;
 mod setup;
 mod sleep;
 mod source;
@@ -58,6 +59,7 @@ pub use history::recode_history;
 pub use offline::{
     awaits_first_upload, differing_pages, explain_stop, log_changes, mirror_of, move_to_extension, source_of, status,
 };
+pub use retention::Retention;
 pub use setup::{ClaimGuard, Setup, Usage};
 pub use start::Started;
 pub use start::stream::holds_database;

@@ -25,6 +25,8 @@ pub struct Setup {
     pub has_responded: bool,
     /// The deployment's name, which the commands in capture's advice need.
     pub deployment: Option<String>,
+    /// Replaces the stream's window.
+    pub retention: Option<super::Retention>,
     /// Is asked before each claim.
     pub claim_guard: Option<Arc<dyn ClaimGuard>>,
     /// The streams that a start has skipped, by file, if they hold only the start of a first commit. All clones share

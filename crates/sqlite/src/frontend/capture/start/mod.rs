@@ -76,6 +76,7 @@ pub(super) fn prepare(context: &mut Context, url: &str, may_claim: &dyn Fn() -> 
         damage: None,
         has_repaired: false,
         retired: None,
+        retention: None,
         is_mirror_new: false,
     };
     let result = until_unspoiled(&start.context.clone(), || start.run());
@@ -99,6 +100,8 @@ struct Start<'a> {
     damage: Option<CaptureError>,
     has_repaired: bool,
     retired: Option<Retired>,
+    /// That of the retired mirror, which a new stream inherits.
+    retention: Option<super::Retention>,
     /// The mirror was just built, and so has just been verified.
     is_mirror_new: bool,
 }
@@ -147,6 +150,7 @@ impl Start<'_> {
                     return Ok(Next::Done(Prepared::Absent));
                 };
                 rebuild::upload(context, self.url, image)?;
+                self.retention.map_or(Ok(()), |retention| retention.store(context))?;
                 self.is_mirror_new = true;
             }
             Decision::Download => self.download(survey.found.and_then(|found| found.ok()?.written))?,
@@ -159,6 +163,7 @@ impl Start<'_> {
                 if self.damage.take().is_some() {
                     context.notice("capture's private copy is damaged, and is rebuilt from the stream");
                 }
+                self.retention = super::Retention::load(context);
                 self.retired = Some(rebuild::retire(context, survey.mirror == MirrorState::Orphaned)?);
             }
             Decision::Restore => {

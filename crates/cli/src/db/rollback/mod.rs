@@ -1,13 +1,17 @@
 //! `highwater db rollback`: makes an earlier state of a database the current one, as a new commit.
 
-use super::list::{NAME_ONE, explain_directory};
+mod directory;
+
 use super::local::disk;
+use super::subject::{Prefer, resolve};
 use super::times;
+use crate::addresses::Operand;
 use crate::output::{self, Progress};
 use crate::{confirm, exit, scratch};
 use anyhow::{Context as _, Result};
 use highwater_base::Millis;
 use highwater_client::{Nodes, Options};
+use highwater_sqlite::capture::{key_flag, quoted};
 use highwater_sqlite::repair::RepairError;
 use highwater_sqlite::restore::RestoreMode;
 use highwater_sqlite::rollback::Rollback;
@@ -27,8 +31,8 @@ const JOBS_REMAIN: &str = "warning: libsqlite3.so.0 is not installed, so the job
 #[group(skip)]
 #[command(group = clap::ArgGroup::new("target").required(true))]
 pub struct Arguments {
-    /// Stream URL
-    url: String,
+    /// URL of a database, or with --at of a directory
+    url: Operand,
     /// Go back to this commit
     #[arg(long, value_name = "N", group = "target")]
     commit: Option<NonZeroU64>,
@@ -44,8 +48,16 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
-    let url = &arguments.url;
-    super::bucket::check(url)?;
+    let subject = resolve(&arguments.url, Prefer::Url, nodes.as_ref())?.require_url()?;
+    let url = &subject.url;
+    if subject.is_directory {
+        let Some(at) = arguments.at else {
+            let text =
+                format!("not_found: each database below {url} numbers its own commits. Name one of them, or use --at");
+            return Err(exit::with(exit::Status::NotFound, text));
+        };
+        return directory::run(&subject, at, arguments.yes, nodes.as_ref(), arguments.json);
+    }
     let mode = arguments.commit.map(RestoreMode::Commit).or(arguments.at.map(RestoreMode::At));
     let mode = mode.context("give --commit or --at")?;
     let scratch = scratch::directory(
@@ -53,9 +65,8 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
         "a rollback takes effect completely or not at all, and can be repeated",
     )?;
     let rollback =
-        Rollback::prepare(disk(), url, mode, scratch.path(), Options::from_environment, nodes.clone(), &mut progress())
-            .map_err(exit::of(RepairError::code))
-            .map_err(|error| explain_directory(error, url, nodes, NAME_ONE))?;
+        Rollback::prepare(disk(), url, mode, scratch.path(), Options::from_environment, nodes, &mut progress())
+            .map_err(exit::of(RepairError::code))?;
     let Rollback { target, last, .. } = rollback;
     let print_json = |commit: u64, previous: u64, undone_job_effects: Option<u64>| {
         let changed = commit != previous;
@@ -86,19 +97,28 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
              dedup keys: the queue still counts the old ones as done"
         );
     }
-    println!("undo it with `highwater db rollback {url} --commit {}`", done.previous);
+    println!("undo it with `highwater db rollback {} --commit {}{}`", quoted(url), done.previous, key_flag(url));
     Ok(())
 }
 
 fn explain(url: &str, rollback: &Rollback) {
     let Rollback { target, last, .. } = *rollback;
     eprintln!("This undoes every commit of {url} after commit {target}: {} so far.", last.saturating_sub(target));
-    match rollback.retention_ms {
+    explain_window(rollback.retention_ms);
+    eprintln!("{WRITER}");
+    explain_jobs(rollback);
+}
+
+fn explain_window(retention_ms: Option<u64>) {
+    match retention_ms {
         None => eprintln!("They stay in the history, so the rollback can be undone."),
         Some(0) => eprintln!("The retention is 0, so the rollback CANNOT be undone after the next snapshot."),
         window => eprintln!("They stay in the history, so it can be undone for {}.", times::show_window(window)),
     }
-    eprintln!("{WRITER}");
+}
+
+fn explain_jobs(rollback: &Rollback) {
+    let target = rollback.target;
     if rollback.has_outbox {
         eprintln!("{JOBS}");
         eprintln!("{}", if rollback.cancels_jobs() { JOBS_CANCELLED } else { JOBS_REMAIN });

@@ -1,0 +1,99 @@
+//! The commands that take a file, a directory, or the URL of either.
+
+use super::subject::{Member, Prefer, resolve};
+use super::times::Window;
+use super::{absolute, captured, connect_options, directory, each, history, remote, status, verify};
+use crate::addresses::Operand;
+use crate::exit::{self, Status};
+use anyhow::Result;
+use highwater_base::Millis;
+use highwater_client::Nodes;
+use highwater_protect::names::stream_url;
+use std::path::Path;
+
+fn file_of(member: &Member) -> &Path {
+    member.file.as_deref().expect("each member of a path has a file")
+}
+
+pub(super) fn status(operand: &Operand, check: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {
+    // It also shows the paths that are no members.
+    if operand.path.is_dir() {
+        return directory::status(&operand.path, check, json);
+    }
+    if check && operand.is_whole_url() {
+        return Err(remote::refuse_check());
+    }
+    // A lost file must fail the check, even if a stream has its name.
+    if check {
+        return status::run(&absolute(&operand.path)?, check, json);
+    }
+    let subject = resolve(operand, Prefer::Path, nodes)?;
+    match &subject.path {
+        Some(file) => status::run(file, check, json),
+        None => remote::status(&subject, nodes, json),
+    }
+}
+
+pub(super) fn history(
+    operand: &Operand,
+    limit: usize,
+    until: Option<Millis>,
+    nodes: Option<&Nodes>,
+    json: bool,
+) -> Result<()> {
+    let subject = resolve(operand, Prefer::Url, nodes)?;
+    each::run(&subject, json, &|member, page| history::list(&member.url, limit, until, connect_options(nodes), page))
+}
+
+pub(super) fn retention(
+    operand: &Operand,
+    window: Option<Window>,
+    yes: bool,
+    nodes: Option<&Nodes>,
+    json: bool,
+) -> Result<()> {
+    let subject = resolve(operand, Prefer::Path, nodes)?;
+    if subject.is_directory && window.is_some() {
+        eprintln!("highwater: this covers the databases that exist now; `protect --retention` also covers later ones");
+    }
+    if subject.path.is_none() {
+        return remote::retention(&subject, window, yes, nodes, json);
+    }
+    each::run(&subject, json, &|member, page| {
+        history::retention(&captured::bound(file_of(member)), window, connect_options(nodes), page)
+    })
+}
+
+pub(super) fn snapshot(operand: &Operand, yes: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {
+    let subject = resolve(operand, Prefer::Path, nodes)?;
+    if subject.path.is_none() {
+        return remote::snapshot(&subject, yes, nodes, json);
+    }
+    each::run(&subject, json, &|member, page| {
+        history::snapshot(&captured::bound(file_of(member)), connect_options(nodes), page)
+    })
+}
+
+pub(super) fn verify(operand: &Operand, url: Option<&str>, nodes: Option<&Nodes>, json: bool) -> Result<()> {
+    let subject = resolve(operand, Prefer::Path, nodes)?;
+    if subject.path.is_none() {
+        let text = "the first argument is a URL, but a file belongs here. Check the order of the arguments";
+        return if url.is_some() {
+            Err(exit::with(Status::Wrong, text))
+        } else {
+            remote::verify(&subject, nodes, json)
+        };
+    }
+    each::run(&subject, json, &|member, page| {
+        let file = file_of(member);
+        let url = match url {
+            Some(url) if subject.is_directory => stream_url(url, &member.name),
+            Some(url) => url.to_owned(),
+            None if member.url.is_empty() => {
+                return Err(exit::with(Status::NotFound, format!("not_bound: {} has no stream", file.display())));
+            }
+            None => member.url.clone(),
+        };
+        verify::run(file, &url, connect_options(nodes), page)
+    })
+}

@@ -1,0 +1,38 @@
+//! How far back a captured database can be restored. The mirror has the setting, and each claim records it.
+
+use super::context::Context;
+use super::handle::Capture;
+use crate::local::settings;
+use std::io;
+
+/// A point-in-time window in milliseconds. `None` keeps all history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention(pub Option<u64>);
+
+impl Retention {
+    /// That of the mirror, if it has the setting.
+    pub(super) fn load(context: &Context) -> Option<Self> {
+        let has_setting = context.mirror.settings().exists();
+        has_setting.then(|| Self(settings::retention_ms(&*context.disk, &context.mirror.database)))
+    }
+
+    /// Gives the mirror the window of the setup.
+    pub(super) fn apply(context: &Context) -> io::Result<()> {
+        context.setup.as_ref().and_then(|setup| setup.retention).map_or(Ok(()), |wanted| wanted.store(context))
+    }
+
+    pub(super) fn store(self, context: &Context) -> io::Result<()> {
+        if Self::load(context) == Some(self) {
+            return Ok(());
+        }
+        settings::set_retention_ms(&*context.disk, &context.mirror.database, self.0)
+    }
+}
+
+impl Capture {
+    /// Its window. `None` until the database exists.
+    #[must_use]
+    pub fn retention(&self) -> Option<Retention> {
+        Retention::load(&self.context)
+    }
+}

@@ -37,6 +37,7 @@ mod machine;
 mod member;
 mod metrics;
 pub mod names;
+mod notices;
 pub mod ownership;
 pub mod platform;
 mod pool;

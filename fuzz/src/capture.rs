@@ -80,3 +80,8 @@ fn repair_checksums(index: &mut [u8], wal: &mut [u8]) {
     let own = checksum([0; 2], &index[..40]);
     index[40..48].copy_from_slice(own.map(u32::to_le_bytes).as_flattened());
 }
+
+/// What decodes of a file catalog encodes to the same bytes.
+pub fn files_catalog(data: &[u8]) {
+    highwater_protect::files::check_decoding(data);
+}

@@ -48,7 +48,7 @@ mod outbox;
 mod repositories;
 mod residence;
 
-pub use capture::{sqlite_btree, sqlite_capture, sqlite_history};
+pub use capture::{files_catalog, sqlite_btree, sqlite_capture, sqlite_history};
 pub use cluster::{
     cluster_topology, node_member, peer_frames, peer_hello, peer_packet, queue_checkpoint, queue_record,
 };

@@ -54,6 +54,7 @@ const TARGETS: &[Target] = &[
     ("sqlite_capture", crate::sqlite_capture, &[]),
     ("sqlite_btree", crate::sqlite_btree, &[]),
     ("sqlite_history", crate::sqlite_history, &["crates/sqlite/golden"]),
+    ("files_catalog", crate::files_catalog, &["crates/protect/golden"]),
     ("sqlite_wal", crate::sqlite_wal, &[]),
     ("bucket_objects", crate::bucket_objects, &["crates/bucket/golden"]),
     ("offsite_objects", crate::offsite_objects, &["crates/node/golden"]),

@@ -227,6 +227,14 @@ impl Backend for Handle {
         answer(self.query(Some(incarnation), async |log| log.chunk(id).await)).map(Bytes::from)
     }
 
+    fn find_chunks(&self, incarnation: Incarnation, ids: &[ChunkId]) -> Answer<Vec<ChunkId>> {
+        answer(self.query(Some(incarnation), async |log| log.find_chunks(ids).await))
+    }
+
+    fn sweep_chunks(&self, incarnation: Incarnation) -> Answer<()> {
+        answer(self.write(Some(incarnation), async |log| log.sweep_chunks().await))
+    }
+
     fn put_chunk(&self, owner: Owner, id: ChunkId, bytes: &[u8]) -> Answer<()> {
         self.as_owner(owner, async |log, epoch| log.put_chunk(epoch, id, bytes).await)
     }

@@ -69,6 +69,14 @@ pub trait Backend: Debug + Send + Sync {
         manifest: &[u8],
     ) -> Answer<Written>;
     fn retain(&self, owner: Owner, offset: Offset) -> Answer<Written>;
+    /// The stored chunks, or at least those among `ids`, whether or not a manifest lists them. After this call, a
+    /// publication may leave its deletions to [`Self::sweep_chunks`].
+    fn find_chunks(&self, incarnation: Incarnation, _ids: &[ChunkId]) -> Answer<Vec<ChunkId>> {
+        self.chunk_ids(incarnation)
+    }
+    fn sweep_chunks(&self, _incarnation: Incarnation) -> Answer<()> {
+        answer(Outcome::Done(()), String::new())
+    }
     /// The bucket's clock, if a response has shown it.
     fn time(&self) -> Option<Millis>;
     /// As [`Buckets::needs_repair`].

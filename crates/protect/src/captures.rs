@@ -2,6 +2,7 @@
 
 use crate::driver::Driver;
 use crate::error::{Error, Result};
+use crate::files::{Members, Membership, Running};
 use crate::machine::{Decision, Input, Member, Origin, TICK_MS};
 use crate::member::{Database, Launcher, Registry};
 use crate::ownership::Ownership;
@@ -33,13 +34,16 @@ pub(crate) struct Captures {
     registry: Arc<Registry>,
     stream: Option<DirectoryStream>,
     pub ownerships: Vec<Arc<Ownership>>,
+    pub files: Option<Running>,
     started: Instant,
 }
 
 impl Captures {
     /// Follows the members until [`Self::close`]. `alarms` is the other end of the launcher's.
     pub fn follow(ready: Ready, launcher: Launcher, alarms: Receiver<()>) -> Result<Arc<Self>> {
+        let retention = launcher.setup.retention;
         let captures = Arc::new(Self {
+            files: ready.files.as_ref().map(Running::new),
             registry: launcher.registry.clone(),
             driver: Mutex::new(Driver::new(ready.tree, launcher)),
             view: Mutex::default(),
@@ -50,6 +54,9 @@ impl Captures {
         for database in captures.list() {
             let origin = if database.name.is_in_directory() { Origin::Found } else { Origin::Named };
             captures.step(Input::Joined(database.name.file.clone(), origin, database));
+        }
+        if let Some((files, opening)) = captures.files.as_ref().zip(ready.files) {
+            files.start(opening, captures.clone(), retention)?;
         }
         let (follower, reporter) = (captures.clone(), captures.clone());
         std::thread::Builder::new()
@@ -77,7 +84,11 @@ impl Captures {
 
     fn step(&self, input: Input<Arc<Database>>) -> Decision<Arc<Database>> {
         let mut driver = self.driver.locked();
+        let revision = driver.machine.revision();
         let decision = driver.step(self.started.elapsed().as_millis() as u64, input);
+        if let Some(files) = self.files.as_ref().filter(|_| driver.machine.revision() != revision) {
+            files.barrier().note_new_members();
+        }
         let gap = driver.tree.as_ref().and_then(|tree| tree.gaps().next());
         *self.view.locked() = View {
             asleep: driver.machine.count_asleep(),
@@ -166,6 +177,7 @@ impl Captures {
     /// Whether [`Self::await_replication`] would return `true` at once. This never waits, and is `false` if in doubt.
     pub fn has_nothing_pending(&self) -> bool {
         self.driver.try_lock().is_ok_and(|driver| driver.has_nothing_pending())
+            && self.files.as_ref().is_none_or(|files| files.barrier().has_nothing_pending())
     }
 
     /// Waits until the streams have every commit so far. `false` after `timeout` without progress, or a stop.
@@ -175,7 +187,15 @@ impl Captures {
             input = match self.step(input) {
                 Decision::Release => return true,
                 Decision::Reset => return false,
-                Decision::AwaitReplication(round, members) => Input::Replicated(round, await_all(members, timeout)),
+                Decision::AwaitReplication(round, members) => {
+                    let wait = self.files.as_ref().map(|files| files.barrier().begin_wait());
+                    let failed = await_all(members, timeout, self.files.as_ref());
+                    let lacks_files = failed.is_none() && wait.is_some_and(|wait| !wait.finish(timeout));
+                    if lacks_files {
+                        return false;
+                    }
+                    Input::Replicated(round, failed)
+                }
                 Decision::AwaitOwnership(round, oldest) => {
                     let is_owner = self.is_last_start(timeout)
                         && oldest.is_none_or(|member| member.handle.capture.confirm_ownership(timeout));
@@ -186,12 +206,55 @@ impl Captures {
     }
 }
 
+impl Members for Captures {
+    fn refresh(&self) -> Membership {
+        // A round begins with the same examination.
+        self.step(Input::Responses);
+        let driver = self.driver.locked();
+        Membership {
+            all: self.list(),
+            awake: driver.machine.awake().map(|member| member.handle.clone()).collect(),
+            departed: std::mem::take(&mut *self.registry.departed.locked()),
+            is_failing: driver.machine.failure().is_some_and(|failure| !failure.is_fenced()),
+        }
+    }
+
+    fn all(&self) -> Vec<Arc<Database>> {
+        self.list()
+    }
+
+    fn while_unchanged(&self, action: &mut dyn FnMut()) {
+        let _driver = self.driver.locked();
+        action();
+    }
+
+    fn fail(&self, error: Error) {
+        if !self.view().has_ended {
+            self.step(Input::Failed(error));
+        }
+    }
+}
+
 /// Returns the member for which the wait failed.
-fn await_all(members: Vec<Member<Arc<Database>>>, timeout: Duration) -> Option<Member<Arc<Database>>> {
+fn await_all(
+    members: Vec<Member<Arc<Database>>>,
+    timeout: Duration,
+    files: Option<&Running>,
+) -> Option<Member<Arc<Database>>> {
     // All tickets first, so that the databases replicate at the same time.
     let tickets = Vec::from_iter(members.iter().map(|member| member.handle.capture.ticket()));
     for (member, ticket) in members.into_iter().zip(tickets) {
-        let is_replicated = member.handle.capture.wait(ticket, timeout);
+        let is_replicated = loop {
+            let progress = || files.map(|files| files.barrier().progress());
+            let (before, started) = (progress(), Instant::now());
+            let is_replicated = member.handle.capture.wait(ticket, timeout);
+            // Its commits wait for their files, so an upload of those is progress too.
+            let is_behind_files =
+                started.elapsed() >= timeout && progress() != before && member.handle.capture.health().cause.is_none();
+            if is_replicated || !is_behind_files {
+                break is_replicated;
+            }
+        };
         if !is_replicated {
             return Some(member);
         }

@@ -33,12 +33,32 @@ pub struct Config {
     pub if_empty: IfEmpty,
     /// The window of every database, in place of its stream's.
     pub retention: Option<Retention>,
+    /// The directory's other files.
+    pub files: FilesConfig,
     /// The gates.
     pub gate: GateConfig,
     /// Where `/metrics` and `/healthz` are served.
     pub metrics: Option<SocketAddr>,
     /// For each database.
     pub options: Options,
+}
+
+/// How the files of a directory are protected.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct FilesConfig {
+    /// `--files`. A URL that has had it needs no flag.
+    pub is_wanted: bool,
+    /// A larger file uploads in the background. With `None`, responses wait for every file.
+    pub wait_bytes: Option<u64>,
+    /// The patterns of the files whose writes no response waits for.
+    pub logs: Vec<String>,
+}
+
+impl Default for FilesConfig {
+    fn default() -> Self {
+        Self { is_wanted: false, wait_bytes: Some(32 << 20), logs: vec!["*.log".to_owned()] }
+    }
 }
 
 /// What is captured.
@@ -123,6 +143,8 @@ pub enum Contact {
 pub struct Listing {
     /// The URL itself is a database.
     pub is_database: bool,
+    /// The relative paths of the directories whose files are protected. That of the URL itself is empty.
+    pub catalogs: BTreeSet<String>,
     /// The relative paths of the databases' files.
     pub databases: BTreeSet<String>,
     /// The same for all other streams, if the listing shows them.

@@ -1,6 +1,7 @@
 //! What a directory holds, for commands that look at it from outside. They walk it as `protect` does.
 
 use crate::error::Error;
+use crate::files::Status;
 use crate::tree::classify::{CAPTURE_SUFFIX, DIRECTORY_RECORD, with_suffix};
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
@@ -60,6 +61,8 @@ pub struct Inventory {
     pub uncovered: BTreeMap<PathBuf, Uncovered>,
     /// Those of them that keep a protected directory from being protected.
     pub gaps: BTreeSet<PathBuf>,
+    /// The status of its other files, if they are protected. They are then not among the uncovered paths.
+    pub files: Option<Status>,
 }
 
 impl Inventory {
@@ -87,6 +90,12 @@ impl Inventory {
                 _ => {}
             }
             inventory.uncovered.insert(path, reason);
+        }
+        inventory.files = directory.canonicalize()?.ancestors().find_map(Status::of);
+        if inventory.files.is_some() {
+            inventory
+                .uncovered
+                .retain(|_, it| it.is_gap() || matches!(it, Uncovered::LinkOutside | Uncovered::NotNamed));
         }
         Ok(inventory)
     }

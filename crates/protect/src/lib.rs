@@ -9,6 +9,7 @@
 //! - `start`: what precedes the program; [`ownership`]: which deployment may claim a URL; [`names`]: a file's stream
 //! - `machine`: the state machine of the members and the gate's rounds; `driver` performs its outputs
 //! - `tree`: the one walker of a directory; `member`: one captured database; `captures`: the driver's threads
+//! - [`files`]: the rest of a directory, with `--files`
 //! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals
 //! - [`verdict`]: protected or not, for `metrics` and for [`inventory`], which looks at a directory from outside
 //! - [`platform`]: the calls that differ between Linux and macOS
@@ -30,6 +31,7 @@ mod captures;
 mod config;
 mod driver;
 mod error;
+pub mod files;
 mod finishing;
 mod gate;
 pub mod inventory;
@@ -49,7 +51,7 @@ mod tests;
 mod tree;
 pub mod verdict;
 
-pub use config::{Catalog, Config, Contact, GateConfig, IfEmpty, Listing, Route, Target};
+pub use config::{Catalog, Config, Contact, FilesConfig, GateConfig, IfEmpty, Listing, Route, Target};
 pub use error::Error;
 pub use log::log_to;
 pub use run::{Ending, run};

@@ -189,6 +189,11 @@ impl<H: Clone> Machine<H> {
         self.awake.iter().map(|file| &self.members[file])
     }
 
+    /// Changes whenever a member joins or leaves.
+    pub fn revision(&self) -> (u64, usize) {
+        (self.joined, self.members.len())
+    }
+
     pub fn count_asleep(&self) -> usize {
         self.asleep.len()
     }

@@ -11,12 +11,12 @@ use crate::tree::classify::{has_stream, is_database};
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Capture, Event, Options, Setup, Sidecar, key_flag, quoted};
+use highwater_sqlite::capture::{Capture, Event, FileGuard, Options, Setup, Sidecar, key_flag, quoted};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 /// A program that moves or deletes a database does so file by file, and fails if capture removes one first.
@@ -104,6 +104,10 @@ pub(crate) struct Registry {
     pub databases: Mutex<Vec<Arc<Database>>>,
     /// Held during a report to the server, so that none follows the close of one of its databases.
     pub reporting: Mutex<()>,
+    /// Set before the first start, if the directory's files are protected.
+    pub files: OnceLock<Arc<dyn FileGuard>>,
+    /// The databases that have left since the last cut.
+    pub departed: Mutex<Vec<PathBuf>>,
 }
 
 pub(crate) struct Launcher {
@@ -146,6 +150,7 @@ impl Launcher {
         let guard = Arc::new(Guard::new(name.ownership.clone(), unlisted, self.alarm.clone()));
         let mut setup = self.setup.clone();
         setup.claim_guard = Some(guard.clone());
+        setup.file_guard = self.registry.files.get().cloned();
         setup.has_responded = name.ownership.has_responded();
         setup.root = self.directory.as_ref().filter(|_| name.is_in_directory()).map(|directory| directory.root.clone());
         setup.leaves_alone = name.matches(&self.left_alone);
@@ -162,6 +167,16 @@ impl Launcher {
             _ => DirectoryRecord::remove(&name.file),
         }
         Arc::new(Database { name, capture, has_stopped, guard })
+    }
+
+    fn record_departure(&self, database: &Database) {
+        let (Named { url, file, .. }, commit) = (&database.name, database.capture.acknowledged_commit());
+        self.registry.departed.locked().push(file.clone());
+        if commit > 0 && !file.exists() {
+            let command =
+                format!("highwater db restore {} restored.db --commit {commit}{}", quoted(url), key_flag(url));
+            log!("{} was deleted or renamed. Within the retention window, `{command}` restores it", file.display());
+        }
     }
 
     /// Whether its capture can end while the program goes on.
@@ -246,6 +261,12 @@ impl Host for Launcher {
         self.registry.databases.locked().retain(|other| !Arc::ptr_eq(other, database));
         self.paused_at = Some(Instant::now());
         finished?;
+        // A file that has lost its contents in place is damaged, and the next start restores it.
+        let is_gone = database.capture.has_freed_name() || !database.name.file.is_file();
+        if self.registry.files.get().is_some() && database.name.is_in_directory() && is_gone {
+            self.record_departure(database);
+            return Ok(true);
+        }
         // A start that failed may have left a stream without a database.
         let Named { url, file, .. } = &database.name;
         let is_blank = database.capture.has_freed_name() && file.metadata().is_ok_and(|it| it.len() == 0);

@@ -2,6 +2,7 @@
 
 use crate::captures::Captures;
 use crate::error::{Error, Result};
+use crate::files::Running;
 use crate::verdict;
 use axum::Router;
 use axum::http::{StatusCode, header};
@@ -72,6 +73,8 @@ pub(crate) fn serve(listener: TcpListener, captures: Arc<Captures>, waits: Arc<W
 struct Summary {
     databases: usize,
     asleep: usize,
+    files: u64,
+    pending_files: u64,
     pending_commits: u64,
     oldest_pending_s: f64,
     /// The number of databases with each condition.
@@ -83,9 +86,10 @@ impl Summary {
     fn of(captures: &Captures) -> Self {
         let (list, view) = (captures.list(), captures.view());
         let mut summary = Self { databases: list.len(), asleep: view.asleep, ..Self::default() };
+        (summary.files, summary.pending_files) = captures.files.as_ref().map(Running::counts).unwrap_or_default();
         if let Some(failure) = view.failure {
             summary.add_condition(failure.code(), failure.to_string());
-        } else if list.is_empty() {
+        } else if list.is_empty() && summary.files == 0 {
             let Condition { code, message, .. } = Condition::new("database_missing", "the directory has no database");
             summary.add_condition(&code, message);
         }
@@ -97,7 +101,9 @@ impl Summary {
                 summary.add_condition(&code, format!("{}: {message}", database.name.file.display()));
             }
         }
-        if let Some(Condition { code, message, .. }) = view.gap {
+        for Condition { code, message, .. } in
+            view.gap.into_iter().chain(captures.files.as_ref().and_then(Running::condition))
+        {
             summary.add_condition(&code, message);
         }
         summary
@@ -117,6 +123,8 @@ impl Summary {
             ("idle_databases", "Those that sleep until one of their files changes", self.asleep as f64),
             ("pending_commits", "Captured commits that the server lacks", self.pending_commits as f64),
             ("oldest_pending_seconds", "The age of the oldest of them", self.oldest_pending_s),
+            ("files", "Other paths that are stored, with --files", self.files as f64),
+            ("pending_files", "Paths whose latest contents are not", self.pending_files as f64),
             ("gate_held", "Responses that the gate holds now", count(&waits.running)),
             ("gate_waits_total", "Waits of the gate that have ended", count(&waits.ended)),
             ("gate_wait_seconds_total", "Their total time", count(&waits.microseconds) / 1e6),

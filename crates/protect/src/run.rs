@@ -166,10 +166,12 @@ fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
     let failure = captures.view().failure;
     let was_stopped = status.is_none() && !config.command.is_empty();
     assert!(failure.is_some() || !was_stopped, "the program is stopped only for a reason");
-    if databases.is_empty() && failure.is_none() {
+    if databases.is_empty() && failure.is_none() && captures.files.is_none() {
         log!("{} has no database, so nothing was replicated; check its path", config.path.display());
     }
+    let unsent_files = captures.files.as_ref().and_then(|files| files.finish(failure.as_ref()).err());
     let mut ending = Ending { status, ..finish(config, &databases) };
+    ending.errors.splice(..0, unsent_files);
     // The last commits may have been the first to need a claim.
     let reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
     ending.stop_reason = reason.filter(|reason| !ending.errors.contains(reason));

@@ -86,7 +86,7 @@ impl Log<'_> {
     }
 
     /// The objects of a folder, without those that were emptied.
-    async fn names(&self, root: &Root, folder: &str) -> Result<BTreeSet<String>> {
+    pub(super) async fn names(&self, root: &Root, folder: &str) -> Result<BTreeSet<String>> {
         let listed = self.list(&root.folder(folder), None, usize::MAX).await?;
         Ok(listed
             .into_iter()

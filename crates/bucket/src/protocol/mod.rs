@@ -7,6 +7,7 @@ mod audit;
 mod lifecycle;
 mod read;
 mod snapshot;
+mod unlisted;
 mod upkeep;
 mod write;
 
@@ -60,6 +61,10 @@ pub(crate) struct Memory {
     uploaded: BTreeMap<ChunkId, u64>,
     /// The names of the chunks that an interrupted snapshot left.
     leftovers: BTreeSet<String>,
+    /// The root's generation at the last [`Log::find_chunks`], and the generations of the chunks that it found.
+    found: Option<(u64, BTreeMap<ChunkId, u64>)>,
+    /// The same for a listing that stands in for a damaged snapshot.
+    listed: Option<(u64, Arc<unlisted::Generations>)>,
 }
 
 /// A snapshot that has lost its own object, or chunks.

@@ -53,6 +53,9 @@ impl Log<'_> {
             if let Some(damage) = &memory.snapshot_damage {
                 chunks.retain(|id, generation| damage.chunks.get(id) != Some(generation));
             }
+            if let Some((_, found)) = memory.found.as_ref().filter(|(generation, _)| *generation == root.generation) {
+                chunks.extend(found);
+            }
             memory.uploaded.retain(|_, generation| *generation >= root.generation);
             chunks.extend(memory.uploaded.iter().filter(|(_, generation)| **generation == root.generation));
         });
@@ -85,12 +88,25 @@ impl Log<'_> {
     pub async fn chunk(&self, id: ChunkId) -> Result<Vec<u8>> {
         self.with_current_snapshot(async |root| {
             let uploaded = self.recall(root, |memory| memory.uploaded.get(&id).copied()).flatten();
-            let generation = match uploaded.filter(|generation| *generation == root.generation) {
-                Some(generation) => generation,
-                None => *self.snapshot(root).await?.chunks.get(&id).ok_or(Error::NotInSnapshot)?,
+            let listed = match uploaded.filter(|generation| *generation == root.generation) {
+                Some(generation) => Some(generation),
+                None => match self.snapshot(root).await {
+                    Err(error) if error.is_damage() => Some(self.listed_generation(root, id).await?.ok_or(error)?),
+                    snapshot => snapshot?.chunks.get(&id).copied(),
+                },
             };
-            let object = root.object(CHUNKS, &self.chunk_name(generation, id));
-            self.get(&object).await?.ok_or(Error::Missing(object))
+            let object = |generation| root.object(CHUNKS, &self.chunk_name(generation, id));
+            let failure = match listed {
+                None => Error::NotInSnapshot,
+                Some(generation) => match self.get(&object(generation)).await {
+                    Ok(Some(bytes)) => return Ok(bytes),
+                    Ok(None) => Error::Missing(object(generation)),
+                    Err(error) if error.is_damage() => error,
+                    Err(error) => return Err(error),
+                },
+            };
+            // Any process may have uploaded or repaired it since the last manifest.
+            self.get(&object(root.generation)).await?.ok_or(failure)
         })
         .await
     }
@@ -151,10 +167,26 @@ impl Log<'_> {
         if is_repair {
             self.check_snapshot(&root).await?;
         }
+        // Uploads wait for a publication that follows `find_chunks`, so its caller sweeps afterwards.
+        let sweeps_later = self.memory().found.is_some();
+        if sweeps_later { Ok(()) } else { self.sweep_unlisted(&root, &snapshot).await }
+    }
+
+    /// Deletes what the current snapshot has made unnecessary.
+    pub async fn sweep_chunks(&self) -> Result<()> {
+        let root = self.load(self.incarnation).await?.root;
+        let snapshot = self.snapshot(&root).await?;
+        self.sweep_unlisted(&root, &snapshot).await
+    }
+
+    /// `snapshot` is the one that `root` names.
+    async fn sweep_unlisted(&self, root: &Root, snapshot: &Snapshot) -> Result<()> {
+        let Some(Published { name, .. }) = &root.snapshot else { return Ok(()) };
+        let Some(last) = parse_generation(name) else { return Ok(()) };
         let kept =
             BTreeSet::from_iter(snapshot.chunks.iter().map(|(id, generation)| self.chunk_name(*generation, *id)));
-        let is_earlier = |name: &str| parse_generation(name).is_some_and(|generation| generation <= base.generation);
-        self.sweep(&root, CHUNKS, |chunk| is_earlier(chunk) && !kept.contains(chunk)).await?;
-        self.sweep(&root, SNAPSHOTS, |other| is_earlier(other) && other != name).await
+        let is_earlier = |name: &str| parse_generation(name).is_some_and(|generation| generation <= last);
+        self.sweep(root, CHUNKS, |chunk| is_earlier(chunk) && !kept.contains(chunk)).await?;
+        self.sweep(root, SNAPSHOTS, |other| is_earlier(other) && other != name).await
     }
 }

@@ -82,6 +82,9 @@ pub enum DbCommand {
         /// Restore the last commit made by this time, such as "2026-03-01 14:30" (UTC), 2026-03-01T14:30:00+01:00 or "10m ago"; implies --detached
         #[arg(long, value_name = "TIME", value_parser = times::restore_time, conflicts_with = "commit")]
         at: Option<Millis>,
+        /// Of a directory, restore only this file or folder, such as media/a.jpg
+        #[arg(long, value_name = "NAME", conflicts_with = "commit")]
+        only: Option<PathBuf>,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,

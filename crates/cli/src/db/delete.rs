@@ -38,9 +38,13 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
         for member in &subject.members {
             eprintln!("  {}", member.url);
         }
+        if subject.has_files {
+            eprintln!("  and all the other files of {url}");
+        }
         subject.confirm("delete them")?;
     }
-    each::run(&subject, json, &|member, page| database(&member.url, nodes.cloned(), true, page))?;
+    let delete = |url: &str, page: &mut Page| database(url, nodes.cloned(), true, page);
+    each::run_with_files(&subject, json, &|member, page| delete(&member.url, page), Some(&|page| delete(url, page)))?;
     // Last, because they keep other applications away from the databases.
     forget_records(url, Options { nodes: nodes.cloned(), ..Options::default() });
     let starts =

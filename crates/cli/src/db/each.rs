@@ -21,6 +21,19 @@ impl Page {
 
 /// A database that fails does not stop the others.
 pub(super) fn run(subject: &Subject, is_json: bool, command: &dyn Fn(&Member, &mut Page) -> Result<()>) -> Result<()> {
+    run_with_files(subject, is_json, command, None)
+}
+
+/// The part of a command that covers a directory's other files.
+pub(super) type ForFiles<'a> = &'a dyn Fn(&mut Page) -> Result<()>;
+
+/// Like [`run`], and then `files` if the directory has them.
+pub(super) fn run_with_files(
+    subject: &Subject,
+    is_json: bool,
+    command: &dyn Fn(&Member, &mut Page) -> Result<()>,
+    files: Option<ForFiles<'_>>,
+) -> Result<()> {
     let mut pages = Vec::new();
     let mut failures = Vec::new();
     for (index, member) in subject.members.iter().enumerate() {
@@ -46,10 +59,27 @@ pub(super) fn run(subject: &Subject, is_json: bool, command: &dyn Fn(&Member, &m
         }
         pages.push(page.value);
     }
-    if is_json {
-        output::json(&json!({ "databases": pages }))?;
+    let mut all = json!({ "databases": pages });
+    let mut files_result = Ok(());
+    if let Some(files) = files.filter(|_| subject.has_files) {
+        if !is_json {
+            println!();
+            println!("other files:");
+        }
+        let mut page = Page { is_json, value: Value::Null };
+        files_result = files(&mut page);
+        if let Err(error) = &files_result {
+            page.value["error"] = format!("{error:#}").into();
+        }
+        all["files"] = page.value;
     }
-    let Some(&first) = failures.first() else { return Ok(()) };
+    if is_json {
+        output::json(&all)?;
+    }
+    let Some(&first) = failures.first() else { return files_result };
+    if let Err(error) = files_result {
+        eprintln!("highwater: {error:#}");
+    }
     let status = if failures.iter().all(|status| *status == first) { first } else { Status::Failed };
     Err(exit::with(status, format!("the command failed for {} of {} databases", failures.len(), pages.len())))
 }

@@ -1,5 +1,7 @@
 //! The commands that take a file, a directory, or the URL of either.
 
+use super::each::Page;
+use super::files;
 use super::subject::{Member, Prefer, resolve};
 use super::times::Window;
 use super::{absolute, captured, connect_options, directory, each, history, remote, status, verify};
@@ -42,7 +44,14 @@ pub(super) fn history(
     json: bool,
 ) -> Result<()> {
     let subject = resolve(operand, Prefer::Url, nodes)?;
-    each::run(&subject, json, &|member, page| history::list(&member.url, limit, until, connect_options(nodes), page))
+    let database =
+        |member: &Member, page: &mut Page| history::list(&member.url, limit, until, connect_options(nodes), page);
+    each::run_with_files(
+        &subject,
+        json,
+        &database,
+        Some(&|page| files::history(&subject.url, limit, until, nodes, page)),
+    )
 }
 
 pub(super) fn retention(
@@ -84,7 +93,7 @@ pub(super) fn verify(operand: &Operand, url: Option<&str>, nodes: Option<&Nodes>
             remote::verify(&subject, nodes, json)
         };
     }
-    each::run(&subject, json, &|member, page| {
+    let database = |member: &Member, page: &mut Page| {
         let file = file_of(member);
         let url = match url {
             Some(url) if subject.is_directory => stream_url(url, &member.name),
@@ -95,5 +104,11 @@ pub(super) fn verify(operand: &Operand, url: Option<&str>, nodes: Option<&Nodes>
             None => member.url.clone(),
         };
         verify::run(file, &url, connect_options(nodes), page)
-    })
+    };
+    each::run_with_files(
+        &subject,
+        json,
+        &database,
+        Some(&|page| files::verify(&subject, url.unwrap_or(&subject.url), nodes, page)),
+    )
 }

@@ -72,7 +72,7 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         return capture::run(
             &Supervisor::start()?,
             &arguments.flags,
-            highwater_protect::Target::Exec,
+            (highwater_protect::Target::Exec, Default::default()),
             (&arguments.url, &arguments.file),
             &arguments.command,
             options,

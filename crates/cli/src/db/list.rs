@@ -10,6 +10,7 @@ use crate::{nodes, output, response, values};
 use anyhow::{Result, ensure};
 use highwater_api::databases::{Contents, Database, DatabasePage, Point};
 use highwater_client::Nodes;
+use highwater_sqlite::capture::{DirectoryStream, Options};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,10 +40,25 @@ pub struct Below {
     pub databases: Vec<(String, Database)>,
     /// The relative paths of all other streams. A server lists only databases.
     pub other_streams: Option<BTreeSet<String>>,
+    /// The relative paths of the directories whose files are protected. That of the URL itself is empty.
+    pub catalogs: BTreeSet<String>,
+}
+
+impl Below {
+    pub fn has_files(&self) -> bool {
+        self.catalogs.contains("")
+    }
+
+    pub fn is_directory(&self) -> bool {
+        !self.is_database && (self.has_files() || !self.databases.is_empty())
+    }
 }
 
 /// Adds `advice` if a missing stream is the URL of a protected directory, which has no stream although nothing is lost.
 pub(super) fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<Nodes>, advice: &str) -> anyhow::Error {
+    if exit::is(&error, Status::Failed) && is_catalog(url, nodes.as_ref()).unwrap_or(false) {
+        return exit::with(Status::NotFound, format!("not_found: {url} is a directory with its files. {advice}"));
+    }
     let has_databases = || below(url, nodes).is_ok_and(|it| !it.is_database && !it.databases.is_empty());
     if exit::is(&error, Status::NotFound) && has_databases() {
         return exit::with(Status::NotFound, format!("{error}. There are databases below it. {advice}"));
@@ -51,13 +67,41 @@ pub(super) fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<N
 }
 
 pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
+    let mut below = streams_below(url, nodes.clone())?;
+    // A catalog has a database's content type. A server cannot describe it, and a bucket lists its directory's starts.
+    let may_be_catalog = |(name, database): &&(String, Database)| match &below.other_streams {
+        Some(streams) => streams.contains(&format!("{name}{}", DirectoryStream::SUFFIX)),
+        None => database.contents.as_ref().is_none_or(|contents| contents.last.is_none()),
+    };
+    for (name, _) in below.databases.iter().filter(may_be_catalog) {
+        if is_catalog(&super::names::stream_url(url, name), nodes.as_ref())? {
+            below.catalogs.insert(name.clone());
+        }
+    }
+    below.databases.retain(|(name, _)| !below.catalogs.contains(name));
+    if below.is_database && is_catalog(url, nodes.as_ref())? {
+        below.is_database = false;
+        below.catalogs.insert(String::new());
+    }
+    Ok(below)
+}
+
+/// Whether the stream holds a directory's files. The command that reads one reports any lasting failure.
+pub(super) fn is_catalog(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
+    match highwater_protect::files::is_catalog(url, &Options { nodes: nodes.cloned(), ..Options::default() }) {
+        Err(error) if error.is_outage() => Err(exit::with(Status::Later, error.to_string())),
+        found => Ok(found.unwrap_or(false)),
+    }
+}
+
+fn streams_below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
     if bucket::holding(url).is_some() {
         let (databases, other_streams) = bucket_catalog::search(url)?;
         let (own, others): (Vec<_>, Vec<_>) = databases.into_iter().partition(|it| it.path.is_empty());
         let databases =
             others.into_iter().map(|database| (super::names::file_name(&database.path), database)).collect();
         let other_streams = Some(other_streams.iter().map(|path| super::names::file_name(path)).collect());
-        return Ok(Below { is_database: !own.is_empty(), databases, other_streams });
+        return Ok(Below { is_database: !own.is_empty(), databases, other_streams, catalogs: BTreeSet::new() });
     }
     let (server, path) = connect(url, nodes)?;
     let path = path.trim_end_matches('/');
@@ -67,7 +111,7 @@ pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
             format!("{url} names no stream; add a path such as /v1/stream/apps/site"),
         ));
     }
-    let mut below = Below { is_database: false, databases: Vec::new(), other_streams: None };
+    let mut below = Below { is_database: false, databases: Vec::new(), other_streams: None, catalogs: BTreeSet::new() };
     for database in fetch(&server, path)?.into_iter().filter(|database| !database.deleted) {
         below.is_database |= database.path == path;
         let Some(name) = database.path.strip_prefix(path).and_then(|rest| rest.strip_prefix('/')) else { continue };
@@ -151,7 +195,12 @@ pub(super) fn retention_ms(url: &str, nodes: &Nodes) -> Result<Option<u64>> {
 }
 
 pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
-    let databases = described(url, nodes)?;
+    let mut databases = described(url, nodes.clone())?;
+    let root = values::url(url).split("/v1/stream").next().unwrap_or_default().to_owned();
+    databases.retain(|Database { path, error, .. }| {
+        let own = if bucket::holding(url).is_some() { path.clone() } else { crate::addresses::stream_url(path, &root) };
+        error.is_none() || !is_catalog(&own, nodes.as_ref()).unwrap_or(false)
+    });
     if json {
         return output::json(&json!({ "databases": databases }));
     }

@@ -15,7 +15,9 @@ mod dismiss;
 mod each;
 mod everyday;
 mod exec;
+pub(crate) mod files;
 mod follow;
+mod held_push;
 mod history;
 mod list;
 mod local;
@@ -62,16 +64,27 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Push { file, timeout_s, json } => push::run(&absolute(&file)?, timeout_s, client, json),
         DbCommand::Promote { file, json } if file.is_dir() => promote::run_all(&file, json),
         DbCommand::Promote { file, json } => promote::run(&absolute(&file)?, json),
-        DbCommand::Restore { url, file, detached, commit, at, json } => {
-            if protect::is_directory(&file) && commit.is_none() {
+        DbCommand::Restore { url, file, detached, commit, at, only, json } => {
+            if (protect::is_directory(&file) || only.is_some()) && commit.is_none() {
                 match list::below(&url, client.nodes.clone()) {
-                    Ok(mut below) if !below.is_database && !below.databases.is_empty() => {
+                    Ok(mut below) if below.is_directory() => {
                         if bucket::holding(&url).is_some() {
                             bucket_catalog::describe(&url, below.databases.iter_mut().map(|(_, database)| database));
                         }
-                        return restore::directory(&url, below, &file, at, client.nodes.as_ref(), json);
+                        return restore::directory(
+                            &url,
+                            below,
+                            (&file, &only.unwrap_or_default()),
+                            at,
+                            client.nodes.as_ref(),
+                            json,
+                        );
                     }
-                    Err(error) if file.is_dir() => return Err(error),
+                    Err(error) if file.is_dir() || only.is_some() => return Err(error),
+                    Ok(_) if only.is_some() => {
+                        let text = format!("not_found: --only needs a protected directory, and there is none at {url}");
+                        return Err(crate::exit::with(crate::exit::Status::NotFound, text));
+                    }
                     // One database may be restored to a name that ends with a slash.
                     _ => {}
                 }

@@ -5,8 +5,8 @@ use crate::addresses::has_database_extension;
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_client::Nodes;
-use highwater_protect::Target;
 use highwater_protect::supervisor::Supervisor;
+use highwater_protect::{FilesConfig, Target};
 use highwater_sqlite::capture::{CaptureError, DirectoryStream, Options, key_flag, quoted};
 use highwater_sqlite::engine::Layout;
 use std::ffi::OsString;
@@ -25,6 +25,15 @@ pub struct Arguments {
     /// Leave out what matches in the directory: a name at any depth, or a path if it has a slash; can be repeated
     #[arg(long, value_name = "GLOB")]
     exclude: Vec<String>,
+    /// Protect the directory's other files too, and record deletions. Later starts at this URL keep doing so
+    #[arg(long)]
+    files: bool,
+    /// A larger file uploads in the background, and no response waits for it; `all` waits for every file [default: 32MiB]
+    #[arg(long, requires = "files", value_name = "SIZE", value_parser = wait_limit)]
+    files_wait: Option<WaitLimit>,
+    /// Files whose changes no response waits for; can be repeated, and '' matches none [default: *.log]
+    #[arg(long, requires = "files", value_name = "GLOB")]
+    files_log: Vec<String>,
     /// Replicate each file even if it does not continue its stream, as after you restored a backup
     #[arg(long)]
     adopt: bool,
@@ -37,6 +46,31 @@ pub struct Arguments {
     /// The program and its arguments, after --; without one, run until stopped
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
+}
+
+/// `None` for `all`.
+#[derive(Debug, Clone, Copy)]
+struct WaitLimit(Option<u64>);
+
+fn wait_limit(text: &str) -> Result<WaitLimit, String> {
+    if text == "all" {
+        return Ok(WaitLimit(None));
+    }
+    crate::values::size(text).map(|bytes| WaitLimit(Some(bytes))).map_err(|error| format!("{error}; or give `all`"))
+}
+
+impl Arguments {
+    fn files_config(&self) -> FilesConfig {
+        let mut config = FilesConfig::default();
+        config.is_wanted = self.files;
+        if let Some(WaitLimit(bytes)) = self.files_wait {
+            config.wait_bytes = bytes;
+        }
+        if !self.files_log.is_empty() {
+            config.logs.clone_from(&self.files_log);
+        }
+        config
+    }
 }
 
 pub(super) fn is_directory(path: &Path) -> bool {
@@ -76,9 +110,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let options = Options { nodes: arguments.nodes.clone(), adopt: arguments.adopt, timeout, ..Options::default() };
     let is_directory = is_directory(file) || was_directory(url, file, &options)?;
     let target = if is_directory { Target::Directory { excluded: exclude.clone() } } else { Target::File };
-    if matches!(target, Target::File) && !exclude.is_empty() {
-        let text = format!("--exclude needs a directory; end {} with a slash if it is one", file.display());
+    if matches!(target, Target::File) && (arguments.files || !exclude.is_empty()) {
+        let flag = if arguments.files { "--files" } else { "--exclude" };
+        let text = format!("{flag} needs a directory; end {} with a slash if it is one", file.display());
         return Err(exit::with(Status::Wrong, text));
     }
-    capture::run(&supervisor, flags, target, (url, file), command, options)
+    capture::run(&supervisor, flags, (target, arguments.files_config()), (url, file), command, options)
 }

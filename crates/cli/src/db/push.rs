@@ -1,7 +1,7 @@
 //! `highwater db push`: sends a database's pending commits to its stream, and its outbox to the queues.
 
-use super::captured;
 use super::local::disk;
+use super::{captured, held_push};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;
@@ -116,7 +116,10 @@ pub fn send_all(
     if captured::is_captured(file) {
         // What the mirror has is sent even if the file cannot be logged. Sending an outbox would write to the mirror.
         let logged = captured::log_changes(file, false);
-        let pushed = send_commits(&captured::bound(file), timeout, client, progress)?;
+        let pushed = match held_push::root_of(file) {
+            Some(root) => held_push::await_commits(root, &captured::bound(file), timeout)?,
+            None => send_commits(&captured::bound(file), timeout, client, progress)?,
+        };
         return logged.map(|()| Sent { pushed, outbox_messages: 0, outbox_error: None });
     }
     let started = Instant::now();

@@ -1,8 +1,9 @@
 //! `highwater db status`, `retention`, `snapshot` and `verify` for a URL, on a machine that need not have the files.
 
 use super::each::{self, Page};
+use super::files;
 use super::local::disk;
-use super::subject::Subject;
+use super::subject::{Member, Subject};
 use super::times::{Window, show_window};
 use super::{connect_options, history, list, status};
 use crate::exit::{self, Status};
@@ -65,7 +66,7 @@ pub(super) fn status(subject: &Subject, nodes: Option<&Nodes>, json: bool) -> Re
     let options = capture::Options { nodes: nodes.cloned(), ..Default::default() };
     // The key may be limited to the database's own stream.
     let record = record_at(&subject.url, &options).ok().and_then(|stream| stream.read().ok()).unwrap_or_default();
-    each::run(subject, json, &|member, page| {
+    let database = |member: &Member, page: &mut Page| {
         let (database, contents) = described.get(member)?;
         let copy = database.copies.iter().find(|copy| copy.writer);
         let writer = copy.map(|copy| &copy.host).or(record.host.as_ref());
@@ -86,7 +87,8 @@ pub(super) fn status(subject: &Subject, nodes: Option<&Nodes>, json: bool) -> Re
         ];
         rows.extend(database.copies.iter().map(|copy| ("copy", status::describe_copy(copy))));
         output::table(&rows)
-    })
+    };
+    each::run_with_files(subject, json, &database, Some(&|page| files::status(&subject.url, nodes, page)))
 }
 
 pub(super) fn refuse_check() -> anyhow::Error {
@@ -136,7 +138,7 @@ pub(super) fn snapshot(subject: &Subject, yes: bool, nodes: Option<&Nodes>, json
 /// A restore verifies every checksum.
 pub(super) fn verify(subject: &Subject, nodes: Option<&Nodes>, json: bool) -> Result<()> {
     let scratch = scratch_directory()?;
-    each::run(subject, json, &|member, page: &mut Page| {
+    let database = |member: &Member, page: &mut Page| {
         let Restored { lsn, pages, .. } =
             Download::new(&member.url, RestoreMode::Detached, scratch.path(), nodes)?.restored;
         if page.is_json {
@@ -144,5 +146,6 @@ pub(super) fn verify(subject: &Subject, nodes: Option<&Nodes>, json: bool) -> Re
         }
         println!("commit {lsn} can be restored: {pages} pages, and every checksum matches");
         Ok(())
-    })
+    };
+    each::run_with_files(subject, json, &database, Some(&|page| files::verify(subject, &subject.url, nodes, page)))
 }

@@ -1,5 +1,7 @@
 //! Rebuilding a database from its stream, or a directory from the streams below a URL.
 
+use super::capture::failure;
+use super::files;
 use super::list::{Below, explain_directory};
 use super::local::disk;
 use super::privacy::{Privacy, keep_journal_mode};
@@ -69,15 +71,31 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
     Ok(())
 }
 
-/// Restores each database as a plain file. One that fails does not stop the others.
+/// Restores each database as a plain file, and then the other files, at and below `only`. One that fails does not stop the others.
 pub fn directory(
     url: &str,
-    below: Below,
-    root: &Path,
-    at: Option<Millis>,
+    mut below: Below,
+    (root, only): (&Path, &Path),
+    mut at: Option<Millis>,
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
+    let only = only.strip_prefix(".").unwrap_or(only);
+    let mut stored = below.has_files().then(|| files::open(url, nodes)).transpose()?;
+    if let Some((latest, time)) = stored.as_ref().zip(at) {
+        let past = latest.at(time.0).map_err(failure)?;
+        if past.is_none() {
+            eprintln!("highwater: warning: the other files were not protected at that time");
+        }
+        at = past.as_ref().map(|(_, time_ms)| Millis(*time_ms)).or(at);
+        stored = past.map(|(past, _)| past);
+    }
+    for other in below.catalogs.iter().filter(|other| !other.is_empty()) {
+        eprintln!("highwater: warning: {other} has files, which only a restore of its own URL brings back");
+    }
+    below.databases.retain(|(name, _)| {
+        Path::new(name).starts_with(only) && !stored.as_ref().is_some_and(|it| it.is_deleted(name))
+    });
     let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
     let restore_one = |name: &str, file: &Path| -> Result<u64> {
         let parent = file.parent().unwrap_or(root);
@@ -109,10 +127,29 @@ pub fn directory(
             }
         }
     }
-    if json {
-        output::json(&json!({ "databases": results }))?;
+    let databases = below.databases.iter().filter(|(_, database)| existed(database, at));
+    let databases = Vec::from_iter(databases.map(|(name, _)| name.as_str()));
+    let report = stored.map(|stored| stored.restore(root, only, &databases)).transpose().map_err(failure)?;
+    let mut page = json!({ "databases": results });
+    if let Some(report) = &report {
+        files::print_problems(report);
+        page["files"] = serde_json::to_value(report)?;
     }
+    if json {
+        output::json(&page)?;
+    } else if let Some(report) = &report {
+        println!("{} holds {} other path(s)", root.display(), report.paths.saturating_sub(report.problems.len()));
+    }
+    let report = report.unwrap_or_default();
     match (failed, below.databases.len()) {
+        _ if !only.as_os_str().is_empty() && databases.is_empty() && report.paths == 0 => {
+            let text = format!("not_found: {url} has no {}. If it was deleted, add --at", only.display());
+            Err(exit::with(Status::NotFound, text))
+        }
+        (0, _) if !report.problems.is_empty() || !report.pending.is_empty() => {
+            let count = report.problems.len() + report.pending.len();
+            Err(exit::with(Status::Partly, format!("{count} path(s) were not restored, or only in an earlier version")))
+        }
         (0, _) => Ok(()),
         (failed, all) if failed == all => Err(exit::with(Status::Failed, "no database was restored")),
         (failed, all) => Err(exit::with(Status::Partly, format!("{failed} of {all} databases were not restored"))),

@@ -30,6 +30,8 @@ pub(super) struct Subject {
     /// Empty for a path that has no stream, or whose databases share no URL.
     pub url: String,
     pub is_directory: bool,
+    /// The directory's other files are protected too.
+    pub has_files: bool,
     /// The databases of a directory, or the one database. That need not exist: the command says what is wrong with it.
     pub members: Vec<Member>,
 }
@@ -80,7 +82,10 @@ fn at_path(path: &Path) -> Result<Subject> {
     let mut urls = members.iter().map(|member| member.url.strip_suffix(&stream_url("", &member.name)));
     let first = urls.next().flatten();
     let shared = if urls.all(|url| url == first) { first } else { None };
-    Ok(Subject { path: Some(root), url: shared.unwrap_or_default().to_owned(), is_directory: true, members })
+    let files_url = highwater_protect::files::Status::of(&root).map(|status| status.url);
+    let has_files = files_url.is_some();
+    let url = files_url.unwrap_or_else(|| shared.unwrap_or_default().to_owned());
+    Ok(Subject { path: Some(root), url, is_directory: true, has_files, members })
 }
 
 fn url_of(file: &Path) -> String {
@@ -92,13 +97,14 @@ fn at_url(url: &str, options: &Options) -> Result<Option<Subject>> {
     bucket::check(url)?;
     // Before the listing, which a key for one stream may not read.
     match holds_database(url, options).map_err(exit::of(CaptureError::code)) {
+        Ok(true) if list::is_catalog(url, options.nodes.as_ref())? => {}
         Ok(true) => return Ok(Some(Subject::database(None, url.to_owned()))),
         Err(error) if exit::is(&error, Status::Later) => return Err(error),
         Ok(false) | Err(_) => {}
     }
     let mut listing = match list::below(url, options.nodes.clone()) {
         Ok(below) if below.is_database => return Ok(Some(Subject::database(None, url.to_owned()))),
-        Ok(below) if !below.databases.is_empty() => capture::listing(below),
+        Ok(below) if below.is_directory() => capture::listing(below),
         Err(error) if exit::is(&error, Status::Later) => return Err(error),
         Err(error) if exit::is(&error, Status::Wrong) && bucket::holding(url).is_some() => return Err(error),
         Ok(_) | Err(_) => return Ok(None),
@@ -111,13 +117,20 @@ fn at_url(url: &str, options: &Options) -> Result<Option<Subject>> {
     }
     let member = |name: String| Member { url: stream_url(url, &name), name, file: None };
     let members = Vec::from_iter(listing.databases.into_iter().map(member));
-    Ok((!members.is_empty()).then(|| Subject { path: None, url: url.to_owned(), is_directory: true, members }))
+    let has_files = listing.catalogs.contains("");
+    Ok((has_files || !members.is_empty()).then(|| Subject {
+        path: None,
+        url: url.to_owned(),
+        is_directory: true,
+        has_files,
+        members,
+    }))
 }
 
 impl Subject {
     fn database(path: Option<PathBuf>, url: String) -> Self {
         let members = vec![Member { name: String::new(), url: url.clone(), file: path.clone() }];
-        Self { path, url, is_directory: false, members }
+        Self { path, url, is_directory: false, has_files: false, members }
     }
 
     /// For a command that changes a stream and leaves the files alone, which a path would not suggest.

@@ -94,7 +94,7 @@ async fn wait_and_release(round: Vec<Held>, captures: Arc<Captures>, timeout: Du
 
 fn release(round: Vec<Held>, captures: &Captures) {
     static NO_DATABASE: Once = Once::new();
-    if !NO_DATABASE.is_completed() && captures.is_empty() {
+    if !NO_DATABASE.is_completed() && captures.is_empty() && captures.files.is_none() {
         let text = "database_missing: the program responds, but the directory has no database yet; check its path";
         NO_DATABASE.call_once(|| log!("{text}"));
     }

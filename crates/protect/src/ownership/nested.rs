@@ -39,6 +39,7 @@ pub fn owners_below(url: &str, listing: &Listing, options: &Options) -> std::res
         listing.other_streams.as_ref().is_none_or(|streams| streams.contains(&format!("{name}{suffix}")))
     };
     let folders = listing.databases.iter().flat_map(|name| name.match_indices('/').map(|(at, _)| &name[..at]));
+    let folders = folders.chain(listing.catalogs.iter().map(String::as_str).filter(|name| !name.is_empty()));
     let folders = BTreeSet::from_iter(folders.filter(|name| may_have(name, DirectoryStream::SUFFIX)));
     let files = listing.databases.iter().map(String::as_str).filter(|name| may_have(name, WriterStream::SUFFIX));
     let candidates = Vec::from_iter(folders.iter().copied().chain(files));

@@ -97,6 +97,23 @@ pub fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) -> io::Re
     action(format!("/proc/self/fd/{}", directory.as_raw_fd()).as_ref())
 }
 
+/// Also for a bind mount, which keeps its device.
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+    let found = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+    match found {
+        Ok(found) if found.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
+            found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+        }
+        _ => super::portable::is_mount_point(path),
+    }
+}
+
+/// Makes everything durable that was written to the file system of `path`.
+pub(crate) fn sync_file_system(path: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(fs::File::open(path)?)?)
+}
+
 /// Reports changed paths. The kernel queues a change before the call that makes it returns.
 pub(crate) struct Watcher {
     events: OwnedFd,
@@ -120,6 +137,9 @@ impl Watcher {
             // The application's own folder may have become a capture folder too, and its writes stay watched.
             Watch::Entries => entries | WatchFlags::MASK_ADD,
             Watch::EntriesAndWrites => entries | WatchFlags::MODIFY,
+            Watch::Everything => {
+                entries | WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::ONLYDIR | WatchFlags::EXCL_UNLINK
+            }
             Watch::NextChange => WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::MOVE_SELF | WatchFlags::ONESHOT,
         };
         let descriptor = inotify::add_watch(&self.events, path, flags | WatchFlags::DONT_FOLLOW)?;

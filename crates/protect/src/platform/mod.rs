@@ -18,6 +18,8 @@ pub(crate) enum Watch {
     Entries,
     /// Also each write to one of them.
     EntriesAndWrites,
+    /// Also each change of an entry's mode, owner or times.
+    Everything,
     /// A file, once: when it is written, renamed or deleted, or gets another mode.
     NextChange,
 }

@@ -93,8 +93,9 @@ fn require_databases(config: &Config, catalog: &dyn Catalog, named: &[Named]) ->
         }
     }
     let listing = outlast(&config.url, config.options.timeout, || catalog.list(&config.url))?;
-    let has_database =
-        listing.is_database || listing.databases.iter().any(|name| !is_excluded(excluded, name.as_ref()));
+    let has_database = listing.is_database
+        || listing.catalogs.contains("")
+        || listing.databases.iter().any(|name| !is_excluded(excluded, name.as_ref()));
     if has_database { Ok(()) } else { Err(empty::must_exist(&config.url, &config.path)) }
 }
 

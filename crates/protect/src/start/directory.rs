@@ -5,6 +5,7 @@ use super::{Planned, Start, clashes, empty};
 use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
+use crate::files::{Disk, Opening, Remembered};
 use crate::member::Directory;
 use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
@@ -49,6 +50,8 @@ pub(super) struct DirectoryStart<'a> {
     pub start: &'a Start<'a>,
     pub directory: &'a Directory,
     pub tree: &'a mut Tree<OsFiles>,
+    /// Set if its other files are protected too.
+    pub files: &'a mut Option<Opening>,
 }
 
 impl DirectoryStart<'_> {
@@ -57,7 +60,8 @@ impl DirectoryStart<'_> {
         let Self { start, directory, .. } = self;
         let url = &directory.ownership.url;
         let named = BTreeSet::from_iter(planned.iter().map(|it| it.name.file.clone()));
-        let mut found = self.tree.scan(&|file| named.contains(file))?;
+        let remembered = Remembered::load(&directory.root);
+        let mut found = self.tree.scan(&|file| named.contains(file) || remembered.is_plain_file(file))?;
         found.captured.retain(|file| !named.contains(file) && !self.tree.is_excluded(file));
         let timeout = if found.captured.is_empty() { start.config.options.timeout } else { Duration::ZERO };
         let listed = match self.list(&found.databases | &found.captured, &named, timeout) {
@@ -72,17 +76,25 @@ impl DirectoryStart<'_> {
         let is_listed = listed.is_some();
         let mut files = listed.unwrap_or_default();
         let transfers = self.check_ownership(is_listed, !files.is_empty())?;
+        self.look_at_files(remembered, is_listed)?;
+        let local = found.databases.clone();
         // If the server is new, capture's copy may be the last one.
         files.extend(found.captured.iter().chain(&transfers).filter(|file| !self.tree.is_foreign(file)).cloned());
         // A damaged database is restored, and so is covered.
         found.uncovered.retain(|path, _| !files.contains(path));
         files.extend(self.tree.account(&BTreeSet::new(), found));
         files.retain(|file| !named.contains(file));
+        let chosen = self.files.as_mut().map(|opening| opening.choose_databases(&mut files, &local));
+        let successors = chosen.transpose()?.unwrap_or_default();
         clashes::resolve(&mut files, directory, &start.config.options)?;
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
+        for it in &mut planned {
+            it.is_successor = successors.contains(&it.name.file);
+        }
         start.start_all(planned)?;
 
         if !start.databases().iter().any(|database| database.name.is_in_directory())
+            && !self.files.as_ref().is_some_and(Opening::has_stored_files)
             && let Some(objection) = empty::objection(start.catalog, start.config, (url, &directory.root), false)?
         {
             return Err(objection);
@@ -95,7 +107,28 @@ impl DirectoryStart<'_> {
         if is_listed {
             self.claim(&stream)?;
         }
+        if let Some(opening) = self.files {
+            let mut databases = start.databases();
+            databases.retain(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
+            opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect())?;
+        }
         Ok(stream)
+    }
+
+    /// Precedes the start of any database, whose commits must then wait for their files.
+    fn look_at_files(&mut self, remembered: Remembered, is_listed: bool) -> Result<()> {
+        let Directory { root, excluded, ownership, .. } = self.directory;
+        let config = self.start.config;
+        if !config.files.is_wanted && !self.tree.has_catalog && !remembered.had_files_at(&ownership.url) {
+            return Ok(());
+        }
+        let disk = Disk { root: root.clone(), excluded: excluded.clone(), foreign: self.tree.foreign.clone() };
+        let opening =
+            Opening::look(config, &ownership.url, disk, remembered, is_listed.then_some(self.tree.has_catalog))?;
+        self.start.launcher.registry.files.get_or_init(|| opening.barrier.clone());
+        self.tree.has_catalog = true;
+        *self.files = Some(opening);
+        Ok(())
     }
 
     /// Litestream names its replicas freely, so nothing shows whether each has been restored to a file here.
@@ -123,10 +156,19 @@ impl DirectoryStart<'_> {
             Err(error @ (Error::WrongDeployment(_) | Error::Usage(_))) => return Err(error),
             Err(error) => log!("warning: another machine with this directory may not notice this start: {error}"),
         }
+        if let Some(opening) = self.files {
+            opening.claim()?;
+        }
         // Another machine may have created databases while this one was starting, or confirmed the first commit of a
         // stream that had none to claim. It confirms no later one, because it is fenced.
         let started = BTreeSet::from_iter(self.start.databases().iter().map(|database| database.name.file.clone()));
         let mut later = self.list(BTreeSet::new(), &started, self.start.config.options.timeout)?;
+        if self.tree.has_catalog && self.files.is_none() {
+            return Err(Error::Unavailable(
+                "unavailable: another start has just added --files to this URL; start again".to_owned(),
+            ));
+        }
+        later.retain(|file| !self.files.as_ref().is_some_and(|opening| opening.is_deleted(file)));
         // A name that is a database now is no folder, and the reverse.
         later.retain(|file| !started.iter().any(|other| other.starts_with(file) || file.starts_with(other)));
         self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?)
@@ -164,6 +206,7 @@ impl DirectoryStart<'_> {
             let text = format!("{url} is one database, so PATH must be its file. A directory needs another URL");
             return Err(Error::Usage(text));
         }
+        self.tree.has_catalog |= listing.catalogs.contains("");
         let mut files = BTreeSet::from_iter(listing.databases.iter().map(|name| root.join(name)));
         files.retain(|file| !known.contains(file) && !self.tree.is_excluded(file) && !self.tree.is_foreign(file));
         let names = files.union(&local).filter_map(|file| self.tree.relative(file).to_str());
@@ -196,7 +239,7 @@ impl DirectoryStart<'_> {
             if transfers.contains(file) {
                 objection = empty::objection(self.start.catalog, self.start.config, (&name.url, file), true)?;
             }
-            planned.push(Planned { name, objection, is_listed });
+            planned.push(Planned { name, objection, is_listed, is_successor: false });
         }
         Ok(planned)
     }

@@ -11,6 +11,7 @@ pub(crate) use checks::{Checked, check};
 
 use crate::config::{Catalog, Config};
 use crate::error::{Error, Result};
+use crate::files::Opening;
 use crate::member::{Database, Launch, Launcher, Named};
 use crate::ownership::{Nesting, Ownership};
 use crate::pool;
@@ -33,6 +34,7 @@ const AWAKE_MAX: usize = 32;
 pub(crate) struct Ready {
     pub tree: Option<Tree<OsFiles>>,
     pub stream: Option<DirectoryStream>,
+    pub files: Option<Opening>,
     pub ownerships: Vec<Arc<Ownership>>,
 }
 
@@ -43,6 +45,8 @@ struct Planned {
     objection: Option<Error>,
     /// Its stream is known to belong to no other application.
     is_listed: bool,
+    /// It is new, and its stream holds a database that was deleted.
+    is_successor: bool,
 }
 
 struct Start<'a> {
@@ -64,8 +68,9 @@ pub(crate) fn run(
     let start = Start { config, catalog, launcher, ownerships: &ownerships, entered: OnceLock::new() };
     let planned = named.into_iter().map(|name| start.plan_named(name)).collect::<Result<_>>()?;
     let mut stream = None;
+    let mut files = None;
     if let Some((directory, tree)) = directory.as_ref().zip(tree.as_mut()) {
-        stream = Some(DirectoryStart { start: &start, directory, tree }.run(planned)?);
+        stream = Some(DirectoryStart { start: &start, directory, tree, files: &mut files }.run(planned)?);
     } else {
         start.start_all(planned)?;
         start.enter()?;
@@ -82,7 +87,10 @@ pub(crate) fn run(
         let all = Vec::from_iter(found.iter().map(|database| database.capture.started()));
         announce(&directory.root, &summary::of_directory(&all, &directory.ownership.url), &directory.ownership);
     }
-    Ok(Ready { tree, stream, ownerships })
+    if let Some(files) = &files {
+        files.announce();
+    }
+    Ok(Ready { tree, stream, files, ownerships })
 }
 
 fn announce(path: &Path, summary: &str, ownership: &Ownership) {
@@ -103,7 +111,7 @@ impl Start<'_> {
             let is_transfer = record.transfers.contains(&name.relative);
             objection = empty::objection(self.catalog, self.config, (&name.url, &name.file), is_transfer)?;
         }
-        Ok(Planned { name, objection, is_listed: true })
+        Ok(Planned { name, objection, is_listed: true, is_successor: false })
     }
 
     /// Records this start at its URLs, once. A start that is refused must not mark them.
@@ -142,9 +150,10 @@ impl Start<'_> {
     }
 
     fn decide(&self, planned: Planned, starts_asleep: bool) -> Result<(Launch, PendingStart)> {
-        let Planned { name, objection, is_listed } = planned;
+        let Planned { name, objection, is_listed, is_successor } = planned;
         self.make_room_for_adoption(&name);
-        let (launch, options, mut setup) = self.launcher.prepare(name, is_listed);
+        let (launch, mut options, mut setup) = self.launcher.prepare(name, is_listed);
+        options.adopt |= is_successor;
         let name = &launch.name;
         setup.skips_missing = name.is_in_directory() || objection.is_some();
         setup.starts_asleep = name.is_in_directory() && starts_asleep;

@@ -23,6 +23,9 @@ pub(super) const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 pub(crate) const CAPTURE_SUFFIX: &str = "-capture";
 pub(super) const EXTENSION_SUFFIX: &str = "-highwater";
 pub(crate) const DIRECTORY_RECORD: &str = "directory.json";
+/// Highwater's own folder in a directory whose files are protected, and the file by which that is known.
+pub(crate) const PRIVATE_FOLDER: &str = ".highwater";
+pub(crate) const PRIVATE_RECORD: &str = "files.json";
 /// What capture keeps in its folder, besides its mirror and unfinished files (`docs/formats/capture.md`).
 const CAPTURE_FILES: [&str; 7] =
     ["state.json", "versions", "versions.old", "history", "lock", "flush", DIRECTORY_RECORD];
@@ -140,7 +143,7 @@ fn classify(header: &[u8], file_bytes: u64, has_journal: impl FnOnce() -> bool) 
 }
 
 /// The database whose capture folder this is. An application's own folder can have such a name too.
-pub(super) fn captured_by(files: &impl Files, folder: &Path) -> Option<PathBuf> {
+pub(crate) fn captured_by(files: &impl Files, folder: &Path) -> Option<PathBuf> {
     let file = without_suffix(folder, CAPTURE_SUFFIX)?;
     let has = |name| files.exists(&folder.join(name));
     let has_state = has("state.json") && (has("lock") || active(Bug::ProtectTrustsFolderName));
@@ -148,7 +151,7 @@ pub(super) fn captured_by(files: &impl Files, folder: &Path) -> Option<PathBuf> 
 }
 
 /// Whether capture uses this name in its folder. Anything else there is the application's.
-pub(super) fn is_captures_name(name: &OsStr) -> bool {
+pub(crate) fn is_captures_name(name: &OsStr) -> bool {
     let name = name.to_str().unwrap_or_default();
     let mut suffixes = SQLITE_SUFFIXES.iter().chain(&[EXTENSION_SUFFIX]);
     let stem = suffixes.find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
@@ -156,12 +159,17 @@ pub(super) fn is_captures_name(name: &OsStr) -> bool {
 }
 
 /// The database for which the extension, or a restore, keeps this folder.
-pub(super) fn bound_by(files: &impl Files, folder: &Path) -> Option<PathBuf> {
+pub(crate) fn bound_by(files: &impl Files, folder: &Path) -> Option<PathBuf> {
     let file = without_suffix(folder, EXTENSION_SUFFIX)?;
     let has = |name| files.exists(&folder.join(name));
     let has_log = files.kind(&folder.join("log")).is_ok_and(|kind| kind == Kind::Directory);
     let is_bound = may_exist(files, &folder.join("meta")) && (has_log || has("lock") || files.exists(&file));
     (is_bound || (has_log && has("lock"))).then_some(file)
+}
+
+/// Whether `protect --files` keeps this folder. The databases that it has set aside there are not the program's.
+pub(super) fn is_files_folder(files: &impl Files, folder: &Path) -> bool {
+    folder.ends_with(PRIVATE_FOLDER) && files.exists(&folder.join(PRIVATE_RECORD))
 }
 
 /// A path that cannot be examined counts, so that its error is shown.
@@ -174,7 +182,7 @@ pub(crate) fn has_stream(files: &impl Files, file: &Path) -> bool {
     ["-capture/mirror-highwater/meta", "-highwater/meta"].iter().any(|meta| may_exist(files, &with_suffix(file, meta)))
 }
 
-pub(super) fn is_gone(error: &io::Error) -> bool {
+pub(crate) fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 

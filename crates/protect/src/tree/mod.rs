@@ -42,6 +42,8 @@ pub(crate) struct Tree<F> {
     pub freed: BTreeSet<PathBuf>,
     /// The header with which each [unsupported](Uncovered::Unsupported) database was found.
     headers: BTreeMap<PathBuf, Vec<u8>>,
+    /// The catalog covers what is no database.
+    pub has_catalog: bool,
     recheck_turn: usize,
     /// The entries of the root that the log has named for their plain files.
     named: BTreeSet<String>,
@@ -62,6 +64,7 @@ impl<F: Files> Tree<F> {
             revisited: BTreeSet::new(),
             freed: BTreeSet::new(),
             headers: BTreeMap::new(),
+            has_catalog: false,
             recheck_turn: 0,
             named: BTreeSet::new(),
             plain_warnings: 0,
@@ -213,7 +216,7 @@ impl<F: Files> Tree<F> {
 
     /// Names each entry of the root once, until the limit. `db status` has the whole list.
     fn warn_of_plain_files(&mut self, uncovered: &BTreeMap<PathBuf, Uncovered>) {
-        if self.plain_warnings >= NAMES_MAX {
+        if self.has_catalog || self.plain_warnings >= NAMES_MAX {
             return;
         }
         // Most of those are about to become databases.
@@ -222,7 +225,10 @@ impl<F: Files> Tree<F> {
         let entries = BTreeSet::from_iter(plain.map(|(path, _)| first_entry(self.relative(path))));
         let new = Vec::from_iter(entries.difference(&self.named).cloned());
         if !new.is_empty() {
-            log!("warning: only SQLite databases are replicated. Back up the other files yourself: {}", names(&new));
+            log!(
+                "warning: only SQLite databases are replicated. Add --files, or back up the other files yourself: {}",
+                names(&new)
+            );
             self.plain_warnings += 1;
             self.named.extend(new);
         }

@@ -72,6 +72,10 @@ impl<F: Files> Walk<'_, F> {
             || WAL_SUFFIXES.iter().any(is_members_wal)
             || is_excluded(self.excluded, path.strip_prefix(self.root).unwrap_or(path))
             || self.is_private(path)
+            || path
+                .ancestors()
+                .take_while(|it| self.is_below_root(it))
+                .any(|it| classify::is_files_folder(self.files, it))
     }
 
     /// Whether it is one of Highwater's files in the folder beside a database.

@@ -24,6 +24,7 @@ pub(crate) fn listing(below: list::Below) -> Listing {
     let mut listing = Listing::default();
     listing.is_database = below.is_database;
     listing.databases = below.databases.into_iter().map(|(name, _)| name).collect();
+    listing.catalogs = below.catalogs;
     listing.other_streams = below.other_streams;
     listing
 }

@@ -11,7 +11,7 @@ use super::bucket;
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_protect::supervisor::Supervisor;
-use highwater_protect::{Config, Ending, Error, Target};
+use highwater_protect::{Config, Ending, Error, FilesConfig, Target};
 use highwater_sqlite::capture::Options;
 use std::ffi::OsString;
 use std::path::Path;
@@ -29,7 +29,7 @@ const LOCKED_HINT: &str = "the command failed before its first commit. If it rep
 pub fn run(
     supervisor: &Supervisor,
     arguments: &Arguments,
-    target: Target,
+    (target, files): (Target, FilesConfig),
     (url, path): (&str, &Path),
     command: &[OsString],
     options: Options,
@@ -39,6 +39,7 @@ pub fn run(
     config.url = url.to_owned();
     config.path = path.to_owned();
     config.target = target;
+    config.files = files;
     config.command = command.to_vec();
     config.options = Options { report: report::printer(), ..options };
     arguments.configure(&mut config);

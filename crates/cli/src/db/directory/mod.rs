@@ -31,7 +31,7 @@ fn inventory(directory: &Path) -> Result<Inventory> {
     let inventory = Inventory::of(directory)?;
     // In a protected directory, the verdict names such a folder.
     require_listed(inventory.uncovered.iter().filter(|(path, _)| !inventory.gaps.contains(*path)))?;
-    if inventory.replicated.is_empty() {
+    if inventory.replicated.is_empty() && inventory.files.is_none() {
         let text = format!("no database below {} is bound to a stream", directory.display());
         return Err(exit::with(Status::NotFound, text));
     }

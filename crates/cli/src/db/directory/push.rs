@@ -1,6 +1,7 @@
 //! `highwater db push` for a directory.
 
 use super::{complete_inventory, error_json};
+use crate::db::held_push;
 use crate::db::local::disk;
 use crate::db::push::{self, Sent};
 use crate::db::{captured, status};
@@ -30,6 +31,9 @@ struct Turn {
 /// Sends what each database has pending. One that fails does not stop the others.
 pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, json: bool) -> Result<()> {
     let inventory = complete_inventory(directory)?;
+    if let Some(root) = held_push::root_of(&directory.canonicalize()?) {
+        held_push::await_files(root, timeout_s.map(Duration::from_secs))?;
+    }
     let new = Vec::from_iter(inventory.without_stream().cloned());
     let files = inventory.replicated;
     if let Some(first) = new.first()

@@ -65,6 +65,7 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
         let entry = |(path, reason): &(&Path, Uncovered)| json!({ "path": path.display().to_string(), "reason": reason, "fails_check": inventory.gaps.contains(*path) });
         output::json(&json!({
             "databases": Vec::from_iter(rows.iter().map(|row| &row.page)),
+            "files": inventory.files,
             "protected": reason.is_none(),
             "unprotected_reason": reason,
             "uncovered": Vec::from_iter(uncovered.iter().take(ENTRIES_MAX).map(entry)),
@@ -76,6 +77,9 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
             if has_others { "every database that has a stream is protected" } else { "every database is protected" };
         println!("{}", reason.as_deref().unwrap_or(protected));
         print_databases(&rows)?;
+        if let Some(files) = &inventory.files {
+            print_files(files);
+        }
         print_uncovered(&uncovered);
     }
     match (rows.iter().filter(|row| row.is_unreadable).count(), reason) {
@@ -90,6 +94,9 @@ fn unprotected_reason(rows: &[Row], inventory: &Inventory) -> Option<String> {
     if let Some((file, reason)) = unprotected.first() {
         let (count, all) = (unprotected.len(), rows.len());
         return Some(format!("{count} of {all} database(s) are not protected, such as {}: {reason}", file.display()));
+    }
+    if let Some(condition) = inventory.files.as_ref().and_then(|files| files.condition.as_ref()) {
+        return Some(format!("the other files are not protected: {condition}"));
     }
     let gap = inventory.gaps.first()?;
     Some(format!("not protected: {}", verdict::of_gap(gap, inventory.uncovered[gap]).message))
@@ -112,6 +119,16 @@ fn print_databases(rows: &[Row]) -> Result<()> {
     output::table(&lines)?;
     println!("{} database(s), {troubled} with unsent work or an error", rows.len());
     Ok(())
+}
+
+fn print_files(files: &highwater_protect::files::Status) {
+    println!("{} other path(s) are stored, and {} are pending", files.paths, files.pending_count);
+    for name in &files.pending {
+        println!("  {name} is pending");
+    }
+    if let Some(lost) = &files.lost {
+        println!("a start has set files aside in {lost}");
+    }
 }
 
 fn print_uncovered(uncovered: &[(&Path, Uncovered)]) {

@@ -2,7 +2,9 @@
 
 mod records;
 
+use super::capture::failure;
 use super::capture::report;
+use super::files;
 use super::local::disk;
 use super::names::stream_url;
 use super::privacy::Privacy;
@@ -76,6 +78,10 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     for one in &moves {
         one.require_free_destination(scratch.path())?;
     }
+    let catalogs = plan_files(from, to, &nodes)?;
+    for one in &catalogs {
+        one.require_free_catalog()?;
+    }
     if !arguments.yes {
         eprintln!(
             "This closes {from} for good. Its application confirms no write until you start it with the new URL."
@@ -91,6 +97,10 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         let is_new = list::below(to, Some(nodes.clone()))?.databases.is_empty();
         for url in [Some(from), is_new.then_some(to)].into_iter().flatten() {
             DirectoryStream::new(url, &options).and_then(|it| it.claim()).map_err(exit::of(CaptureError::code))?;
+        }
+        // First, so that the old machine sends no further commit that names a new file.
+        for one in &catalogs {
+            one.move_files().with_context(|| format!("the files of {} were not moved; {UNFINISHED}", one.from))?;
         }
         moves = plan(from, to, &nodes)?;
     }
@@ -121,11 +131,17 @@ fn plan<'a>(from: &str, to: &str, nodes: &'a Nodes) -> Result<Vec<Move<'a>>> {
     if below.is_database {
         return Ok(vec![Move { from: from.to_owned(), to: to.to_owned(), nodes }]);
     }
-    if below.databases.is_empty() {
+    if below.databases.is_empty() && below.catalogs.is_empty() {
         return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {from}")));
     }
     let names = below.databases.iter();
     Ok(names.map(|name| Move { from: stream_url(from, name), to: stream_url(to, name), nodes }).collect())
+}
+
+fn plan_files<'a>(from: &str, to: &str, nodes: &'a Nodes) -> Result<Vec<Move<'a>>> {
+    let (below, _) = records::covered(from, &files::options(Some(nodes)))?;
+    let url = |base, name| stream_url(base, name).trim_end_matches('/').to_owned();
+    Ok(below.catalogs.iter().map(|name| Move { from: url(from, name), to: url(to, name), nodes }).collect())
 }
 
 /// The hash of a database file without its header.
@@ -133,6 +149,17 @@ fn contents(file: &Path) -> Result<blake3::Hash> {
     let mut file = File::open(file)?;
     file.seek(SeekFrom::Start(HEADER_BYTES))?;
     Ok(blake3::Hasher::new().update_reader(file)?.finalize())
+}
+
+fn close(old: &Stream, before: &highwater_client::Head) -> Result<()> {
+    let incarnation = Some(before.incarnation);
+    // A server lets only an owner close a database's stream, so the request is also a claim.
+    let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch: LAST_EPOCH, seq: 0 });
+    let close = Append { body: &[], content_type: CONTENT_TYPE, incarnation, key, close: true };
+    if !before.closed {
+        into_result(old, old.append(&close).1)?;
+    }
+    Ok(())
 }
 
 impl Move<'_> {
@@ -182,6 +209,34 @@ impl Move<'_> {
         Err(exit::with(Status::Failed, text))
     }
 
+    fn has_moved_files(&self) -> Result<bool> {
+        let stored =
+            highwater_protect::files::Stored::open(&self.to, &files::options(Some(self.nodes))).map_err(failure)?;
+        Ok(stored.is_some_and(|stored| !stored.is_new()))
+    }
+
+    /// The destination may hold files only if an earlier run of this move can have put them there.
+    fn require_free_catalog(&self) -> Result<()> {
+        if self.has_moved_files()? && !fetch_head(&self.old_stream()?)?.closed {
+            return Err(exit::with(
+                Status::Failed,
+                format!("not_empty: {} already holds files; nothing was moved", self.to),
+            ));
+        }
+        Ok(())
+    }
+
+    fn move_files(&self) -> Result<()> {
+        let old = self.old_stream()?;
+        close(&old, &fetch_head(&old)?)?;
+        if !self.has_moved_files()? {
+            let stored = files::open(&self.from, Some(self.nodes))?;
+            stored.copy_to(&self.to).map_err(failure)?;
+            eprintln!("{} other path(s) have moved to {}", stored.contents().paths, self.to);
+        }
+        Ok(())
+    }
+
     fn perform(&self, scratch: &Path) -> Result<()> {
         let old = self.old_stream()?;
         let before = fetch_head(&old)?;
@@ -194,13 +249,7 @@ impl Move<'_> {
         } else {
             None
         };
-        let incarnation = Some(before.incarnation);
-        // A server lets only an owner close a database's stream, so the request is also a claim.
-        let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch: LAST_EPOCH, seq: 0 });
-        let close = Append { body: &[], content_type: CONTENT_TYPE, incarnation, key, close: true };
-        if !before.closed {
-            into_result(&old, old.append(&close).1)?;
-        }
+        close(&old, &before)?;
         // The old owner may have confirmed more writes until now.
         if fetch_head(&old)?.next != before.next && self.has_commit(&self.from)? {
             drop(copy.take());

@@ -11,12 +11,19 @@ use std::path::Path;
 /// What a move of `url` covers, and the other protected directories below it that stay. If there is nothing else, the
 /// URL is only their common prefix, and they all move.
 pub(super) fn covered(url: &str, options: &Options) -> Result<(Listing, Vec<String>)> {
-    let listing = capture::listing(list::below(url, options.nodes.clone())?);
+    let mut listing = capture::listing(list::below(url, options.nodes.clone())?);
+    for directory in &listing.catalogs {
+        let stored = crate::db::files::open(&stream_url(url, directory), options.nodes.as_ref())?;
+        let is_deleted =
+            |name: &Path| name.strip_prefix(directory).is_ok_and(|it| stored.is_deleted(&it.to_string_lossy()));
+        listing.databases.retain(|name| !is_deleted(name.as_ref()));
+    }
     let owners = owners_below(url, &listing, options).map_err(capture::failure)?;
     let others = Vec::from_iter(owners.into_iter().filter(|owner| owner.is_directory).map(|owner| owner.name));
     let mut own = listing.clone();
     own.databases.retain(|name| !others.iter().any(|other| Path::new(name).starts_with(other)));
-    Ok(if own.databases.is_empty() { (listing, Vec::new()) } else { (own, others) })
+    own.catalogs.retain(String::is_empty);
+    Ok(if own.databases.is_empty() && own.catalogs.is_empty() { (listing, Vec::new()) } else { (own, others) })
 }
 
 /// Must precede the close of any stream. A start at the new URL is then refused, instead of running on nothing.

@@ -2,7 +2,9 @@
 //!
 //! It stores no progress. A database that has the wanted contents is skipped, so the same command resumes.
 
+use super::files::Files;
 use super::{explain_jobs, explain_window, progress};
+use crate::db::capture::failure;
 use crate::db::list::Described;
 use crate::db::local::disk;
 use crate::db::restore::existed;
@@ -37,15 +39,18 @@ struct Plan<'a> {
     at: Millis,
     nodes: Option<&'a Nodes>,
     steps: Vec<Step<'a>>,
-    /// They stay, because a deletion could not be undone.
+    /// Without a catalog they stay, because a deletion could not be undone.
     created_later: Vec<&'a Member>,
+    files: Option<Files>,
 }
 
 pub(super) fn run(subject: &Subject, at: Millis, yes: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {
     let scratch = scratch::directory("highwater-rollback-", "run the command again with the same time to finish")?;
     let mut plan = Plan::read(subject, at, nodes, scratch.path())?;
     plan.print();
-    let has_work = plan.steps.iter().any(|step| !step.rollback.is_current);
+    let has_work = plan.steps.iter().any(|step| !step.rollback.is_current) || plan.count_file_changes() > 0;
+    let created_later = plan.later_names();
+    let mut takeover = None;
     let resume = format!("finish it with {} before you start the program", command(subject, at));
     let mut undo_at = None;
     if has_work {
@@ -54,17 +59,23 @@ pub(super) fn run(subject: &Subject, at: Millis, yes: bool, nodes: Option<&Nodes
         }
         eprintln!("If this is interrupted, {resume}.");
         plan.fence().context("nothing was rolled back")?;
-        undo_at = plan.await_undo_time().context("nothing was rolled back")?;
+        takeover = plan.files.as_ref().map(Files::fence).transpose().context("nothing was rolled back")?;
+        undo_at =
+            plan.await_undo_time(takeover.as_ref().map(|it| it.last_time_ms())).context("nothing was rolled back")?;
     }
     let mut pages = Vec::new();
     for step in plan.steps {
         let name = &step.member.name;
         pages.push(step.apply(json).with_context(|| format!("the rollback stopped at {name}; {resume}"))?);
     }
+    let changed_paths = takeover.map(|it| it.roll_back(at.0, &created_later)).transpose().map_err(failure);
+    let changed_paths = changed_paths.with_context(|| format!("the rollback stopped at the other files; {resume}"))?;
+    if let Some(count) = changed_paths.filter(|_| !json) {
+        println!("{count} other path(s) are as they were");
+    }
     if json {
-        let created_later = Vec::from_iter(plan.created_later.iter().map(|member| &member.name));
         return output::json(
-            &json!({ "databases": pages, "created_later": created_later, "undo_at": times::show(undo_at) }),
+            &json!({ "databases": pages, "created_later": created_later, "changed_paths": changed_paths, "undo_at": times::show(undo_at) }),
         );
     }
     match undo_at {
@@ -85,9 +96,14 @@ impl<'a> Plan<'a> {
     /// Restores both states of every database, so that none is changed unless all can be.
     fn read(subject: &'a Subject, at: Millis, nodes: Option<&'a Nodes>, scratch: &Path) -> Result<Self> {
         let described = Described::of(subject, nodes)?;
-        let mut plan = Self { subject, at, nodes, steps: Vec::new(), created_later: Vec::new() };
+        let files = Files::read(subject, at, nodes)?;
+        let mut plan = Self { subject, at, nodes, steps: Vec::new(), created_later: Vec::new(), files };
+        let at = plan.files.as_ref().map_or(at, |files| files.databases_at);
         let mut progress = progress();
         for member in &subject.members {
+            if plan.files.as_ref().is_some_and(|files| files.past.is_deleted(&member.name)) {
+                continue;
+            }
             if described.get(member).is_ok_and(|(database, _)| !existed(database, Some(at))) {
                 plan.created_later.push(member);
                 continue;
@@ -103,6 +119,14 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
+    fn later_names(&self) -> Vec<&'a str> {
+        self.created_later.iter().map(|member| member.name.as_str()).collect()
+    }
+
+    fn count_file_changes(&self) -> usize {
+        self.files.as_ref().map_or(0, |files| files.count_changes(&self.later_names()))
+    }
+
     fn print(&self) {
         eprintln!("This takes {} back to {}:", self.subject.url, times::show(Some(self.at)).unwrap_or_default());
         for Step { member, rollback, .. } in &self.steps {
@@ -113,7 +137,14 @@ impl<'a> Plan<'a> {
                 explain_jobs(rollback);
             }
         }
+        if self.files.is_some() {
+            eprintln!("  {} other path(s) are written, deleted or brought back", self.count_file_changes());
+        }
         for Member { name, url, .. } in &self.created_later {
+            if self.files.is_some() {
+                eprintln!("  {name} was created later, and counts as deleted");
+                continue;
+            }
             eprintln!(
                 "  {name} was created later, and stays; `highwater db delete {}{}` deletes it",
                 quoted(url),
@@ -143,9 +174,9 @@ impl<'a> Plan<'a> {
     }
 
     /// A time after the program's commits and before the rollback's. `None` if this machine's clock is far behind.
-    fn await_undo_time(&self) -> Result<Option<Millis>> {
+    fn await_undo_time(&self, last_file_ms: Option<u64>) -> Result<Option<Millis>> {
         let described = Described::of(self.subject, self.nodes)?;
-        let mut written = Vec::new();
+        let mut written = Vec::from_iter(last_file_ms);
         let mut rolled_back = Vec::new();
         for Step { member, rollback, .. } in &self.steps {
             let was_rolled_back = rollback.is_current && rollback.last > rollback.target;

@@ -1,6 +1,7 @@
 //! `highwater db rollback`: makes an earlier state of a database the current one, as a new commit.
 
 mod directory;
+mod files;
 
 use super::local::disk;
 use super::subject::{Prefer, resolve};

@@ -34,7 +34,7 @@ pub(super) fn run(directory: &str, members: &[String], scratch: &Path, arguments
     let mut pages = Vec::new();
     let mut lacking = Vec::new();
     for member in members {
-        match restore(directory, member, scratch, arguments) {
+        match restore((directory, member), false, scratch, arguments) {
             Ok((page, losses)) => {
                 pages.push(page);
                 lacking.extend(losses);
@@ -51,9 +51,10 @@ pub(super) fn run(directory: &str, members: &[String], scratch: &Path, arguments
     item::report(lacking)
 }
 
-fn restore(
-    directory: &str,
-    member: &str,
+/// With `has_files`, it has no commit after the point that its files are from.
+pub(super) fn restore(
+    (directory, member): (&str, &str),
+    has_files: bool,
     scratch: &Path,
     arguments: &RestoreArguments,
 ) -> Result<(Value, Vec<String>)> {
@@ -66,7 +67,11 @@ fn restore(
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(&root))?;
     let name = format!("{directory}/{member}");
     let rebuild = Rebuild { name: &name, file, scratch: scratch.path(), arguments };
-    let Rebuilt { commit, contents, lacking, .. } = rebuild.run()?;
+    let Rebuilt { commit, contents, lacking, .. } = if has_files {
+        rebuild.at_end_of(Source::open(&arguments.backup, &arguments.point, arguments.except_damaged)?)?
+    } else {
+        rebuild.run()?
+    };
     if let Some(into) = &arguments.into {
         let url = addresses::stream_url(into, arguments.url.trim_end_matches('/'));
         push(&rebuild.file, &addresses::below(&url, member), contents, arguments)?;

@@ -1,6 +1,7 @@
 //! `highwater restore --database`.
 
 mod directory;
+mod files;
 mod later;
 
 use super::arguments::RestoreArguments;
@@ -66,7 +67,11 @@ pub(super) fn run(name: &str, arguments: &RestoreArguments) -> Result<()> {
                 _ => Err(error),
             };
         }
-        rebuilt => rebuilt?,
+        Err(error) => {
+            let Some(files) = files::Files::open(name, scratch.path(), arguments) else { return Err(error) };
+            return files?.restore(name, scratch.path(), arguments);
+        }
+        Ok(rebuilt) => rebuilt,
     };
     if let Some(to) = &arguments.to {
         let as_of = as_of.map(|time| output::time(time.0));

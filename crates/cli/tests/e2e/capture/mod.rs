@@ -9,6 +9,8 @@ mod directories;
 mod empty_starts;
 mod everyday;
 mod evidence;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod files;
 mod forms;
 mod gate;
 mod harm;

@@ -2,7 +2,7 @@
 
 use super::code::Code;
 use super::handling::Handling;
-use super::setup::{ClaimGuard, Predecessor, Setup};
+use super::setup::{ClaimGuard, FileGuard, Predecessor, Setup};
 use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::formats::layout::{CAPTURE_SUFFIX, MIRROR};
 use crate::local::bind::BindError;
@@ -128,9 +128,16 @@ impl Context {
         *lock(&self.handling) = Handling::Watched;
     }
 
-    /// The database that had the source's name earlier in this run.
+    /// The database that had the source's name before it.
     pub fn predecessor(&self) -> Option<Predecessor> {
-        lock(&self.setup.as_ref()?.predecessors).get(&self.source.database).cloned()
+        let file = &self.source.database;
+        let of_this_run = lock(&self.setup.as_ref()?.predecessors).get(file).cloned();
+        let of_earlier_run = Predecessor { meta: None, checksum: 0, has_moved: false, handling: Handling::Watched };
+        of_this_run.or_else(|| self.file_guard()?.was_deleted(file).then_some(of_earlier_run))
+    }
+
+    pub fn file_guard(&self) -> Option<&Arc<dyn FileGuard>> {
+        self.setup.as_ref()?.file_guard.as_ref()
     }
 
     pub fn leaves_alone(&self) -> bool {

@@ -3,6 +3,7 @@
 //! A start claims only the databases that exist, so those cannot fence a machine that goes on to create others. Each
 //! start therefore also appends a line to a small stream (`docs/formats/capture.md`).
 
+use super::catalog_stream::CatalogStream;
 use super::context::{CaptureError, Options};
 use super::handle::Capture;
 use crate::remote::handover::copies;
@@ -74,7 +75,8 @@ impl DirectoryStream {
     /// The server did not say.
     pub fn exists(url: &str, options: &Options) -> Result<bool, CaptureError> {
         let stream = Self::new(url, options)?;
-        Ok(stream.end(options.timeout)? != End::Missing && Remote::new(url, options.client())?.find()?.is_none())
+        Ok(stream.end(options.timeout)? != End::Missing
+            && CatalogStream::new(url, options)?.is_catalog()? != Some(false))
     }
 
     /// Fences every earlier start.

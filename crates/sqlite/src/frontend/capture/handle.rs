@@ -390,6 +390,9 @@ impl Capture {
             } else if self.context.claim_guard().is_some_and(|guard| guard.has_refused()) {
                 let text = "has unsent commits, which stay in the file, because it may not claim its stream";
                 return Err(self.context.error(Code::SyncedTimeout, text));
+            } else if self.context.file_guard().is_some_and(|it| it.has_ended()) && mirror.engine.is_held_back() {
+                let text = "has unsent commits, because the files that they may name are not stored; the next start sends them";
+                return Err(self.context.error(Code::SyncedTimeout, text));
             } else if mirror.replication.is_stream_closed() {
                 let text = "has unsent commits, and its stream is closed to writes. After `highwater db move`, a start \
                     with the new URL and --adopt keeps them, unless another machine has started there: it would \

@@ -13,7 +13,9 @@ use crate::formats::meta::Meta;
 use crate::formats::record::{Event, lock_page, page_hash};
 use crate::local::engine::open::{Observer, open_meta, recover_closed, remove_if_exists};
 use crate::local::engine::pages::PageTable;
-use crate::local::engine::{AppendFailed, CommitShape, Engine, Layout, OpenError, OpenOptions, StopCode, StopReason};
+use crate::local::engine::{
+    AppendFailed, Ceiling, CommitShape, Engine, Layout, OpenError, OpenOptions, StopCode, StopReason,
+};
 use crate::local::shared::Word;
 use crate::remote::handover::watch::OwnerWatch;
 use crate::remote::replicator::nodes::remember;
@@ -148,6 +150,10 @@ impl Mirror {
         engine.copy_id_suffix.get_or_init(|| context.setup.as_ref().map_or("", Setup::id_suffix));
         let guarded = context.clone();
         engine.before_claim.get_or_init(|| Box::new(move |engine| before_claim(&guarded, engine)));
+        if let Some(guard) = context.file_guard().cloned() {
+            let commit = engine.meta().acknowledged_lsn.into();
+            engine.ceiling.get_or_init(|| Ceiling { commit, is_open: Box::new(move || guard.is_settled()) });
+        }
         engine.keep_recent_pages(RECENT_BYTES);
         let replication = Replication::start_with(engine.clone(), context.client())?;
         let owner = Arc::new(OwnerWatch::new(engine.clone(), ClientOptions::from_environment as fn() -> ClientOptions));

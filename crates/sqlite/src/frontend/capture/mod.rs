@@ -8,6 +8,8 @@
 
 mod access;
 mod advice;
+mod catalog_stream;
+mod ceiling;
 mod code;
 mod context;
 mod directory;
@@ -51,6 +53,7 @@ mod writer;
 pub use crate::remote::handover::copies::host_name;
 pub use access::{copy_access, create_directories, forget_access, restore_journal_mode, umask_for_restore};
 pub use advice::{describe_stop, key_flag, quoted};
+pub use catalog_stream::CatalogStream;
 pub use context::{CaptureError, Event, Options};
 pub use directory::DirectoryStream;
 pub use frames::read_published;
@@ -63,7 +66,7 @@ pub use offline::{
 };
 pub use pending::PendingStart;
 pub use retention::Retention;
-pub use setup::{ClaimGuard, Setup, Usage};
+pub use setup::{ClaimGuard, FileGuard, Setup, Usage};
 pub use start::Started;
 pub use start::stream::holds_database;
 pub use writer::{WriterRecord, WriterStream};

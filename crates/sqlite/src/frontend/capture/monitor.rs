@@ -140,6 +140,8 @@ impl Monitor {
     fn find_silence(&mut self, mirror: &Mirror, seen: &Observation) -> Option<Condition> {
         self.waiting = match self.waiting {
             _ if seen.pending_commits == 0 => None,
+            // Its files have their own verdict.
+            _ if mirror.engine.is_held_back() => None,
             Some((_, position)) if position == seen.acknowledged => self.waiting,
             _ => Some((Instant::now(), seen.acknowledged)),
         };

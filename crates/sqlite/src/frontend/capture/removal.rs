@@ -86,6 +86,8 @@ impl Capture {
     /// # Errors
     /// The application has gone on with a file that lacks its `-wal`, or has another's.
     pub fn finish_deleted(&self) -> Result<()> {
+        // No cut can run before this returns, and the old rows must reach their stream's history.
+        self.release(u64::MAX);
         // It reports that the file is gone.
         drop(self.finish());
         self.require_own_wal()?;
@@ -97,7 +99,7 @@ impl Capture {
             mirror.owner.close();
         }
         if let Some((mirror, setup)) = mirror.zip(self.context.setup.as_ref().filter(|setup| setup.root.is_some())) {
-            let meta = mirror.engine.meta().clone();
+            let meta = Some(mirror.engine.meta().clone());
             let checksum = mirror.engine.last_commit().checksum;
             let has_moved = self.shared.source.get().is_some_and(|source| source.has_left())
                 || self.shared.watched.get().is_some_and(|watched| watched.has_moved(&self.context));

@@ -14,7 +14,7 @@ use std::io;
 /// `None` if the source has no stream yet.
 pub(super) fn stream_page_size(context: &Context) -> Option<u32> {
     let binding = bound_to(&*context.disk, &context.mirror.database).ok().flatten();
-    binding.or_else(|| Some(context.predecessor()?.meta.binding)).map(|binding| binding.page_size)
+    binding.or_else(|| Some(context.predecessor()?.meta?.binding)).map(|binding| binding.page_size)
 }
 
 /// Whether the source, or the mirror, holds such a database.

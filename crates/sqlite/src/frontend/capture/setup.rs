@@ -29,6 +29,8 @@ pub struct Setup {
     pub retention: Option<super::Retention>,
     /// Is asked before each claim.
     pub claim_guard: Option<Arc<dyn ClaimGuard>>,
+    /// Present if the directory's other files are protected too.
+    pub file_guard: Option<Arc<dyn FileGuard>>,
     /// The streams that a start has skipped, by file, if they hold only the start of a first commit. All clones share
     /// them, so that the application can create such a database later.
     pub(super) abandoned: Arc<Mutex<BTreeMap<PathBuf, BoundStream>>>,
@@ -47,7 +49,8 @@ pub struct Setup {
 /// Where a database left its stream.
 #[derive(Debug, Clone)]
 pub(super) struct Predecessor {
-    pub meta: Meta,
+    /// `None` if it was deleted in an earlier run.
+    pub meta: Option<Meta>,
     /// That of its last commit.
     pub checksum: u64,
     pub handling: Handling,
@@ -64,6 +67,23 @@ pub trait ClaimGuard: std::fmt::Debug + Send + Sync {
 
     /// Whether no later check will succeed.
     fn has_refused(&self) -> bool;
+}
+
+/// What a database must know of the files beside it.
+pub trait FileGuard: std::fmt::Debug + Send + Sync {
+    /// Whether every change to a file before this call is stored, so that the commits before it may be sent.
+    fn is_settled(&self) -> bool;
+
+    /// Whether no further file will be stored.
+    fn has_ended(&self) -> bool;
+
+    /// Whether the stream of this file holds a database that was deleted.
+    fn was_deleted(&self, file: &std::path::Path) -> bool;
+
+    /// Asks whether another machine has started on the directory.
+    /// # Errors
+    /// There was no response.
+    fn is_taken_over(&self) -> std::io::Result<bool>;
 }
 
 impl Setup {

@@ -10,7 +10,6 @@ use super::setup::Predecessor;
 use super::start::{rebuild, stream};
 use super::state::State;
 use super::watching::require_structure;
-use crate::formats::meta::Meta;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::remote::replicator::StreamError;
@@ -44,7 +43,7 @@ pub(super) fn download(context: &mut Context, url: &str, predecessor: &Predecess
         }
     }
     // After the download, because the claim notices only what follows that.
-    if has_other_writer(context, &predecessor.meta)? {
+    if has_other_writer(context, predecessor)? {
         let text = "is not replicated: another machine has taken its stream over";
         return Err(context.error(Code::Stopped(StopCode::Fenced), text));
     }
@@ -55,7 +54,10 @@ pub(super) fn download(context: &mut Context, url: &str, predecessor: &Predecess
     Ok(())
 }
 
-fn has_other_writer(context: &Context, meta: &Meta) -> Result<bool> {
+fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool> {
+    let Some(meta) = &predecessor.meta else {
+        return Ok(context.file_guard().map_or(Ok(true), |guard| guard.is_taken_over())?);
+    };
     let remote = stream::remote(context, &meta.binding.url)?;
     let head = remote.find()?.map(|found| found.head).filter(|head| head.incarnation == meta.binding.incarnation);
     let Some(head) = head.filter(|head| head.next >= meta.stream_end) else { return Ok(true) };

@@ -43,6 +43,7 @@ pub(crate) use error::about_mirror;
 pub use inspect::{StatusRead, has_foreign_write, inspect, read_status};
 pub use integrity::decode_checksum_cache;
 pub use role::Role;
+pub(crate) use state::Ceiling;
 pub use state::{Drain, Engine, OpenOptions};
 pub(crate) use status::wall;
 
@@ -150,6 +151,7 @@ impl Engine {
             scheduled: AtomicBool::new(false),
             copy_id_suffix: Default::default(),
             before_claim: Default::default(),
+            ceiling: Default::default(),
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),
             plain_bytes: AtomicU64::new(plain_bytes),

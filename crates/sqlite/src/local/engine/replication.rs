@@ -69,6 +69,29 @@ impl Engine {
         self.with_index(self.confirmed_end(), |index| index.record_end(lsn))
     }
 
+    /// The last commit that may be sent, if a later one is held back.
+    pub(crate) fn held_after(&self) -> Option<u64> {
+        let logged = self.last_lsn();
+        Some(self.sendable_lsn()).filter(|sendable| *sendable < logged)
+    }
+
+    /// Whether commits are pending, and none of them may be sent.
+    pub(crate) fn is_held_back(&self) -> bool {
+        self.held_after().is_some_and(|lsn| lsn <= self.meta().acknowledged_lsn)
+    }
+
+    /// The last commit that may be sent. It never falls.
+    pub(crate) fn sendable_lsn(&self) -> u64 {
+        use std::sync::atomic::Ordering::SeqCst;
+        let Some(ceiling) = self.ceiling.get() else { return u64::MAX };
+        // Read first: a commit that is logged after the question may name a file that the answer did not cover.
+        let logged = self.log.confirmed().lsn;
+        if ceiling.commit.load(SeqCst) < logged && (ceiling.is_open)() {
+            ceiling.commit.fetch_max(logged, SeqCst);
+        }
+        ceiling.commit.load(SeqCst)
+    }
+
     /// A hint that [`Self::save_in_flight`] will follow soon.
     pub(crate) fn start_log_writeback(&self) {
         self.log.start_writeback();

@@ -122,6 +122,14 @@ impl LogView for LogPrefix<'_> {
         self.1
     }
 
+    fn sendable_end(&self) -> LogPosition {
+        match self.0.held_after() {
+            // A commit that has left the log was sent.
+            Some(lsn) => self.0.record_end(lsn).map_or(LogPosition(0), |end| end.min(self.1)),
+            None => self.1,
+        }
+    }
+
     fn record_start(&self, position: LogPosition) -> Option<LogPosition> {
         self.0.record_start(position)
     }
@@ -317,7 +325,7 @@ impl Driver {
             shared.notify();
         }
         let awaited = requested > shared.get(Word::SyncResolved) || self.urgent.load(SeqCst);
-        if !self.may_send() || (!awaited && self.engine.pending_bytes() == 0) {
+        if !self.may_send() || (!awaited && self.engine.pending_bytes() == 0) || self.is_held_back() {
             core.pending_since = None;
             if core.sent_at.take_if(|at| *at + CONNECTION_IDLE_MS <= now).is_some() {
                 core.performer.stream.client().rest();
@@ -329,6 +337,11 @@ impl Driver {
         let batched = (pending_since + LINGER_MS).max(core.sent_at.map_or(0, |at| at + INTERVAL_MS));
         let paced = if awaited { now } else { batched }.max(core.paced_until(awaited));
         core.machine.deadline().unwrap_or(if self.is_eager() { now } else { paced })
+    }
+
+    /// Whether the stream has all that may be sent, and nothing asks for a claim. Raising the ceiling wakes this task.
+    fn is_held_back(&self) -> bool {
+        !self.urgent.load(SeqCst) && self.engine.is_held_back()
     }
 
     /// A standby's log holds another machine's commits, which look pending until a round of catching up ends.
@@ -394,7 +407,8 @@ impl Driver {
         }
         core.requested = requested;
         core.limit = progress.confirmed_end;
-        Some((WaiterId(requested), target_lsn))
+        // A waiter for a commit that is held back would repeat its round trip without a pause.
+        Some((WaiterId(requested), target_lsn.min(self.engine.sendable_lsn())))
     }
 
     fn step(&self, core: &mut DriverState, event: Event) {

@@ -61,7 +61,7 @@ impl Machine {
 
     /// Builds a batch from the oldest pending bytes, regardless of record boundaries.
     fn prepare_batch(&self, environment: &Environment<'_>) -> Option<PreparedBatch> {
-        let end = environment.log.confirmed_end();
+        let end = environment.log.sendable_end().max(self.acknowledged);
         let payload_bytes_max = self.batch_sizer.batch_bytes().saturating_sub(HEADER_BYTES as u64);
         let mut from = self.acknowledged;
         if planted::active(Bug::DropPart)

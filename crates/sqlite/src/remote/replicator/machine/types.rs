@@ -40,6 +40,11 @@ pub trait LogView {
     /// The last commit whose record ends at or below `position`; `None` below what is kept.
     fn lsn_below(&self, position: LogPosition) -> Option<u64>;
 
+    /// The end of the last record that may be sent.
+    fn sendable_end(&self) -> LogPosition {
+        self.confirmed_end()
+    }
+
     /// Whether the confirmed log has exactly these bytes at `position`.
     /// # Errors
     /// The log cannot be read.

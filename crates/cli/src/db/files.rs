@@ -1,0 +1,97 @@
+//! The part of each `db` command that covers a directory's other files.
+
+use super::capture::{failure, report};
+use super::each::Page;
+use super::subject::Subject;
+use super::times::{show, show_window};
+use crate::exit::{self, Status};
+use crate::output;
+use anyhow::Result;
+use highwater_base::Millis;
+use highwater_client::Nodes;
+use highwater_protect::files::{Report, Stored};
+use highwater_sqlite::capture::Options;
+use serde_json::json;
+
+/// Names in a line of the history. `--json` has all of them.
+const NAMES_MAX: usize = 3;
+
+pub(crate) fn options(nodes: Option<&Nodes>) -> Options {
+    Options { nodes: nodes.cloned(), ..report::options() }
+}
+
+pub(super) fn open(url: &str, nodes: Option<&Nodes>) -> Result<Stored> {
+    let stored = Stored::open(url, &options(nodes)).map_err(failure)?;
+    stored.ok_or_else(|| exit::with(Status::NotFound, format!("not_found: there are no files at {url}")))
+}
+
+fn time(time_ms: u64) -> String {
+    show(Some(Millis(time_ms))).unwrap_or_default()
+}
+
+pub(super) fn status(url: &str, nodes: Option<&Nodes>, page: &mut Page) -> Result<()> {
+    let contents = open(url, nodes)?.contents();
+    if page.is_json {
+        return page.set(&contents);
+    }
+    let mut rows = vec![
+        ("stored", format!("{} path(s), {}", contents.paths, output::bytes(contents.bytes))),
+        ("last change", time(contents.time_ms)),
+        ("retention", show_window(contents.retention_ms)),
+    ];
+    rows.extend(contents.pending.into_iter().map(|name| ("pending", name)));
+    rows.extend(contents.deleted_databases.into_iter().map(|name| ("deleted database", name)));
+    output::table(&rows)
+}
+
+pub(super) fn history(
+    url: &str,
+    limit: usize,
+    until: Option<Millis>,
+    nodes: Option<&Nodes>,
+    page: &mut Page,
+) -> Result<()> {
+    let (oldest_ms, revisions) =
+        open(url, nodes)?.history(limit, until.map_or(u64::MAX, |time| time.0)).map_err(failure)?;
+    if page.is_json {
+        let changes = revisions
+            .iter()
+            .map(|it| json!({ "time": time(it.time_ms), "written": it.written, "deleted": it.deleted }));
+        return page.set(&json!({ "oldest": oldest_ms.map(time), "changes": Vec::from_iter(changes) }));
+    }
+    println!("oldest  {}", oldest_ms.map_or("-".to_owned(), time));
+    for revision in revisions {
+        for (verb, names) in [("wrote", &revision.written), ("deleted", &revision.deleted)] {
+            let Some(named) = names.chunks(NAMES_MAX).next() else { continue };
+            let more =
+                if names.len() > NAMES_MAX { format!(" and {} more", names.len() - NAMES_MAX) } else { String::new() };
+            println!("{}  {verb} {}{more}", time(revision.time_ms), named.join(", "));
+        }
+    }
+    Ok(())
+}
+
+/// For a path, it also compares the directory.
+pub(super) fn verify(subject: &Subject, url: &str, nodes: Option<&Nodes>, page: &mut Page) -> Result<()> {
+    let databases = Vec::from_iter(subject.members.iter().map(|member| member.name.as_str()));
+    let report = open(url, nodes)?.verify(subject.path.as_deref(), &databases).map_err(failure)?;
+    print_problems(&report);
+    if page.is_json {
+        page.set(&report)?;
+    } else if report.problems.is_empty() {
+        println!("{} path(s) can be restored, and every checksum matches", report.paths);
+    }
+    match report.problems.len() {
+        0 => Ok(()),
+        count => Err(exit::with(Status::Differs, format!("{count} path(s) differ or are damaged"))),
+    }
+}
+
+pub(crate) fn print_problems(report: &Report) {
+    for name in &report.pending {
+        eprintln!("highwater: warning: {name} is pending: its latest contents were not stored");
+    }
+    for (name, problem) in &report.problems {
+        eprintln!("highwater: {name}: {problem}");
+    }
+}

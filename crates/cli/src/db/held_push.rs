@@ -1,0 +1,61 @@
+//! `highwater db push` beside protected files. Only `protect` knows which commits may be sent, so this waits for that.
+
+use crate::exit::{self, Status};
+use anyhow::Result;
+use highwater_protect::files;
+use highwater_sqlite::capture::{key_flag, quoted};
+use highwater_sqlite::engine::inspect;
+use highwater_sqlite::push::Pushed;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const POLL: Duration = Duration::from_millis(50);
+
+/// The directory above `path` whose files are protected.
+pub(super) fn root_of(path: &Path) -> Option<&Path> {
+    path.ancestors().find(|folder| files::Status::of(folder).is_some())
+}
+
+/// Waits until `is_done`, or fails unless `protect` is running.
+fn wait(root: &Path, timeout: Option<Duration>, is_done: impl Fn(&files::Status) -> Result<bool>) -> Result<()> {
+    let started = Instant::now();
+    loop {
+        let status = files::Status::of(root).unwrap_or_default();
+        if is_done(&status)? {
+            return Ok(());
+        }
+        if !status.running {
+            let (url, directory) = (&status.url, quoted(root.display()));
+            let command = format!("`highwater protect{} {} {directory} -- true`", key_flag(url), quoted(url));
+            let text = format!(
+                "{directory} may have unsent files, which must precede its commits. {command}, with your other flags, sends both"
+            );
+            return Err(exit::with(Status::Failed, text));
+        }
+        if timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
+            let cause = status.condition.map(|it| format!(" ({it})")).unwrap_or_default();
+            return Err(exit::with(
+                Status::Later,
+                format!("synced_timeout: protect has not sent everything yet{cause}"),
+            ));
+        }
+        std::thread::sleep(POLL);
+    }
+}
+
+pub(super) fn await_commits(root: &Path, mirror: &Path, timeout: Option<Duration>) -> Result<Pushed> {
+    let read = |field: &str| -> Result<u64> {
+        Ok(inspect(&*super::local::disk(), mirror, false)?.status["commits"][field].as_u64().unwrap_or(0))
+    };
+    let pushed =
+        Pushed { commits: read("pending")?, bytes: read("pending_bytes")?, lsn: read("logged")?, followed: false };
+    wait(root, timeout, |_| Ok(read("acknowledged")? >= pushed.lsn))?;
+    Ok(pushed)
+}
+
+pub(super) fn await_files(root: &Path, timeout: Option<Duration>) -> Result<()> {
+    let flush = files::Status::request_flush(root)?;
+    wait(root, timeout, |status| {
+        Ok(if status.running { !flush.exists() && status.condition.is_none() } else { status.closed })
+    })
+}

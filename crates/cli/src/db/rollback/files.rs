@@ -1,0 +1,39 @@
+//! The files' part of a directory's rollback.
+
+use crate::db::capture::failure;
+use crate::db::files::open;
+use crate::db::subject::Subject;
+use anyhow::Result;
+use highwater_base::Millis;
+use highwater_client::Nodes;
+use highwater_protect::files::{Stored, Takeover};
+
+pub(super) struct Files {
+    current: Stored,
+    pub past: Stored,
+    /// The databases go back to this time, at which they named only the files of `past`.
+    pub databases_at: Millis,
+}
+
+impl Files {
+    /// `None` if no files were protected at that time.
+    pub fn read(subject: &Subject, at: Millis, nodes: Option<&Nodes>) -> Result<Option<Self>> {
+        if !subject.has_files {
+            return Ok(None);
+        }
+        let current = open(&subject.url, nodes)?;
+        let Some((past, time_ms)) = current.at(at.0).map_err(failure)? else {
+            eprintln!("highwater: warning: the other files were not protected at that time, so they stay as they are");
+            return Ok(None);
+        };
+        Ok(Some(Self { current, past, databases_at: Millis(time_ms) }))
+    }
+
+    pub fn count_changes(&self, created_later: &[&str]) -> usize {
+        self.current.count_changes(&self.past, created_later)
+    }
+
+    pub fn fence(&self) -> Result<Takeover> {
+        self.current.take_over().map_err(failure)
+    }
+}

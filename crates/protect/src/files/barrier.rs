@@ -1,0 +1,183 @@
+//! Where the gate and the replicators ask whether the files are stored.
+//!
+//! The kernel queues an event before the write that causes it returns. So reading the queue is a barrier, and a commit
+//! or a response beside unchanged files waits for no other thread.
+
+use super::cut::Inbox;
+use super::local::disk::{Disk, as_changed};
+use super::name::Name;
+use super::store::writer::{Activity, Writer};
+use super::system::now_ms;
+use crate::error::{Error, Result};
+use crate::platform::{Watch, Watcher};
+use highwater_base::Lock as _;
+use highwater_sqlite::capture::FileGuard;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::thread::Thread;
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+const WAIT_POLL: Duration = Duration::from_millis(100);
+
+pub(crate) struct Barrier {
+    pub disk: Disk,
+    watched: Mutex<(Watcher, Inbox)>,
+    /// Signals the end of a cut.
+    pub has_cut: Condvar,
+    pub cutter: OnceLock<Thread>,
+    pub writer: OnceLock<Arc<Writer>>,
+    pub activity: Arc<Activity>,
+    pub deleted_databases: Mutex<BTreeSet<Name>>,
+    /// The gate's rounds that are waiting.
+    rounds: AtomicUsize,
+    /// The last cut is stored, so the databases may send all that they have.
+    pub is_lifted: AtomicBool,
+}
+
+/// While it exists, each change starts a cut at once. A round's commits may follow files that came after its ticket.
+pub(crate) struct Wait<'a> {
+    barrier: &'a Barrier,
+    ticket: u64,
+}
+
+impl Barrier {
+    pub fn new(disk: Disk) -> Result<Self> {
+        let watcher =
+            Watcher::new().map_err(Error::io("cannot watch the files; raise fs.inotify.max_user_instances"))?;
+        Ok(Self {
+            disk,
+            watched: Mutex::new((watcher, Inbox::new(now_ms()))),
+            has_cut: Condvar::new(),
+            cutter: OnceLock::new(),
+            writer: OnceLock::new(),
+            activity: Arc::default(),
+            deleted_databases: Mutex::default(),
+            rounds: AtomicUsize::new(0),
+            is_lifted: AtomicBool::new(false),
+        })
+    }
+
+    /// Adds every event so far first.
+    pub fn inbox<T>(&self, use_it: impl FnOnce(&mut Inbox) -> T) -> T {
+        let (watcher, inbox) = &mut *self.watched.locked();
+        let time_ms = now_ms();
+        match watcher.changed() {
+            Ok(Some(paths)) => {
+                for name in paths.iter().filter_map(|path| Name::within(&self.disk.root, path)) {
+                    if !name.belongs_to(|it| inbox.is_database(it)) && !self.disk.ignores(&name) {
+                        inbox.add(name);
+                    }
+                }
+            }
+            Ok(None) | Err(_) => inbox.overflow(),
+        }
+        inbox.mark_drained(time_ms);
+        use_it(inbox)
+    }
+
+    pub fn watch(&self, folder: &Name) -> io::Result<()> {
+        self.watched.locked().0.watch(&self.disk.path(folder), Watch::Everything).map_err(|error| match error.kind() {
+            // That is how inotify reports its limit.
+            io::ErrorKind::StorageFull => io::Error::other("it cannot be watched; raise fs.inotify.max_user_watches"),
+            _ => as_changed(error),
+        })
+    }
+
+    pub fn wake_cutter(&self) {
+        if let Some(cutter) = self.cutter.get() {
+            cutter.unpark();
+        }
+    }
+
+    pub fn is_awaited(&self) -> bool {
+        self.rounds.load(SeqCst) > 0
+    }
+
+    pub fn note_new_members(&self) {
+        self.inbox(|inbox| inbox.events.has_new_members = true);
+    }
+
+    pub fn has_nothing_pending(&self) -> bool {
+        self.inbox(|inbox| inbox.covers(inbox.ticket()))
+    }
+
+    /// Begins the wait for every change so far.
+    pub fn begin_wait(&self) -> Wait<'_> {
+        self.rounds.fetch_add(1, SeqCst);
+        let (ticket, is_covered) = self.inbox(|inbox| (inbox.ticket(), inbox.covers(inbox.ticket())));
+        if !is_covered {
+            self.wake_cutter();
+        }
+        Wait { barrier: self, ticket }
+    }
+
+    pub fn abandon(&self) {
+        self.activity.is_abandoned.store(true, SeqCst);
+        self.has_cut.notify_all();
+    }
+
+    /// Rises while files are being stored.
+    pub fn progress(&self) -> u64 {
+        self.activity.progress.load(SeqCst)
+    }
+}
+
+impl Wait<'_> {
+    /// `false` after `timeout` without progress, or once no further cut will come.
+    pub fn finish(&self, timeout: Duration) -> bool {
+        let barrier = self.barrier;
+        let (mut progress, mut progressed_at) = (barrier.progress(), Instant::now());
+        loop {
+            let watched = barrier.watched.locked();
+            if watched.1.covers(self.ticket) {
+                return true;
+            }
+            if progress != barrier.progress() {
+                (progress, progressed_at) = (barrier.progress(), Instant::now());
+            }
+            if barrier.has_ended() || progressed_at.elapsed() >= timeout {
+                return false;
+            }
+            drop(barrier.has_cut.wait_timeout(watched, WAIT_POLL));
+        }
+    }
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        self.barrier.rounds.fetch_sub(1, SeqCst);
+    }
+}
+
+impl FileGuard for Barrier {
+    fn is_settled(&self) -> bool {
+        let is_settled = self.is_lifted.load(SeqCst) || self.inbox(|inbox| inbox.is_settled());
+        if !is_settled && self.is_awaited() {
+            self.wake_cutter();
+        }
+        is_settled
+    }
+
+    fn has_ended(&self) -> bool {
+        // Without that thread, the start has failed.
+        self.cutter.get().is_none() || self.activity.is_abandoned.load(SeqCst)
+    }
+
+    fn was_deleted(&self, file: &Path) -> bool {
+        Name::within(&self.disk.root, file).is_some_and(|name| self.deleted_databases.locked().contains(&name))
+    }
+
+    fn is_taken_over(&self) -> io::Result<bool> {
+        self.writer.get().ok_or(io::ErrorKind::NotConnected)?.is_taken_over().map_err(io::Error::other)
+    }
+}
+
+impl fmt::Debug for Barrier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Barrier").field(&self.disk.root).finish()
+    }
+}

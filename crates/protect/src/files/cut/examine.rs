@@ -1,0 +1,218 @@
+//! Examines changed paths, and pins their contents for the cut.
+
+use super::host::{Host, Upload, Uploaded};
+use super::state::Cutter;
+use crate::error::Result;
+use crate::files::bugs::{Bug, active};
+use crate::files::entry::{Content, Entry, Kind, Stat};
+use crate::files::name::Name;
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+
+/// The catalog is held in memory, and a server's stream has at most 524,288 chunks.
+pub(crate) const PATHS_MAX: usize = 500_000;
+/// The list of a file's chunks must fit into one frame.
+pub(crate) const FILE_BYTES_MAX: u64 = 256 << 30;
+/// Each takes a descriptor, or a little memory. A cut with more uploads those, and continues.
+const PINNED_MAX: usize = 256;
+/// How long one cut waits for files that have just become empty.
+const EMPTY_WAIT_MS: u64 = 250;
+const EMPTY_POLL_MS: u64 = 5;
+/// No file system's clock is coarser. A file that has not changed for this long cannot share its stamp.
+pub(super) const TICK_MS_MAX: u64 = 2_000;
+/// A file that is rewritten all the time is then stored as it was read.
+const TORN_READS_MAX: u32 = 3;
+
+impl<H: Host> Cutter<H> {
+    /// Examines these paths, and what may have changed below them.
+    pub(super) fn examine(&mut self, mut unread: BTreeSet<Name>) -> Result<()> {
+        // Invariant 2: an event names only the link through which the file was written.
+        let inodes = unread.iter().filter_map(|name| self.known.paths().get(name)).map(|version| version.stamp.inode);
+        let links = Vec::from_iter(inodes.flat_map(|inode| self.known.names_of(inode)).cloned());
+        unread.extend(links.into_iter().filter(|_| !active(Bug::FilesIgnoreHardLinks)));
+        for name in &unread {
+            self.known.distrust(name);
+            // Before the other paths, one of which may be its new name.
+            let is_gone = self.known.is_directory(name) && matches!(self.host.stat(name), Ok(None));
+            if is_gone {
+                self.forget(name);
+            }
+        }
+        while let Some(name) = unread.pop_first() {
+            match self.examine_one(&name, &mut unread) {
+                Ok(()) => {}
+                // It has changed again, and an event says so.
+                Err(error) if error.kind() == ErrorKind::NotFound => self.known.distrust(&name),
+                Err(error) => self.note_trouble(&name, &error),
+            }
+            if self.draft.pinned.len() >= PINNED_MAX {
+                self.upload_pinned()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn examine_one(&mut self, name: &Name, unread: &mut BTreeSet<Name>) -> io::Result<()> {
+        if name.is_root() {
+            self.pending.remove(name);
+            return self.list(name, unread);
+        }
+        // An old event can name a path whose folder is a symbolic link now, and that must not be followed.
+        let is_reachable = name.parent().is_none_or(|parent| self.known.is_directory(&parent));
+        let is_plain = is_reachable && !name.belongs_to(|it| self.databases.contains(it));
+        let Some(stat) = (if is_plain { self.host.stat(name)? } else { None }) else {
+            self.forget(name);
+            return Ok(());
+        };
+        if !self.known.is_unchanged(name, &stat) {
+            if self.known.paths().len() >= PATHS_MAX && !self.known.paths().contains_key(name) {
+                return Err(io::Error::other(format!("the directory has more than {PATHS_MAX} paths")));
+            }
+            if stat.kind != Kind::Directory && self.known.is_directory(name) {
+                self.forget(name);
+            }
+            match stat.kind {
+                Kind::Directory => self.stage(name, &stat, Content::Directory),
+                Kind::Link => {
+                    let target = self.host.read_link(name)?;
+                    self.stage(name, &stat, Content::Link(target.into()));
+                }
+                Kind::File => {
+                    // A new name may have been written before it was known as a link.
+                    let links = self.known.names_of(stat.stamp.inode).filter(|it| *it != name);
+                    let is_new = self.known.paths().get(name).is_none_or(|it| it.stamp.inode != stat.stamp.inode);
+                    unread.extend(links.filter(|_| is_new).cloned());
+                    self.examine_file(name, stat)?;
+                }
+            }
+        }
+        if stat.kind == Kind::Directory { self.list(name, unread) } else { Ok(()) }
+    }
+
+    /// Invariant 2: whatever was created before the watch has no event.
+    fn list(&mut self, folder: &Name, unread: &mut BTreeSet<Name>) -> io::Result<()> {
+        let names = self.host.list(folder)?;
+        if !active(Bug::FilesSkipListing) {
+            unread.extend(names);
+        }
+        let known = folder.below(self.known.paths()).map(|(name, _)| name);
+        unread.extend(known.filter(|name| !name.bytes()[folder.bytes().len() + 1..].contains(&b'/')).cloned());
+        Ok(())
+    }
+
+    fn examine_file(&mut self, name: &Name, stat: Stat) -> io::Result<()> {
+        if let Some(content) = self.draft.moved.get(&stat.stamp).cloned() {
+            let is_stored = self.host.keep(&content);
+            if is_stored {
+                self.stage(name, &stat, content);
+                return Ok(());
+            }
+        }
+        let previous = self.catalog.entries.get(name).map(|entry| entry.content.clone());
+        let previous_bytes = previous.as_ref().map_or(0, Content::bytes);
+        // Invariant 4: the file may be gone by the time of its upload.
+        let (mut stat, mut pin) = self.host.pin(name)?;
+        // Invariant 3: most programs rewrite a file by emptying it first.
+        let may_refill = previous_bytes > 0 && !active(Bug::FilesStoreEmptied);
+        while stat.stamp.bytes == 0 && may_refill && self.draft.paused_ms < EMPTY_WAIT_MS {
+            self.host.pause(EMPTY_POLL_MS);
+            self.draft.paused_ms += EMPTY_POLL_MS;
+            (stat, pin) = self.host.pin(name)?;
+        }
+        if stat.stamp.bytes > FILE_BYTES_MAX {
+            return Err(io::Error::other(format!("it is larger than {} GiB", FILE_BYTES_MAX >> 30)));
+        }
+        let was_stored = self.known.paths().get(name).is_some_and(|it| it.stamp.inode == stat.stamp.inode)
+            && !self.pending.contains(name)
+            && self.draft.pinned.get(name).map_or(!self.draft.has(name), |earlier| earlier.has_grown);
+        let has_grown = was_stored && self.host.is_log(name) && stat.stamp.bytes > previous_bytes;
+        let unread_bytes = if has_grown { stat.stamp.bytes - previous_bytes } else { stat.stamp.bytes };
+        self.accept(name, &stat);
+        if unread_bytes > self.wait_bytes {
+            self.pending.add(name, stat.stamp.bytes, Some(self.draft.at.first_pass), self.host.now_ms());
+        } else {
+            self.pending.remove(name);
+            self.draft.pinned.insert(name.clone(), Upload { stat, pin, previous, has_grown });
+        }
+        Ok(())
+    }
+
+    /// Notes that the path exists in this version.
+    fn accept(&mut self, name: &Name, stat: &Stat) {
+        if stat.kind == Kind::File && !self.known.paths().contains_key(name) && !self.host.is_log(name) {
+            self.deletions.note_new_path();
+        }
+        self.known.insert(name, stat);
+        self.deletions.files.remove(name);
+        self.pending.troubles.remove(name);
+        self.draft.discard(name);
+        self.draft.marked.insert(name.clone());
+    }
+
+    fn stage(&mut self, name: &Name, stat: &Stat, content: Content) {
+        self.accept(name, stat);
+        self.pending.remove(name);
+        self.draft.entries.insert(name.clone(), Entry { attributes: stat.attributes, content });
+    }
+
+    /// Notes that the path is gone, with all below it.
+    fn forget(&mut self, gone: &Name) {
+        let known = gone.below(self.known.paths()).map(|(name, _)| name);
+        let troubled = gone.below(&self.pending.troubles).map(|(name, _)| name);
+        let settled_ms = self.host.now_ms().saturating_sub(TICK_MS_MAX);
+        for name in Vec::from_iter(known.chain(troubled).chain([gone]).cloned()) {
+            let version = self.known.remove(&name);
+            let is_recorded = !self.draft.has(&name) && !self.pending.contains(&name);
+            let stored = version.filter(|it| is_recorded && it.is_trusted && it.stamp.changed_ms() < settled_ms);
+            if let Some((version, entry)) = stored.zip(self.catalog.entries.get(&name)) {
+                self.draft.moved.insert(version.stamp, entry.content.clone());
+            }
+            // Invariant 10: a path that was never seen here is not deleted.
+            if version.is_some() && self.catalog.has(&name) {
+                self.deletions.extend_run(self.draft.since_ms);
+                self.deletions.files.insert(name.clone(), self.draft.at);
+            }
+            self.draft.discard(&name);
+            self.pending.remove(&name);
+            self.draft.marked.insert(name);
+        }
+    }
+
+    /// Invariant 2: its stored version stays, as does all below it.
+    pub(super) fn note_trouble(&mut self, name: &Name, error: &io::Error) {
+        if active(Bug::FilesDeleteUnreadable) {
+            return self.forget(name);
+        }
+        self.known.distrust(name);
+        self.deletions.files.remove(name);
+        self.pending.remove(name);
+        self.pending.troubles.insert(name.clone(), error.to_string());
+        self.draft.marked.insert(name.clone());
+    }
+
+    pub(super) fn upload_pinned(&mut self) -> Result<()> {
+        let mut pinned = std::mem::take(&mut self.draft.pinned);
+        if active(Bug::FilesSkipPin) {
+            pinned.retain(|name, _| self.host.pin(name).is_ok());
+        }
+        let (names, files): (Vec<_>, Vec<_>) = pinned.into_iter().unzip();
+        let may_read_again = self.draft.torn_reads < TORN_READS_MAX;
+        for (name, result) in names.into_iter().zip(self.host.upload(files)?) {
+            match result {
+                Ok(Uploaded { is_torn: true, .. }) if may_read_again => self.revisit(name),
+                Ok(Uploaded { stat, content, .. }) => {
+                    self.draft.entries.insert(name, Entry { attributes: stat.attributes, content });
+                }
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof && may_read_again => self.revisit(name),
+                Err(error) => self.note_trouble(&name, &error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Has the next pass read a path again, although it has no event.
+    pub fn revisit(&mut self, name: Name) {
+        self.known.distrust(&name);
+        self.draft.revisited.insert(name);
+    }
+}

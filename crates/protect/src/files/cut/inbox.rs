@@ -1,0 +1,116 @@
+//! The changes that no cut has taken yet, and how far the cuts have come. The gate and the replicators ask here.
+//!
+//! Each time that a cut takes the changes is a *pass*. A *ticket* is the number of the pass that a response waits for.
+
+use crate::files::bugs::{Bug, active};
+use crate::files::name::Name;
+use std::collections::BTreeSet;
+
+/// More changed paths are found by a scan instead, as during a long outage.
+const CHANGED_MAX: usize = 100_000;
+
+/// What a pass has to examine.
+#[derive(Debug, Default)]
+pub(crate) struct Events {
+    pub changed: BTreeSet<Name>,
+    /// Events were lost after this time.
+    pub lost_since_ms: Option<u64>,
+    /// A database has come or gone.
+    pub has_new_members: bool,
+}
+
+impl Events {
+    pub fn is_empty(&self) -> bool {
+        self.changed.is_empty() && self.lost_since_ms.is_none() && !self.has_new_members
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    pub events: Events,
+    /// Capture follows their writes.
+    pub(super) databases: BTreeSet<Name>,
+    /// The logs that the catalog has, and those of them that have changed.
+    pub(super) logs: BTreeSet<Name>,
+    pub(super) changed_logs: BTreeSet<Name>,
+    pub(super) pass: u64,
+    /// The last pass that found a change.
+    busy_pass: u64,
+    /// The catalog has the contents that were written before this pass.
+    pub(super) stored_pass: u64,
+    /// It also has the deletions.
+    pub(super) covered_pass: u64,
+    /// When the directory was last known to have nothing that the catalog lacks.
+    pub(super) equal_ms: u64,
+}
+
+impl Inbox {
+    /// Nothing is settled before the first cut has looked at every path.
+    pub fn new(now_ms: u64) -> Self {
+        let events = Events { changed: [Name::root()].into(), ..Events::default() };
+        Self { events, equal_ms: now_ms, ..Self::default() }
+    }
+
+    pub fn is_database(&self, name: &Name) -> bool {
+        self.databases.contains(name)
+    }
+
+    pub fn add(&mut self, name: Name) {
+        if name.belongs_to(|it| self.is_database(it)) {
+            return;
+        }
+        // Invariant 9: a program that logs each request would otherwise pay an upload for every read.
+        if self.logs.contains(&name) && !active(Bug::FilesCutForLogs) {
+            self.changed_logs.insert(name);
+        } else if self.events.changed.len() < CHANGED_MAX {
+            self.events.changed.insert(name);
+        } else {
+            self.overflow();
+        }
+    }
+
+    pub fn overflow(&mut self) {
+        if !active(Bug::FilesIgnoreOverflow) {
+            self.events.lost_since_ms.get_or_insert(self.equal_ms);
+        }
+    }
+
+    /// Notes that every event before `time_ms` has been added.
+    pub fn mark_drained(&mut self, time_ms: u64) {
+        if self.is_settled() {
+            self.equal_ms = time_ms;
+        }
+    }
+
+    /// Invariant 1: a change that no pass has taken needs the next one, even if a cut is running.
+    pub fn ticket(&self) -> u64 {
+        if self.events.is_empty() || active(Bug::FilesReleaseEarly) { self.busy_pass } else { self.pass + 1 }
+    }
+
+    pub fn covers(&self, ticket: u64) -> bool {
+        self.covered_pass >= ticket
+    }
+
+    /// Whether every file that a commit so far can name is stored.
+    pub fn is_settled(&self) -> bool {
+        self.events.is_empty() && self.stored_pass >= self.busy_pass
+    }
+
+    /// How long the oldest change that is not stored may have waited.
+    pub fn lag_ms(&self, now_ms: u64) -> u64 {
+        if self.is_settled() { 0 } else { now_ms.saturating_sub(self.equal_ms) }
+    }
+
+    /// The paths with events that no pass has taken. `None` if any may have one.
+    pub fn changed(&self) -> Option<BTreeSet<Name>> {
+        self.events.lost_since_ms.is_none().then(|| &self.events.changed | &self.changed_logs)
+    }
+
+    pub(super) fn begin_pass(&mut self) -> (u64, Events) {
+        self.pass += 1;
+        if !self.events.is_empty() {
+            self.busy_pass = self.pass;
+        }
+        (self.pass, std::mem::take(&mut self.events))
+    }
+}

@@ -1,0 +1,94 @@
+//! Turns what a cut has gathered into changes of the catalog.
+
+use super::host::Host;
+use super::state::Cutter;
+use crate::files::bugs::{Bug, active};
+use crate::files::catalog::Change;
+use crate::files::entry::{Content, Entry, Kind};
+use crate::files::name::Name;
+use std::collections::BTreeSet;
+
+impl<H: Host> Cutter<H> {
+    pub(super) fn take_changes(&mut self) -> Vec<Change> {
+        let mut changes = std::mem::take(&mut self.draft.other);
+        let mut due = self.deletions.take_due(self.oldest_pending());
+        self.draft.entries.retain(|name, entry| self.catalog.entries.get(name) != Some(entry));
+        self.stage_folder_times(&due.files);
+        let entries = std::mem::take(&mut self.draft.entries);
+
+        // A restore prefers a database, so one whose place a file has taken cannot wait.
+        let is_file = |name: Name| entries.get(&name).is_some_and(|entry| entry.content.kind() != Kind::Directory);
+        let displaced = self
+            .deletions
+            .databases
+            .extract_if(.., |name, _| entries.contains_key(name) || name.ancestors().any(is_file));
+        due.databases.extend(displaced.map(|(name, _)| name));
+
+        let mut marks = Vec::new();
+        for name in std::mem::take(&mut self.draft.marked).into_iter().filter(|name| !name.is_root()) {
+            let is_marked = self.catalog.pending.contains(&name) && !entries.contains_key(&name);
+            match (self.pending.contains(&name), is_marked) {
+                (true, false) if !active(Bug::FilesHidePending) => marks.push(Change::Pending(name)),
+                // The mark of a deleted file goes with its entry, because a row may name it until then.
+                (false, true) if !self.deletions.files.contains_key(&name) => {
+                    changes.push(self.catalog.without_pending(&name));
+                }
+                _ => {}
+            }
+        }
+        changes.extend(entries.into_iter().map(|(name, entry)| Change::Put(name, entry)));
+        changes.extend(marks);
+        for name in due.files {
+            if let Some(entry) = self.catalog.entries.get(&name) {
+                let large_since = self.deletions.remember(name.clone(), Some(entry.clone()));
+                self.undo_time_ms = self.undo_time_ms.or(large_since);
+            }
+            changes.push(Change::Remove(name));
+        }
+        for name in due.databases.into_iter().filter(|_| !active(Bug::FilesKeepDatabases)) {
+            self.deletions.remember(name.clone(), None);
+            changes.push(Change::DeleteDatabase(name, self.host.latest_ms()));
+        }
+        changes.extend(due.successors.into_iter().map(Change::ForgetDeletion));
+        changes
+    }
+
+    /// It is looked up only for deletions, because a first upload has many pending files.
+    pub(super) fn oldest_pending(&self) -> Option<u64> {
+        if self.deletions.files.is_empty() { None } else { self.pending.oldest_pass() }
+    }
+
+    /// A folder's time changes with its entries, and no event says so.
+    fn stage_folder_times(&mut self, removed: &[Name]) {
+        for folder in BTreeSet::from_iter(self.draft.entries.keys().chain(removed).filter_map(Name::parent)) {
+            let stat = self.host.stat(&folder).ok().flatten().filter(|stat| stat.kind == Kind::Directory);
+            let Some(stat) = stat.filter(|_| self.known.is_directory(&folder)) else { continue };
+            let entry = Entry { attributes: stat.attributes, content: Content::Directory };
+            if self.catalog.entries.get(&folder) != Some(&entry) {
+                self.draft.marked.insert(folder.clone());
+                self.draft.entries.insert(folder, entry);
+            }
+        }
+    }
+
+    /// Invariant 10: `rm -r` reaches the last database late, and what it has deleted until then comes back.
+    pub(super) fn undo_deletions(&mut self) {
+        self.deletions.extend_run(self.draft.since_ms);
+        for (name, entry) in self.deletions.note_wipe() {
+            match entry {
+                _ if self.known.paths().contains_key(&name) || self.databases.contains(&name) => {}
+                Some(entry) => {
+                    let is_stored = self.host.keep(&entry.content);
+                    if is_stored {
+                        self.deletions.files.insert(name.clone(), self.draft.at);
+                        self.draft.other.push(Change::Put(name, entry));
+                    }
+                }
+                None => {
+                    self.deletions.databases.insert(name.clone(), self.draft.at);
+                    self.draft.other.push(Change::ForgetDeletion(name));
+                }
+            }
+        }
+    }
+}

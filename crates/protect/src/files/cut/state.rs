@@ -1,0 +1,75 @@
+//! What the cuts remember, and what one of them gathers.
+
+use super::deletions::{Deletions, Seen};
+use super::host::{Host, Upload};
+use super::known::Known;
+use super::pending::Pending;
+use crate::files::catalog::{Catalog, Change};
+use crate::files::entry::{Content, Entry, Stamp};
+use crate::files::name::Name;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Makes the cuts of one directory, one at a time.
+pub(crate) struct Cutter<H: Host> {
+    pub host: H,
+    /// As its stream has it.
+    pub catalog: Catalog,
+    pub known: Known,
+    pub pending: Pending,
+    /// A larger file uploads in the background.
+    pub(super) wait_bytes: u64,
+    pub(super) databases: BTreeSet<Name>,
+    pub(super) deletions: Deletions,
+    /// The note that deletions wait for, with its pass.
+    pub(super) awaited: Option<(u64, H::Commits)>,
+    /// The first pass of the cuts whose notes were incomplete.
+    pub(super) incomplete_since: Option<u64>,
+    pub(super) draft: Draft<H::Pin>,
+    /// A time before a large deletion, which the log should name.
+    pub undo_time_ms: Option<u64>,
+}
+
+/// The next cut.
+pub(super) struct Draft<P> {
+    pub at: Seen,
+    pub since_ms: u64,
+    pub pinned: BTreeMap<Name, Upload<P>>,
+    pub entries: BTreeMap<Name, Entry>,
+    /// The paths whose pending mark may have to change.
+    pub marked: BTreeSet<Name>,
+    pub other: Vec<Change>,
+    /// Paths to examine without an event.
+    pub revisited: BTreeSet<Name>,
+    /// The contents of files whose folder is gone. If that was renamed, they need not be read again.
+    pub moved: BTreeMap<Stamp, Content>,
+    pub paused_ms: u64,
+    pub torn_reads: u32,
+}
+
+impl<P> Default for Draft<P> {
+    fn default() -> Self {
+        Self {
+            at: Seen::default(),
+            since_ms: 0,
+            pinned: BTreeMap::new(),
+            entries: BTreeMap::new(),
+            marked: BTreeSet::new(),
+            other: Vec::new(),
+            revisited: BTreeSet::new(),
+            moved: BTreeMap::new(),
+            paused_ms: 0,
+            torn_reads: 0,
+        }
+    }
+}
+
+impl<P> Draft<P> {
+    pub fn has(&self, name: &Name) -> bool {
+        self.pinned.contains_key(name) || self.entries.contains_key(name)
+    }
+
+    pub fn discard(&mut self, name: &Name) {
+        self.pinned.remove(name);
+        self.entries.remove(name);
+    }
+}

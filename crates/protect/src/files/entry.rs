@@ -1,0 +1,153 @@
+//! One version of a path, and how a file is divided into chunks.
+
+use highwater_client::snapshot::ChunkId;
+use std::ops::Range;
+use std::sync::Arc;
+
+pub(crate) const CHUNK_BYTES_MAX: u64 = 4 << 20;
+/// A file up to this size is stored in the catalog, which is held in memory.
+pub(crate) const INLINE_BYTES_MAX: u64 = 256;
+/// A shorter last chunk is uploaded again with what follows it.
+const TAIL_BYTES_MIN: u64 = 64 << 10;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Attributes {
+    /// Without the file type.
+    pub mode: u32,
+    pub owner: u32,
+    pub group: u32,
+    pub modified_ns: i64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Chunk {
+    pub id: ChunkId,
+    pub bytes: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Content {
+    Directory,
+    /// A symbolic link, with its target.
+    Link(Arc<[u8]>),
+    Inline(Arc<[u8]>),
+    Chunks(Arc<[Chunk]>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub attributes: Attributes,
+    pub content: Content,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Directory,
+    Link,
+    File,
+}
+
+/// What changes with every write to a file, unless the write follows the last within one tick of the clock.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Stamp {
+    pub device: u64,
+    pub inode: u64,
+    pub bytes: u64,
+    pub modified_ns: i64,
+    pub changed_ns: i64,
+}
+
+impl Stamp {
+    pub fn changed_ms(&self) -> u64 {
+        u64::try_from(self.changed_ns / 1_000_000).unwrap_or(0)
+    }
+}
+
+/// A local path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Stat {
+    pub kind: Kind,
+    pub attributes: Attributes,
+    pub stamp: Stamp,
+}
+
+pub(crate) fn hash(bytes: &[u8]) -> [u8; 16] {
+    *blake3::hash(bytes).as_bytes().first_chunk().expect("a hash has 32 bytes")
+}
+
+impl Chunk {
+    pub fn of(bytes: &[u8]) -> Self {
+        Self { id: hash(bytes), bytes: bytes.len() as u32 }
+    }
+}
+
+impl Content {
+    pub fn kind(&self) -> Kind {
+        match self {
+            Self::Directory => Kind::Directory,
+            Self::Link(_) => Kind::Link,
+            Self::Inline(_) | Self::Chunks(_) => Kind::File,
+        }
+    }
+
+    pub fn chunks(&self) -> &[Chunk] {
+        if let Self::Chunks(chunks) = self { chunks } else { &[] }
+    }
+
+    /// The length of a file.
+    pub fn bytes(&self) -> u64 {
+        match self {
+            Self::Inline(bytes) => bytes.len() as u64,
+            _ => self.chunks().iter().map(|chunk| u64::from(chunk.bytes)).sum(),
+        }
+    }
+}
+
+/// Where each chunk is in its file.
+pub(crate) fn ranges(chunks: &[Chunk]) -> impl Iterator<Item = Range<u64>> {
+    chunks.iter().scan(0, |end, chunk| {
+        let start = *end;
+        *end += u64::from(chunk.bytes);
+        Some(start..*end)
+    })
+}
+
+/// Divides a file where its previous version was divided, so that unchanged chunks need no upload.
+///
+/// A tail joins the chunk before it once it is half as long. So a file that grows slowly has few chunks, and each of its
+/// bytes is uploaded only a few times.
+pub(crate) fn divide(previous: &[Chunk], file_bytes: u64) -> Vec<Range<u64>> {
+    let mut kept = Vec::from_iter(ranges(previous).take_while(|range| range.end <= file_bytes));
+    while let Some(last) = kept.last() {
+        let (last_bytes, tail_bytes) = (last.end - last.start, file_bytes - last.end);
+        if tail_bytes == 0 || last_bytes == CHUNK_BYTES_MAX || last_bytes > (2 * tail_bytes).max(TAIL_BYTES_MIN) {
+            break;
+        }
+        kept.pop();
+    }
+    let starts = (kept.last().map_or(0, |last| last.end)..file_bytes).step_by(CHUNK_BYTES_MAX as usize);
+    kept.extend(starts.map(|start| start..file_bytes.min(start + CHUNK_BYTES_MAX)));
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_growing_file_keeps_few_chunks_and_uploads_little() {
+        let mut chunks = Vec::new();
+        let mut uploaded = 0;
+        for file_bytes in (1..=2_000).map(|step| step * 10_000) {
+            let before = Vec::from_iter(ranges(&chunks));
+            let after = divide(&chunks, file_bytes);
+            uploaded += after.iter().filter(|it| !before.contains(it)).map(|it| it.end - it.start).sum::<u64>();
+            chunks = after.iter().map(|it| Chunk { id: [0; 16], bytes: (it.end - it.start) as u32 }).collect();
+            assert_eq!(Vec::from_iter(ranges(&chunks)), after);
+            assert_eq!(after.last().unwrap().end, file_bytes);
+            assert_eq!(divide(&chunks, file_bytes), after);
+            assert!(chunks.len() as u64 <= file_bytes / CHUNK_BYTES_MAX + 8);
+        }
+        assert!(uploaded < 12 * 20_000_000, "{uploaded}");
+    }
+}

@@ -1,0 +1,318 @@
+//! `.highwater/`: what the directory records of its last run, its status, and the files that a start has set aside.
+
+use super::index::Index;
+use super::plan::LastRun;
+use crate::error::{Error, Result};
+use crate::files::catalog::WriterId;
+use crate::files::name::Name;
+use crate::tree::classify::{PRIVATE_FOLDER, PRIVATE_RECORD};
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown, lchown};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+const VERSION: u32 = 1;
+/// A run locks it. It holds the number of the last cut that was begun.
+const CUTS: &str = "cuts";
+const INDEX: &str = "index";
+const STATUS: &str = "status.json";
+/// A run deletes it once it has stored what changed before.
+const FLUSH: &str = "flush";
+const LOST: &str = "lost";
+const LOCK_RETRY: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    pub version: u32,
+    pub url: String,
+    pub incarnation: u64,
+    /// The last run, and the starts since then that were interrupted.
+    pub writers: Vec<WriterId>,
+    pub boot: String,
+    /// The folder's inode and its time of birth. A copy has others.
+    pub folder: (u64, u64),
+    pub closed_ms: Option<u64>,
+    pub excluded: Vec<String>,
+}
+
+/// The files of a directory, as the `protect` on this machine last saw them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Status {
+    /// Where they are stored.
+    pub url: String,
+    /// Whether `protect` is following them now.
+    pub running: bool,
+    /// Whether it has ended after storing its last changes.
+    pub closed: bool,
+    /// The files, folders and links that are stored.
+    pub paths: u64,
+    /// The paths whose contents are not stored yet, up to 1,000.
+    pub pending: Vec<String>,
+    /// The number of all those.
+    pub pending_count: u64,
+    /// Why they are not all protected.
+    pub condition: Option<String>,
+    /// Where a start has put local files that it could not keep.
+    pub lost: Option<String>,
+}
+
+pub(crate) fn flush_request(root: &Path) -> PathBuf {
+    root.join(PRIVATE_FOLDER).join(FLUSH)
+}
+
+pub(crate) fn boot() -> String {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
+}
+
+fn identity(path: &Path) -> Option<(u64, u64)> {
+    let found = path.symlink_metadata().ok()?;
+    let born = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    Some((found.ino(), born.map_or(0, |born| born.as_nanos() as u64)))
+}
+
+impl Record {
+    /// A damaged record counts as a missing one.
+    pub fn of(root: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(root.join(PRIVATE_FOLDER).join(PRIVATE_RECORD)).ok()?).ok()
+    }
+}
+
+impl Status {
+    /// `None` unless the files of this very directory have been protected.
+    #[must_use]
+    pub fn of(root: &Path) -> Option<Self> {
+        let folder = root.join(PRIVATE_FOLDER);
+        let Record { url, closed_ms, .. } = Record::of(root)?;
+        let published = fs::read(folder.join(STATUS)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let starting = || Self { condition: Some("its start has not ended".to_owned()), ..Self::default() };
+        let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let running = File::open(folder.join(CUTS)).is_ok_and(is_locked);
+        let lost = folder.join(LOST).exists().then(|| folder.join(LOST).display().to_string());
+        let mut status =
+            Self { url, running, closed: !running && closed_ms.is_some(), lost, ..published.unwrap_or_else(starting) };
+        if !running {
+            status.condition = Some("protect is not running".to_owned());
+        }
+        Some(status)
+    }
+
+    /// Asks `protect` for a cut. It deletes the returned file after that.
+    /// # Errors
+    /// That file cannot be created.
+    pub fn request_flush(root: &Path) -> io::Result<PathBuf> {
+        match File::create_new(flush_request(root)) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(flush_request(root)),
+        }
+    }
+}
+
+/// It is created only once the directory has something, because some programs insist on an empty one.
+pub(crate) struct Folder {
+    root: PathBuf,
+    path: PathBuf,
+    pub record: Option<Record>,
+    cuts: u64,
+    lock: Option<File>,
+    /// What this run has written, to notice when the program replaces it.
+    saved: Option<Record>,
+    status: Option<Status>,
+}
+
+impl Folder {
+    /// Keeps other runs out, if the folder exists.
+    pub fn open(root: &Path, timeout: Duration) -> Result<Self> {
+        let path = root.join(PRIVATE_FOLDER);
+        let mut folder =
+            Self { root: root.to_owned(), path, record: None, cuts: 0, lock: None, saved: None, status: None };
+        if Record::of(root).is_some() {
+            folder.lock(timeout).map_err(folder.failure())?;
+            // The last run's must not pass for this one's.
+            drop(fs::remove_file(folder.path.join(STATUS)));
+            let cuts = fs::read(folder.path.join(CUTS)).unwrap_or_default();
+            folder.cuts = cuts.first_chunk().map_or(0, |cuts| u64::from_le_bytes(*cuts));
+            folder.record = Record::of(root);
+        }
+        if folder.record.as_ref().is_some_and(|record| record.version > VERSION) {
+            return Err(Error::Other(format!("{} needs a newer release", folder.path.display())));
+        }
+        Ok(folder)
+    }
+
+    pub fn load_index(root: &Path) -> Index {
+        Index::decode(&fs::read(root.join(PRIVATE_FOLDER).join(INDEX)).unwrap_or_default(), &boot())
+    }
+
+    fn failure(&self) -> impl Fn(io::Error) -> Error + use<> {
+        Error::io(format!("cannot write to {}", self.path.display()))
+    }
+
+    /// `None` if it ran with another stream.
+    pub fn last_run(&self, incarnation: u64) -> Option<LastRun> {
+        let record = self.record.as_ref().filter(|record| record.incarnation == incarnation)?;
+        Some(LastRun {
+            writers: record.writers.clone(),
+            cuts: self.cuts,
+            is_same_boot: record.boot == boot(),
+            is_same_folder: identity(&self.path) == Some(record.folder),
+            closed_ms: record.closed_ms,
+        })
+    }
+
+    pub fn exists(&self) -> bool {
+        self.lock.is_some()
+    }
+
+    fn create(&self, path: &Path) -> io::Result<()> {
+        match fs::DirBuilder::new().mode(0o700).create(path) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists && !path.is_symlink() => return Ok(()),
+            created => created?,
+        }
+        // Only root can. A program that copies its directory must be able to read this too.
+        let root = self.root.metadata()?;
+        drop(lchown(path, Some(root.uid()), Some(root.gid())));
+        Ok(())
+    }
+
+    fn open_file(&self, path: &Path) -> io::Result<File> {
+        let mut options = File::options();
+        let file = options.create(true).truncate(false).write(true).custom_flags(libc::O_NOFOLLOW).open(path)?;
+        let root = self.root.metadata()?;
+        drop(fchown(&file, Some(root.uid()), Some(root.gid())));
+        Ok(file)
+    }
+
+    fn is_locked(&self) -> bool {
+        let held = self.lock.as_ref().and_then(|lock| lock.metadata().ok()).map(|lock| lock.ino());
+        held.is_some() && held == identity(&self.path.join(CUTS)).map(|(inode, _)| inode)
+    }
+
+    fn lock(&mut self, timeout: Duration) -> io::Result<()> {
+        if self.is_locked() {
+            return Ok(());
+        }
+        self.create(&self.path)?;
+        let file = self.open_file(&self.path.join(CUTS))?;
+        let started = Instant::now();
+        while let Err(error) = file.try_lock() {
+            if started.elapsed() >= timeout {
+                return Err(io::Error::other(format!(
+                    "another process protects this directory; stop that one first ({error})"
+                )));
+            }
+            std::thread::sleep(LOCK_RETRY);
+        }
+        self.lock = Some(file);
+        Ok(())
+    }
+
+    /// In place, because a program's own backup fails if a file that it has listed is gone.
+    fn overwrite(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let mut file = self.open_file(&self.path.join(name))?;
+        file.write_all(bytes)?;
+        file.set_len(bytes.len() as u64)
+    }
+
+    /// Writes the record durably. With `is_current`, it also says that the files are those of this boot and folder.
+    pub fn save(&mut self, is_current: bool) -> Result<()> {
+        self.write_record(is_current).map_err(self.failure())
+    }
+
+    fn write_record(&mut self, is_current: bool) -> io::Result<()> {
+        self.lock(Duration::from_secs(1))?;
+        let record = self.record.get_or_insert_default();
+        record.version = VERSION;
+        if is_current {
+            record.boot = boot();
+            record.folder = identity(&self.path).unwrap_or_default();
+        }
+        let text = serde_json::to_vec(record)?;
+        let temporary = format!("{PRIVATE_RECORD}.new");
+        self.overwrite(&temporary, &text)?;
+        self.overwrite(CUTS, &self.cuts.to_le_bytes())?;
+        for name in [CUTS, &temporary] {
+            File::open(self.path.join(name))?.sync_data()?;
+        }
+        fs::rename(self.path.join(temporary), self.path.join(PRIVATE_RECORD))?;
+        File::open(&self.path)?.sync_all()?;
+        self.saved.clone_from(&self.record);
+        self.status = None;
+        Ok(())
+    }
+
+    /// Must precede the cut's append, so that only an older state of the directory has a lower number than the catalog.
+    pub fn set_cuts(&mut self, cuts: u64) {
+        self.cuts = cuts;
+        if let Some(lock) = &self.lock {
+            // The next start then sets differing files aside.
+            drop(lock.write_all_at(&cuts.to_le_bytes(), 0));
+        }
+    }
+
+    /// Invariant 10: the program's own restore may move or replace the folder.
+    pub fn rebuild_if_replaced(&mut self) -> Result<()> {
+        let is_replaced = self.saved.is_some() && (!self.is_locked() || Record::of(&self.root) != self.saved);
+        if is_replaced { self.save(true) } else { Ok(()) }
+    }
+
+    pub fn save_index(&self, index: &[u8]) {
+        if self.exists() {
+            // The next start then reads the files.
+            drop(self.overwrite(INDEX, index));
+        }
+    }
+
+    pub fn publish(&mut self, status: Status) {
+        if !self.exists() || self.status.as_ref() == Some(&status) {
+            return;
+        }
+        let mut text = serde_json::to_vec(&status).expect("a status has only plain fields");
+        // One write replaces all of it, so that no reader finds the end of an earlier one.
+        let earlier_bytes = self.path.join(STATUS).metadata().map_or(0, |file| file.len() as usize);
+        text.resize(text.len().max(earlier_bytes), b' ');
+        let written = self.overwrite(STATUS, &text);
+        self.status = written.is_ok().then_some(status);
+    }
+
+    /// A new folder for what one start sets aside.
+    pub fn create_lost(&self, now_ms: u64) -> Result<PathBuf> {
+        let lost = self.path.join(LOST);
+        let free =
+            (now_ms..).map(|number| lost.join(number.to_string())).find(|path| !path.exists()).unwrap_or_default();
+        self.create(&lost).and_then(|()| self.create(&free)).map_err(self.failure())?;
+        Ok(free)
+    }
+
+    pub fn set_aside(&self, name: &Name, lost: &Path) -> io::Result<()> {
+        let (from, to) = (self.root.join(name.path()), lost.join(name.path()));
+        highwater_sqlite::capture::create_directories(to.parent().unwrap_or(lost))?;
+        match fs::rename(&from, &to) {
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => copy_and_remove(&from, &to),
+            moved => moved,
+        }
+    }
+}
+
+fn copy_and_remove(from: &Path, to: &Path) -> io::Result<()> {
+    let kind = from.symlink_metadata()?.file_type();
+    if kind.is_dir() {
+        fs::create_dir(to)?;
+        for entry in from.read_dir()? {
+            let entry = entry?;
+            copy_and_remove(&entry.path(), &to.join(entry.file_name()))?;
+        }
+        return fs::remove_dir(from);
+    }
+    if kind.is_symlink() {
+        std::os::unix::fs::symlink(from.read_link()?, to)?;
+    } else if kind.is_file() {
+        fs::copy(from, to)?;
+        File::open(to)?.sync_all()?;
+    }
+    fs::remove_file(from)
+}

@@ -1,0 +1,10 @@
+//! The directory on this machine.
+//!
+//! `disk` reads it, `install` restores into it, and `plan` decides what a start does with each path. `folder` and
+//! `index` are what Highwater keeps there.
+
+pub(crate) mod disk;
+pub(crate) mod folder;
+pub(crate) mod index;
+pub(crate) mod install;
+pub(crate) mod plan;

@@ -1,0 +1,34 @@
+//! `protect --files`: everything in a directory that is no database (`docs/internals/files.md`).
+//!
+//! The *catalog* lists the paths, and is the stream at the directory's own URL. Contents are that stream's chunks.
+//!
+//! - `name`, `entry`, `catalog`, `format`: the catalog and its encoding
+//! - `cut`: what is recorded, and in which order; `barrier`: what the gate and the replicators wait for
+//! - `store`: the stream and its chunks; `local`: the directory
+//! - `opening`, `survey`, `reconcile`: a start; `running`: the threads of a run; `stored`: the other commands
+
+mod barrier;
+mod bugs;
+mod catalog;
+mod cut;
+mod entry;
+mod format;
+mod local;
+mod name;
+mod opening;
+mod reconcile;
+mod running;
+mod store;
+mod stored;
+mod survey;
+mod system;
+#[cfg(test)]
+mod tests;
+
+pub use format::check_decoding;
+pub use local::folder::Status;
+pub use stored::{Contents, Report, Revision, Stored, Takeover, is_catalog};
+
+pub(crate) use local::disk::Disk;
+pub(crate) use opening::{Opening, Remembered};
+pub(crate) use running::{Members, Membership, Running};

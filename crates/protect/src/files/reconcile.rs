@@ -1,0 +1,145 @@
+//! Carries out a start's decisions: sets files aside, restores, and leaves the rest to the first cut.
+
+use super::catalog::{Catalog, Change};
+use super::cut::Known;
+use super::entry::{Kind, Stat};
+use super::local::disk::Disk;
+use super::local::folder::Folder;
+use super::local::install::Install;
+use super::local::plan::{Action, Origin, decide};
+use super::name::Name;
+use super::store::reader::Store;
+use super::survey::Survey;
+use super::system::{now_ms, random};
+use crate::error::{Error, Result};
+use crate::tree::classify::CAPTURE_SUFFIX;
+use crate::tree::names;
+use highwater_sqlite::capture::Options;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+/// What the first cut begins with.
+#[derive(Default)]
+pub(crate) struct Reconciled {
+    pub known: Known,
+    /// The files that the catalog lacks, or has in another version.
+    pub unstored: Vec<(Name, Stat)>,
+    pub changes: Vec<Change>,
+    pub restored: usize,
+}
+
+pub(crate) struct Plan {
+    survey: Survey,
+    actions: BTreeMap<Name, Action>,
+}
+
+impl Plan {
+    pub fn new(survey: Survey, origin: Origin, disk: &Disk) -> Result<Self> {
+        let mut actions = BTreeMap::new();
+        for (name, finding) in &survey.findings {
+            let changed_ms = survey.scan.paths.get(name).map_or(0, |stat| stat.stamp.changed_ms());
+            let action = decide(origin, *finding, changed_ms);
+            // A file or a link has taken the place of a folder above it, and stays.
+            let is_replacement = |it: Name| actions.get(&it) == Some(&Action::Upload) && !survey.is_directory(&it);
+            if action != Action::Restore || !name.ancestors().any(is_replacement) {
+                actions.insert(name.clone(), action);
+            }
+        }
+        let plan = Self { survey, actions };
+        let refused = Vec::from_iter(plan.with(Action::Refuse).map(Name::to_string));
+        if refused.is_empty() {
+            return Ok(plan);
+        }
+        Err(Error::Other(format!(
+            "not_empty: {} has files that differ from the stored ones, and nothing shows which are newer: {}. To get the \
+             stored ones, move these away. To make this directory the stored one, start once with --adopt, which also \
+             deletes there what is missing here",
+            disk.root.display(),
+            names(&refused)
+        )))
+    }
+
+    fn with(&self, wanted: Action) -> impl DoubleEndedIterator<Item = &Name> {
+        self.actions.iter().filter(move |(_, action)| **action == wanted).map(|(name, _)| name)
+    }
+
+    /// Invariant 13: what stands in the way is moved, and never overwritten.
+    pub fn set_aside(&self, disk: &Disk, folder: &Folder, catalog: &Catalog, databases: &BTreeSet<Name>) -> Result<()> {
+        for path in &self.survey.scan.temporary {
+            drop(fs::remove_file(path));
+        }
+        // Such a folder may also hold databases, or excluded files.
+        let stays = |name: &&Name| {
+            self.survey.is_directory(name)
+                && (!catalog.entries.contains_key(name) || databases.iter().any(|it| it.is_below(name)))
+        };
+        let moved = BTreeSet::from_iter(self.with(Action::SetAside).filter(|name| !stays(name)));
+        if !moved.is_empty() {
+            let lost = folder.create_lost(now_ms())?;
+            for name in moved.iter().filter(|name| !name.ancestors().skip(1).any(|above| moved.contains(&above))) {
+                let mirror =
+                    Some(name.with_suffix(CAPTURE_SUFFIX)).filter(|it| disk.ignores(it) && disk.path(it).is_dir());
+                for name in mirror.iter().chain([*name]) {
+                    folder
+                        .set_aside(name, &lost)
+                        .map_err(Error::io(format!("cannot move {name} to {}", lost.display())))?;
+                }
+            }
+            let moved = names(&Vec::from_iter(moved.into_iter().map(Name::to_string)));
+            log!("warning: these files are not the stored ones, and are now in {}: {moved}", lost.display());
+        }
+        for name in self.with(Action::SetAside).filter(stays).rev() {
+            // It fails unless the folder is empty.
+            drop(fs::remove_dir(disk.path(name)));
+        }
+        Ok(())
+    }
+
+    pub fn restore(self, disk: &Disk, store: &Store, catalog: &Catalog, options: &Options) -> Result<Reconciled> {
+        let stored = |name| catalog.entries.get_key_value(name);
+        let replaced = self.with(Action::SetAside).filter(|name| disk.path(name).symlink_metadata().is_err());
+        let missing = Vec::from_iter(self.with(Action::Restore).chain(replaced).filter_map(stored));
+        let existing = Vec::from_iter(self.with(Action::RestoreAttributes).filter_map(stored));
+        let mut result = Reconciled { restored: missing.len(), ..Reconciled::default() };
+        let written = Vec::from_iter(missing.iter().chain(&existing).map(|(name, _)| *name));
+        let failures = Install::new(&disk.root, random()).run(store, options, missing, existing)?;
+        if let Some((_, cause)) = failures.first_key_value() {
+            let failed = names(&Vec::from_iter(failures.keys().map(Name::to_string)));
+            return Err(Error::Other(format!(
+                "cannot restore {failed}: {cause}. To start without a file, --exclude it"
+            )));
+        }
+        for name in written {
+            if let Ok(Some(stat)) = disk.stat(name) {
+                result.known.insert(name, &stat);
+            }
+        }
+        for (name, action) in &self.actions {
+            match (action, self.survey.scan.paths.get(name)) {
+                (Action::Keep, Some(stat)) => result.known.insert(name, stat),
+                (Action::Upload, Some(stat)) => result.add_unstored(name, stat),
+                (Action::RecordDeletion, _) => result.changes.push(Change::Remove(name.clone())),
+                _ => {}
+            }
+        }
+        let lost = catalog
+            .pending
+            .iter()
+            .filter(|name| !matches!(self.actions.get(name), Some(Action::Upload | Action::Keep)));
+        for name in lost.filter(|name| !self.survey.scan.unreadable.contains(name) && !disk.ignores(name)) {
+            let state = if catalog.entries.contains_key(name) { "has an earlier version" } else { "is missing" };
+            log!("warning: {} {state}, because its upload had not ended", disk.path(name).display());
+        }
+        Ok(result)
+    }
+}
+
+impl Reconciled {
+    pub fn add_unstored(&mut self, name: &Name, stat: &Stat) {
+        self.known.insert(name, stat);
+        self.known.distrust(name);
+        if stat.kind == Kind::File {
+            self.unstored.push((name.clone(), *stat));
+        }
+    }
+}

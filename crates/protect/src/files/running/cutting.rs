@@ -1,0 +1,297 @@
+//! The thread that makes the cuts: for a response at once, and otherwise once a second.
+
+use super::background::Background;
+use super::host::OsHost;
+use super::shared::{Members, Shared, Summary};
+use super::upkeep;
+use crate::error::Result;
+use crate::files::catalog::Change;
+use crate::files::cut::{Cutter, Host as _};
+use crate::files::entry::Kind;
+use crate::files::local::folder::{boot, flush_request};
+use crate::files::local::index::Index;
+use crate::files::local::plan::Origin;
+use crate::files::name::Name;
+use crate::files::opening::Opening;
+use crate::files::store::writer::is_final;
+use crate::files::system::{now_ms, show_time};
+use highwater_base::Lock as _;
+use highwater_sqlite::capture::{Condition, Event, FileGuard as _, Retention, key_flag, quoted};
+use highwater_sqlite::settings::RETENTION_MS_DEFAULT;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+const CUT_INTERVAL: Duration = Duration::from_secs(1);
+/// Often enough that the kernel's queue of events does not overflow.
+const IDLE_POLL: Duration = Duration::from_millis(100);
+/// While a response waits for a deletion, which waits for commits.
+const COMMIT_POLL: Duration = Duration::from_millis(2);
+/// How often logs are stored, and unreadable paths tried again.
+const CHORE_INTERVAL: Duration = Duration::from_secs(5);
+/// No event shows a write through a mapping or an outside link. This finds one among 100,000 files in ten minutes.
+const RECHECKS_PER_CHORE: usize = 1_000;
+const INDEX_INTERVAL: Duration = Duration::from_secs(60);
+/// A further write within a tick of the kernel's clock would keep the stamp.
+const CLOCK_TICK_MS: u64 = 20;
+/// A first start with no more files than this, and no more than `--files-wait` in all, leaves none pending.
+const FEW_FILES: usize = 256;
+const PENDING_NAMES_MAX: usize = 1_000;
+
+struct Cutting {
+    cutter: Cutter<OsHost>,
+    shared: Arc<Shared>,
+    background: Background,
+    retention: Option<Retention>,
+    cut_at: Instant,
+    chores_at: Instant,
+    /// When the index was saved, and after how many cuts.
+    indexed: Option<(Instant, u64)>,
+    recheck_from: Name,
+    /// The most bytes that were pending since none was.
+    pending_total: u64,
+}
+
+/// Returns once the run closes and everything is stored.
+pub(super) fn run(
+    mut opening: Opening,
+    shared: Arc<Shared>,
+    members: Arc<dyn Members>,
+    retention: Option<Retention>,
+) -> Result<()> {
+    while opening.is_late() {
+        let error = opening.claim_late().err();
+        shared.barrier.activity.trouble.locked().clone_from(&error);
+        match error {
+            Some(error) if is_final(&error) || shared.barrier.has_ended() || !opening.is_late() => return Err(error),
+            Some(_) => std::thread::sleep(CUT_INTERVAL),
+            None => {}
+        }
+    }
+    let cutter = new_cutter(opening, shared.clone(), members);
+    let (kept, writer) = (shared.clone(), cutter.host.writer.clone());
+    std::thread::Builder::new().name("collection".into()).spawn(move || upkeep::run(&kept, &writer))?;
+    let mut cutting = Cutting {
+        cutter,
+        shared,
+        background: Background::new(),
+        retention,
+        cut_at: Instant::now(),
+        chores_at: Instant::now(),
+        indexed: None,
+        recheck_from: Name::root(),
+        pending_total: 0,
+    };
+    let result = cutting.follow().and_then(|()| cutting.close());
+    if result.is_err() && !cutting.shared.is_in_place() {
+        cutting.cutter.undo_after_loss()?;
+    }
+    result
+}
+
+fn new_cutter(mut opening: Opening, shared: Arc<Shared>, members: Arc<dyn Members>) -> Cutter<OsHost> {
+    let catalog = opening.take_catalog();
+    let Opening { reconciled, config, origin, .. } = opening;
+    let writer = shared.barrier.writer.get().expect("the catalog is claimed").clone();
+    let (lease, cuts) = (writer.lease(), catalog.cuts);
+    let host = OsHost { shared, members, writer, lease, logs: config.logs, cuts, mounts: BTreeSet::new() };
+    let mut cutter = Cutter::new(host, catalog, reconciled.known, config.wait_bytes.unwrap_or(u64::MAX));
+    if let Some(wait_bytes) = config.wait_bytes {
+        let bytes: u64 = reconciled.unstored.iter().map(|(_, stat)| stat.stamp.bytes).sum();
+        // After any later start, unsent commits may name the files.
+        let is_first_upload = origin == Origin::First && (bytes > wait_bytes || reconciled.unstored.len() > FEW_FILES);
+        for (name, stat) in &reconciled.unstored {
+            if is_first_upload || cutter.catalog.pending.contains(name) {
+                cutter.add_found(name, stat);
+            }
+        }
+    }
+    for change in reconciled.changes {
+        cutter.add_change(change);
+    }
+    cutter
+}
+
+impl Cutting {
+    fn follow(&mut self) -> Result<()> {
+        let barrier = self.shared.barrier.clone();
+        self.follow_retention();
+        self.step(true, false)?;
+        while !self.shared.is_closing.load(SeqCst) {
+            if barrier.has_ended() {
+                return Err(crate::error::Error::TakenOver);
+            }
+            if self.chores_at.elapsed() >= CHORE_INTERVAL {
+                self.do_chores()?;
+            }
+            self.serve_flush()?;
+            let may_cut = barrier.is_awaited() || self.cut_at.elapsed() >= CUT_INTERVAL;
+            let has_events = barrier.inbox(|inbox| !inbox.events.is_empty());
+            self.step(may_cut && (has_events || self.cutter.has_work()), false)?;
+            if !(may_cut && has_events) {
+                let is_urgent = barrier.is_awaited() && self.cutter.awaits_commits();
+                std::thread::park_timeout(if is_urgent { COMMIT_POLL } else { IDLE_POLL });
+            }
+        }
+        Ok(())
+    }
+
+    fn serve_flush(&mut self) -> Result<()> {
+        let request = flush_request(&self.shared.barrier.disk.root);
+        if request.exists() {
+            self.cutter.add_logs();
+            self.step(true, false)?;
+            self.shared.publish();
+            // After a failure, the caller times out.
+            drop(std::fs::remove_file(request));
+        }
+        Ok(())
+    }
+
+    /// Makes a cut if one is due, or an upload has ended.
+    fn step(&mut self, is_due: bool, is_closing: bool) -> Result<()> {
+        upkeep::repair(&mut self.cutter)?;
+        let finished = self.background.poll(&mut self.cutter, is_closing)?;
+        if !is_due && finished.files.is_empty() {
+            return Ok(());
+        }
+        self.cutter.cut(finished.files)?;
+        self.shared.barrier.has_cut.notify_all();
+        drop(finished.leases);
+        self.cutter.host.lease = self.cutter.host.writer.lease();
+        self.cut_at = Instant::now();
+        if let Some(time_ms) = self.cutter.undo_time_ms.take() {
+            let (url, time) = (&self.shared.url, show_time(time_ms));
+            let command = format!("highwater db restore {} undone/ --at {time}{}", quoted(url), key_flag(url));
+            log!("many files were deleted. If that was a mistake, `{command}` restores the directory as it was before");
+        }
+        self.summarize();
+        Ok(())
+    }
+
+    fn do_chores(&mut self) -> Result<()> {
+        self.chores_at = Instant::now();
+        self.cutter.host.require_in_place()?;
+        if self.indexed.is_none_or(|(at, cuts)| cuts != self.cutter.catalog.cuts && at.elapsed() >= INDEX_INTERVAL) {
+            self.save_index();
+        }
+        self.follow_retention();
+        upkeep::expire_database(&mut self.cutter);
+        self.look_for_changes(RECHECKS_PER_CHORE);
+        Ok(())
+    }
+
+    /// Files are kept for as long as any database, whose old rows may name them.
+    fn follow_retention(&mut self) {
+        let catalog = &self.cutter.catalog;
+        let databases = self.cutter.host.members.all();
+        let windows = databases.iter().filter_map(|it| it.capture.retention()).chain(self.retention);
+        let longest = windows.max_by_key(|window| window.0.unwrap_or(u64::MAX));
+        let is_new = catalog.cuts == 0;
+        let window = longest.map_or(if is_new { Some(RETENTION_MS_DEFAULT) } else { catalog.retention_ms }, |it| it.0);
+        if is_new || window != catalog.retention_ms {
+            self.cutter.add_change(Change::Retention(window));
+        }
+    }
+
+    /// Gives the next cut the changes that start none, and compares the stamps of `count` files.
+    fn look_for_changes(&mut self, count: usize) {
+        let (cutter, disk) = (&mut self.cutter, &self.shared.barrier.disk);
+        let mut changed = Vec::from_iter(cutter.pending.troubles.keys().take(count).cloned());
+        let mut paths = cutter.known.paths().range(self.recheck_from.clone()..);
+        for (name, version) in paths.by_ref().take(count) {
+            let is_same = |stat: crate::files::entry::Stat| match version.kind {
+                // A mount has covered it otherwise.
+                Kind::Directory => (stat.stamp.device, stat.stamp.inode) == (version.stamp.device, version.stamp.inode),
+                _ => stat.stamp == version.stamp,
+            };
+            if !disk.stat(name).is_ok_and(|stat| stat.is_some_and(is_same)) {
+                changed.push(name.clone());
+            }
+        }
+        self.recheck_from = paths.next().map_or_else(Name::root, |(name, _)| name.clone());
+        for name in changed {
+            cutter.revisit(name);
+        }
+        cutter.add_logs();
+    }
+
+    fn save_index(&mut self) {
+        let Cutter { known, catalog, pending, .. } = &self.cutter;
+        let saved_ms = now_ms();
+        let Some(changed) = self.shared.barrier.inbox(|inbox| inbox.changed()) else { return };
+        let stored = known.paths().iter().filter(|(name, version)| {
+            let is_settled = version.is_trusted && version.stamp.changed_ms() + CLOCK_TICK_MS <= saved_ms;
+            is_settled && !pending.contains(name) && !changed.contains(name)
+        });
+        let files = stored.filter_map(|(name, version)| Some((name, version.stamp, catalog.entries.get(name)?)));
+        let index = Index::encode(&boot(), saved_ms, files);
+        self.shared.folder.locked().save_index(&index);
+        self.indexed = Some((Instant::now(), catalog.cuts));
+    }
+
+    fn summarize(&mut self) {
+        let Cutter { catalog, pending, .. } = &self.cutter;
+        let names = pending.troubles.keys().chain(pending.uploads().map(|(name, _)| name));
+        let condition = match (pending.troubles.first_key_value(), pending.uploads().next()) {
+            (Some((name, why)), _) => {
+                let count = pending.troubles.len();
+                let text =
+                    format!("{count} path(s) cannot be stored, such as {name}: {why}. Correct that, or use --exclude");
+                Some(Condition::new("files_unreadable", text))
+            }
+            (None, Some((name, _))) => {
+                let text = format!("{} file(s) are still uploading, such as {name}", pending.uploads().len());
+                Some(Condition::new("files_pending", text))
+            }
+            (None, None) => None,
+        };
+        *self.shared.summary.locked() = Some(Summary {
+            paths: catalog.entries.len() as u64,
+            pending: names.take(PENDING_NAMES_MAX).map(Name::to_string).collect(),
+            pending_count: (pending.troubles.len() + pending.uploads().len()) as u64,
+            condition,
+            retention_ms: catalog.retention_ms,
+        });
+        let left = pending.uploads().map(|(_, bytes)| bytes).sum();
+        let total = self.pending_total.max(left);
+        if total > 0 {
+            (self.shared.options.report)(Event::Progress("uploading files", total - left, total));
+        }
+        self.pending_total = if left == 0 { 0 } else { total };
+    }
+
+    fn close(&mut self) -> Result<()> {
+        self.recheck_from = Name::root();
+        self.look_for_changes(usize::MAX);
+        self.follow_retention();
+        self.store_the_rest()?;
+        // The machine may be discarded next, and only its files can replace a lost chunk. An outage hides none.
+        drop(upkeep::audit(&self.shared, &self.cutter.host.writer));
+        if let Some(buckets) = highwater_client::backend::buckets_for(&self.shared.url) {
+            buckets.audit_once(&self.shared.url);
+        }
+        self.store_the_rest()?;
+        std::thread::sleep(Duration::from_millis(CLOCK_TICK_MS));
+        self.save_index();
+        let mut folder = self.shared.folder.locked();
+        folder.record.get_or_insert_default().closed_ms = Some(now_ms());
+        if folder.exists() || !self.cutter.host.members.all().is_empty() {
+            // The next start then takes the run for a crashed one.
+            drop(folder.save(true));
+        }
+        Ok(())
+    }
+
+    fn store_the_rest(&mut self) -> Result<()> {
+        let barrier = self.shared.barrier.clone();
+        let _awaited = barrier.begin_wait();
+        self.step(true, true)?;
+        while (self.cutter.pending.uploads().len() > 0 || self.cutter.awaits_deletions()) && !barrier.has_ended() {
+            std::thread::park_timeout(COMMIT_POLL);
+            self.step(self.cutter.has_work(), true)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! Gives the cuts the real directory, databases and store.
+
+use super::shared::{Members, Membership, Shared};
+use crate::error::{Error, Result};
+use crate::files::catalog::{Change, Cut};
+use crate::files::cut::{Host, Inbox, Note, Upload, Uploaded};
+use crate::files::entry::{Content, Stat};
+use crate::files::local::disk::Pin;
+use crate::files::name::Name;
+use crate::files::store::transfer;
+use crate::files::store::writer::{Lease, Writer};
+use crate::files::system::now_ms;
+use crate::member::Database;
+use crate::platform::is_mount_point;
+use crate::tree::exclude::is_excluded;
+use highwater_base::Lock as _;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+/// A ticket would lock a database that was written this recently, and is still being created.
+const CREATION_GAP: Duration = Duration::from_millis(100);
+
+pub(super) struct OsHost {
+    pub shared: Arc<Shared>,
+    pub members: Arc<dyn Members>,
+    pub writer: Arc<Writer>,
+    /// That of the current cut.
+    pub lease: Arc<Lease>,
+    pub logs: Vec<String>,
+    pub cuts: u64,
+    pub mounts: BTreeSet<PathBuf>,
+}
+
+impl OsHost {
+    fn may_take_ticket(&self, database: &Database) -> bool {
+        let idle = || database.name.file.metadata().ok()?.modified().ok()?.elapsed().ok();
+        database.capture.logged_commit() > 0
+            || self.shared.barrier.is_awaited()
+            || idle().is_none_or(|it| it >= CREATION_GAP)
+    }
+}
+
+impl Host for OsHost {
+    type Commits = Vec<(Arc<Database>, u64)>;
+    type Pin = Pin;
+
+    fn now_ms(&self) -> u64 {
+        now_ms()
+    }
+
+    fn latest_ms(&self) -> u64 {
+        now_ms().max(self.writer.store.server_time_ms().unwrap_or(0))
+    }
+
+    fn pause(&mut self, ms: u64) {
+        std::thread::sleep(Duration::from_millis(ms));
+    }
+
+    fn inbox<T>(&mut self, use_it: impl FnOnce(&mut Inbox) -> T) -> T {
+        self.shared.barrier.inbox(use_it)
+    }
+
+    fn note(&mut self) -> Note<Self::Commits> {
+        let Membership { all, awake, departed, is_failing } = self.members.refresh();
+        let name_of = |file: &Path| Name::within(&self.shared.barrier.disk.root, file);
+        let tickets = Vec::from_iter(awake.iter().map(|it| self.may_take_ticket(it).then(|| it.capture.ticket())));
+        let mut databases = BTreeSet::new();
+        let mut is_complete = !is_failing;
+        for (database, ticket) in awake.iter().zip(tickets) {
+            let is_logged = !is_failing && ticket.is_some_and(|ticket| database.capture.await_logged(ticket));
+            if !is_logged {
+                is_complete = false;
+                databases.extend(name_of(&database.name.file));
+            }
+        }
+        // Any other member only looks like a database, and is stored as a file.
+        let captured = all.iter().filter(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
+        databases.extend(captured.filter_map(|it| name_of(&it.name.file)));
+        let commits = awake.iter().map(|it| (it.clone(), it.capture.logged_commit())).collect();
+        Note {
+            databases,
+            departed: departed.iter().filter_map(|it| name_of(it)).collect(),
+            commits,
+            is_complete,
+            is_failing,
+        }
+    }
+
+    fn release(&mut self, commits: &Self::Commits) {
+        for (database, commit) in commits {
+            database.capture.release(*commit);
+        }
+    }
+
+    fn is_replicated(&self, commits: &Self::Commits) -> bool {
+        // The stream of a database that has left gets no further commit.
+        let has_left = |database| !self.members.all().iter().any(|it| Arc::ptr_eq(it, database));
+        commits.iter().all(|(database, commit)| database.capture.acknowledged_commit() >= *commit || has_left(database))
+    }
+
+    fn stat(&mut self, name: &Name) -> io::Result<Option<Stat>> {
+        self.shared.barrier.disk.stat(name)
+    }
+
+    fn list(&mut self, folder: &Name) -> io::Result<Vec<Name>> {
+        let barrier = &self.shared.barrier;
+        // A long scan must not look like an outage to the gate.
+        barrier.activity.progress.fetch_add(1, SeqCst);
+        barrier.watch(folder)?;
+        self.mounts.extend(Some(barrier.disk.path(folder)).filter(|path| is_mount_point(path)));
+        barrier.disk.list(folder, &mut Vec::new())
+    }
+
+    fn read_link(&mut self, name: &Name) -> io::Result<Vec<u8>> {
+        self.shared.barrier.disk.read_link(name)
+    }
+
+    fn pin(&mut self, name: &Name) -> io::Result<(Stat, Pin)> {
+        self.shared.barrier.disk.pin(name)
+    }
+
+    fn is_log(&self, name: &Name) -> bool {
+        is_excluded(&self.logs, name.path())
+    }
+
+    fn upload(&mut self, files: Vec<Upload<Pin>>) -> Result<Vec<io::Result<Uploaded>>> {
+        transfer::upload(&self.writer, &self.lease, &files)
+    }
+
+    fn keep(&mut self, content: &Content) -> bool {
+        content.chunks().iter().all(|chunk| self.writer.keep(&self.lease, chunk.id))
+    }
+
+    /// Invariant 10: the files of a lost mount look deleted, and new ones would go to the disk beneath it.
+    fn require_in_place(&self) -> Result<()> {
+        if !self.shared.is_in_place() {
+            return Err(Error::DirectoryReplaced(self.shared.barrier.disk.root.clone()));
+        }
+        match self.mounts.iter().find(|mount| !is_mount_point(mount)) {
+            Some(mount) => Err(Error::MountLost(mount.clone())),
+            None => Ok(()),
+        }
+    }
+
+    fn append(&mut self, cut: &Cut) -> Result<()> {
+        self.cuts += 1;
+        let mut folder = self.shared.folder.locked();
+        folder.set_cuts(self.cuts);
+        if !folder.exists() && cut.changes.iter().any(|change| matches!(change, Change::Put(..))) {
+            // On a full disk, storing the files matters more. The next cut tries again.
+            drop(folder.save(true));
+        }
+        drop(folder);
+        self.writer.append(std::slice::from_ref(cut))?;
+        let mut deleted = self.shared.barrier.deleted_databases.locked();
+        for change in &cut.changes {
+            match change {
+                Change::DeleteDatabase(name, _) => _ = deleted.insert(name.clone()),
+                Change::ForgetDeletion(name) => _ = deleted.remove(name),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! The files while the program runs: starts their threads, reports their state, and stores the last changes.
+
+mod background;
+mod cutting;
+mod host;
+mod shared;
+mod upkeep;
+
+pub(crate) use shared::{Members, Membership};
+
+use crate::error::{Error, Result};
+use crate::files::barrier::Barrier;
+use crate::files::opening::Opening;
+use crate::tree::files::{Files as _, OsFiles};
+use highwater_base::Lock as _;
+use highwater_sqlite::capture::{Condition, FileGuard as _, Retention};
+use shared::Shared;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::Builder;
+use std::time::{Duration, Instant};
+
+const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+/// A program that empties its directory should be done before `.highwater/` returns.
+const REBUILD_INTERVAL: Duration = Duration::from_secs(2);
+const FINISH_POLL: Duration = Duration::from_millis(5);
+
+pub(crate) struct Running {
+    shared: Arc<Shared>,
+    /// How the cuts have ended.
+    result: Arc<OnceLock<Result<()>>>,
+}
+
+impl Running {
+    pub fn new(opening: &Opening) -> Self {
+        let shared = Shared {
+            barrier: opening.barrier.clone(),
+            url: opening.url.clone(),
+            options: opening.options.clone(),
+            folder: opening.folder.clone(),
+            identity: OsFiles::default().identity(&opening.barrier.disk.root),
+            summary: Mutex::default(),
+            is_closing: false.into(),
+            collecting: Mutex::default(),
+            lost_chunks: Mutex::default(),
+            is_damaged: false.into(),
+        };
+        Self { shared: Arc::new(shared), result: Arc::default() }
+    }
+
+    pub fn start(&self, opening: Opening, members: Arc<dyn Members>, retention: Option<Retention>) -> Result<()> {
+        let (shared, result, databases) = (self.shared.clone(), self.result.clone(), members.clone());
+        let cut = move || {
+            shared.barrier.cutter.get_or_init(std::thread::current);
+            let ended =
+                catch_unwind(AssertUnwindSafe(|| cutting::run(opening, shared.clone(), members.clone(), retention)));
+            let ended = ended
+                .unwrap_or_else(|_| Err(Error::Other("an internal error ended the protection of files".to_owned())));
+            if let Err(error) = &ended {
+                shared.barrier.abandon();
+                members.fail(error.clone());
+            }
+            result.get_or_init(|| ended);
+        };
+        let cutter = Builder::new().name("cuts".into()).spawn(cut).map_err(Error::no_thread)?;
+        self.barrier().cutter.get_or_init(|| cutter.thread().clone());
+        let shared = self.shared.clone();
+        Builder::new()
+            .name("file status".into())
+            .spawn(move || report(&shared, &*databases))
+            .map_err(Error::no_thread)?;
+        Ok(())
+    }
+
+    pub fn barrier(&self) -> &Barrier {
+        &self.shared.barrier
+    }
+
+    /// Why the files are not all protected.
+    pub fn condition(&self) -> Option<Condition> {
+        self.shared.condition()
+    }
+
+    /// The paths that are stored, and those that are pending.
+    pub fn counts(&self) -> (u64, u64) {
+        self.shared.summary.locked().as_ref().map_or((0, 0), |summary| (summary.paths, summary.pending_count))
+    }
+
+    /// Stores the last changes. Only then may the databases send their last commits.
+    pub fn finish(&self, failure: Option<&Error>) -> Result<()> {
+        let barrier = self.barrier();
+        // The next machine may not have claimed the catalog yet, and must get no file without its commits.
+        if failure.is_some_and(Error::is_fenced) {
+            barrier.abandon();
+            return Ok(());
+        }
+        self.shared.is_closing.store(true, SeqCst);
+        barrier.wake_cutter();
+        if let (_, pending @ 1..) = self.counts() {
+            log!("waiting for the upload of {pending} file(s)");
+        }
+        let (mut progress, mut progressed_at) = (barrier.progress(), Instant::now());
+        while self.result.get().is_none() && progressed_at.elapsed() < self.shared.options.timeout {
+            std::thread::sleep(FINISH_POLL);
+            if progress != barrier.progress() {
+                (progress, progressed_at) = (barrier.progress(), Instant::now());
+            }
+        }
+        let result = self.result.get().cloned().unwrap_or_else(|| {
+            let cause = self.condition().map(|it| format!(" ({})", it.message)).unwrap_or_default();
+            let text =
+                format!("{} has unsent files{cause}; the next start here sends them", barrier.disk.root.display());
+            Err(Error::Capture(Condition::new("synced_timeout", text)))
+        });
+        self.shared.publish();
+        barrier.is_lifted.store(result.is_ok(), SeqCst);
+        barrier.abandon();
+        match (&result, self.condition()) {
+            (Ok(()), Some(condition)) => log!("warning: {}", condition.message),
+            (Ok(()), None) => {
+                log!("{}: the catalog holds {} other path(s)", barrier.disk.root.display(), self.counts().0)
+            }
+            (Err(_), _) => {}
+        }
+        result
+    }
+}
+
+/// It has its own thread, because a cut waits out an outage.
+fn report(shared: &Shared, members: &dyn Members) {
+    let mut logged = None;
+    let mut rebuilt_at = Instant::now();
+    while !shared.barrier.has_ended() && shared.is_in_place() {
+        let is_claimed = shared.summary.locked().is_some();
+        let mut folder = shared.folder.locked();
+        // A failure is tried again.
+        if !folder.exists() && is_claimed && !members.all().is_empty() {
+            drop(folder.save(true));
+        } else if is_claimed && rebuilt_at.elapsed() >= REBUILD_INTERVAL {
+            rebuilt_at = Instant::now();
+            drop(folder.rebuild_if_replaced());
+        }
+        drop(folder);
+        let trouble = shared.publish().filter(|condition| condition.code != "files_pending");
+        match &trouble {
+            Some(trouble) if logged.as_ref() != Some(&trouble.code) => {
+                log!("files are not protected: {}", trouble.message)
+            }
+            None if logged.is_some() => log!("files are being stored again"),
+            _ => {}
+        }
+        logged = trouble.map(|trouble| trouble.code);
+        std::thread::sleep(STATUS_INTERVAL);
+    }
+}

@@ -1,0 +1,102 @@
+//! What the threads of a run share.
+
+use crate::error::Error;
+use crate::files::barrier::Barrier;
+use crate::files::local::folder::{Folder, Status};
+use crate::member::Database;
+use highwater_base::Lock as _;
+use highwater_client::snapshot::ChunkId;
+use highwater_sqlite::capture::{Condition, Options};
+use std::collections::HashSet;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+
+/// Changes that wait this long come faster than the link takes them, or a request hangs.
+const BEHIND_MS: u64 = 15_000;
+
+/// The databases of the run.
+pub(crate) trait Members: Send + Sync {
+    /// First finds those that the program has created or deleted.
+    fn refresh(&self) -> Membership;
+    fn all(&self) -> Vec<Arc<Database>>;
+    /// No database joins during the call.
+    fn while_unchanged(&self, action: &mut dyn FnMut());
+    /// Stops the program.
+    fn fail(&self, error: Error);
+}
+
+pub(crate) struct Membership {
+    pub all: Vec<Arc<Database>>,
+    /// The streams have every commit of the others.
+    pub awake: Vec<Arc<Database>>,
+    /// The files that have left since the last call.
+    pub departed: Vec<PathBuf>,
+    pub is_failing: bool,
+}
+
+/// The state after the last cut.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Summary {
+    pub paths: u64,
+    pub pending: Vec<String>,
+    pub pending_count: u64,
+    pub condition: Option<Condition>,
+    pub retention_ms: Option<u64>,
+}
+
+pub(super) struct Shared {
+    pub barrier: Arc<Barrier>,
+    pub url: String,
+    pub options: Options,
+    pub folder: Arc<Mutex<Folder>>,
+    /// The device and the inode of the directory.
+    pub identity: Option<(u64, u64)>,
+    /// `None` before the first cut.
+    pub summary: Mutex<Option<Summary>>,
+    pub is_closing: AtomicBool,
+    /// Held during a collection or an audit.
+    pub collecting: Mutex<()>,
+    /// The chunks that an audit has missed, and whose files must be read again.
+    pub lost_chunks: Mutex<HashSet<ChunkId>>,
+    /// The catalog cannot be read from its stream.
+    pub is_damaged: AtomicBool,
+}
+
+impl Shared {
+    pub fn is_in_place(&self) -> bool {
+        use crate::tree::files::{Files as _, OsFiles};
+        OsFiles::default().identity(&self.barrier.disk.root) == self.identity
+    }
+
+    /// Writes the status for other processes, and returns its condition.
+    pub fn publish(&self) -> Option<Condition> {
+        let mut folder = self.folder.locked();
+        let condition = self.condition();
+        let Summary { paths, pending, pending_count, .. } = self.summary.locked().clone().unwrap_or_default();
+        let message = condition.as_ref().map(|condition| condition.message.clone());
+        folder.publish(Status { paths, pending, pending_count, condition: message, ..Status::default() });
+        condition
+    }
+
+    /// Why the files are not all protected.
+    pub fn condition(&self) -> Option<Condition> {
+        if let Some(error) = &*self.barrier.activity.trouble.locked() {
+            return Some(Condition::with_message(error.code(), error));
+        }
+        if self.is_damaged.load(std::sync::atomic::Ordering::SeqCst) || !self.lost_chunks.locked().is_empty() {
+            return Some(Condition::new(
+                "damaged",
+                "stored files are lost, and are being replaced from this directory",
+            ));
+        }
+        if self.barrier.inbox(|inbox| inbox.lag_ms(crate::files::system::now_ms())) >= BEHIND_MS {
+            let text = format!("changed files have waited {} s or more for their upload", BEHIND_MS / 1_000);
+            return Some(Condition::new("files_behind", text));
+        }
+        match &*self.summary.locked() {
+            Some(summary) => summary.condition.clone(),
+            None => Some(Condition::new("files_pending", "the files that the start has found are not stored yet")),
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Keeps the store in order: looks for lost chunks, collects, and deletes the streams of expired databases.
+
+use super::host::OsHost;
+use super::shared::Shared;
+use crate::error::{Error, Result};
+use crate::files::catalog::Change;
+use crate::files::cut::Cutter;
+use crate::files::format::Manifest;
+use crate::files::name::Name;
+use crate::files::store::collection::{self, Collection};
+use crate::files::store::reader::{Store, is_damage};
+use crate::files::store::writer::Writer;
+use crate::files::system::now_ms;
+use crate::names::stream_url;
+use highwater_base::Lock as _;
+use highwater_sqlite::capture::forget_access;
+use std::collections::HashSet;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+const TICK: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_secs(30);
+const AUDIT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+
+/// Data expires only by both clocks, so that a wrong one deletes nothing early.
+fn earliest_ms(writer: &Writer) -> u64 {
+    now_ms().min(writer.store.server_time_ms().unwrap_or(u64::MAX))
+}
+
+/// What decides when the next collection is due.
+struct History {
+    manifest: Manifest,
+    first_cut_ms: Option<u64>,
+    /// The stream's end when that was looked up.
+    end: u64,
+}
+
+impl History {
+    fn read(writer: &Writer) -> Result<Self> {
+        let (end, manifest) = (writer.end(), writer.store.manifest()?);
+        let first_cut_ms = match writer.store.cuts_from(manifest.oldest.offset).next_cut() {
+            // A collection repairs that.
+            Err(error) if is_damage(&error) => Some(0),
+            cut => cut?.map(|cut| cut.stored_ms),
+        };
+        Ok(Self { manifest, first_cut_ms, end })
+    }
+}
+
+/// The thread that audits and collects until the run closes.
+pub(super) fn run(shared: &Shared, writer: &Writer) {
+    let mut audited_at = None::<Instant>;
+    let mut history = None;
+    let mut pause = TICK;
+    loop {
+        std::thread::sleep(pause);
+        if shared.is_closing.load(SeqCst) {
+            return;
+        }
+        let result = if audited_at.is_none_or(|at| at.elapsed() >= AUDIT_INTERVAL) {
+            let audited = audit(shared, writer);
+            audited_at = audited.is_ok().then(Instant::now);
+            audited
+        } else {
+            collect_if_due(shared, writer, &mut history)
+        };
+        pause = if result.is_ok() { TICK } else { RETRY };
+        match result {
+            Err(error) if is_damage(&error) => shared.is_damaged.store(true, SeqCst),
+            Err(error) if !error.is_outage() => log!("warning: old versions of files are not being deleted: {error}"),
+            _ => {}
+        }
+    }
+}
+
+pub(super) fn audit(shared: &Shared, writer: &Writer) -> Result<()> {
+    let _collecting = shared.collecting.locked();
+    let lost = collection::audit(writer, &HashSet::new())?;
+    shared.lost_chunks.locked().extend(lost);
+    Ok(())
+}
+
+fn collect_if_due(shared: &Shared, writer: &Writer, known: &mut Option<History>) -> Result<()> {
+    let Some(window) = shared.summary.locked().as_ref().map(|summary| summary.retention_ms) else { return Ok(()) };
+    let current = known.take().filter(|it| it.first_cut_ms.is_some() || it.end == writer.end());
+    let history = current.map_or_else(|| History::read(writer), Ok)?;
+    if !collection::is_due(&history.manifest, writer.end(), history.first_cut_ms, window, earliest_ms(writer)) {
+        *known = Some(history);
+        return Ok(());
+    }
+    let _collecting = shared.collecting.locked();
+    publish(shared, writer, prepare(writer, window)?)
+}
+
+fn prepare(writer: &Writer, window: Option<u64>) -> Result<Collection> {
+    Collection::prepare(writer, window.map_or(0, |window| earliest_ms(writer).saturating_sub(window)), now_ms())
+}
+
+fn publish(shared: &Shared, writer: &Writer, collection: Collection) -> Result<()> {
+    shared.lost_chunks.locked().extend(&collection.lost);
+    collection.publish(writer)
+}
+
+/// Replaces what the store has lost. It runs between cuts, so that none is confirmed on top of the damage.
+pub(super) fn repair(cutter: &mut Cutter<OsHost>) -> Result<()> {
+    let (shared, writer) = (cutter.host.shared.clone(), cutter.host.writer.clone());
+    if shared.is_damaged.load(SeqCst) || writer.store.remote.stream().backend().is_some_and(|it| it.needs_repair()) {
+        shared.is_damaged.store(true, SeqCst);
+        let _collecting = shared.collecting.locked();
+        writer.persist(|| match prepare(&writer, cutter.catalog.retention_ms) {
+            Err(error) if is_damage(&error) => {
+                log!("warning: earlier versions of files are lost, and the catalog begins again: {error}");
+                publish(&shared, &writer, Collection::rebuild(&writer, &cutter.catalog, now_ms())?)
+            }
+            collection => publish(&shared, &writer, collection?),
+        })?;
+        shared.is_damaged.store(false, SeqCst);
+    }
+    let lost = std::mem::take(&mut *shared.lost_chunks.locked());
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let entries = cutter.catalog.entries.iter();
+    let damaged = entries.filter(|(_, entry)| entry.content.chunks().iter().any(|chunk| lost.contains(&chunk.id)));
+    let names = Vec::from_iter(damaged.map(|(name, _)| name.clone()));
+    if !names.is_empty() {
+        log!("warning: {} has lost parts of {} file(s), which are uploaded again", shared.url, names.len());
+    }
+    for name in names {
+        cutter.revisit(name);
+    }
+    Ok(())
+}
+
+/// Invariant 7: the stream of a deleted database lasts for the retention window.
+pub(super) fn expire_database(cutter: &mut Cutter<OsHost>) {
+    let Some(window) = cutter.catalog.retention_ms else { return };
+    let host = &cutter.host;
+    let cutoff_ms = earliest_ms(&host.writer).saturating_sub(window);
+    let is_member = |name| host.members.all().iter().any(|it| it.name.file == host.shared.barrier.disk.path(name));
+    let mut deleted = cutter.catalog.deleted_databases.iter();
+    let Some((name, _)) = deleted.find(|(name, deleted_ms)| **deleted_ms < cutoff_ms && !is_member(name)) else {
+        return;
+    };
+    let mut is_deleted = false;
+    // A failure is tried again later.
+    host.members.while_unchanged(&mut || is_deleted = !is_member(name) && delete_stream(host, name).is_ok());
+    if is_deleted {
+        cutter.add_change(Change::ForgetDeletion(name.clone()));
+    }
+}
+
+fn delete_stream(host: &OsHost, name: &Name) -> Result<()> {
+    let url = stream_url(&host.shared.url, &name.to_string());
+    let options = highwater_sqlite::capture::Options { timeout: Duration::ZERO, ..host.shared.options.clone() };
+    if let Some(stream) = Store::open(&url, &options)? {
+        // Another machine may have created a database under that name.
+        if host.writer.is_taken_over()? {
+            return Err(Error::TakenOver);
+        }
+        stream.delete()?;
+    }
+    Ok(forget_access(&url, options)?)
+}

@@ -1,0 +1,131 @@
+//! Takes the catalog's snapshot, and deletes the history and the chunks that are outside the retention window.
+
+use super::reader::{Replay, is_damage};
+use super::writer::{Lease, Writer};
+use crate::error::Result;
+use crate::files::bugs::{Bug, active};
+use crate::files::catalog::Catalog;
+use crate::files::format::{Image, Manifest, encode_image};
+use highwater_base::Lock as _;
+use highwater_client::snapshot::ChunkId;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// A start replays the cuts after the latest image. They may take this much for each chunk of that.
+const REPLAY_BYTES: u64 = 4 << 20;
+/// History outlives its window by at most this fraction.
+const WINDOW_DIVISOR: u64 = 4;
+
+/// `end` is that of the stream, and `first_cut_ms` the time of the cut after the oldest image.
+pub(crate) fn is_due(
+    manifest: &Manifest,
+    end: u64,
+    first_cut_ms: Option<u64>,
+    window: Option<u64>,
+    now_ms: u64,
+) -> bool {
+    let is_long =
+        end.saturating_sub(manifest.latest.offset) > REPLAY_BYTES * manifest.latest.chunks.len().max(1) as u64;
+    let has_expired = first_cut_ms
+        .zip(window)
+        .is_some_and(|(cut_ms, window)| now_ms.saturating_sub(cut_ms) > window.saturating_add(window / WINDOW_DIVISOR));
+    is_long || has_expired
+}
+
+/// Compares what the writer relies on, and `others`, with what is stored. Returns the chunks that are lost.
+pub(crate) fn audit(writer: &Writer, others: &HashSet<ChunkId>) -> Result<HashSet<ChunkId>> {
+    let asked = Vec::from_iter(writer.stored.locked().union(others).copied());
+    let found = writer.store.find_chunks(&asked)?;
+    let (present, lost): (HashSet<_>, HashSet<_>) = asked.into_iter().partition(|id| found.contains(id));
+    // The caller has the files of lost chunks read again.
+    let mut stored = writer.stored.locked();
+    stored.retain(|id| !lost.contains(id));
+    stored.extend(present);
+    Ok(lost)
+}
+
+/// A snapshot that is ready to be published. Cuts and uploads go on beside it.
+pub(crate) struct Collection {
+    manifest: Manifest,
+    needed: HashSet<ChunkId>,
+    /// `None` if no cut can follow before the publication.
+    replay: Option<Replay>,
+    _images: Arc<Lease>,
+    /// The chunks that the store has lost.
+    pub lost: HashSet<ChunkId>,
+}
+
+impl Collection {
+    /// Keeps every state that the directory has had since `cutoff_ms`.
+    pub fn prepare(writer: &Writer, cutoff_ms: u64, now_ms: u64) -> Result<Self> {
+        let Manifest { oldest, latest, .. } = writer.store.manifest()?;
+        match Self::prepare_from(writer, &oldest, cutoff_ms, now_ms) {
+            Err(error) if is_damage(&error) && oldest != latest => {
+                log!("warning: earlier versions of files are lost: {error}");
+                Self::prepare_from(writer, &latest, cutoff_ms, now_ms)
+            }
+            result => result,
+        }
+    }
+
+    fn prepare_from(writer: &Writer, image: &Image, cutoff_ms: u64, now_ms: u64) -> Result<Self> {
+        let lease = writer.lease();
+        let mut replay = writer.store.replay(image)?;
+        let first_kept = loop {
+            match replay.next_cut()? {
+                Some(cut) if cut.stored_ms < cutoff_ms => replay.apply(&cut),
+                other => break other,
+            }
+        };
+        let oldest = store_image(writer, &lease, &replay.catalog, replay.offset)?;
+        let mut needed = HashSet::from_iter(replay.catalog.chunk_ids());
+        if let Some(cut) = first_kept {
+            needed.extend(cut.chunk_ids());
+            replay.apply(&cut);
+        }
+        add_later_cuts(writer, &mut replay, &mut needed)?;
+        let latest = store_image(writer, &lease, &replay.catalog, replay.offset)?;
+        let manifest = Manifest { published_ms: now_ms, oldest, latest };
+        Ok(Self { manifest, lost: audit(writer, &needed)?, needed, replay: Some(replay), _images: lease })
+    }
+
+    /// Begins the history again with `catalog`, because the stream cannot be read. No cut may run meanwhile.
+    pub fn rebuild(writer: &Writer, catalog: &Catalog, now_ms: u64) -> Result<Self> {
+        let lease = writer.lease();
+        let image = Image { claim: writer.current_claim(), ..store_image(writer, &lease, catalog, writer.end())? };
+        let needed = HashSet::from_iter(catalog.chunk_ids());
+        let manifest = Manifest { published_ms: now_ms, oldest: image.clone(), latest: image };
+        Ok(Self { manifest, lost: audit(writer, &needed)?, needed, replay: None, _images: lease })
+    }
+
+    pub fn publish(self, writer: &Writer) -> Result<()> {
+        let Self { manifest, mut needed, replay, _images, .. } = self;
+        needed.extend(manifest.oldest.chunks.iter().chain(&manifest.latest.chunks));
+        writer.publish(&manifest, writer.store.manifest_digest()?, || {
+            if let Some(mut replay) = replay.filter(|_| !active(Bug::FilesCollectLateCuts)) {
+                add_later_cuts(writer, &mut replay, &mut needed)?;
+            }
+            Ok(needed)
+        })
+    }
+}
+
+fn add_later_cuts(writer: &Writer, replay: &mut Replay, needed: &mut HashSet<ChunkId>) -> Result<()> {
+    let acknowledged = writer.end();
+    while let Some(cut) = replay.next_cut()? {
+        needed.extend(cut.chunk_ids());
+        replay.apply(&cut);
+    }
+    // The loss of the last appends looks like the end, and must not take their chunks too.
+    if replay.decoded < acknowledged { Err(writer.store.damaged("it has lost its last cuts")) } else { Ok(()) }
+}
+
+fn store_image(writer: &Writer, lease: &Lease, catalog: &Catalog, offset: u64) -> Result<Image> {
+    let mut chunks = Vec::new();
+    for part in encode_image(catalog) {
+        // An equal chunk of an earlier image may be the one that is damaged.
+        writer.stored.locked().remove(&crate::files::entry::hash(&part));
+        chunks.push(writer.put(lease, &part)?.id);
+    }
+    Ok(Image { offset, claim: catalog.claim, cuts: catalog.cuts, time_ms: catalog.time_ms, chunks })
+}

@@ -1,0 +1,97 @@
+//! Uploads the contents of files, with many requests in flight and a bounded amount of memory.
+
+use super::reader::Store;
+use super::writer::{Lease, Writer};
+use crate::error::Result;
+use crate::files::cut::{Upload, Uploaded};
+use crate::files::entry::{Chunk, Content, INLINE_BYTES_MAX, divide, ranges};
+use crate::files::local::disk::Pin;
+use crate::pool;
+use highwater_base::Lock as _;
+use std::io;
+use std::ops::Range;
+use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
+
+/// Requests at a time. A bucket takes tens of milliseconds for each, and a server keeps four idle connections.
+const BUCKET_REQUESTS: usize = 64;
+const SERVER_REQUESTS: usize = 4;
+/// The chunks that one transfer holds. Each is copied once more on its way.
+const HELD_BYTES_MAX: u64 = 16 << 20;
+
+/// Runs `work` for each item, which is paired with its size. After an error it starts no further one.
+pub(crate) fn for_each<T: Send, R: Send>(
+    store: &Store,
+    items: Vec<(u64, T)>,
+    work: impl Fn(T) -> Result<R> + Sync,
+) -> Result<Vec<R>> {
+    let requests = if store.remote.stream().transport().has_server { SERVER_REQUESTS } else { BUCKET_REQUESTS };
+    let (held, freed, failure) = (Mutex::new(0), Condvar::new(), OnceLock::new());
+    let results = pool::map(requests, items, |(bytes, item)| {
+        let is_full = |held: &mut u64| *held > 0 && *held + bytes > HELD_BYTES_MAX;
+        *freed.wait_while(held.locked(), is_full).unwrap_or_else(PoisonError::into_inner) += bytes;
+        let result = failure.get().cloned().map_or_else(|| work(item), Err);
+        if let Err(error) = &result {
+            failure.get_or_init(|| error.clone());
+        }
+        *held.locked() -= bytes;
+        freed.notify_all();
+        result
+    });
+    results.into_iter().collect()
+}
+
+/// An error of the outer result is the store's, and an inner one the file's.
+pub(crate) fn upload(writer: &Writer, lease: &Lease, files: &[Upload<Pin>]) -> Result<Vec<io::Result<Uploaded>>> {
+    let plans = Vec::from_iter(files.iter().map(plan));
+    let parts = files.iter().zip(&plans).flat_map(|(file, plan)| plan.iter().map(move |part| (file, part)));
+    let parts = parts.map(|(file, part)| (part.range.end - part.range.start, (file, part))).collect();
+    let chunks = for_each(&writer.store, parts, |(file, part): (&Upload<Pin>, &Part)| {
+        if let Some(chunk) = part.unchanged {
+            let is_stored = writer.keep(lease, chunk.id);
+            if is_stored {
+                return Ok(Ok(chunk));
+            }
+        }
+        match file.pin.read(part.range.clone()) {
+            Ok(bytes) => writer.put(lease, &bytes).map(Ok),
+            Err(error) => Ok(Err(error)),
+        }
+    })?;
+    let mut chunks = chunks.into_iter();
+    let mut results = Vec::new();
+    for (Upload { stat, pin, .. }, plan) in files.iter().zip(&plans) {
+        let own = Vec::from_iter(chunks.by_ref().take(plan.len()));
+        let content = if own.is_empty() {
+            pin.read(0..stat.stamp.bytes).map(|bytes| Content::Inline(bytes.into()))
+        } else {
+            own.into_iter().collect::<io::Result<_>>().map(Content::Chunks)
+        };
+        results.push(content.map(|content| Uploaded { stat: *stat, content, is_torn: pin.was_rewritten(stat) }));
+    }
+    Ok(results)
+}
+
+struct Part {
+    range: Range<u64>,
+    /// It is known without reading it.
+    unchanged: Option<Chunk>,
+}
+
+fn plan(file: &Upload<Pin>) -> Vec<Part> {
+    if file.stat.stamp.bytes <= INLINE_BYTES_MAX {
+        return Vec::new();
+    }
+    let previous = file.previous.as_ref().map_or(&[][..], Content::chunks);
+    let mut known = Vec::from_iter(ranges(previous).zip(previous));
+    // A log that was emptied by its rotation may have grown past its old length.
+    let has_same_end =
+        |(range, chunk): &(Range<u64>, &Chunk)| file.pin.read(range.clone()).is_ok_and(|it| Chunk::of(&it) == **chunk);
+    if !file.has_grown || !known.last().is_some_and(has_same_end) {
+        known.clear();
+    }
+    let part = |(at, range): (usize, Range<u64>)| {
+        let unchanged = known.get(at).filter(|(old, _)| *old == range).map(|(_, chunk)| **chunk);
+        Part { range, unchanged }
+    };
+    divide(previous, file.stat.stamp.bytes).into_iter().enumerate().map(part).collect()
+}

@@ -1,0 +1,288 @@
+//! Claims a catalog's stream, appends cuts, and stores chunks.
+
+use super::reader::{NOT_FOUND, Store};
+use crate::error::{Error, Result};
+use crate::files::bugs::{Bug, active};
+use crate::files::catalog::{Claim, Cut, WriterId};
+use crate::files::entry::Chunk;
+use crate::files::format::{Frame, Manifest, PART_BYTES, encode_cut};
+use highwater_base::{Digest, Lock as _, Offset};
+use highwater_client::snapshot::{ChunkId, Snapshots};
+use highwater_client::{Answer, Append, Key, Outcome, ProducerRejection, Rejection, Written};
+use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID};
+use highwater_sqlite::capture::{CatalogStream, Options};
+use std::collections::HashSet;
+use std::ops::Range;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::time::Duration;
+
+/// A claim is rejected if another start, or an interrupted one, has taken its epoch.
+const CLAIMS_MAX: usize = 8;
+/// While the program runs, a failure is reported after this time.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Keeps chunks from being collected before the catalog names them.
+#[derive(Default)]
+pub(crate) struct Lease(Mutex<Vec<ChunkId>>);
+
+/// What other threads see of a writer that waits out failures.
+#[derive(Default)]
+pub(crate) struct Activity {
+    /// Why its requests fail.
+    pub trouble: Mutex<Option<Error>>,
+    /// Rises with each chunk and append.
+    pub progress: AtomicU64,
+    /// Ends the retries.
+    pub is_abandoned: AtomicBool,
+}
+
+struct Position {
+    seq: u64,
+    end: u64,
+}
+
+pub(crate) struct Writer {
+    pub store: Store,
+    id: WriterId,
+    epoch: AtomicU64,
+    /// Held during an append or a claim.
+    position: Mutex<Position>,
+    /// Invariant 11: a publication drops every chunk that it does not list, so none is stored or reused meanwhile.
+    publication: RwLock<()>,
+    /// A publication has failed, and may still take effect until a claim fences it.
+    is_in_doubt: AtomicBool,
+    /// The chunks that need no upload.
+    pub stored: Mutex<HashSet<ChunkId>>,
+    leases: Mutex<Vec<Weak<Lease>>>,
+    /// Without it, a request fails after the options' timeout.
+    activity: Option<Arc<Activity>>,
+}
+
+/// Whether no retry can succeed.
+pub(crate) fn is_final(error: &Error) -> bool {
+    error.is_fenced() || matches!(error.code(), "recreated" | NOT_FOUND)
+}
+
+impl Writer {
+    /// Fences every other writer. With `after`, it fails unless the stream still ends there, under `last`.
+    pub fn claim(store: Store, id: WriterId, last: Claim, after: Option<u64>) -> Result<Self> {
+        let mut epoch = last.epoch + 1;
+        for _ in 0..CLAIMS_MAX {
+            match append(&store, epoch, None, &Frame::Claim(Claim { epoch, writer: id }).encode())? {
+                Ok(range) if after.is_none_or(|end| end == range.start) => {
+                    return Ok(Self {
+                        store,
+                        id,
+                        epoch: epoch.into(),
+                        position: Mutex::new(Position { seq: 1, end: range.end }),
+                        publication: RwLock::default(),
+                        is_in_doubt: AtomicBool::new(false),
+                        stored: Mutex::default(),
+                        leases: Mutex::default(),
+                        activity: None,
+                    });
+                }
+                Err(
+                    ProducerRejection::StaleEpoch { epoch: taken }
+                    | ProducerRejection::KeyConflict { epoch: taken }
+                    | ProducerRejection::Expired { epoch: taken }
+                    | ProducerRejection::EpochClosed { epoch: taken, .. },
+                ) if after.is_none() => epoch = epoch.max(taken) + 1,
+                _ => break,
+            }
+        }
+        Err(Error::TakenOver)
+    }
+
+    /// From now on it waits out every failure that can end.
+    pub fn persisting(mut self, options: &Options, activity: Arc<Activity>) -> Result<Self> {
+        self.store.remote =
+            CatalogStream::new(self.store.url(), &Options { timeout: REPORT_DELAY, ..options.clone() })?;
+        Ok(Self { activity: Some(activity), ..self })
+    }
+
+    pub fn current_claim(&self) -> Claim {
+        Claim { epoch: self.epoch.load(SeqCst), writer: self.id }
+    }
+
+    pub fn end(&self) -> u64 {
+        self.position.locked().end
+    }
+
+    pub fn is_taken_over(&self) -> Result<bool> {
+        let position = self.position.locked();
+        let head = self.store.remote.head()?;
+        Ok(head.is_none_or(|it| it.incarnation != self.store.incarnation || it.closed || it.next.0 != position.end))
+    }
+
+    /// Repeats `attempt` until it succeeds or cannot, if the writer is [persisting](Self::persisting).
+    pub fn persist<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        let Some(activity) = &self.activity else { return attempt() };
+        let mut has_failed = false;
+        loop {
+            let error = match attempt() {
+                Err(error) if !is_final(&error) && !activity.is_abandoned.load(SeqCst) => error,
+                result => {
+                    activity.trouble.locked().take_if(|_| has_failed);
+                    activity.progress.fetch_add(1, SeqCst);
+                    return result;
+                }
+            };
+            // That is how `db move` leaves it.
+            if !error.is_outage() && self.store.remote.head().is_ok_and(|head| head.is_some_and(|it| it.closed)) {
+                return Err(Error::TakenOver);
+            }
+            has_failed = true;
+            *activity.trouble.locked() = Some(error);
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    /// Begins the next epoch, unless another writer has.
+    fn claim_again(&self, position: &mut Position) -> Result<()> {
+        let claim =
+            self.persist(|| Self::claim(self.store.clone(), self.id, self.current_claim(), Some(position.end)))?;
+        *position = Position { seq: 1, end: claim.end() };
+        self.epoch.store(claim.current_claim().epoch, SeqCst);
+        Ok(())
+    }
+
+    pub fn append(&self, cuts: &[Cut]) -> Result<()> {
+        let mut position = self.position.locked();
+        let mut frames = cuts.iter().flat_map(encode_cut).peekable();
+        while let Some(mut body) = frames.next() {
+            while let Some(frame) = frames.next_if(|frame| body.len() + frame.len() <= PART_BYTES) {
+                body.extend(frame);
+            }
+            let send = |at: &Position| self.persist(|| append(&self.store, self.epoch.load(SeqCst), Some(at), &body));
+            let mut appended = send(&position)?;
+            if matches!(appended, Err(ProducerRejection::Expired { .. })) {
+                self.claim_again(&mut position)?;
+                appended = send(&position)?;
+            }
+            match appended {
+                Ok(range) if range.start == position.end => {
+                    *position = Position { seq: position.seq + 1, end: range.end }
+                }
+                _ => return Err(Error::TakenOver),
+            }
+        }
+        Ok(())
+    }
+
+    pub fn lease(&self) -> Arc<Lease> {
+        let lease = Arc::default();
+        let mut leases = self.leases.locked();
+        leases.retain(|lease| lease.strong_count() > 0);
+        leases.push(Arc::downgrade(&lease));
+        lease
+    }
+
+    /// Returns whether the chunk is stored. It then stays for as long as the lease.
+    pub fn keep(&self, lease: &Lease, id: ChunkId) -> bool {
+        let _no_publication = self.publication.read().unwrap_or_else(PoisonError::into_inner);
+        lease.0.locked().push(id);
+        self.stored.locked().contains(&id)
+    }
+
+    pub fn put(&self, lease: &Lease, bytes: &[u8]) -> Result<Chunk> {
+        let chunk = Chunk::of(bytes);
+        let is_stored = self.keep(lease, chunk.id);
+        self.persist(|| if is_stored { Ok(()) } else { self.put_once(chunk.id, bytes) })?;
+        Ok(chunk)
+    }
+
+    fn put_once(&self, id: ChunkId, bytes: &[u8]) -> Result<()> {
+        let _no_publication = self.publication.read().unwrap_or_else(PoisonError::into_inner);
+        self.resolve_doubt()?;
+        self.as_owner(|snapshots| snapshots.put_chunk(id, bytes))?;
+        self.stored.locked().insert(id);
+        Ok(())
+    }
+
+    fn resolve_doubt(&self) -> Result<()> {
+        if self.is_in_doubt.load(SeqCst) {
+            let mut position = self.position.locked();
+            // Another thread may have done so meanwhile.
+            if self.is_in_doubt.load(SeqCst) {
+                self.claim_again(&mut position)?;
+                self.is_in_doubt.store(false, SeqCst);
+            }
+        }
+        Ok(())
+    }
+
+    fn as_owner<T>(&self, request: impl Fn(Snapshots<'_>) -> Answer<T>) -> Result<T> {
+        let Store { remote, incarnation } = &self.store;
+        let attempt =
+            || request(Snapshots::new(&remote.stream().with_owner_epoch(self.epoch.load(SeqCst)), *incarnation));
+        remote.request(attempt)?.ok_or_else(|| self.store.damaged("a write has met lost objects"))
+    }
+
+    /// Replaces the manifest, and drops every chunk but those of leases and those that `needed` returns.
+    pub fn publish(
+        &self,
+        manifest: &Manifest,
+        replaces: Option<Digest>,
+        needed: impl FnOnce() -> Result<HashSet<ChunkId>>,
+    ) -> Result<()> {
+        let publication = self.publication.write().unwrap_or_else(PoisonError::into_inner);
+        self.resolve_doubt()?;
+        // Before `needed` reads the last cuts: a lease ends only after the append that names its chunks.
+        let leases = Vec::from_iter(self.leases.locked().iter().filter_map(Weak::upgrade));
+        let mut kept = needed()?;
+        for lease in leases.iter().filter(|_| !active(Bug::FilesCollectUploads)) {
+            kept.extend(lease.0.locked().iter());
+        }
+        let mut stored = self.stored.locked();
+        stored.retain(|id| kept.contains(id) || active(Bug::FilesReuseCollected));
+        let mut chunks = Vec::from_iter(stored.intersection(&kept).copied());
+        drop(stored);
+        chunks.sort_unstable();
+        let (offset, bytes) = (Offset(manifest.latest.offset), Frame::Manifest(manifest.clone()).encode());
+        self.is_in_doubt.store(true, SeqCst);
+        self.as_owner(|snapshots| snapshots.publish_manifest(offset, replaces, &chunks, &bytes))?;
+        self.is_in_doubt.store(false, SeqCst);
+        drop(publication);
+
+        self.as_owner(|snapshots| snapshots.retain(Offset(manifest.oldest.offset)))?;
+        if let Some(bucket) = self.store.remote.stream().backend() {
+            self.store.remote.request(|| bucket.sweep_chunks(self.store.incarnation))?;
+        }
+        Ok(())
+    }
+}
+
+/// Without a position, it is a claim. Returns where it landed, or how the stream's owner has changed.
+fn append(
+    store: &Store,
+    epoch: u64,
+    at: Option<&Position>,
+    body: &[u8],
+) -> Result<std::result::Result<Range<u64>, ProducerRejection>> {
+    let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch, seq: at.map_or(0, |at| at.seq) });
+    let append = Append { body, content_type: CONTENT_TYPE, incarnation: Some(store.incarnation), key, close: false };
+    let stream = store.remote.stream();
+    let written = store.remote.request(|| {
+        let (_, answer) = match at {
+            Some(at) => stream.append_at(&append, Offset(at.end)),
+            // Invariant 12: once the epoch is stated, a server lets no other client discard the chunks.
+            None => stream.with_owner_epoch(epoch).append(&append),
+        };
+        let mut answer = answer.map(Ok);
+        if let Outcome::Refused(Rejection { producer: Some(rejection), .. }) = answer.outcome {
+            answer.outcome = Outcome::Done(Err(rejection));
+        }
+        answer
+    })?;
+    match written {
+        Some(Ok(Written::Receipt(receipt))) if receipt.epoch == epoch => {
+            receipt.range.map(|(start, end)| Ok(start.0..end.0)).ok_or(Error::TakenOver)
+        }
+        Some(Err(rejection)) => Ok(Err(rejection)),
+        _ => Err(store.damaged("an append got no receipt")),
+    }
+}

@@ -1,0 +1,48 @@
+//! Simulates cuts beside a program, and collections beside uploads. Each write to the store is a crash point.
+
+mod collection;
+mod formats;
+mod program;
+mod world;
+
+use crate::files::bugs::{Bug, plant};
+use world::{Violation, simulate};
+
+const SEEDS: u64 = 150;
+
+#[test]
+fn every_crash_point_restores_what_was_confirmed() {
+    let seeds = std::env::var("HIGHWATER_SEEDS").map_or(SEEDS, |seeds| SEEDS.max(seeds.parse().unwrap()));
+    let points = (0..seeds).map(|seed| simulate(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}")));
+    assert!(points.sum::<u64>() > 20 * seeds);
+    assert_eq!(simulate(0), simulate(0));
+}
+
+#[test]
+fn finds_the_removal_of_each_invariant_of_a_cut() {
+    let table = [
+        (Bug::FilesReleaseEarly, Violation::LostWrite),
+        (Bug::FilesSkipListing, Violation::RowWithoutFile),
+        (Bug::FilesIgnoreOverflow, Violation::LostWrite),
+        (Bug::FilesIgnoreHardLinks, Violation::LostWrite),
+        (Bug::FilesDeleteUnreadable, Violation::LostWrite),
+        (Bug::FilesCutOnce, Violation::RowWithoutFile),
+        (Bug::FilesStoreEmptied, Violation::LostWrite),
+        (Bug::FilesSkipPin, Violation::RowWithoutFile),
+        (Bug::FilesSendCommitsFirst, Violation::RowWithoutFile),
+        (Bug::FilesRemoveEarly, Violation::RowWithoutFile),
+        (Bug::FilesRemoveBesidePending, Violation::NoPack),
+        (Bug::FilesKeepDatabases, Violation::LostDeletion),
+        (Bug::FilesHidePending, Violation::RowWithoutFile),
+        (Bug::FilesCutForLogs, Violation::WaitForLog),
+        (Bug::FilesRecordWipe, Violation::Wiped),
+    ];
+    let mut missed = Vec::new();
+    for (bug, expected) in table {
+        plant(Some(bug));
+        let is_found = (0..10 * SEEDS).any(|seed| simulate(seed) == Err(expected));
+        plant(None);
+        missed.extend((!is_found).then_some(bug));
+    }
+    assert_eq!(missed, []);
+}

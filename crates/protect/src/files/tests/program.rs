@@ -1,0 +1,91 @@
+//! The requests of a program that writes files as real ones do.
+
+use crate::files::name::Name;
+
+/// Above the limit that responses wait for.
+pub(super) const LARGE_BYTES: usize = 200;
+pub(super) const SMALL_BYTES: usize = 8;
+
+pub(super) fn name(text: impl AsRef<str>) -> Name {
+    Name::parse(text.as_ref().as_bytes()).expect("a valid name")
+}
+
+/// What a response tells its client.
+#[derive(Debug, Clone)]
+pub(super) enum Promise {
+    /// The file has this version, or a later one.
+    Version(Name, u64),
+    Deleted(Name),
+    DatabaseDeleted(Name),
+    Commit,
+}
+
+/// One system call, or one commit.
+#[derive(Debug, Clone)]
+pub(super) enum Step {
+    MakeFolder(Name),
+    /// It creates a missing file. The contents are the version, padded to a length.
+    Write(Name, u64, usize),
+    Rename(Name, Name),
+    Link(Name, Name),
+    Unlink(Name),
+    SetReadable(Name, bool),
+    AddRow(Name),
+    DeleteRow(Name),
+    CreateDatabase(Name),
+    DeleteDatabase(Name),
+    Respond(Promise),
+}
+
+/// Each worker serves one request at a time.
+pub(super) const WORKERS: usize = 6;
+
+pub(super) fn install() -> Vec<Step> {
+    let files = ["settings", "linked", "key", "app.log", "pack-0"].map(|it| Step::Write(name(it), 0, SMALL_BYTES));
+    let others = [Step::Link(name("linked"), name("link")), Step::CreateDatabase(name("app.db"))];
+    let promises = ["settings", "key"].map(|it| Step::Respond(Promise::Version(name(it), 0)));
+    files.into_iter().chain(others).chain(promises).collect()
+}
+
+/// The worker's request of this number, from 1. `choice` is random.
+pub(super) fn request(worker: usize, number: u64, choice: u64) -> Vec<Step> {
+    let write = |file: &str, bytes| Step::Write(name(file), number, bytes);
+    let promise = |file: &str| Step::Respond(Promise::Version(name(file), number));
+    let tenant = name(format!("tenant-{number}.db"));
+    match (worker, choice % 3) {
+        (0..=2, _) => upload(&format!("{worker}-{number}"), choice),
+        (3, 0) => vec![write("settings", 0), write("settings", SMALL_BYTES), promise("settings")],
+        (3, 1) => vec![write("linked", SMALL_BYTES), promise("link")],
+        (3, _) => vec![write("app.log", SMALL_BYTES)],
+        (4, 0) => vec![Step::SetReadable(name("key"), false), Step::SetReadable(name("key"), true)],
+        (4, _) => vec![
+            Step::CreateDatabase(tenant.clone()),
+            Step::DeleteDatabase(tenant.clone()),
+            Step::Respond(Promise::DatabaseDeleted(tenant)),
+        ],
+        // Like `git gc`. The next one waits until this pack is stored.
+        _ => vec![write(&format!("pack-{number}"), LARGE_BYTES), Step::Unlink(name(format!("pack-{}", number - 1)))],
+    }
+}
+
+fn upload(folder: &str, choice: u64) -> Vec<Step> {
+    let (file, temporary) = (name(format!("{folder}/file")), name(format!("{folder}/temporary")));
+    let bytes = if choice.is_multiple_of(11) { LARGE_BYTES } else { SMALL_BYTES };
+    let written = if choice.is_multiple_of(2) { &file } else { &temporary };
+    let mut steps = vec![
+        Step::MakeFolder(name(folder)),
+        Step::Write(written.clone(), 0, 0),
+        Step::Write(written.clone(), 1, bytes),
+    ];
+    steps.extend((*written != file).then(|| Step::Rename(temporary.clone(), file.clone())));
+    steps.push(Step::AddRow(file.clone()));
+    if !choice.is_multiple_of(3) {
+        steps.extend([
+            Step::DeleteRow(file.clone()),
+            Step::Unlink(file.clone()),
+            Step::Respond(Promise::Deleted(file)),
+        ]);
+    }
+    steps.push(Step::Respond(Promise::Commit));
+    steps
+}

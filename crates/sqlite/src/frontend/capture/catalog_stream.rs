@@ -1,0 +1,102 @@
+//! Requests to the stream that holds a protected directory's files (`docs/formats/files.md`).
+//!
+//! It has a database's content type, so that servers fence it, and earlier releases refuse its directory.
+
+use super::context::{CaptureError, Options};
+use crate::formats::batch::CONTENT_TYPE;
+use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::{ConnectOptions, StreamError};
+use highwater_client::{Answer, Head, Stream};
+use std::time::{Duration, Instant};
+
+/// Another node may have an intact copy.
+const DAMAGE_REPORTS_MAX: u32 = 3;
+
+/// The stream at a directory's own URL.
+#[derive(Clone)]
+pub struct CatalogStream {
+    remote: Remote,
+    timeout: Duration,
+}
+
+impl CatalogStream {
+    /// The first bytes of each of its appends, and of its manifest.
+    pub const MAGIC: [u8; 8] = *b"HWFILES\0";
+
+    /// It makes no request. Later ones are retried for the options' timeout.
+    /// # Errors
+    /// The URL or the client's settings are invalid.
+    pub fn new(url: &str, options: &Options) -> Result<Self, CaptureError> {
+        Self::with_client(url, options.client(), options.timeout)
+    }
+
+    /// Like [`Self::new`], with other credentials than the environment's.
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn with_client(url: &str, client: ConnectOptions, timeout: Duration) -> Result<Self, CaptureError> {
+        Ok(Self { remote: Remote::new(url.trim_end_matches('/'), client)?, timeout })
+    }
+
+    /// The same on a simulated store.
+    #[must_use]
+    pub fn over(&self, stream: Stream) -> Self {
+        let mut other = self.clone();
+        other.remote.stream = stream;
+        other
+    }
+
+    fn remote(&self) -> Remote {
+        self.remote.clone().until(Instant::now().checked_add(self.timeout))
+    }
+
+    /// For the attempts of [`Self::request`].
+    #[must_use]
+    pub fn stream(&self) -> &Stream {
+        &self.remote.stream
+    }
+
+    /// `None` if there is no stream.
+    /// # Errors
+    /// The server did not say.
+    pub fn head(&self) -> Result<Option<Head>, CaptureError> {
+        Ok(self.remote().find()?.map(|found| found.head))
+    }
+
+    /// Creates the stream if it is missing.
+    /// # Errors
+    /// It may not exist.
+    pub fn create(&self) -> Result<Head, CaptureError> {
+        Ok(self.remote().find_or_create()?.head)
+    }
+
+    /// Whether the stream is a catalog. `None` if it is missing, empty or damaged.
+    /// # Errors
+    /// It cannot be read.
+    pub fn is_catalog(&self) -> Result<Option<bool>, CaptureError> {
+        let Some(head) = self.head()? else { return Ok(None) };
+        if head.content_type != CONTENT_TYPE {
+            return Ok(Some(false));
+        }
+        if head.next.0 == 0 {
+            return Ok(None);
+        }
+        let remote = self.remote();
+        let manifest = || highwater_client::snapshot::Snapshots::new(&remote.stream, head.incarnation).manifest();
+        let start = match remote.request_unless_corrupt(1, manifest) {
+            Ok(Some((_, manifest))) => Some(manifest),
+            Err(error @ StreamError::Unreachable { .. }) => return Err(error.into()),
+            Ok(None) | Err(_) => {
+                let read = remote.read_unless_corrupt(head.retained, Self::MAGIC.len() as u64, head.incarnation, 1)?;
+                read.map(|read| read.body)
+            }
+        };
+        Ok(start.map(|start| start.starts_with(&Self::MAGIC)))
+    }
+
+    /// Repeats a request while its failure is temporary. `None` if the stored bytes are damaged.
+    /// # Errors
+    /// Its last failure.
+    pub fn request<T>(&self, attempt: impl Fn() -> Answer<T>) -> Result<Option<T>, CaptureError> {
+        Ok(self.remote().request_unless_corrupt(DAMAGE_REPORTS_MAX, attempt)?)
+    }
+}

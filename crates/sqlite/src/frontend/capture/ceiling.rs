@@ -1,0 +1,57 @@
+//! Keeps a commit from its stream until the files that it may name are stored (`docs/internals/files.md`).
+
+use super::handle::Capture;
+use super::mirror::Mirror;
+use crate::sys::guard::lock;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+/// A worker that does nothing for this long has paused, and will not log a ticket soon.
+const PAUSED: Duration = Duration::from_millis(200);
+const LOG_TIMEOUT: Duration = Duration::from_secs(60);
+const LOG_POLL: Duration = Duration::from_millis(20);
+
+impl Capture {
+    /// Waits until the mirror has the ticket's commits. `false` if capture has paused or stopped.
+    #[must_use]
+    pub fn await_logged(&self, ticket: u64) -> bool {
+        let started = Instant::now();
+        let mut worked_at = started;
+        loop {
+            let queue = lock(&self.shared.queue);
+            let progress = queue.machine.progress();
+            if progress.is_working {
+                worked_at = Instant::now();
+            }
+            if progress.logged_ticket >= ticket {
+                return !progress.is_stopped;
+            }
+            if progress.is_stopped || worked_at.elapsed() >= PAUSED || started.elapsed() >= LOG_TIMEOUT {
+                return false;
+            }
+            drop(self.shared.logged.wait_timeout(queue, LOG_POLL));
+        }
+    }
+
+    /// The mirror's last commit, or 0.
+    #[must_use]
+    pub fn logged_commit(&self) -> u64 {
+        self.shared.mirror.get().map_or(0, |mirror| mirror.engine.last_lsn())
+    }
+
+    /// The stream's last commit, or 0.
+    #[must_use]
+    pub fn acknowledged_commit(&self) -> u64 {
+        self.shared.mirror.get().map_or(0, |mirror| mirror.engine.meta().acknowledged_lsn)
+    }
+
+    /// Sends the commits up to this one, although later files may not be stored.
+    pub fn release(&self, commit: u64) {
+        let Some(Mirror { engine, replication, .. }) = self.shared.mirror.get() else { return };
+        let Some(ceiling) = engine.ceiling.get() else { return };
+        ceiling.commit.fetch_max(commit, SeqCst);
+        if engine.pending_bytes() > 0 {
+            replication.push();
+        }
+    }
+}

@@ -83,7 +83,8 @@ pub(crate) fn run(
             ownership.check_again_at_claim();
         }
     }
-    if let Some(directory) = directory {
+    let has_only_files = found.is_empty() && files.as_ref().is_some_and(Opening::has_stored_files);
+    if let Some(directory) = directory.filter(|_| !has_only_files) {
         let all = Vec::from_iter(found.iter().map(|database| database.capture.started()));
         announce(&directory.root, &summary::of_directory(&all, &directory.ownership.url), &directory.ownership);
     }

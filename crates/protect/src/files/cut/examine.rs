@@ -42,7 +42,10 @@ impl<H: Host> Cutter<H> {
             match self.examine_one(&name, &mut unread) {
                 Ok(()) => {}
                 // It has changed again, and an event says so.
-                Err(error) if error.kind() == ErrorKind::NotFound => self.known.distrust(&name),
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    self.known.distrust(&name);
+                    self.draft.has_missed = true;
+                }
                 Err(error) => self.note_trouble(&name, &error),
             }
             if self.draft.pinned.len() >= PINNED_MAX {
@@ -157,6 +160,7 @@ impl<H: Host> Cutter<H> {
 
     /// Notes that the path is gone, with all below it.
     fn forget(&mut self, gone: &Name) {
+        self.draft.has_missed = true;
         let known = gone.below(self.known.paths()).map(|(name, _)| name);
         let troubled = gone.below(&self.pending.troubles).map(|(name, _)| name);
         let settled_ms = self.host.now_ms().saturating_sub(TICK_MS_MAX);

@@ -32,10 +32,12 @@ use state::Draft;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
-/// After these passes, a further write to a file that the cut has is left to the next one.
-const FULL_PASSES: u64 = 8;
-/// A program that creates files without a pause must not keep a cut from ending.
-const PASSES_MAX: u64 = 32;
+/// After these passes, a further write to a file that the cut has does not keep it going.
+const STRICT_PASSES: u64 = 8;
+/// After these, only a path that is gone does: a noted commit may name it.
+const LENIENT_PASSES: u64 = 32;
+/// A program that deletes files without a pause must not keep a cut from ending.
+const PASSES_MAX: u64 = 128;
 
 /// The last pass of a cut.
 struct Instant<C> {
@@ -154,7 +156,6 @@ impl<H: Host> Cutter<H> {
 
     /// Invariant 3: if no event follows a note, the files that were examined before it belong to its commits.
     fn find_instant(&mut self) -> Result<Instant<H::Commits>> {
-        let mut left_over = BTreeSet::new();
         let mut stored_pass = 0;
         let mut passes = 0;
         loop {
@@ -164,29 +165,27 @@ impl<H: Host> Cutter<H> {
             let (pass, events) = self.host.inbox(Inbox::begin_pass);
             self.draft.at.pass = pass;
             let mut changed = events.changed;
-            if passes > FULL_PASSES {
-                let is_examined = |name: &Name| self.draft.has(name) && !self.known.is_directory(name);
-                left_over.extend(changed.extract_if(.., is_examined));
-            }
             changed.append(&mut self.draft.revisited);
             self.follow_databases(&note, &mut changed);
             if let Some(lost_since_ms) = events.lost_since_ms {
                 self.known.distrust_changed_since(lost_since_ms.saturating_sub(TICK_MS_MAX));
                 changed.insert(Name::root());
             }
-            // A large file that is being written would otherwise keep every cut going.
-            let was_pending = changed.iter().all(|name| self.pending.is_uploading(name));
+            // A file that is being written would otherwise keep every cut going.
+            let is_expected = |cutter: &Self| {
+                let is_examined = |name| passes > STRICT_PASSES && cutter.draft.pinned.contains_key(name);
+                changed.iter().all(|name| cutter.pending.is_uploading(name) || is_examined(name))
+            };
+            let was_expected = is_expected(self);
+            self.draft.has_missed = false;
             self.examine(changed.clone())?;
-            let is_still_pending = changed.iter().all(|name| self.pending.is_uploading(name));
-            if left_over.is_empty() && !events.has_new_members {
+            if !events.has_new_members {
                 stored_pass = pass;
             }
-            let is_quiet = was_pending && is_still_pending && !events.has_new_members;
-            if is_quiet || passes >= PASSES_MAX || active(Bug::FilesCutOnce) {
-                self.host.inbox(|inbox| {
-                    inbox.events.changed.append(&mut left_over);
-                    inbox.events.has_new_members |= events.has_new_members;
-                });
+            let is_quiet = (was_expected && is_expected(self)) || passes > LENIENT_PASSES;
+            let may_end = is_quiet && !self.draft.has_missed && !events.has_new_members;
+            if may_end || passes >= PASSES_MAX || active(Bug::FilesCutOnce) {
+                self.host.inbox(|inbox| inbox.events.has_new_members |= events.has_new_members);
                 return Ok(Instant { note, time_ms, stored_pass });
             }
         }

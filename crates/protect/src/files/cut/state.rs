@@ -42,6 +42,8 @@ pub(super) struct Draft<P> {
     pub revisited: BTreeSet<Name>,
     /// The contents of files whose folder is gone. If that was renamed, they need not be read again.
     pub moved: BTreeMap<Stamp, Content>,
+    /// The current pass has found a path gone.
+    pub has_missed: bool,
     pub paused_ms: u64,
     pub torn_reads: u32,
 }
@@ -57,6 +59,7 @@ impl<P> Default for Draft<P> {
             other: Vec::new(),
             revisited: BTreeSet::new(),
             moved: BTreeMap::new(),
+            has_missed: false,
             paused_ms: 0,
             torn_reads: 0,
         }

@@ -214,7 +214,9 @@ impl Replay {
                     self.parts.push(cut);
                 }
                 _ => {
-                    return Err(self.store.damaged(format!("the frame before offset {} is out of place", self.decoded)));
+                    return Err(self
+                        .store
+                        .damaged(format!("the frame before offset {} is out of place", self.decoded)));
                 }
             }
             if self.parts.is_empty() {

@@ -40,8 +40,9 @@ fn finds_the_removal_of_each_invariant_of_a_cut() {
     let mut missed = Vec::new();
     for (bug, expected) in table {
         plant(Some(bug));
-        let is_found = (0..10 * SEEDS).any(|seed| simulate(seed) == Err(expected));
+        let seed = (0..10 * SEEDS).find(|seed| simulate(*seed) == Err(expected));
         plant(None);
+        let is_found = seed.is_some_and(|seed| simulate(seed).is_ok());
         missed.extend((!is_found).then_some(bug));
     }
     assert_eq!(missed, []);

@@ -46,16 +46,18 @@ fn whole_trees_are_equal_with_and_without_protect_and_after_wipes() {
         let mut gated = place.gated("URL data/ --files");
         assert_eq!(data.read_dir().unwrap().count(), 0, "some programs need an empty directory");
         stock_write(&data.join("app.db"), CREATE);
+        let mut rows = "1".to_owned();
         for step in seed + 1..=seed + 150 {
             let result = |root| change(root, step).map_err(|error| error.kind());
             assert_eq!(result(&data), result(&plain), "step {step}");
             if step % 5 == 0 {
                 stock_write(&data.join("app.db"), &insert(step));
+                rows += &format!(",{step}");
                 confirm(&gated);
             }
             if step % 50 == 0 {
                 drop(gated);
-                let confirmed = (tree(&data), stock(&data.join("app.db"), ROWS));
+                let confirmed = (tree(&data), format!("{rows}\n"));
                 fs::remove_dir_all(&data).unwrap();
                 gated = place.gated("URL data/");
                 assert_eq!((tree(&data), stock(&data.join("app.db"), ROWS)), confirmed, "step {step}");

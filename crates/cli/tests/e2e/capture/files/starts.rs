@@ -90,7 +90,7 @@ fn a_start_in_an_outage_catches_up() {
 fn lost_objects_are_reported_and_replaced() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/upload", noise(1, 1_000));
-    place.run("protect URL data/ --files -- true").ok();
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
     let chunk = chunks(&place).remove(0);
     fs::remove_file(&chunk).unwrap();
     place.run("db verify URL").fails(4, &["upload: its stored copy is damaged"]);

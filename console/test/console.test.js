@@ -147,6 +147,9 @@ test("a killed sidecar shows in the list, the overview and the banner, until it 
   await page.getByRole("row", { name: /apps\/wiki not protected/ }).waitFor(slowly);
   highwater("db", "dismiss", "apps/wiki");
   await banner.waitFor({ state: "hidden", ...slowly });
+  execFileSync(binary, ["protect", "--url", url, "apps/wiki", "wiki.db", "--", "sleep", "1"], { cwd: dir, stdio: "ignore" });
+  await click("Databases", "link");
+  await page.getByRole("row", { name: /apps\/wiki stopped on / }).waitFor(slowly);
   highwater("db", "delete", "apps/wiki", "--yes");
 });
 

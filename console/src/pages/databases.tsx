@@ -42,6 +42,8 @@ function Protection({ database }: { database: Database }): VNode | null {
   const live = copies.find((copy) => copy.live && copy.role !== "replica");
   const writer = copies.find((copy) => copy.live && copy.writer) ?? live ?? copies.find((copy) => copy.writer);
   if (!writer || !/-(capture|protect)$/.test(writer.id)) return null;
+  // The server gives an error to a capture that has vanished without closing.
+  if (!writer.live && !writer.error) return <Badge tone="warn">stopped on {writer.host}</Badge>;
   if (!writer.live) return <Badge tone="bad">not protected: not running on {writer.host}</Badge>;
   return <Badge tone={writer.error ? "bad" : "good"}>{writer.error ? "not protected" : "protected"} on {writer.host}{writer.error && `: ${writer.error.split(":")[0]}`}</Badge>;
 }

@@ -30,6 +30,7 @@ export function OverviewPage(): VNode {
   );
   return (
     <>
+      <SomeDatabases />
       <Card title="Last hour" of={history}>
         <div class="row figures">
           <div><b>{count(last?.streams)}</b> streams and databases</div>
@@ -44,7 +45,6 @@ export function OverviewPage(): VNode {
           {chart(`Requests per second to node ${history.data?.node_id}`, { all: "requests", "server errors": "errors" })}
         </div>
       </Card>
-      <SomeDatabases />
       <Nodes />
     </>
   );

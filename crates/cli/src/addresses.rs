@@ -5,7 +5,7 @@
 //! server.
 
 use crate::values;
-use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser as _};
 use clap::{Arg, ArgMatches, Command};
 pub use highwater_protect::names::below;
 use std::any::TypeId;
@@ -83,10 +83,12 @@ pub fn resolve(command: Command, server: &'static str) -> Command {
     values::map_commands(command, &|name, command| {
         let has_file = command.get_positionals().any(|arg| arg.get_id() == "file");
         command.mut_args(|arg| match arg.get_id().as_str() {
-            _ if is_operand(&arg) => {
-                arg.value_parser(PathBufValueParser::new().try_map(move |path| {
-                    stream(&path.to_string_lossy(), server, false).map(|url| Operand { path, url })
-                }))
+            id if is_operand(&arg) => {
+                let beside_file = has_file && id != "file";
+                let read = move |path: PathBuf| {
+                    stream(&path.to_string_lossy(), server, beside_file).map(|url| Operand { path, url })
+                };
+                arg.value_parser(OsStringValueParser::new().map(PathBuf::from).try_map(read))
             }
             "url" if name == "db list" => {
                 arg.env(None).default_value(server).value_parser(move |text: &str| prefix(text, server))

@@ -35,6 +35,9 @@ pub fn advise(mut error: clap::Error) -> clap::Error {
         (ErrorKind::UnknownArgument, word) if command == "restore" && !word.starts_with('-') => {
             "this restores a server's backup. For a database from its stream, run `highwater db restore URL FILE`"
         }
+        (ErrorKind::UnknownArgument, word) if command == "protect" && !word.starts_with('-') => {
+            "put `--` before the program: `highwater protect URL PATH -- COMMAND`"
+        }
         _ => return error,
     };
     error.remove(ContextKind::SuggestedSubcommand);

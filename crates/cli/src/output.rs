@@ -116,7 +116,9 @@ impl Progress {
         self.bar.set_length(total.max(done));
         self.bar.set_position(done);
         if self.bar.is_hidden() && self.printed_at.elapsed().as_secs() >= LINE_EVERY_S {
-            eprintln!("{}: {} of {}", self.what, bytes(done), bytes(total));
+            let left = Some(self.bar.eta()).filter(|left| !left.is_zero());
+let left = left.map(|left| format!(", about {} left", indicatif::HumanDuration(left)));
+eprintln!("{}: {} of {}{}", self.what, bytes(done), bytes(total), left.unwrap_or_default());
             self.printed_at = std::time::Instant::now();
         }
     }

@@ -9,7 +9,8 @@ pub const NO_RESPONSE: &str = "is the server running? If so, check the host and 
 
 pub fn check_url(url: &str) -> Result<()> {
     if !url.starts_with("http://") && !url.starts_with("https://") {
-        let advice = "it must start with http:// or https://. Check --url or HIGHWATER_URL";
+        let advice = "it must start with http:// or https://. Check --url or HIGHWATER_URL. `protect` and `db` also \
+                      take s3://, gs://, az:// and file:///";
         return Err(exit::with(Status::Wrong, format!("{url} is not a server URL; {advice}")));
     }
     Ok(())

@@ -27,7 +27,7 @@ fn scheme_advice(url: &str) -> &'static str {
     if is_bucket(url) {
         ". This needs a server; a bucket works with `highwater protect` and `highwater db`"
     } else {
-        ""
+        ". `highwater protect` and `highwater db` also take s3://, gs://, az:// and file:///"
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct View {
     pub failure: Option<Error>,
     /// The first path of the directory that may take commits and is not replicated.
     pub gap: Option<Condition>,
-    has_ended: bool,
+    pub has_ended: bool,
 }
 
 pub(crate) struct Captures {

@@ -4,6 +4,7 @@ use crate::error::Error;
 use highwater_sqlite::capture::{Options, Retention};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -78,6 +79,8 @@ pub struct GateConfig {
     pub routes: Vec<Route>,
     /// How long a response may wait without progress.
     pub timeout: Duration,
+    /// How long a response may wait in all. After that, responses pass until replication has caught up.
+    pub max_wait: Option<Duration>,
     /// Connections that each gate relays at a time. `None` follows the limit on open files.
     pub connections: Option<u32>,
 }
@@ -86,9 +89,28 @@ pub struct GateConfig {
 #[derive(Debug, Clone)]
 pub struct Route {
     /// Where clients connect.
-    pub listen: SocketAddr,
+    pub listen: Address<SocketAddr>,
     /// The program's address. It is resolved for each connection, because another container may start later.
-    pub target: String,
+    pub target: Address<String>,
+}
+
+/// One end of a gate.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum Address<T> {
+    /// A host and a port.
+    Tcp(T),
+    /// The file of a Unix socket.
+    Unix(PathBuf),
+}
+
+impl<T: fmt::Display> fmt::Display for Address<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => address.fmt(f),
+            Self::Unix(path) => write!(f, "unix:{}", path.display()),
+        }
+    }
 }
 
 /// What a start needs of a server or a bucket, beyond single streams.

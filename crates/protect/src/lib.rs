@@ -9,12 +9,13 @@
 //! - `start`: what precedes the program; [`ownership`]: which deployment may claim a URL; [`names`]: a file's stream
 //! - `machine`: the state machine of the members and the gate's rounds; `driver` performs its outputs
 //! - `tree`: the one walker of a directory; `member`: one captured database; `captures`: the driver's threads
-//! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals
+//! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals; `notices`: progress and advice
 //! - [`verdict`]: protected or not, for `metrics` and for [`inventory`], which looks at a directory from outside
 //! - [`platform`]: the calls that differ between Linux and macOS
 //!
 //! # Invariants
-//! No response passes the gate before the commits that precede it are replicated. Every path of a directory is
+//! No response passes the gate before the commits that precede it are replicated, unless `--gate-max-wait` has first
+//! changed the verdict to "not protected". Every path of a directory is
 //! protected, excluded or reported. A start that is refused has claimed no stream. The simulation in `tests` checks the
 //! first two on `machine`, `driver` and `tree`, which do no I/O of their own.
 //!
@@ -47,7 +48,7 @@ mod tests;
 mod tree;
 pub mod verdict;
 
-pub use config::{Catalog, Config, Contact, GateConfig, IfEmpty, Listing, Route, Target};
+pub use config::{Address, Catalog, Config, Contact, GateConfig, IfEmpty, Listing, Route, Target};
 pub use error::Error;
 pub use log::log_to;
 pub use run::{Ending, run};

@@ -6,11 +6,12 @@ use crate::verdict;
 use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
+use highwater_base::{Lock as _, Millis};
 use highwater_sqlite::capture::Condition;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 /// What the gates have held.
@@ -20,6 +21,8 @@ pub(crate) struct Waits {
     ended: AtomicU64,
     failed: AtomicU64,
     microseconds: AtomicU64,
+    /// Since when responses have passed whose commits may not be replicated.
+    pub open_since: Mutex<Option<Millis>>,
 }
 
 /// One hold, which is counted when it is dropped.
@@ -51,13 +54,14 @@ pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener> {
 
 pub(crate) fn serve(listener: TcpListener, captures: Arc<Captures>, waits: Arc<Waits>) -> Result<()> {
     log!("metrics at http://{}/metrics", listener.local_addr()?);
-    let checked = captures.clone();
-    let health = async move || match Summary::of(&checked).first_problem {
+    let (checked, checked_waits) = (captures.clone(), waits.clone());
+    let health = async move || match Summary::of(&checked, &checked_waits).first_problem {
         None => (StatusCode::OK, "protected\n".to_owned()),
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("not protected: {problem}\n")),
     };
-    let metrics =
-        async move || ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], Summary::of(&captures).render(&waits));
+    let metrics = async move || {
+        ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], Summary::of(&captures, &waits).render(&waits))
+    };
     let router = Router::new().route("/healthz", get(health)).route("/metrics", get(metrics));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     listener.set_nonblocking(true)?;
@@ -80,7 +84,7 @@ struct Summary {
 }
 
 impl Summary {
-    fn of(captures: &Captures) -> Self {
+    fn of(captures: &Captures, waits: &Waits) -> Self {
         let (list, view) = (captures.list(), captures.view());
         let mut summary = Self { databases: list.len(), asleep: view.asleep, ..Self::default() };
         if let Some(failure) = view.failure {
@@ -100,6 +104,11 @@ impl Summary {
         if let Some(Condition { code, message, .. }) = view.gap {
             summary.add_condition(&code, message);
         }
+        if let Some(since) = *waits.open_since.locked() {
+            let cause = summary.first_problem.take();
+            let Condition { code, message, .. } = Condition::of_open_gate(since, summary.pending_commits, cause);
+            summary.add_condition(&code, message);
+        }
         summary
     }
 
@@ -111,6 +120,7 @@ impl Summary {
 
     fn render(&self, waits: &Waits) -> String {
         let count = |counter: &AtomicU64| counter.load(Relaxed) as f64;
+        let open_since_s = waits.open_since.locked().map_or(0, |since| since.0 / 1_000);
         let series = [
             ("protected", "1 while every database is protected", f64::from(self.conditions.is_empty())),
             ("databases", "Databases that are captured", self.databases as f64),
@@ -118,6 +128,11 @@ impl Summary {
             ("pending_commits", "Captured commits that the server lacks", self.pending_commits as f64),
             ("oldest_pending_seconds", "The age of the oldest of them", self.oldest_pending_s),
             ("gate_held", "Responses that the gate holds now", count(&waits.running)),
+            (
+                "gate_open_since_seconds",
+                "The Unix time since which it has let responses pass, or 0",
+                open_since_s as f64,
+            ),
             ("gate_waits_total", "Waits of the gate that have ended", count(&waits.ended)),
             ("gate_wait_seconds_total", "Their total time", count(&waits.microseconds) / 1e6),
             ("gate_resets_total", "Those that ended with a reset", count(&waits.failed)),

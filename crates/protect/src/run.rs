@@ -110,6 +110,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
     } else {
         run_command(supervisor, &config.command, ended, finished)?
     };
+    let _stopping = notices::explain_slow_stop(config, &captures);
     gates.close(!config.command.is_empty());
     Ok(close(config, &captures, status))
 }

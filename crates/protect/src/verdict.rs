@@ -5,6 +5,7 @@
 
 use crate::platform;
 use crate::tree::Uncovered;
+use highwater_base::Millis;
 use highwater_sqlite::capture::{Condition, Health};
 use highwater_sqlite::engine::StatusRead;
 use serde::Deserialize;
@@ -78,6 +79,7 @@ struct Ownership {
 #[derive(Debug, Deserialize)]
 struct Capture {
     running: bool,
+    gate_open_since_ms: Option<u64>,
     condition: Option<String>,
 }
 
@@ -89,6 +91,10 @@ pub fn of_published(read: &StatusRead) -> serde_json::Result<Option<String>> {
     // It cannot say so itself, and the program goes on committing.
     if read.owner_lives && status.capture.is_some() && platform::is_suspended(read.pid) {
         return Ok(Some(format!("capture's process {} is suspended", read.pid)));
+    }
+    if let Some(since_ms) = status.capture.as_ref().and_then(|capture| capture.gate_open_since_ms) {
+        let cause = status.trouble(read.owner_lives);
+        return Ok(Some(Condition::of_open_gate(Millis(since_ms), status.commits.pending, cause).message));
     }
     // The extension binds a new database before it has a commit, and then nothing is missing from the stream.
     let is_restorable = status.commits.acknowledged > 0 || (status.capture.is_none() && status.commits.pending == 0);

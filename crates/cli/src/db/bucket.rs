@@ -105,6 +105,17 @@ pub(super) fn contact(url: &str) -> Result<Contact> {
     Ok(if responds { Contact::Responded } else { Contact::Failed })
 }
 
+/// Like [`contact`]. The inner error says why the credentials may not read, or may not write.
+pub(super) fn contact_unless_denied(url: &str) -> Result<Result<Contact, String>> {
+    let read = buckets().check_key(url);
+    // A directory's probe would write into a bare mount point.
+    let written = if read.is_ok() && !url.starts_with("file://") { buckets().probe(url) } else { read.clone() };
+    if let Err(Error::Request(Fault::Denied(why))) = written {
+        return Ok(Err(why));
+    }
+    Ok(Ok(if unless_mistaken(url, read)? { Contact::Responded } else { Contact::Failed }))
+}
+
 pub(super) fn check(url: &str) -> Result<()> {
     contact(url).map(drop)
 }

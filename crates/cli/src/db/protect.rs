@@ -1,7 +1,7 @@
 //! `highwater protect`: captures a database, or all the databases in a directory.
 
 use super::capture;
-use crate::addresses::has_database_extension;
+use crate::addresses::{Operand, has_database_extension};
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_client::Nodes;
@@ -16,7 +16,7 @@ use std::time::Duration;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Stream URL or path on a server, s3://BUCKET/PATH, gs://, az:// or file:///PATH. Each database of a directory gets a stream below it
-    url: String,
+    url: Operand,
     /// Database file, or a directory if it is one or ends with /; restored as needed
     #[arg(value_name = "PATH")]
     file: PathBuf,
@@ -68,10 +68,25 @@ fn was_directory(url: &str, path: &Path, options: &Options) -> Result<bool> {
     }
 }
 
+/// Both are valid, but rarely meant.
+fn warn_of_place(Operand { path: given, url }: &Operand, path: &Path) {
+    if given.is_absolute() && given.ancestors().any(|folder| folder.parent().is_some() && folder.is_dir()) {
+        eprintln!("highwater: warning: {0} names the stream {url}. For a directory, use file://{0}", given.display());
+    }
+    let Some(replica) = url.strip_prefix("file://") else { return };
+    let replica = percent_encoding::percent_decode_str(replica).decode_utf8_lossy();
+    let mut roots = [path.canonicalize(), std::path::absolute(path)].into_iter().flatten();
+    if roots.any(|root| Path::new(&*replica).starts_with(root)) {
+        eprintln!("highwater: warning: {url} is inside {}, and would be lost with it; use another disk", path.display());
+    }
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
     // First, because a request to a bucket starts threads, which must inherit the blocked signals.
     let supervisor = Supervisor::start()?;
     let Arguments { url, file, flags, exclude, command, .. } = arguments;
+    warn_of_place(url, file);
+    let url = &url.url;
     let timeout = Duration::from_secs(arguments.timeout_s);
     let options = Options { nodes: arguments.nodes.clone(), adopt: arguments.adopt, timeout, ..Options::default() };
     let is_directory = is_directory(file) || was_directory(url, file, &options)?;

@@ -91,6 +91,45 @@ fn run_page(page: &str) {
     assert_prints(page, &script, &output);
 }
 
+/// Runs a page's `bash` blocks in one shell, with free ports. At each comment line, the shell waits for `on_comment`.
+pub fn run_runbook(page: &str, folder: &Path, environment: &[(&str, &str)], mut on_comment: impl FnMut(&str)) {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    let text = fs::read_to_string(root().join(page)).expect("the page is there");
+    let blocks: String = text.split("```bash\n").skip(1).filter_map(|rest| Some(rest.split_once("```")?.0)).collect();
+    let ports = ["8080", "3000", "9100"].map(|port| (port, free_port().to_string()));
+    // In two passes, because a free port may contain one of those.
+    let marked = ports.iter().fold(blocks, |text, (port, _)| text.replace(port, &format!("<{port}>")));
+    let blocks = ports.iter().fold(marked, |text, (port, free)| text.replace(&format!("<{port}>"), free));
+    let pause =
+        |line: &str| if line.starts_with("# ") { format!("echo '{line}'; read\n") } else { format!("{line}\n") };
+    let script = format!("trap 'kill 0' EXIT\n{}echo finished", String::from_iter(blocks.lines().map(pause)));
+    let binaries = Path::new(env!("CARGO_BIN_EXE_highwater")).with_file_name("");
+    let log = folder.join("page.log");
+    let mut shell = program("timeout")
+        .args(["180", "bash", "-euc", &script])
+        .envs(environment.iter().copied())
+        .env("PATH", format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap_or_default()))
+        .env("no_proxy", "*")
+        .current_dir(folder)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(fs::File::create(&log).expect("the log can be written"))
+        .process_group(0)
+        .spawn()
+        .expect("bash runs");
+    let mut output = String::new();
+    for line in BufReader::new(shell.stdout.take().expect("it is piped")).lines().map_while(Result::ok) {
+        if let Some(comment) = line.strip_prefix("# ") {
+            on_comment(comment);
+            writeln!(shell.stdin.as_mut().expect("it is piped")).expect("the shell reads");
+        }
+        output += &(line + "\n");
+    }
+    shell.wait().expect("bash ends");
+    assert!(output.ends_with("finished\n"), "{page}:\n{output}{}", fs::read_to_string(log).unwrap_or_default());
+    assert_prints(page, &blocks, &output);
+}
+
 /// Ends the server that the page started.
 fn end_group(leader: u32) {
     let ended = Command::new("kill").args(["--", &format!("-{leader}")]).stderr(Stdio::null()).status();

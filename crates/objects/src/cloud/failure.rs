@@ -64,6 +64,11 @@ impl Failure {
         if let Some((_, cause)) = PERMANENT.iter().find(|(known, _)| *known == code) {
             return Self { kind: FailureKind::Denied, message: format!("{cause} ({code})") };
         }
+        // It counts as an outage, because a role's credentials renew themselves.
+        if code == "ExpiredToken" {
+            let message = format!("the bucket's credentials have expired; replace them, or their file ({code})");
+            return Self { kind: FailureKind::Unavailable, message };
+        }
         // The refusal may be that of a service for credentials. Only the library's type shows that it is the bucket's.
         let kind = match (error, status, code) {
             (Error::NotFound { .. }, _, "NoSuchKey" | "BlobNotFound") => FailureKind::NoSuchObject,

@@ -4,6 +4,7 @@
 //! so one check of the files, one sync and one round trip serve them all. With nothing pending, the event loop decides
 //! the round itself. Otherwise one thread waits for the whole round.
 
+use super::bypass::Bypass;
 use super::warning::Warning;
 use crate::captures::Captures;
 use crate::metrics::Waits;
@@ -28,27 +29,38 @@ type Held = oneshot::Sender<()>;
 pub(super) struct Holds {
     arrivals: mpsc::UnboundedSender<Held>,
     waits: Arc<Waits>,
+    bypass: Option<Arc<Bypass>>,
     reset_warning: Warning,
 }
 
 impl Holds {
     /// `timeout` limits a wait without progress. It must be called on the event loop.
-    pub fn start(captures: Arc<Captures>, waits: Arc<Waits>, timeout: Duration) -> Self {
+    pub fn start(captures: Arc<Captures>, waits: Arc<Waits>, timeout: Duration, max_wait: Option<Duration>) -> Self {
+        let bypass = max_wait.map(|limit| Bypass::new(limit, captures.clone(), waits.clone(), timeout));
         let (arrivals, arrived) = mpsc::unbounded_channel();
         tokio::spawn(run_rounds(arrived, captures, timeout));
-        Self { arrivals, waits, reset_warning: Warning::default() }
+        Self { arrivals, waits, bypass, reset_warning: Warning::default() }
     }
 
-    /// Waits until every commit that precedes this call is replicated.
+    /// Waits until every commit that precedes this call is replicated, or `--gate-max-wait` lets the response pass.
     pub async fn hold(&self) -> io::Result<()> {
         let mut wait = self.waits.begin();
-        let (held, released) = oneshot::channel();
-        drop(self.arrivals.send(held));
-        if released.await.is_ok() {
+        let join_round = || {
+            let (held, released) = oneshot::channel();
+            drop(self.arrivals.send(held));
+            released
+        };
+        let may_pass = match &self.bypass {
+            // Boxed, so that a connection that holds nothing stays small.
+            Some(bypass) => Box::pin(bypass.hold(join_round)).await,
+            None => join_round().await.is_ok(),
+        };
+        if may_pass {
             return Ok(());
         }
         wait.is_reset = true;
-        self.reset_warning.print("resets connections, because commits are not being replicated");
+        self.reset_warning
+            .print("resets connections, because commits are not being replicated; see docs/databases/outage.md");
         Err(ErrorKind::TimedOut.into())
     }
 }

@@ -1,8 +1,11 @@
 //! The gates: each accepts connections up to a limit, and connects them to the application. All run on one event loop.
 
+mod bypass;
 mod holds;
 mod limit;
+pub(crate) mod max_wait;
 mod relay;
+mod socket;
 mod warning;
 
 use crate::captures::Captures;
@@ -11,26 +14,25 @@ use crate::error::{Error, Result};
 use crate::metrics::Waits;
 use highwater_base::Lock as _;
 use holds::Holds;
-use socket2::{Domain, Socket, Type};
+use socket::{Listener, Reserved};
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use warning::Warning;
 
-/// Connections that the kernel queues while the gate is at its limit. The kernel may allow fewer.
-const BACKLOG: i32 = 4_096;
 const RETRY: Duration = Duration::from_millis(20);
 
 pub(crate) struct Gates {
     gates: Vec<Arc<Gate>>,
     timeout: Duration,
+    max_wait: Option<Duration>,
 }
 
 struct Gate {
-    socket: Socket,
+    socket: Reserved,
     route: Route,
     timeout: Duration,
     connections_max: usize,
@@ -63,7 +65,7 @@ impl Gates {
                 gates.push(Arc::new(Gate::bind(route, timeout, connections_max)?));
             }
         }
-        Ok(Self { gates, timeout })
+        Ok(Self { gates, timeout, max_wait: config.gate.max_wait })
     }
 
     pub fn is_empty(&self) -> bool {
@@ -76,7 +78,7 @@ impl Gates {
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_name("gate-wait").build()?;
         let entered = runtime.enter();
-        let holds = Arc::new(Holds::start(captures, waits, self.timeout));
+        let holds = Arc::new(Holds::start(captures, waits, self.timeout, self.max_wait));
         for gate in &self.gates {
             tokio::spawn(gate.clone().accept(gate.listen()?, holds.clone()));
         }
@@ -92,20 +94,17 @@ impl Gates {
         for gate in &self.gates {
             let mut state = gate.state();
             state.is_closed = true;
-            // Ends the listening on Linux. Elsewhere, further connections are accepted and reset.
-            drop(gate.socket.shutdown(std::net::Shutdown::Read));
-            drop(gate.drained.wait_timeout_while(state, self.timeout, |state| drains && state.responding > 0));
+            gate.socket.stop_listening();
+            let timeout = self.timeout + self.max_wait.unwrap_or_default();
+            drop(gate.drained.wait_timeout_while(state, timeout, |state| drains && state.responding > 0));
         }
     }
 }
 
 impl Gate {
     fn bind(route: &Route, timeout: Duration, connections_max: usize) -> Result<Self> {
-        let socket = Socket::new(Domain::for_address(route.listen), Type::STREAM, None)?;
-        socket.set_reuse_address(true)?;
-        socket.set_nonblocking(true)?;
-        relay::configure(&socket)?;
-        socket.bind(&route.listen.into()).map_err(Error::io(format!("the gate cannot listen on {}", route.listen)))?;
+        let socket =
+            Reserved::new(&route.listen).map_err(Error::io(format!("the gate cannot listen on {}", route.listen)))?;
         Ok(Self {
             socket,
             route: route.clone(),
@@ -119,10 +118,10 @@ impl Gate {
         })
     }
 
-    fn listen(&self) -> Result<TcpListener> {
-        self.socket.listen(BACKLOG).map_err(Error::io(format!("the gate cannot listen on {}", self.route.listen)))?;
-        let listener = TcpListener::from_std(self.socket.try_clone()?.into())?;
-        log!("the gate relays {} to {}", listener.local_addr()?, self.route.target);
+    fn listen(&self) -> Result<Listener> {
+        let (listener, address) =
+            self.socket.listen().map_err(Error::io(format!("the gate cannot listen on {}", self.route.listen)))?;
+        log!("the gate relays {address} to {}", self.route.target);
         Ok(listener)
     }
 
@@ -134,7 +133,7 @@ impl Gate {
         self.state().is_closed
     }
 
-    async fn accept(self: Arc<Self>, listener: TcpListener, holds: Arc<Holds>) {
+    async fn accept(self: Arc<Self>, listener: Listener, holds: Arc<Holds>) {
         let permits = Arc::new(Semaphore::new(self.connections_max));
         loop {
             if permits.available_permits() == 0 {
@@ -143,7 +142,7 @@ impl Gate {
             }
             let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
             match listener.accept().await {
-                Ok((client, _)) => drop(tokio::spawn(self.clone().serve(client, holds.clone(), permit))),
+                Ok(client) => drop(tokio::spawn(self.clone().serve(client, holds.clone(), permit))),
                 Err(_) if self.is_closed() => return,
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -165,10 +164,14 @@ impl Gate {
         let started = Instant::now();
         while !self.is_closed() {
             let is_starting = !self.has_connected.load(Ordering::Relaxed) && started.elapsed() < self.timeout;
-            match TcpStream::connect(&self.route.target).await {
+            match socket::connect(&self.route.target).await {
                 Ok(application) => {
                     self.has_connected.store(true, Ordering::Relaxed);
-                    return application.set_nodelay(true).ok().map(|()| application);
+                    return Some(application);
+                }
+                // A Unix socket's queue is full. TCP would wait by itself.
+                Err(error) if error.kind() == ErrorKind::WouldBlock && started.elapsed() < self.timeout => {
+                    tokio::time::sleep(RETRY).await
                 }
                 Err(_) if is_starting => tokio::time::sleep(RETRY).await,
                 Err(error) => {

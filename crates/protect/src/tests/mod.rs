@@ -38,6 +38,9 @@ fn random_faults_pass_no_unreplicated_commit_and_miss_no_path() {
         "release",
         "reset",
         "stop",
+        "pass unprotected",
+        "protected again",
+        "refuse to pass",
     ];
     for event in expected {
         assert!(seen.contains(event), "no run had the event {event}");

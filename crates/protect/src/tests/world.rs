@@ -1,5 +1,7 @@
 //! One simulated run, and its checks.
 
+mod max_wait;
+
 use super::capture::{Capture, restore};
 use super::disk::{Content, Disk, ROOT, SharedDisk};
 use super::program::{EXCLUDED, NESTED, Program};
@@ -32,6 +34,10 @@ pub(super) enum Violation {
     ConfirmedAfterTakeover(PathBuf),
     /// It is neither protected, excluded nor reported.
     UnaccountedPath(PathBuf),
+    /// A response passed although the run knew that it had ended.
+    PassedAfterStop,
+    /// A response was reset, or still held, although `--gate-max-wait` had to let it pass.
+    Unavailable,
     ForeignStream,
     StopWithoutReason,
     /// A program was stopped that had done nothing wrong.
@@ -115,6 +121,12 @@ impl Host for SimulatedHost {
 /// The rows that each database had when the program responded.
 type Shown = Vec<(usize, Vec<u64>)>;
 
+/// Who waits for a round.
+enum Waiter {
+    Response { shown: Shown, since_ms: u64 },
+    Probe(crate::gate::max_wait::Probe),
+}
+
 enum Wait {
     Replication(Round, Vec<(Member<Handle>, Hold)>),
     Ownership(Round),
@@ -125,7 +137,9 @@ struct World {
     disk: Rc<RefCell<Disk>>,
     store: Arc<MemoryStore>,
     now_ms: u64,
-    held: Vec<(Shown, Wait)>,
+    held: Vec<(Waiter, Wait)>,
+    /// With `--gate-max-wait`.
+    bypass: Option<max_wait::Bypass>,
     released: u64,
     fault_percent: u64,
     is_down: bool,
@@ -175,6 +189,7 @@ impl World {
             store,
             now_ms: 0,
             held: Vec::new(),
+            bypass: max_wait::Bypass::draw(seed),
             released: 0,
             fault_percent,
             is_down: false,
@@ -221,9 +236,10 @@ impl World {
         // The checks read it without faults.
         self.store.set_down(false);
         self.store.set_fault_percent(0);
-        for (shown, wait) in std::mem::take(&mut self.held) {
-            self.continue_round(shown, wait)?;
+        for (waiter, wait) in std::mem::take(&mut self.held) {
+            self.continue_round(waiter, wait)?;
         }
+        self.apply_max_wait()?;
         if self.now_ms.is_multiple_of(TICK_MS) { self.tick() } else { Ok(()) }
     }
 
@@ -251,56 +267,60 @@ impl World {
             self.driver.host.trace.push("release at once");
             return self.release(&shown);
         }
-        self.step_round(shown, Input::Responses)
+        self.step_round(Waiter::Response { shown, since_ms: self.now_ms }, Input::Responses)
     }
 
-    fn step_round(&mut self, shown: Shown, input: Input<Handle>) -> Checked {
+    fn step_round(&mut self, waiter: Waiter, input: Input<Handle>) -> Checked {
         match self.driver.step(self.now_ms, input) {
             Decision::Release => {
                 self.driver.host.trace.push("release");
-                return self.release(&shown);
+                return self.round_succeeded(waiter);
             }
-            Decision::Reset => self.driver.host.trace.push("reset"),
-            Decision::AwaitOwnership(round, _) => self.held.push((shown, Wait::Ownership(round))),
+            Decision::Reset => self.round_failed(waiter),
+            Decision::AwaitOwnership(round, _) => self.held.push((waiter, Wait::Ownership(round))),
             Decision::AwaitReplication(round, members) => {
                 let hold = |member: Member<Handle>| {
                     let ticket = member.handle.borrow().ticket(&self.disk.borrow());
                     (member, Hold::new(ticket, GATE_TIMEOUT_MS))
                 };
                 let holds = members.into_iter().map(hold).collect();
-                self.held.push((shown, Wait::Replication(round, holds)));
+                self.held.push((waiter, Wait::Replication(round, holds)));
             }
         }
         Ok(())
     }
 
-    fn continue_round(&mut self, shown: Shown, wait: Wait) -> Checked {
+    fn continue_round(&mut self, waiter: Waiter, wait: Wait) -> Checked {
         let (round, mut holds) = match wait {
             Wait::Replication(round, holds) => (round, holds),
             Wait::Ownership(round) => {
                 if self.taken_over_at.is_some() && !self.is_down {
                     self.driver.step(self.now_ms, Input::Failed(Error::TakenOver));
                 }
-                return self.step_round(shown, Input::Owned(round, self.taken_over_at.is_none() && !self.is_down));
+                return self.step_round(waiter, Input::Owned(round, self.taken_over_at.is_none() && !self.is_down));
             }
         };
         while let Some((member, mut hold)) = holds.pop() {
             let decision = hold.step(self.now_ms, member.handle.borrow().progress());
             match decision {
                 hold::Decision::Release => {}
-                hold::Decision::Reset => return self.step_round(shown, Input::Replicated(round, Some(member))),
+                hold::Decision::Reset => return self.step_round(waiter, Input::Replicated(round, Some(member))),
                 hold::Decision::AwaitLog | hold::Decision::AwaitStream(_) => {
                     holds.push((member, hold));
-                    self.held.push((shown, Wait::Replication(round, holds)));
+                    self.held.push((waiter, Wait::Replication(round, holds)));
                     return Ok(());
                 }
             }
         }
-        self.step_round(shown, Input::Replicated(round, None))
+        self.step_round(waiter, Input::Replicated(round, None))
     }
 
     fn release(&mut self, shown: &Shown) -> Checked {
         self.released += 1;
+        self.require_replicated(shown)
+    }
+
+    fn require_replicated(&self, shown: &Shown) -> Checked {
         let disk = self.disk.borrow();
         for (inode, rows) in shown {
             // The program has given up what it has deleted or overwritten since, or has kept outside protection.
@@ -348,7 +368,7 @@ impl World {
         self.held.clear();
         self.released = 0;
         for _ in 0..HEALING_TURNS {
-            if self.released > 0 || self.driver.host.is_stopped {
+            if (self.released > 0 && self.is_protected()) || self.driver.host.is_stopped {
                 return Ok(());
             }
             if self.held.is_empty() {

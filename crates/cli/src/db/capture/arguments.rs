@@ -2,13 +2,14 @@
 
 use crate::db::times::{self, Window};
 use anyhow::{Context as _, bail};
-use highwater_protect::{Config, IfEmpty, Route};
+use highwater_protect::{Address, Config, IfEmpty, Route};
 use highwater_sqlite::capture::Retention;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
 const DEPLOYMENT_BYTES_MAX: usize = 128;
+const GATE_WAIT_MAX: Duration = Duration::from_hours(24);
 
 /// Makes the flags of [`Arguments`] depend on `--capture`.
 pub fn require_capture(argument: clap::Arg) -> clap::Arg {
@@ -33,12 +34,15 @@ pub struct Arguments {
     /// Capture a further database of the same program to its own stream; can be repeated
     #[arg(long, value_name = "URL=FILE", value_parser = crate::addresses::stream_and_file)]
     pub also: Vec<(String, PathBuf)>,
-    /// Relay TCP connections to the program, and hold each response until earlier commits are replicated. Each address is HOST:PORT, or a port of 127.0.0.1; can be repeated
+    /// Relay connections to the program, and hold each response until earlier commits are replicated. Each address is HOST:PORT, a port of 127.0.0.1, or unix:PATH; can be repeated
     #[arg(long, value_name = "LISTEN=TARGET", value_parser = route)]
     pub gate: Vec<Route>,
     /// Seconds without progress in replication after which the gate resets a connection that it holds
     #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "gate", value_parser = clap::value_parser!(u32).range(1..))]
     pub gate_timeout_s: u32,
+    /// Once a response has waited this long, let responses pass until replication has caught up. Their commits are lost if the machine is
+    #[arg(long, value_name = "DURATION", requires = "gate", value_parser = max_wait)]
+    gate_max_wait: Option<Duration>,
     /// Connections that each gate relays at a time; further ones wait [default: 1,000 to 50,000, by the hard limit on open files]
     #[arg(long, value_name = "N", requires = "gate", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub gate_connections: Option<u32>,
@@ -70,6 +74,7 @@ impl Arguments {
         config.also.clone_from(&self.also);
         config.gate.routes.clone_from(&self.gate);
         config.gate.timeout = Duration::from_secs(self.gate_timeout_s.into());
+        config.gate.max_wait = self.gate_max_wait;
         config.gate.connections = self.gate_connections;
         config.left_alone.clone_from(&self.leave_alone);
         config.retention = self.retention.map(|window| Retention(window.0));
@@ -96,16 +101,37 @@ pub fn deployment_name(text: &str) -> anyhow::Result<String> {
 
 fn route(text: &str) -> anyhow::Result<Route> {
     let (listen, target) = text.split_once('=').context("expected LISTEN=TARGET, such as 0.0.0.0:8080=3000")?;
-    let target = address(target)?;
-    let listen = listen_address(listen)?;
+    let target = gate_address(target, address)?;
+    let listen = gate_address(listen, listen_address)?;
+    match (&listen, &target) {
+        (Address::Tcp(listen), Address::Tcp(target)) if is_same_port(*listen, target) => bail!("the gate needs another port than the program"),
+        (Address::Unix(listen), Address::Unix(target)) if std::path::absolute(listen)? == std::path::absolute(target)? => bail!("the gate needs another socket than the program"),
+        _ => Ok(Route { listen, target }),
+    }
+}
+
+fn gate_address<T>(text: &str, tcp: fn(&str) -> anyhow::Result<T>) -> anyhow::Result<Address<T>> {
+    // With a port, `unix` is a host's name.
+    let Some(path) = text.strip_prefix("unix:").filter(|rest| rest.parse::<u16>().is_err()) else {
+        return tcp(text).map(Address::Tcp);
+    };
+    if path.is_empty() || std::os::unix::net::SocketAddr::from_pathname(path).is_err() {
+        bail!("unix: needs a path of at most about 100 bytes, such as unix:/run/app/gate.sock");
+    }
+    Ok(Address::Unix(path.into()))
+}
+
+fn is_same_port(listen: SocketAddr, target: &str) -> bool {
     let is_gate = |to: SocketAddr| {
         let is_local = to.ip().is_loopback() || to.ip().is_unspecified();
         to == listen || (to.port() == listen.port() && listen.ip().is_unspecified() && is_local)
     };
-    if target.to_socket_addrs().is_ok_and(|mut found| found.any(is_gate)) {
-        bail!("the gate needs another port than the program");
-    }
-    Ok(Route { listen, target })
+target.to_socket_addrs().is_ok_and(|mut found| found.any(is_gate))
+}
+
+fn max_wait(text: &str) -> anyhow::Result<Duration> {
+    let wait = humantime::parse_duration(text.trim()).ok().filter(|wait| wait.as_millis() > 0 && *wait <= GATE_WAIT_MAX);
+    wait.context("expected a duration from 1ms to 24h, such as 5s")
 }
 
 fn listen_address(text: &str) -> anyhow::Result<SocketAddr> {

@@ -34,7 +34,6 @@ pub fn run(
     command: &[OsString],
     options: Options,
 ) -> Result<()> {
-    let catalog = catalog::Stores { nodes: options.nodes.clone() };
     let mut config = Config::default();
     config.url = url.to_owned();
     config.path = path.to_owned();
@@ -42,6 +41,7 @@ pub fn run(
     config.command = command.to_vec();
     config.options = Options { report: report::printer(), ..options };
     arguments.configure(&mut config);
+    let catalog = catalog::Stores::new(&config);
     let ending = highwater_protect::run(supervisor, &config, &catalog).map_err(failure)?;
     bucket::finish();
     end(ending, config.target != Target::Exec)
@@ -79,8 +79,8 @@ fn end(ending: Ending, is_protect: bool) -> Result<()> {
     }
     if is_fenced && is_protect {
         eprintln!(
-            "highwater: another machine has taken over, or `db rollback` or `db move` was run. A new start here would \
-             fence a machine that has taken over"
+            "highwater: another machine has taken over, or `db rollback` or `db move` was run. If the takeover was a \
+             mistake, stop that machine and start again here. Otherwise do not: a start here would fence it"
         );
     }
     std::process::exit(status);

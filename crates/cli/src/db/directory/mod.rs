@@ -27,7 +27,7 @@ pub fn protected(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(inventory.replicated.difference(&inventory.excluded).cloned().collect())
 }
 
-fn inventory(directory: &Path) -> Result<Inventory> {
+pub fn inventory(directory: &Path) -> Result<Inventory> {
     let inventory = Inventory::of(directory)?;
     // In a protected directory, the verdict names such a folder.
     require_listed(inventory.uncovered.iter().filter(|(path, _)| !inventory.gaps.contains(*path)))?;

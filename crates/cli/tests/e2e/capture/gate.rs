@@ -71,6 +71,36 @@ pub fn line(stream: &TcpStream) -> Result<String, ErrorKind> {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn unix_sockets_are_held_on_both_sides() {
+    use std::os::unix::net::{UnixListener, UnixStream};
+    let site = Site::start();
+    let sockets = tempfile::tempdir_in("/tmp").unwrap();
+    let [gate, target] = ["gate", "app"].map(|name| sockets.path().join(name));
+    let route = format!("unix:{}=unix:{}", text(&gate), text(&target));
+    let listener = UnixListener::bind(target).unwrap();
+    std::fs::write(&gate, "kept").unwrap();
+    site.sql(&site.file, &["--gate", &route], ROWS).fails(1, &["cannot listen on unix:"]);
+    std::fs::remove_file(&gate).unwrap();
+    // A killed process leaves its socket.
+    drop(site.capture(&["--gate", &route]));
+    let capture = site.capture(&["--gate", &route]);
+    let mut client = UnixStream::connect(&gate).unwrap();
+    site.server.pause();
+    execute(&site.file, &insert(2));
+    listener.accept().unwrap().0.write_all(b"saved").unwrap();
+    client.set_read_timeout(Some(SILENCE)).unwrap();
+    assert_eq!(client.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+    site.server.resume();
+    client.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    assert_eq!(std::io::read_to_string(client).unwrap(), "saved");
+    assert_eq!(site.restored(ROWS), "1,2");
+    site.sql(&site.path("other.db"), &["--gate", &route], ROWS).fails(1, &["cannot listen on unix:"]);
+    capture.stop();
+    assert!(!gate.exists());
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn http_responses_wait_for_their_commit() {
     let site = Site::start();
     let gated = Gated::start(&site, &[]);

@@ -15,6 +15,7 @@ mod harm;
 mod histories;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod idle;
+mod outages;
 mod place;
 mod programs;
 mod protect;

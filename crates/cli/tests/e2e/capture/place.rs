@@ -97,6 +97,14 @@ impl Place {
         }
     }
 
+    /// Runs the `bash` blocks of a page of the manual, with `$URL`. `fault` gets each line that starts with `# `.
+    pub fn follow_page(&mut self, page: &str, fault: impl Fn(&mut Self, &str)) {
+        let mut environment = self.environment.clone();
+        let (url, server_url) = (self.url.clone().leak(), self.server_url.clone().leak());
+        environment.extend([("URL", &*url), ("HIGHWATER_URL", &*server_url)]);
+        crate::documentation::run_runbook(page, &self.path(""), &environment, |event| fault(self, event));
+    }
+
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }

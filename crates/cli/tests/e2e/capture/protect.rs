@@ -192,6 +192,8 @@ fn common_mistakes_are_named() {
         ("db replicate app.db", 2, "highwater protect URL PATH"),
         ("replicate app.db", 2, "highwater protect URL PATH"),
         ("capture app.db", 2, "highwater protect URL PATH"),
+        ("protect apps/site app.db python3 app.py", 2, "put `--` before the program"),
+        ("protect S3://bucket/app new.db -- true", 2, "s3://, gs://"),
         ("serve --port 1", 2, "--listen HOST:PORT"),
         ("restore apps/site x.db", 2, "highwater db restore URL FILE"),
         ("db status apps/typo", 1, "not its stream"),

@@ -165,6 +165,7 @@ impl Capture {
             }
         };
         let mut worker = Box::new(Worker::new(context.clone(), url, shared.clone(), source));
+        super::open_gate::remove_mark(&context);
         worker.publish_access();
         let worker = Mutex::new(Thread::Running(worker.spawn()?));
         Ok(Self {
@@ -188,6 +189,7 @@ impl Capture {
             let progress = mirror.engine.progress();
             health.cause = health.cause.or_else(|| mirror.condition());
             health.pending_commits = progress.last_lsn - progress.acknowledged_lsn;
+            health.pending_bytes = mirror.engine.pending_bytes();
             health.oldest_pending = mirror.oldest_pending();
             health.acknowledged_commit = progress.acknowledged_lsn;
         } else {
@@ -281,7 +283,7 @@ impl Capture {
                     self.await_stream(lsn);
                 }
             }
-            if started.elapsed() >= LONG_HOLD {
+            if started.elapsed() >= LONG_HOLD && lock(&self.shared.gate_open_since).is_none() {
                 self.report_hold();
             }
         }

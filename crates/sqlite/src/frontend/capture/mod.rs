@@ -29,6 +29,7 @@ mod marks;
 mod mirror;
 mod monitor;
 mod offline;
+mod open_gate;
 mod os;
 mod processes;
 mod queue;

@@ -61,9 +61,10 @@ pub fn status(file: &Path) -> Result<Value> {
         "not_captured: capture is not running, and the file may have newer commits; `highwater db push` sends them",
     );
     let condition = state.condition.as_deref().or(uncaptured);
-    Ok(
-        json!({ "running": is_running, "condition": condition, "mirror": context.mirror.database.display().to_string() }),
-    )
+    Ok(json!({
+        "running": is_running, "condition": condition, "mirror": context.mirror.database.display().to_string(),
+        "gate_open_since_ms": super::open_gate::read_mark(&context).filter(|_| is_running),
+    }))
 }
 
 /// What to say instead of the extension's advice, if `mirror` is one and its stream does not continue it.

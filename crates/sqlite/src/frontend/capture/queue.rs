@@ -27,6 +27,7 @@ pub(super) struct Shared {
     /// It counts until there is a source.
     pub watched: OnceLock<Watched>,
     pub signs: Mutex<Signs>,
+    pub gate_open_since: Mutex<Option<highwater_base::Millis>>,
 }
 
 pub(super) struct Queue {
@@ -77,6 +78,7 @@ impl Shared {
             mirror: OnceLock::new(),
             source: OnceLock::new(),
             watched: OnceLock::new(),
+            gate_open_since: Mutex::default(),
             signs: Mutex::default(),
         }
     }

@@ -380,10 +380,7 @@ impl Worker {
     }
 
     fn show_condition(&self, condition: Option<Condition>) {
-        if let Some(mirror) = self.shared.mirror.get() {
-            // The server gets only the code, because the text names local files.
-            mirror.owner.set_condition(condition.as_ref().map(|condition| condition.code.as_str()));
-        }
+        super::open_gate::report_condition(&self.shared, condition.as_ref());
         lock(&self.shared.queue).condition = condition;
     }
 

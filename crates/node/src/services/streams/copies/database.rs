@@ -223,7 +223,9 @@ impl Database {
     }
 
     pub fn view(&self, path: &str, group: u32, now: u64) -> View {
-        let status = |Member { report, host, live_until, .. }: &Member| {
+        let status = |member: &Member| {
+            let Member { report, host, live_until, .. } = member;
+            let has_vanished = *live_until <= now && member.is_open_capture(&self.head);
             let writer = self.writer().is_some_and(|writer| writer.report.id == report.id);
             CopyStatus {
                 id: report.id.clone(),
@@ -234,7 +236,7 @@ impl Database {
                 commit: report.commit,
                 lag_bytes: if writer { 0 } else { self.head.next.0.saturating_sub(report.offset) },
                 unsent: report.unsent,
-                error: report.error.clone(),
+                error: report.error.clone().or_else(|| has_vanished.then(|| "vanished".to_owned())),
             }
         };
         View {

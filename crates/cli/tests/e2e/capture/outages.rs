@@ -1,0 +1,79 @@
+//! `--gate-max-wait`, and the runbooks for an outage and for a mistake.
+
+use super::gate::{Gated, line, respond};
+use super::place::{Kind, Place};
+use super::site::{CREATE, ROWS, Running, insert};
+use crate::content::{stock, stock_write};
+use crate::fixture::signal;
+use rustix::process::Signal;
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn outage_runbook_works_as_written() {
+    for kind in [Kind::S3, Kind::Server] {
+        Place::new(kind)
+            .follow_page("docs/databases/outage.md", |place, event| place.set_down(event.contains("begins")));
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn undo_page_works_as_written() {
+    for kind in [Kind::S3, Kind::Server] {
+        Place::new(kind).follow_page("docs/databases/undo.md", |_, _| {});
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn wait_outlasts_the_timeout_and_a_takeover_keeps_what_has_passed() {
+    let mut place = Place::new(Kind::Server);
+    place.sql("URL app.db", "app.db", CREATE).ok();
+    // The program outlives SIGTERM, so that the gate is still there when it is fenced.
+    let program = "sh -c 'trap \"\" TERM; until test -e done || ! test -e app.db; do sleep 0.1; done'";
+    let flags = "--gate-timeout-s 1 --gate-max-wait 1500ms";
+    let mut old = Gated::of(|gate| place.sidecar(&format!("URL app.db {flags} {} -- {program}", gate.join(" "))));
+    place.set_down(true);
+    stock_write(&place.path("app.db"), &insert(2));
+    assert_eq!(line(&respond(&old)).unwrap(), "saved\n");
+    place.run("db status app.db --check").fails(5, &["gate_open: responses have passed since 2"]);
+
+    signal(&old.capture.process, Signal::STOP);
+    place.set_down(false);
+    place.sql("URL new.db", "new.db", &insert(3)).ok();
+    signal(&old.capture.process, Signal::CONT);
+    old.capture.wait_for("stopping the command");
+    assert!(line(&respond(&old)).is_err());
+    std::fs::write(place.path("done"), "").unwrap();
+    old.capture.ends(100, "fenced");
+    assert_eq!(place.sql("URL app.db", "app.db", ROWS).ok(), "1,3\n");
+    place.run("db export-lost app.db lost.db").ok();
+    assert_eq!(stock(&place.path("lost.db"), ROWS), "1,2\n");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn refused_credentials_stop_only_a_start_without_the_flag_or_the_database() {
+    for (kind, path) in
+        [(Kind::S3, "data/a.db"), (Kind::S3, "data/"), (Kind::Server, "data/a.db"), (Kind::Server, "data/")]
+    {
+        let place = Place::new(kind);
+        let target = format!("URL --deployment production {path}");
+        place.sql(&target, "data/a.db", CREATE).ok();
+        let refused = |line: &str| {
+            let mut command = place.command(&format!("protect {line}"));
+            command.env("AWS_ACCESS_KEY_ID", "revoked").env("HIGHWATER_TOKEN", "revoked");
+            command
+        };
+        for line in [target.clone(), format!("URL new/{path} --gate 0=1 --gate-max-wait 1s")] {
+            assert!(!refused(&format!("{line} -- touch ran")).output().unwrap().status.success());
+            assert!(!place.path("ran").exists());
+        }
+        let gated = Gated::of(|gate| Running::ready(refused(&format!("{target} --gate-max-wait 50ms")).args(gate)));
+        stock_write(&place.path("data/a.db"), &insert(2));
+        assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+        drop(gated);
+        place.sql(&target, "data/a.db", ROWS).ok();
+        assert_eq!(place.restored(if path == "data/" { "URL/a.db" } else { "URL" }), "1,2");
+    }
+}

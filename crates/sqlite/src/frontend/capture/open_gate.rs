@@ -1,0 +1,75 @@
+//! Shows `db status` and the server that the gate lets responses pass before their commits are replicated.
+
+use super::advice::describe_stop;
+use super::context::Context;
+use super::handle::Capture;
+use super::health::Condition;
+use super::queue::Shared;
+use crate::sys::guard::lock;
+use highwater_base::{Millis, rfc3339};
+use std::fs;
+use std::io::Write as _;
+
+const MARK: &str = "gate-open";
+
+impl Condition {
+    /// `cause` is why replication is behind, if that is known.
+    #[must_use]
+    pub fn of_open_gate(since: Millis, pending_commits: u64, cause: Option<String>) -> Self {
+        let since = rfc3339::format(since);
+        let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
+        let text = format!(
+            "responses have passed since {since}, and {pending_commits} commit(s) exist only on this disk{cause}"
+        );
+        Self::new("gate_open", text)
+    }
+}
+
+/// When the gate of a running capture opened. A mark without contents, as on a full disk, still counts.
+pub(super) fn read_mark(context: &Context) -> Option<u64> {
+    Some(fs::read_to_string(context.folder.join(MARK)).ok()?.parse().unwrap_or(0))
+}
+
+pub(super) fn remove_mark(context: &Context) {
+    // Most have none.
+    drop(fs::remove_file(context.folder.join(MARK)));
+}
+
+/// The server gets only the code of another condition, because its text names local files.
+pub(super) fn report_condition(shared: &Shared, other: Option<&Condition>) {
+    let Some(mirror) = shared.mirror.get() else { return };
+    let mut text = other.map(|condition| condition.code.clone());
+    let open_since = lock(&shared.gate_open_since);
+    if let Some(since) = *open_since {
+        let progress = mirror.engine.progress();
+        text = Some(Condition::of_open_gate(since, progress.last_lsn - progress.acknowledged_lsn, text).message);
+    }
+    mirror.owner.set_condition(text.as_deref());
+}
+
+impl Capture {
+    /// Says since when the gate has let responses pass, or that their commits are replicated.
+    pub fn show_open_gate(&self, since: Option<Millis>) {
+        let before = std::mem::replace(&mut *lock(&self.shared.gate_open_since), since);
+        if before == since {
+            return;
+        }
+        remove_mark(&self.context);
+        if let Some(since) = since {
+            // A new file, so that no link leads the write elsewhere. Capture reports a failing disk itself.
+            let created = fs::File::create_new(self.context.folder.join(MARK));
+            drop(created.and_then(|mut file| write!(file, "{}", since.0)));
+        }
+        let other = lock(&self.shared.queue).condition.clone();
+        report_condition(&self.shared, other.as_ref());
+    }
+
+    /// Whether it knows that its stream will take no more of its commits, as after a takeover or a move.
+    #[must_use]
+    pub fn has_lost_stream(&self) -> bool {
+        self.shared.mirror.get().is_some_and(|mirror| {
+            let stop = mirror.engine.stop_reason().and_then(|reason| describe_stop(reason.code));
+            stop.is_some() || mirror.replication.is_stream_closed()
+        })
+    }
+}

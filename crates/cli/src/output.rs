@@ -117,8 +117,8 @@ impl Progress {
         self.bar.set_position(done);
         if self.bar.is_hidden() && self.printed_at.elapsed().as_secs() >= LINE_EVERY_S {
             let left = Some(self.bar.eta()).filter(|left| !left.is_zero());
-let left = left.map(|left| format!(", about {} left", indicatif::HumanDuration(left)));
-eprintln!("{}: {} of {}{}", self.what, bytes(done), bytes(total), left.unwrap_or_default());
+            let left = left.map(|left| format!(", about {} left", indicatif::HumanDuration(left)));
+            eprintln!("{}: {} of {}{}", self.what, bytes(done), bytes(total), left.unwrap_or_default());
             self.printed_at = std::time::Instant::now();
         }
     }

@@ -77,7 +77,10 @@ fn warn_of_place(Operand { path: given, url }: &Operand, path: &Path) {
     let replica = percent_encoding::percent_decode_str(replica).decode_utf8_lossy();
     let mut roots = [path.canonicalize(), std::path::absolute(path)].into_iter().flatten();
     if roots.any(|root| Path::new(&*replica).starts_with(root)) {
-        eprintln!("highwater: warning: {url} is inside {}, and would be lost with it; use another disk", path.display());
+        eprintln!(
+            "highwater: warning: {url} is inside {}, and would be lost with it; use another disk",
+            path.display()
+        );
     }
 }
 

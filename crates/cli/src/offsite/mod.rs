@@ -54,8 +54,10 @@ pub fn select(backup: &Path, arguments: &PointArguments, except_damaged: bool) -
     let Some(oldest) = points.first() else {
         return Err(exit::with(
             Status::NotFound,
-            format!("{location} has no restore points; check the bucket and the prefix. If `highwater protect` \
-                 writes there, it holds a database: use `highwater db restore`"),
+            format!(
+                "{location} has no restore points; check the bucket and the prefix. If `highwater protect` \
+                 writes there, it holds a database: use `highwater db restore`"
+            ),
         ));
     };
     let chosen = match point {

@@ -127,6 +127,18 @@ impl Rollback {
         self.has_outbox && system_sqlite().is_some()
     }
 
+    /// Whether an earlier rollback has made the target current. A program that changes a value back leaves the schema
+    /// cookie alone.
+    /// # Errors
+    /// The copies cannot be read.
+    pub fn was_applied(&self) -> io::Result<bool> {
+        let cookie = |path: &Path| {
+            let mut bytes = [0; 4];
+            self.disk.open(path, OpenMode::Read)?.read_exact_at(&mut bytes, SCHEMA_COOKIE as u64).map(|()| bytes)
+        };
+        Ok(self.is_current && cookie(&self.earlier)? != cookie(&self.current)?)
+    }
+
     /// Fences the writer ahead of [`Self::apply`], and counts what it has committed meanwhile.
     /// # Errors
     /// As [`fence`].

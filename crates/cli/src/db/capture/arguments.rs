@@ -104,8 +104,14 @@ fn route(text: &str) -> anyhow::Result<Route> {
     let target = gate_address(target, address)?;
     let listen = gate_address(listen, listen_address)?;
     match (&listen, &target) {
-        (Address::Tcp(listen), Address::Tcp(target)) if is_same_port(*listen, target) => bail!("the gate needs another port than the program"),
-        (Address::Unix(listen), Address::Unix(target)) if std::path::absolute(listen)? == std::path::absolute(target)? => bail!("the gate needs another socket than the program"),
+        (Address::Tcp(listen), Address::Tcp(target)) if is_same_port(*listen, target) => {
+            bail!("the gate needs another port than the program")
+        }
+        (Address::Unix(listen), Address::Unix(target))
+            if std::path::absolute(listen)? == std::path::absolute(target)? =>
+        {
+            bail!("the gate needs another socket than the program")
+        }
         _ => Ok(Route { listen, target }),
     }
 }
@@ -126,11 +132,12 @@ fn is_same_port(listen: SocketAddr, target: &str) -> bool {
         let is_local = to.ip().is_loopback() || to.ip().is_unspecified();
         to == listen || (to.port() == listen.port() && listen.ip().is_unspecified() && is_local)
     };
-target.to_socket_addrs().is_ok_and(|mut found| found.any(is_gate))
+    target.to_socket_addrs().is_ok_and(|mut found| found.any(is_gate))
 }
 
 fn max_wait(text: &str) -> anyhow::Result<Duration> {
-    let wait = humantime::parse_duration(text.trim()).ok().filter(|wait| wait.as_millis() > 0 && *wait <= GATE_WAIT_MAX);
+    let wait =
+        humantime::parse_duration(text.trim()).ok().filter(|wait| wait.as_millis() > 0 && *wait <= GATE_WAIT_MAX);
     wait.context("expected a duration from 1ms to 24h, such as 5s")
 }
 

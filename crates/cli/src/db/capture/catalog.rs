@@ -68,8 +68,8 @@ pub(crate) fn listing(below: list::Below) -> Listing {
 impl Catalog for Stores {
     fn check(&self, url: &str) -> Result<Contact, Error> {
         bucket::refuse_unused_key(url).map_err(typed)?;
-let contact = if self.outlasts_refusal { self.check_despite_refusal(url) } else { bucket::contact(url) };
-contact.map_err(typed)
+        let contact = if self.outlasts_refusal { self.check_despite_refusal(url) } else { bucket::contact(url) };
+        contact.map_err(typed)
     }
 
     fn probe(&self, url: &str) -> Result<(), Error> {

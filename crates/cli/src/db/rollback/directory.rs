@@ -100,6 +100,13 @@ impl<'a> Plan<'a> {
                     .with_context(|| format!("{} cannot go back to that time, so nothing was changed", member.name))?;
             plan.steps.push(Step { member, rollback, _folder: folder });
         }
+        if plan.steps.is_empty() {
+            let text = format!(
+                "not_found: no database of {} had a commit by that time; see `highwater db history`",
+                subject.url
+            );
+            return Err(exit::with(exit::Status::NotFound, text));
+        }
         Ok(plan)
     }
 
@@ -148,8 +155,7 @@ impl<'a> Plan<'a> {
         let mut written = Vec::new();
         let mut rolled_back = Vec::new();
         for Step { member, rollback, .. } in &self.steps {
-            let was_rolled_back = rollback.is_current && rollback.last > rollback.target;
-            let times = if was_rolled_back { &mut rolled_back } else { &mut written };
+            let times = if rollback.was_applied()? { &mut rolled_back } else { &mut written };
             times.extend(self.last_commit_ms(&described, member)?);
         }
         for member in &self.created_later {

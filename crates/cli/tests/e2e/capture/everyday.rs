@@ -84,6 +84,8 @@ fn rollback_of_a_directory_resumes_and_can_be_undone() {
         assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
         place.run(&format!("db rollback URL --at {good}")).fails(1, &["a.db goes from", "later.db was created later"]);
 
+        place.run("db rollback URL --at 2020-01-01 --yes").fails(3, &["had a commit by that time"]);
+
         // What an interrupted run leaves.
         place.run(&format!("db rollback URL/a.db --at {good} --yes")).ok();
         let done = place.run(&format!("db rollback URL --at {good} --yes --json")).json();

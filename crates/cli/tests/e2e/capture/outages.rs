@@ -57,7 +57,8 @@ fn refused_credentials_stop_only_a_start_without_the_flag_or_the_database() {
     for (kind, path) in
         [(Kind::S3, "data/a.db"), (Kind::S3, "data/"), (Kind::Server, "data/a.db"), (Kind::Server, "data/")]
     {
-        let place = Place::new(kind);
+        let mut place = Place::new(kind);
+        place.require_key();
         let target = format!("URL --deployment production {path}");
         place.sql(&target, "data/a.db", CREATE).ok();
         let refused = |line: &str| {
@@ -66,7 +67,7 @@ fn refused_credentials_stop_only_a_start_without_the_flag_or_the_database() {
             command
         };
         for line in [target.clone(), format!("URL new/{path} --gate 0=1 --gate-max-wait 1s")] {
-            assert!(!refused(&format!("{line} -- touch ran")).output().unwrap().status.success());
+            assert!(!refused(&format!("{line} -- touch ran")).output().unwrap().status.success(), "{kind:?}: {line}");
             assert!(!place.path("ran").exists());
         }
         let gated = Gated::of(|gate| Running::ready(refused(&format!("{target} --gate-max-wait 50ms")).args(gate)));

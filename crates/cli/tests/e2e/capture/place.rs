@@ -85,6 +85,15 @@ impl Place {
         Self { holder, folder, environment, link, url, server_url }
     }
 
+    /// A server without any key accepts every request.
+    pub fn require_key(&mut self) {
+        let Holder::Server(server) = &mut self.holder else { return };
+        server.terminate();
+        let key = crate::fixture::highwater(["key", "create", "--data", text(&server.data), "--scopes", "admin"]).ok();
+        server.restart();
+        self.environment.push(("HIGHWATER_TOKEN", key.leak().trim()));
+    }
+
     /// A directory goes down as an unmounted disk does.
     pub fn set_down(&mut self, is_down: bool) {
         let (mounted, unmounted) = (self.path("replica"), self.path("unmounted"));

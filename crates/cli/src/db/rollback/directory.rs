@@ -8,7 +8,7 @@ use crate::db::local::disk;
 use crate::db::restore::existed;
 use crate::db::subject::{Member, Subject};
 use crate::db::{connect_options, times};
-use crate::{exit, output, scratch};
+use crate::{exit, output};
 use anyhow::{Context as _, Result};
 use highwater_base::{Clock as _, Millis};
 use highwater_client::{Nodes, Options};
@@ -41,9 +41,15 @@ struct Plan<'a> {
     created_later: Vec<&'a Member>,
 }
 
-pub(super) fn run(subject: &Subject, at: Millis, yes: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {
-    let scratch = scratch::directory("highwater-rollback-", "run the command again with the same time to finish")?;
-    let mut plan = Plan::read(subject, at, nodes, scratch.path())?;
+pub(super) fn run(
+    subject: &Subject,
+    at: Millis,
+    scratch: &Path,
+    yes: bool,
+    nodes: Option<&Nodes>,
+    json: bool,
+) -> Result<()> {
+    let mut plan = Plan::read(subject, at, nodes, scratch)?;
     plan.print();
     let has_work = plan.steps.iter().any(|step| !step.rollback.is_current);
     let resume = format!("finish it with {} before you start the program", command(subject, at));

@@ -48,6 +48,11 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
+    // Before the first request, because it also handles signals.
+    let scratch = scratch::directory(
+        "highwater-rollback-",
+        "each database's rollback takes effect completely or not at all, and can be repeated",
+    )?;
     let subject = resolve(&arguments.url, Prefer::Url, nodes.as_ref())?.require_url()?;
     let url = &subject.url;
     if subject.is_directory {
@@ -56,14 +61,10 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
                 format!("not_found: each database below {url} numbers its own commits. Name one of them, or use --at");
             return Err(exit::with(exit::Status::NotFound, text));
         };
-        return directory::run(&subject, at, arguments.yes, nodes.as_ref(), arguments.json);
+        return directory::run(&subject, at, scratch.path(), arguments.yes, nodes.as_ref(), arguments.json);
     }
     let mode = arguments.commit.map(RestoreMode::Commit).or(arguments.at.map(RestoreMode::At));
     let mode = mode.context("give --commit or --at")?;
-    let scratch = scratch::directory(
-        "highwater-rollback-",
-        "a rollback takes effect completely or not at all, and can be repeated",
-    )?;
     let rollback =
         Rollback::prepare(disk(), url, mode, scratch.path(), Options::from_environment, nodes, &mut progress())
             .map_err(exit::of(RepairError::code))?;

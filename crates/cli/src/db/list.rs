@@ -1,6 +1,5 @@
 //! `highwater db list`: lists the databases on a server or in a bucket.
 
-use super::subject::{Member, Subject};
 use super::times::show_window;
 use super::{bucket, bucket_catalog};
 use crate::exit::{self, Status};
@@ -8,11 +7,11 @@ use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
 use crate::{nodes, output, response, values};
 use anyhow::{Result, ensure};
-use highwater_api::databases::{Contents, Database, DatabasePage, Point};
+use highwater_api::databases::{Database, DatabasePage, Point};
 use highwater_client::Nodes;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Explains a 404, which means that the server has no route for listing databases.
 fn explain(error: anyhow::Error) -> anyhow::Error {
@@ -109,38 +108,6 @@ fn described(url: &str, nodes: Option<Nodes>) -> Result<Vec<Database>> {
         database.path = bucket_catalog::url_of(url, database);
     }
     Ok(databases)
-}
-
-/// What the streams of a URL's members hold, by the members' names.
-pub(super) struct Described(BTreeMap<String, Database>);
-
-impl Described {
-    pub fn of(subject: &Subject, nodes: Option<&Nodes>) -> Result<Self> {
-        let url = &subject.url;
-        let is_bucket = bucket::holding(url).is_some();
-        let unnamed = |database| (String::new(), database);
-        let mut databases = if subject.is_directory {
-            below(url, nodes.cloned())?.databases
-        } else if is_bucket {
-            bucket_catalog::find(url)?.into_iter().filter(|it| it.path.is_empty()).map(unnamed).collect()
-        } else {
-            let (server, path) = connect(url.trim_end_matches('/'), nodes.cloned())?;
-            let page: DatabasePage = response::parse(&server.get(&format!("/v1/databases?path={}", segment(&path)))?)?;
-            page.databases.into_iter().filter(|it| !it.deleted).map(unnamed).collect()
-        };
-        if is_bucket {
-            bucket_catalog::describe(url, databases.iter_mut().map(|(_, database)| database));
-        }
-        Ok(Self(BTreeMap::from_iter(databases)))
-    }
-
-    pub fn get(&self, Member { name, url, .. }: &Member) -> Result<(&Database, &Contents)> {
-        match self.0.get(name) {
-            Some(database @ Database { contents: Some(contents), .. }) => Ok((database, contents)),
-            Some(database) => Err(exit::with(Status::Failed, format!("cannot read {url}: {}", text(&database.error)))),
-            None => Err(exit::with(Status::NotFound, format!("not_found: there is no database at {url}"))),
-        }
-    }
 }
 
 /// The point-in-time window of the database at `url`. `None` keeps all history.

@@ -10,6 +10,7 @@ mod capture;
 mod captured;
 mod delete;
 mod deployment;
+mod described;
 mod directory;
 mod dismiss;
 mod each;
@@ -33,15 +34,13 @@ mod subject;
 pub mod times;
 mod verify;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use arguments::DbCommand;
-use highwater_client::{Nodes, Options};
+use highwater_client::Nodes;
 use highwater_protect::names;
 use highwater_sqlite::branch::{BranchOptions, BranchPoint};
-use highwater_sqlite::engine::Layout;
-use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::RestoreMode;
-use std::path::{Path, PathBuf};
+use local::{absolute, connect_options};
 
 /// Runs one command.
 pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
@@ -120,10 +119,6 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
     }
 }
 
-fn connect_options(nodes: Option<&Nodes>) -> ConnectOptions {
-    ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() }
-}
-
 /// Refuses what a bucket cannot do, and finds wrong settings before the command's first request.
 fn check_bucket(command: &DbCommand) -> Result<()> {
     const COPY: &str = "Restore the database to a file with `highwater db restore`, and protect that under a new URL";
@@ -141,20 +136,4 @@ fn check_bucket(command: &DbCommand) -> Result<()> {
         | DbCommand::SetUrl { url, .. } => bucket::check(url),
         _ => Ok(()),
     }
-}
-
-/// The file's canonical path. Its directory must exist, but the file need not.
-fn absolute(file: &Path) -> Result<PathBuf> {
-    let file = Layout::of(file).database;
-    let name = file.file_name().with_context(|| format!("{} is not a file path", file.display()))?;
-    let folder = match file.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
-        _ => Path::new("."),
-    };
-    let folder = folder.canonicalize().with_context(|| {
-        let may_be_stream = file.is_relative() && file.extension().is_none();
-        let advice = if may_be_stream { " (this argument is read as the database's file, not its stream)" } else { "" };
-        format!("the directory {} does not exist{advice}", folder.display())
-    })?;
-    Ok(folder.join(name))
 }

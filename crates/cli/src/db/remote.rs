@@ -1,5 +1,6 @@
 //! `highwater db status`, `retention`, `snapshot` and `verify` for a URL, on a machine that need not have the files.
 
+use super::described::Described;
 use super::each::{self, Page};
 use super::local::disk;
 use super::subject::Subject;
@@ -61,7 +62,7 @@ fn ask_to_fence(subject: &Subject) -> Result<()> {
 }
 
 pub(super) fn status(subject: &Subject, nodes: Option<&Nodes>, json: bool) -> Result<()> {
-    let described = list::Described::of(subject, nodes)?;
+    let described = Described::of(subject, nodes)?;
     let options = capture::Options { nodes: nodes.cloned(), ..Default::default() };
     // The key may be limited to the database's own stream.
     let record = record_at(&subject.url, &options).ok().and_then(|stream| stream.read().ok()).unwrap_or_default();
@@ -101,7 +102,7 @@ pub(super) fn retention(
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
-    let described = list::Described::of(subject, nodes)?;
+    let described = Described::of(subject, nodes)?;
     let change = |current| window.filter(|window| window.0 != current);
     let mut readable = subject.members.iter().filter_map(|member| described.get(member).ok());
     if !yes && readable.any(|(_, contents)| change(contents.retention_ms).is_some()) {

@@ -3,7 +3,7 @@
 //! It stores no progress. A database that has the wanted contents is skipped, so the same command resumes.
 
 use super::{explain_jobs, explain_window, progress};
-use crate::db::list::Described;
+use crate::db::described::Described;
 use crate::db::local::disk;
 use crate::db::restore::existed;
 use crate::db::subject::{Member, Subject};

@@ -10,6 +10,7 @@ use super::machine::{Input, Machine, Outcome};
 use super::mirror::Mirror;
 use super::queue::{Queue, Shared};
 use super::reading::awaits_first_commit;
+use super::retention::Retention;
 use super::setup::Setup;
 use super::sleep::Thread;
 use super::start::undo::Undo;
@@ -21,6 +22,7 @@ use super::{access, advice, lock_thread, offline, start, succession};
 use crate::local::bind::{BindError, bound_to};
 use crate::remote::replicator::errors::cause_suffix;
 use crate::sys::guard::lock;
+use highwater_base::Millis;
 use highwater_disk::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -197,6 +199,26 @@ impl Capture {
         }
         health.condition = health.cause.as_ref().map(|Condition { message, .. }| message.clone());
         health
+    }
+
+    /// Its window. `None` until the database exists.
+    #[must_use]
+    pub fn retention(&self) -> Option<Retention> {
+        Retention::load(&self.context)
+    }
+
+    /// Says since when the gate has let responses pass, or that their commits are replicated.
+    pub fn show_open_gate(&self, since: Option<Millis>) {
+        super::open_gate::show(&self.context, &self.shared, since);
+    }
+
+    /// Whether it knows that its stream will take no more of its commits, as after a takeover or a move.
+    #[must_use]
+    pub fn has_lost_stream(&self) -> bool {
+        self.shared.mirror.get().is_some_and(|mirror| {
+            let stop = mirror.engine.stop_reason().and_then(|reason| advice::describe_stop(reason.code));
+            stop.is_some() || mirror.replication.is_stream_closed()
+        })
     }
 
     /// Has it check soon that its stream can be reached, and show a lasting failure as its condition.

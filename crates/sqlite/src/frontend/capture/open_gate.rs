@@ -1,8 +1,6 @@
 //! Shows `db status` and the server that the gate lets responses pass before their commits are replicated.
 
-use super::advice::describe_stop;
 use super::context::Context;
-use super::handle::Capture;
 use super::health::Condition;
 use super::queue::Shared;
 use crate::sys::guard::lock;
@@ -47,29 +45,17 @@ pub(super) fn report_condition(shared: &Shared, other: Option<&Condition>) {
     mirror.owner.set_condition(text.as_deref());
 }
 
-impl Capture {
-    /// Says since when the gate has let responses pass, or that their commits are replicated.
-    pub fn show_open_gate(&self, since: Option<Millis>) {
-        let before = std::mem::replace(&mut *lock(&self.shared.gate_open_since), since);
-        if before == since {
-            return;
-        }
-        remove_mark(&self.context);
-        if let Some(since) = since {
-            // A new file, so that no link leads the write elsewhere. Capture reports a failing disk itself.
-            let created = fs::File::create_new(self.context.folder.join(MARK));
-            drop(created.and_then(|mut file| write!(file, "{}", since.0)));
-        }
-        let other = lock(&self.shared.queue).condition.clone();
-        report_condition(&self.shared, other.as_ref());
+pub(super) fn show(context: &Context, shared: &Shared, since: Option<Millis>) {
+    let before = std::mem::replace(&mut *lock(&shared.gate_open_since), since);
+    if before == since {
+        return;
     }
-
-    /// Whether it knows that its stream will take no more of its commits, as after a takeover or a move.
-    #[must_use]
-    pub fn has_lost_stream(&self) -> bool {
-        self.shared.mirror.get().is_some_and(|mirror| {
-            let stop = mirror.engine.stop_reason().and_then(|reason| describe_stop(reason.code));
-            stop.is_some() || mirror.replication.is_stream_closed()
-        })
+    remove_mark(context);
+    if let Some(since) = since {
+        // A new file, so that no link leads the write elsewhere. Capture reports a failing disk it
+        let created = fs::File::create_new(context.folder.join(MARK));
+        drop(created.and_then(|mut file| write!(file, "{}", since.0)));
     }
+    let other = lock(&shared.queue).condition.clone();
+    report_condition(shared, other.as_ref());
 }

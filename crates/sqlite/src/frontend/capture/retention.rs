@@ -1,7 +1,6 @@
 //! How far back a captured database can be restored. The mirror has the setting, and each claim records it.
 
 use super::context::Context;
-use super::handle::Capture;
 use crate::local::settings;
 use std::io;
 
@@ -26,13 +25,5 @@ impl Retention {
             return Ok(());
         }
         settings::set_retention_ms(&*context.disk, &context.mirror.database, self.0)
-    }
-}
-
-impl Capture {
-    /// Its window. `None` until the database exists.
-    #[must_use]
-    pub fn retention(&self) -> Option<Retention> {
-        Retention::load(&self.context)
     }
 }

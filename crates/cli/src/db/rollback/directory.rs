@@ -5,12 +5,12 @@
 use super::files::Files;
 use super::{explain_jobs, explain_window, progress};
 use crate::db::capture::failure;
-use crate::db::list::Described;
+use crate::db::described::Described;
 use crate::db::local::disk;
 use crate::db::restore::existed;
 use crate::db::subject::{Member, Subject};
 use crate::db::{connect_options, times};
-use crate::{exit, output, scratch};
+use crate::{exit, output};
 use anyhow::{Context as _, Result};
 use highwater_base::{Clock as _, Millis};
 use highwater_client::{Nodes, Options};
@@ -44,9 +44,15 @@ struct Plan<'a> {
     files: Option<Files>,
 }
 
-pub(super) fn run(subject: &Subject, at: Millis, yes: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {
-    let scratch = scratch::directory("highwater-rollback-", "run the command again with the same time to finish")?;
-    let mut plan = Plan::read(subject, at, nodes, scratch.path())?;
+pub(super) fn run(
+    subject: &Subject,
+    at: Millis,
+    scratch: &Path,
+    yes: bool,
+    nodes: Option<&Nodes>,
+    json: bool,
+) -> Result<()> {
+    let mut plan = Plan::read(subject, at, nodes, scratch)?;
     plan.print();
     let has_work = plan.steps.iter().any(|step| !step.rollback.is_current) || plan.count_file_changes() > 0;
     let created_later = plan.later_names();
@@ -116,6 +122,13 @@ impl<'a> Plan<'a> {
                     .with_context(|| format!("{} cannot go back to that time, so nothing was changed", member.name))?;
             plan.steps.push(Step { member, rollback, _folder: folder });
         }
+        if plan.steps.is_empty() {
+            let text = format!(
+                "not_found: no database of {} had a commit by that time; see `highwater db history`",
+                subject.url
+            );
+            return Err(exit::with(exit::Status::NotFound, text));
+        }
         Ok(plan)
     }
 
@@ -179,8 +192,7 @@ impl<'a> Plan<'a> {
         let mut written = Vec::from_iter(last_file_ms);
         let mut rolled_back = Vec::new();
         for Step { member, rollback, .. } in &self.steps {
-            let was_rolled_back = rollback.is_current && rollback.last > rollback.target;
-            let times = if was_rolled_back { &mut rolled_back } else { &mut written };
+            let times = if rollback.was_applied()? { &mut rolled_back } else { &mut written };
             times.extend(self.last_commit_ms(&described, member)?);
         }
         for member in &self.created_later {

@@ -85,6 +85,15 @@ impl Place {
         Self { holder, folder, environment, link, url, server_url }
     }
 
+    /// A server without any key accepts every request.
+    pub fn require_key(&mut self) {
+        let Holder::Server(server) = &mut self.holder else { return };
+        server.terminate();
+        let key = crate::fixture::highwater(["key", "create", "--data", text(&server.data), "--scopes", "admin"]).ok();
+        server.restart();
+        self.environment.push(("HIGHWATER_TOKEN", key.leak().trim()));
+    }
+
     /// A directory goes down as an unmounted disk does.
     pub fn set_down(&mut self, is_down: bool) {
         let (mounted, unmounted) = (self.path("replica"), self.path("unmounted"));
@@ -95,6 +104,14 @@ impl Place {
             Holder::Server(server) if is_down => server.kill(),
             Holder::Server(server) => server.restart(),
         }
+    }
+
+    /// Runs the `bash` blocks of a page of the manual, with `$URL`. `fault` gets each line that starts with `# `.
+    pub fn follow_page(&mut self, page: &str, fault: impl Fn(&mut Self, &str)) {
+        let mut environment = self.environment.clone();
+        let (url, server_url) = (self.url.clone().leak(), self.server_url.clone().leak());
+        environment.extend([("URL", &*url), ("HIGHWATER_URL", &*server_url)]);
+        crate::documentation::run_runbook(page, &self.path(""), &environment, |event| fault(self, event));
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

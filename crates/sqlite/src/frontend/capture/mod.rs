@@ -31,6 +31,7 @@ mod marks;
 mod mirror;
 mod monitor;
 mod offline;
+mod open_gate;
 mod os;
 mod pending;
 mod processes;

@@ -56,7 +56,7 @@ mod streams;
 mod uplink;
 mod world;
 
-pub use capture::{Captured, check_capture_locks};
+pub use capture::{Captured, check_capture_locks, wal as capture_wal};
 pub use databases::{Databases, Tenants};
 pub use forks::{Branches, Forks};
 pub use offsite::{offsite_scenario, run_offsite, run_offsite_clones};

@@ -294,3 +294,34 @@ fn swapped_tenants_keep_their_own_rows_or_nothing_is_confirmed() {
         assert_eq!(["URL/a/x.db", "URL/b/x.db"].map(|url| place.restored(url)), rows);
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn switched_file_gets_its_commits_beside_open_connections_but_not_under_a_transaction() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "data/a.db", 1);
+    let gated = place.gated("URL data/");
+    stock_write(&place.path("data/a.db"), &insert(2));
+    confirm(&gated);
+    drop(gated);
+    // The next machine gets the file in WAL mode.
+    let gated = place.gated("URL restored/");
+    let file = place.path("restored/a.db");
+    let [writer, other] = [(); 2].map(|()| Connection::open(&file).unwrap());
+    let rows_in_file = || stock(&file, ROWS);
+    let maintenance = std::time::Duration::from_millis(1_300);
+    writer.execute_batch("CREATE TABLE filler (b)").unwrap();
+    other.execute_batch("BEGIN; SELECT * FROM filler").unwrap();
+    writer.execute_batch(&insert(3)).unwrap();
+    std::thread::sleep(maintenance);
+    assert_eq!(other.query_row(ROWS, [], |row| row.get::<_, String>(0)).unwrap(), "1,2");
+    writer.execute_batch("BEGIN IMMEDIATE").unwrap();
+    other.execute_batch("COMMIT").unwrap();
+    std::thread::sleep(maintenance);
+    assert_eq!(rows_in_file(), "1,2\n");
+    writer.execute_batch("COMMIT").unwrap();
+    wait_for("a checkpoint", || (rows_in_file() == "1,2,3\n").then_some(()));
+    writer.execute_batch(&insert(4)).unwrap();
+    confirm(&gated);
+    assert_eq!(place.restored("URL/a.db"), "1,2,3,4");
+}

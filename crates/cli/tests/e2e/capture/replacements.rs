@@ -6,7 +6,8 @@ use super::place::{Kind, Place};
 use super::programs::{await_empty_wal, create};
 use super::site::{ROWS, Running, insert};
 use crate::content::{assert_integrity, stock, stock_write};
-use crate::fixture::{signal, wait_for};
+use crate::fixture::{signal, text, wait_for};
+use crate::session::{Session, uri};
 use rusqlite::Connection;
 use rustix::process::Signal;
 use std::fs;
@@ -192,5 +193,26 @@ fn open_replica_reads_the_schema_of_each_replacement() {
         confirm(&gated);
         let found = wait_for("the commit", || Some(read(ROWS)).filter(|found| *found != (row - 1).to_string()));
         assert_eq!([found, read("PRAGMA integrity_check")], [row.to_string(), "ok".to_owned()]);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn replica_of_the_extension_stops_rather_than_misread_a_replacement() {
+    for (page_size, reason) in [(4_096, "another database has replaced"), (1_024, "new page size")] {
+        let place = Place::new(Kind::Server);
+        write_version(&place, "1.db", 1, 4_096);
+        write_version(&place, "2.db", 2, page_size);
+        let gated = place.gated("URL data/");
+        fs::rename(place.path("1.db"), place.path(FILE)).unwrap();
+        confirm(&gated);
+        let replica = place.path("replica.db");
+        place.run(&format!("db exec --role replica URL/a.db {} -- true", text(&replica))).ok();
+        let mut session = Session::python();
+        session.open("main", &uri(&replica)).unwrap();
+        assert_eq!(session.value(ROWS), "1");
+        fs::rename(place.path("2.db"), place.path(FILE)).unwrap();
+        confirm(&gated);
+        wait_for("the replica to stop", || session.status(&replica).to_string().contains(reason).then_some(()));
     }
 }

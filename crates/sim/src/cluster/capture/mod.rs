@@ -5,7 +5,8 @@
 //! the database simulation covers the real engine and replicator.
 
 mod host;
-mod wal;
+#[doc(hidden)]
+pub mod wal;
 
 pub use wal::check_capture_locks;
 

@@ -7,7 +7,7 @@ use highwater_sqlite::capture::locks::{Action, Lock, Locks, Observation};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub enum Step {
     Commit,
     /// By a writer, or by a `RESTART` or `TRUNCATE` checkpoint.
     Reset,
@@ -32,7 +32,7 @@ pub(super) enum Step {
 
 use Step::*;
 
-const STEPS: [Step; 13] = [
+pub const STEPS: [Step; 13] = [
     Commit,
     Reset,
     BeginCheckpoint,
@@ -50,11 +50,11 @@ const STEPS: [Step; 13] = [
 
 /// It starts after a comparison, with both locks held.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Wal {
+pub struct Wal {
     pub frames: u32,
     /// Frames that capture has.
     pub copied: u32,
-    backfilled: u32,
+    pub backfilled: u32,
     attempted: u32,
     is_checkpointing: bool,
     /// The kernel's view of capture's two locks.
@@ -83,6 +83,10 @@ impl Wal {
         !self.is_checkpointing
     }
 
+    pub fn clear(&mut self) {
+        *self = Self { frames: 0, copied: 0, backfilled: 0, attempted: 0, ..*self };
+    }
+
     /// Does nothing if the step is blocked. Fails if a frame is lost or no lock is held.
     pub fn step(&mut self, step: Step) -> Result<(), String> {
         match step {
@@ -91,7 +95,7 @@ impl Wal {
                 if self.copied < self.frames && !self.is_detached {
                     return Err(format!("a reset overwrites frames that were not copied: {self:?}"));
                 }
-                *self = Self { frames: 0, copied: 0, backfilled: 0, attempted: 0, ..*self };
+                self.clear();
             }
             BeginCheckpoint | BeginPartialCheckpoint if !self.is_checkpointing && !self.holds(Lock::NoBackfill) => {
                 let target = self.frames.saturating_sub((step == BeginPartialCheckpoint).into());

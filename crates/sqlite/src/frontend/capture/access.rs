@@ -35,7 +35,7 @@ pub(super) struct Access {
     mode: u32,
     uid: u32,
     gid: u32,
-    #[serde(default, skip_serializing_if = "Handling::is_followed")]
+    #[serde(default, skip_serializing_if = "Handling::is_default")]
     pub handling: Handling,
     /// The file has a rollback journal, which its stream cannot say.
     #[serde(default, rename = "rollback", skip_serializing_if = "std::ops::Not::not")]

@@ -117,10 +117,20 @@ impl Context {
     pub fn set_handling(&self, handling: Handling) {
         let is_named = self.setup.as_ref().is_some_and(|setup| setup.is_required && setup.root.is_none());
         *lock(&self.handling) = match handling {
-            Handling::Followed if self.leaves_alone() => Handling::Watched,
+            Handling::Followed | Handling::Switched if self.leaves_alone() => Handling::Watched,
             _ if is_named && !self.leaves_alone() => Handling::Followed,
             handling => handling,
         };
+    }
+
+    /// What a source becomes if it is followed from now on. A backup of a switched file is in WAL mode already.
+    pub fn handling_when_followed(&self) -> Handling {
+        let was_switched = self.predecessor().is_some_and(|it| it.handling == Handling::Switched);
+        if self.root().is_some() && (was_switched || self.has_rollback_journal()) {
+            Handling::Switched
+        } else {
+            Handling::Followed
+        }
     }
 
     /// For a file that cannot be followed, whatever the command line says.

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub(super) enum Handling {
     #[default]
     Followed,
+    /// Followed, in a directory, although its program chose a rollback journal and may rely on the file alone.
+    Switched,
     /// Until SQLite uses it.
     Watched,
     /// Its program could not use it if it were followed.
@@ -18,7 +20,11 @@ pub(super) enum Handling {
 
 impl Handling {
     pub fn is_followed(&self) -> bool {
-        *self == Self::Followed
+        matches!(self, Self::Followed | Self::Switched)
+    }
+
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
     }
 }
 

@@ -78,12 +78,13 @@ impl Image {
         // A sidecar's program is committing to it, and a reader's lock would hold that up for the whole start.
         let is_busy = context.spoiled_reads.load(Ordering::SeqCst) >= UNLOCKED_READS_MAX;
         let may_follow = context.handling() == Handling::Watched && context.root().is_some() && !context.leaves_alone();
+        let handling = context.handling_when_followed();
         if is_busy
             && may_follow
             && !is_resized(context, &context.source)
             && let Ok(Some(source)) = Source::open(context, SWITCH_TIMEOUT)
         {
-            context.set_handling(Handling::Followed);
+            context.set_handling(handling);
             return Ok(Some(Self::take(&Arc::new(source))?));
         }
         let Some(image) = Reading::take(context)?.map(Self::of) else { return Ok(None) };

@@ -81,6 +81,11 @@ impl Index {
         self.end.map_or(0, |end| end.frames)
     }
 
+    /// Whether a reader in this slot would see an earlier commit than the last.
+    pub fn is_behind(&self, slot: u8) -> bool {
+        self.marks[usize::from(slot)] < self.frames()
+    }
+
     pub fn is_unused(&self, slot: u8) -> bool {
         self.marks[usize::from(slot)] == UNUSED_MARK
     }

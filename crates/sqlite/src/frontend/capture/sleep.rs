@@ -6,10 +6,13 @@
 use super::context::Result;
 use super::emptying;
 use super::handle::Capture;
+use super::handling::Handling;
 use super::lock_thread;
 use super::queue::Queue;
+use super::source::Source;
 use super::worker::{Exit, Worker};
 use crate::sys::guard::lock;
+use std::io;
 use std::path::PathBuf;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -135,7 +138,12 @@ impl Capture {
             && mirror.owner.lasting_failure().is_none()
             && !self.context.flush_request().exists()
             // A commit or a close may have followed the last maintenance, and only the worker empties the `-wal`.
-            && !self.shared.source.get().is_some_and(|source| emptying::is_due(source).unwrap_or(false))
+            && !self.shared.source.get().is_some_and(|source| self.needs_checkpoint(source).unwrap_or(false))
+    }
+
+    fn needs_checkpoint(&self, source: &Source) -> io::Result<bool> {
+        Ok(emptying::is_due(source)?
+            || (self.context.handling() == Handling::Switched && source.is_checkpoint_due()?))
     }
 }
 

@@ -1,8 +1,9 @@
 //! The application's database, `-wal` and `-shm`, opened and locked as a SQLite connection would.
 //!
 //! The database and the `-wal` are written only under SQLite's exclusive lock, or that of the wal-index, when no
-//! connection uses them.
+//! connection uses them. The exception is `checkpointing`.
 
+mod checkpointing;
 mod departure;
 mod overwriting;
 

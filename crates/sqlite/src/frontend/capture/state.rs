@@ -40,7 +40,7 @@ pub(super) struct State {
     /// The mirror through which the source wrote last. The stream's claims name it.
     pub lineage: Option<Lineage>,
     pub access: Option<Access>,
-    #[serde(default, skip_serializing_if = "Handling::is_followed")]
+    #[serde(default, skip_serializing_if = "Handling::is_default")]
     pub handling: Handling,
     /// The source was seen to replace the database that has one of these checksums, and is not logged yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

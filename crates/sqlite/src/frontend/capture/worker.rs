@@ -7,6 +7,7 @@ use super::code::{Code, is_temporary};
 use super::context::{CaptureError, Context, Event, Result};
 use super::emptying::empty_idle_wal;
 use super::evidence::Evidence;
+use super::handling::Handling;
 use super::health::Condition;
 use super::image::Image;
 use super::lock_thread;
@@ -339,6 +340,9 @@ impl Worker {
             let is_unchanged = lock(&self.shared.queue).poll().is_some();
             if is_unchanged {
                 source.was_open.store(is_open, Ordering::SeqCst);
+            }
+            if self.context.handling() == Handling::Switched {
+                source.checkpoint_passively(|| lock(&self.shared.queue).evidence() == Evidence::Explained)?;
             }
         }
         match &self.source {

@@ -89,6 +89,7 @@ impl Worker {
         }
         let is_used = watching::review(&self.context, self.shared.watched.get(), &self.shared.signs)?;
         let is_ending = lock(&self.shared.queue).machine.is_finishing();
+        let handling = self.context.handling_when_followed();
         let source = if self.context.handling().is_followed() {
             Source::open(&self.context, LOCK_TIMEOUT)?
         } else if is_used && !is_ending && (is_awaited || !self.is_being_created()) {
@@ -99,7 +100,7 @@ impl Worker {
         let Some(source) = source.map(Arc::new) else { return Ok(()) };
         self.shared.source.get_or_init(|| source.clone());
         self.source = Some(source);
-        State::set_handling(&self.context, Handling::Followed)
+        State::set_handling(&self.context, handling)
     }
 
     fn try_switch(&self) -> Result<Option<Source>> {

@@ -23,7 +23,7 @@ from typing import Any
 sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("demo", "interop/s3")]
 
 from machines import Link, Processes, reserve_port
-from programs import PROGRAMS, Program
+from programs import PROGRAMS, SETTLE_S, Program
 from services import Seaweed, run, running, wait_for
 
 STREAM = "/v1/stream/apps/app"
@@ -48,6 +48,15 @@ class Trial:
         self.numbers = count()
         self.confirmed: list[str] = []
         self.missing: set[str] = set()
+        # Writes that a restore has undone.
+        self.undone: set[str] = set()
+        # `protect` runs beside the program, on its whole directory.
+        self.is_sidecar = False
+        program.home = folder / "clients"
+        program.home.mkdir()
+
+    def protected(self, file: Path) -> Path:
+        return file.parent if self.is_sidecar else self.program.protected(file)
 
     def connection(self, link: Link | None = None) -> tuple[str, dict[str, str]]:
         """The database's URL, and the environment that reaches it."""
@@ -104,7 +113,7 @@ class Trial:
     def check_restore(self) -> None:
         restored = self.folder / "restored"
         restored.mkdir()
-        target = self.program.protected(restored / "app.db")
+        target = self.protected(restored / "app.db")
         url, settings = self.connection()
         run(self.highwater, "db", "restore", "--detached", url, target, **settings)
         for copy in restored.rglob("*.db"):
@@ -135,17 +144,34 @@ class Instance(Processes):
         is_first = not trial.confirmed
         if is_first:
             program.before_first_start(file)
-        command = program.command(file, own_port)
-        capture = ["protect", f"--gate=127.0.0.1:{gate_port}=127.0.0.1:{own_port}", url, program.protected(file)]
-        self.process = self.spawn(*program.launcher(self.disk), trial.highwater, *capture, "--", *command)
+        self.gate_port = gate_port
+        self.command = program.command(file, own_port)
+        capture = ["protect", f"--gate=127.0.0.1:{gate_port}=127.0.0.1:{own_port}", url, trial.protected(file)]
+        child = [] if trial.is_sidecar else ["--", *self.command]
+        self.process = self.spawn(*program.launcher(self.disk), trial.highwater, *capture, *child)
+        if trial.is_sidecar:
+            self.wait_for("protect", lambda: "capturing the databases" in self.log.read_text())
+            self.spawn(*program.launcher(self.disk), *self.command)
+        self.await_program()
+        if is_first:
+            program.after_first_start(file, gate_port)
 
+    def await_program(self) -> None:
         def is_ready() -> bool:
-            program.ping(gate_port)
+            self.trial.program.ping(self.gate_port)
             return True
 
         self.wait_for("the program", is_ready)
-        if is_first:
-            program.after_first_start(file, gate_port)
+
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Its sidecar keeps running."""
+        os.killpg(self.running[-1].pid, signal.SIGTERM)
+        self.running[-1].wait(60)
+        time.sleep(SETTLE_S)
+        yield
+        self.spawn(*self.trial.program.launcher(self.disk), *self.command)
+        self.await_program()
 
     def wait_for(self, what: str, holds: Callable[[], object]) -> None:
         wait_for(what, lambda: self.process.poll() is not None or holds())
@@ -194,7 +220,11 @@ class Instance(Processes):
         wait_for("the deletion of the files", is_deleted)
 
     def verify(self) -> None:
-        self.trial.missing |= self.trial.program.missing(self.port, set(self.trial.confirmed))
+        trial = self.trial
+        absent = trial.program.missing(self.port, set(trial.confirmed))
+        trial.missing |= absent - trial.undone
+        if returned := trial.undone - absent:
+            sys.exit(f"writes that the restore undid are back: {sorted(returned)[:10]}")
 
 
 def wipe(trial: Trial) -> None:
@@ -247,7 +277,28 @@ def deploy(trial: Trial) -> None:
         old.wipe()
 
 
-SCENARIOS = {scenario.__name__: scenario for scenario in (wipe, restart, cluster, deploy)}
+def backup(trial: Trial) -> None:
+    """The program makes two backups in its protected directory, and returns to the second. Then it is wiped."""
+    trial.start_server()
+    trial.is_sidecar = True
+    instance = Instance(trial, "machine")
+    file, folder = instance.disk / "app.db", instance.disk / "backup"
+    folder.mkdir()
+    for _ in range(2):
+        with instance.under_load():
+            pass
+        trial.program.back_up(file, instance.port, folder)
+    saved = set(trial.confirmed)
+    with instance.under_load():
+        pass
+    trial.undone = set(trial.confirmed) - saved
+    trial.program.restore(file, instance.port, folder, instance.stopped)
+    instance.verify()
+    with instance.under_load():
+        instance.wipe()
+
+
+SCENARIOS = {scenario.__name__: scenario for scenario in (wipe, restart, cluster, deploy, backup)}
 
 
 def passes(program: str, scenario: str, options: argparse.Namespace) -> bool:

@@ -7,29 +7,60 @@ import shutil
 import sqlite3
 import subprocess
 import sys
+import threading
+import time
+from collections import defaultdict
 from collections.abc import Callable
-from contextlib import closing
-from http.client import HTTPConnection, HTTPException
+from contextlib import AbstractContextManager, closing
+from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
+from zipfile import ZipFile
 
 HERE = Path(__file__).resolve().parent
 TIMEOUT_S = 60
+# How long a followed file takes to have every commit by itself, with a margin.
+SETTLE_S = 3
+# Stops the program, and starts it again afterwards.
+Stopped = Callable[[], AbstractContextManager[None]]
 JSON = {"Content-Type": "application/json", "Accept": "application/json"}
+
+
+def exchange(port: int, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[HTTPResponse, bytes]:
+    with closing(HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)) as connection:
+        try:
+            connection.request(method, path, body, headers)
+            response = connection.getresponse()
+            return response, response.read()
+        except HTTPException as error:
+            raise RuntimeError(repr(error)) from error
 
 
 def request(port: int, method: str, path: str, body: object = None, **headers: str) -> str:
     """Raises OSError or RuntimeError unless the request is confirmed."""
-    with closing(HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)) as connection:
-        try:
-            connection.request(method, path, None if body is None else json.dumps(body), JSON | headers)
-            response = connection.getresponse()
-            text = response.read().decode()
-        except HTTPException as error:
-            raise RuntimeError(repr(error)) from error
+    response, text = exchange(port, method, path, None if body is None else json.dumps(body).encode(), JSON | headers)
     if response.status not in (200, 201):
-        raise RuntimeError(f"{method} {path}: {response.status} {text[:200]}")
-    return text
+        raise RuntimeError(f"{method} {path}: {response.status} {text[:200]!r}")
+    return text.decode()
+
+
+def submit(port: int, path: str, fields: dict[str, str], cookie: str) -> HTTPResponse:
+    """Posts a form, which a redirect confirms."""
+    headers = {"Content-Type": "application/x-www-form-urlencoded", "Cookie": cookie}
+    response, text = exchange(port, "POST", path, urlencode(fields).encode(), headers)
+    if response.status not in (302, 303):
+        raise RuntimeError(f"POST {path}: {response.status} {text[:200]!r}")
+    return response
+
+
+def tool(home: Path, *command: str | Path, stdin: str = "") -> str:
+    """Runs a program's own command, without the user's settings."""
+    environment = {"PATH": os.environ["PATH"], "HOME": str(home), "USER": "owner"}
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, env=environment, cwd=home)
+    if done.returncode != 0:
+        raise RuntimeError(f"{command} exited with {done.returncode}: {done.stderr[-500:]}")
+    return done.stdout
 
 
 def find(name: str) -> str:
@@ -37,7 +68,10 @@ def find(name: str) -> str:
 
 
 class Program:
-    """By default it speaks the protocol of the services in drivers/."""
+    """By default it speaks the protocol of the services in drivers/, and is backed up with SQLite's backup API."""
+
+    # The clients' directory, which outlives every machine.
+    home: Path
 
     def launcher(self, folder: Path) -> list[str]:
         """The words before `highwater protect`."""
@@ -64,6 +98,20 @@ class Program:
     def missing(self, port: int, keys: set[str]) -> set[str]:
         return keys - set(request(port, "GET", "/").split())
 
+    def back_up(self, file: Path, port: int, backup: Path) -> None:
+        """Writes into the directory `backup`, over any earlier backup."""
+        for database in file.parent.rglob("*.db"):
+            if backup not in database.parents:
+                copy = backup / database.relative_to(file.parent)
+                copy.parent.mkdir(parents=True, exist_ok=True)
+                with closing(sqlite3.connect(database)) as source, closing(sqlite3.connect(copy)) as target:
+                    source.backup(target)
+
+    def restore(self, file: Path, port: int, backup: Path, stopped: Stopped) -> None:
+        with stopped():
+            for copy in backup.rglob("*.db"):
+                shutil.copyfile(copy, file.parent / copy.relative_to(backup))
+
 
 class Driver(Program):
     def __init__(self, executable: str, arguments: str) -> None:
@@ -81,6 +129,14 @@ class Tenants(Program):
 
     def command(self, file: Path, port: int) -> list[str]:
         return [sys.executable, str(HERE / "drivers/tenants.py"), str(file.parent), str(port)]
+
+    def restore(self, file: Path, port: int, backup: Path, stopped: Stopped) -> None:
+        with stopped():
+            for database in file.parent.glob("tenants/*/notes.db"):
+                copy = backup / database.relative_to(file.parent)
+                database.unlink()
+                # A later tenant gets an empty file, because a deleted name returns at a start.
+                database.write_bytes(copy.read_bytes() if copy.exists() else b"")
 
 
 class Datasette(Program):
@@ -167,6 +223,20 @@ class Gitea(Program):
             page += 1
         return keys
 
+    def back_up(self, file: Path, port: int, backup: Path) -> None:
+        (backup / "dump.zip").unlink(missing_ok=True)
+        shutil.chown(backup, file.owner())
+        dump = [f"--config={file.with_name('app.ini')}", "dump", "--skip-repository", f"--file={backup}/dump.zip"]
+        tool(file.parent, *self.launcher(file.parent), find("gitea"), *dump)
+
+    def restore(self, file: Path, port: int, backup: Path, stopped: Stopped) -> None:
+        restored = self.home / "gitea.db"
+        with ZipFile(backup / "dump.zip") as dump, closing(sqlite3.connect(restored)) as db:
+            db.executescript(f"BEGIN; {dump.read('gitea-db.sql').decode()} COMMIT")
+        shutil.chown(restored, file.owner())
+        with stopped():
+            restored.replace(file)
+
 
 class Temporal(Program):
     """Starts workflows over gRPC, so the gate relays HTTP/2."""
@@ -204,11 +274,159 @@ class Temporal(Program):
         return {key for key in keys if not self.call(port, "DescribeWorkflowExecution", execution={"workflow_id": key})}
 
 
+class Trac(Program):
+    """Creates tickets. It pools connections with a rollback journal, and its backup copies the file alone."""
+
+    COOKIE = "trac_form_token=token"
+
+    def protected(self, file: Path) -> Path:
+        return file.parent
+
+    def before_first_start(self, file: Path) -> None:
+        admin = [find("trac-admin"), str(self.home / "env")]
+        tool(self.home, *admin, "initenv", "shop", "sqlite:db/trac.db")
+        tool(self.home, *admin, "permission", "add", "anonymous", "TICKET_CREATE", "TICKET_APPEND")
+        shutil.copytree(self.home / "env", file.with_name("env"))
+
+    def deploy(self, env: Path) -> None:
+        """Every machine gets the settings."""
+        shutil.copytree(self.home / "env", env, ignore=shutil.ignore_patterns("db"), dirs_exist_ok=True)
+
+    def command(self, file: Path, port: int) -> list[str]:
+        self.deploy(file.with_name("env"))
+        return [find("tracd"), "--single-env", "--hostname=127.0.0.1", f"--port={port}", str(file.with_name("env"))]
+
+    def write(self, port: int, key: str) -> None:
+        fields = {"field_summary": key, "field_reporter": "client", "action": "create", "submit": "1"}
+        submit(port, "/newticket", fields | {"__FORM_TOKEN": "token"}, self.COOKIE)
+
+    def missing(self, port: int, keys: set[str]) -> set[str]:
+        rows = request(port, "GET", "/query?status=new&col=id&col=summary&max=0&format=csv").split()
+        return keys - {row.split(",")[1] for row in rows}
+
+    def back_up(self, file: Path, port: int, backup: Path) -> None:
+        time.sleep(SETTLE_S)
+        shutil.rmtree(backup)
+        tool(self.home, find("trac-admin"), file.with_name("env"), "hotcopy", backup)
+
+    def restore(self, file: Path, port: int, backup: Path, stopped: Stopped) -> None:
+        with stopped():
+            shutil.rmtree(file.with_name("env"))
+            shutil.copytree(backup, file.with_name("env"))
+
+
+class Fossil(Program):
+    """Pushes wiki pages. The server forks for each request."""
+
+    def protected(self, file: Path) -> Path:
+        return file.parent
+
+    def fossil(self, *arguments: str | Path, stdin: str = "") -> str:
+        return tool(self.home, find("fossil"), *arguments, stdin=stdin)
+
+    def before_first_start(self, file: Path) -> None:
+        self.fossil("init", file)
+        self.fossil("user", "capabilities", "nobody", "gjorzifkm", "-R", file)
+        # The back office leaves the server's process group, and would survive its machine.
+        self.fossil("settings", "backoffice-disable", "1", "-R", file)
+        shutil.copyfile(file, self.home / "empty.fossil")
+
+    def command(self, file: Path, port: int) -> list[str]:
+        return [find("fossil"), "server", "--nojail", "--localhost", "--port", str(port), str(file)]
+
+    def ping(self, port: int) -> None:
+        request(port, "GET", "/wcontent")
+
+    def write(self, port: int, key: str) -> None:
+        # A clone that had earlier pages would push any lost one again.
+        clone = self.home / f"{key}.fossil"
+        shutil.copyfile(self.home / "empty.fossil", clone)
+        self.fossil("wiki", "create", key, "-R", clone, stdin=key)
+        self.fossil("push", "--once", f"http://127.0.0.1:{port}/", "-R", clone)
+        clone.unlink()
+        # The exit status of a push does not show every failure.
+        if self.missing(port, {key}):
+            raise RuntimeError(f"{key} was not pushed")
+
+    def missing(self, port: int, keys: set[str]) -> set[str]:
+        pages = request(port, "GET", "/wcontent")
+        return {key for key in keys if f">{key}<" not in pages}
+
+    def back_up(self, file: Path, port: int, backup: Path) -> None:
+        self.fossil("backup", "--overwrite", "-R", file, backup / file.name)
+
+
+class Anki(Program):
+    """Syncs notes. The server locks exclusively. A full download is its backup, and a full upload its restore."""
+
+    def __init__(self) -> None:
+        self.clients: dict[int, Any] = {}
+        # A server takes one sync of a user at a time.
+        self.syncing: dict[int, threading.Lock] = defaultdict(threading.Lock)
+
+    def protected(self, file: Path) -> Path:
+        return file.parent
+
+    def command(self, file: Path, port: int) -> list[str]:
+        settings = ["SYNC_USER1=owner:secret", f"SYNC_BASE={file.parent}", "SYNC_HOST=127.0.0.1", f"SYNC_PORT={port}"]
+        return ["env", *settings, sys.executable, "-m", "anki.syncserver"]
+
+    def full_sync(self, port: int, file: Path, upload: bool) -> tuple[Any, Any]:
+        """Returns the open collection and its login."""
+        from anki.collection import Collection
+
+        collection = Collection(str(file))
+        login = collection.sync_login("owner", "secret", f"http://127.0.0.1:{port}/")
+        login.endpoint = f"http://127.0.0.1:{port}/"
+        collection.close_for_full_sync()
+        collection.full_upload_or_download(auth=login, server_usn=None, upload=upload)
+        collection.reopen(after_full_sync=True)
+        return collection, login
+
+    def after_first_start(self, file: Path, port: int) -> None:
+        self.full_sync(port, self.home / "first.anki2", upload=True)[0].close()
+
+    def ping(self, port: int) -> None:
+        request(port, "GET", "/health")
+
+    def write(self, port: int, key: str) -> None:
+        from anki.errors import BackendError
+
+        with self.syncing[port]:
+            try:
+                if port not in self.clients:
+                    self.clients[port] = self.full_sync(port, self.home / f"{key}.anki2", upload=False)
+                collection, login = self.clients[port]
+                note = collection.new_note(collection.models.by_name("Basic"))
+                note["Front"] = key
+                collection.add_note(note, 1)
+                result = collection.sync_collection(login, sync_media=False)
+            except BackendError as error:
+                raise RuntimeError(str(error)) from error
+        if result.required != result.NO_CHANGES:
+            raise RuntimeError("the server asks for a full sync")
+
+    def missing(self, port: int, keys: set[str]) -> set[str]:
+        self.clients.pop(port, None)
+        with closing(self.full_sync(port, self.home / "check.anki2", upload=False)[0]) as collection:
+            return keys - set(collection.db.list("SELECT sfld FROM notes"))
+
+    def back_up(self, file: Path, port: int, backup: Path) -> None:
+        self.clients.pop(port, None)
+        self.full_sync(port, self.home / "backup.anki2", upload=False)[0].close()
+
+    def restore(self, file: Path, port: int, backup: Path, stopped: Stopped) -> None:
+        self.full_sync(port, self.home / "backup.anki2", upload=True)[0].close()
+
+
 NODE = str(HERE / f"node_modules/node-linux-{'x64' if platform.machine() == 'x86_64' else 'arm64'}/bin/node")
 PROGRAMS: dict[str, Callable[[], Program]] = {
     "gitea": Gitea,
     "temporal": Temporal,
     "datasette": Datasette,
+    "trac": Trac,
+    "fossil": Fossil,
+    "anki": Anki,
     "tenants": Tenants,
     "python": lambda: Driver(sys.executable, "{drivers}/notes.py {file} {port}"),
     "ruby": lambda: Driver("ruby", "{drivers}/notes.rb {file} {port}"),

@@ -48,6 +48,7 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["chromium", "--version"], Debian("chromium"), &["console"]),
     (&["ruby", "-rsqlite3", "-rwebrick", "-e", "1"], Debian("ruby ruby-sqlite3 ruby-webrick"), &["applications"]),
     (&["php", "--ri", "pdo_sqlite"], Debian("php-cli php-sqlite3"), &["applications"]),
+    (&["fossil", "version"], Debian("fossil"), &["applications"]),
     (&["javac", "-version"], Debian("default-jdk-headless"), &["applications"]),
     (&["test", "-f", "/usr/share/java/sqlite-jdbc.jar"], Debian("libxerial-sqlite-jdbc-java"), &["applications"]),
     (&["/usr/bin/python3", "-c", "import boto3"], Debian("python3-boto3"), &["sqs"]),

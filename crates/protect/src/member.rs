@@ -171,11 +171,16 @@ impl Launcher {
         if self.is_stopping || !database.name.is_in_directory() {
             return capture.is_deleted();
         }
-        if !capture.has_left() {
-            return capture.await_overwriting();
+        let is_overwritten = !capture.has_left() && capture.await_overwriting();
+        if !is_overwritten && !capture.has_left() {
+            return false;
         }
         if self.paused_at.is_none_or(|at| at.elapsed() >= REMOVAL_PAUSE) {
             std::thread::sleep(REMOVAL_PAUSE);
+        }
+        // Any connection is then to the new database.
+        if is_overwritten {
+            return true;
         }
         let started = Instant::now();
         while !capture.is_closed() && started.elapsed() < CLOSE_TIMEOUT {

@@ -141,7 +141,9 @@ impl Worker {
         self.show_condition(Some(Condition::of(&error)));
         (self.context.options.report)(Event::Stopped);
         // The program may be deleting the whole folder, and a new file there would fail that.
-        if self.context.root().is_none() || self.context.source.database.exists() {
+        let has_lost_sidecar = in_directory.is_some_and(|source| source.paths.iter().any(|path| !path.exists()));
+        let may_be_deleted = !self.context.source.database.exists() || (has_lost_sidecar && !self.is_overwritten());
+        if self.context.root().is_none() || !may_be_deleted {
             drop(State::update(&self.context, |state| {
                 state.condition = Some(error.to_string());
                 state.overwritten = self.is_overwritten();

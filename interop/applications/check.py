@@ -22,10 +22,12 @@ from typing import Any
 
 sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("demo", "interop/s3")]
 
+from file_programs import FILE_PROGRAMS
 from machines import Link, Processes, reserve_port
 from programs import PROGRAMS, SETTLE_S, Program
 from services import Seaweed, run, running, wait_for
 
+ALL_PROGRAMS = PROGRAMS | FILE_PROGRAMS
 STREAM = "/v1/stream/apps/app"
 CLIENTS = 3
 # Keeps the clients from taking all the CPU time.
@@ -52,6 +54,8 @@ class Trial:
         self.undone: set[str] = set()
         # `protect` runs beside the program, on its whole directory.
         self.is_sidecar = False
+        # Restored settings name the port and the directory, so every machine has the same.
+        self.fixed_port = reserve_port() if program.needs_files else None
         program.home = folder / "clients"
         program.home.mkdir()
 
@@ -127,7 +131,7 @@ class Instance(Processes):
 
     def __init__(self, trial: Trial, name: str, link: Link | None = None) -> None:
         self.trial = trial
-        self.disk = trial.folder / name
+        self.disk = trial.folder / ("machine" if trial.program.needs_files else name)
         self.disk.mkdir(exist_ok=True)
         self.confirmed: list[str] = []
         self.errors: list[Exception] = []
@@ -139,7 +143,7 @@ class Instance(Processes):
 
     def start(self, url: str) -> None:
         trial, program, file = self.trial, self.trial.program, self.disk / "app.db"
-        gate_port, own_port = reserve_port(), reserve_port()
+        gate_port, own_port = reserve_port(), trial.fixed_port or reserve_port()
         self.port = own_port if trial.options.without_gate else gate_port
         is_first = not trial.confirmed
         if is_first:
@@ -147,6 +151,8 @@ class Instance(Processes):
         self.gate_port = gate_port
         self.command = program.command(file, own_port)
         capture = ["protect", f"--gate=127.0.0.1:{gate_port}=127.0.0.1:{own_port}", url, trial.protected(file)]
+        if program.needs_files and not trial.options.without_files:
+            capture.append("--files")
         child = [] if trial.is_sidecar else ["--", *self.command]
         self.process = self.spawn(*program.launcher(self.disk), trial.highwater, *capture, *child)
         if trial.is_sidecar:
@@ -251,6 +257,14 @@ def restart(trial: Trial) -> None:
             end(instance)
 
 
+def kill(trial: Trial) -> None:
+    """Nothing is wiped, which shows what the program itself survives."""
+    trial.start_server()
+    instance = Instance(trial, "machine")
+    with instance.under_load():
+        instance.kill()
+
+
 def cluster(trial: Trial) -> None:
     """The stream's leader loses its disk, and then the program does."""
     trial.start_cluster()
@@ -298,7 +312,11 @@ def backup(trial: Trial) -> None:
         instance.wipe()
 
 
-SCENARIOS = {scenario.__name__: scenario for scenario in (wipe, restart, cluster, deploy, backup)}
+SCENARIOS = {scenario.__name__: scenario for scenario in (wipe, restart, kill, cluster, deploy, backup)}
+
+
+def applies(program: str, scenario: str) -> bool:
+    return scenario not in (("deploy", "backup") if program in FILE_PROGRAMS else ("kill",))
 
 
 def passes(program: str, scenario: str, options: argparse.Namespace) -> bool:
@@ -308,15 +326,15 @@ def passes(program: str, scenario: str, options: argparse.Namespace) -> bool:
     folder.chmod(0o711)
     try:
         with ExitStack() as cleanup:
-            trial = Trial(PROGRAMS[program](), options, folder, cleanup)
+            trial = Trial(ALL_PROGRAMS[program](), options, folder, cleanup)
             SCENARIOS[scenario](trial)
             Instance(trial, "last").verify()
             trial.check_restore()
     except (Exception, SystemExit) as error:
-        print(f"{program:15} {scenario:8} FAILED, see {folder}: {error}", flush=True)
+        print(f"{program:16} {scenario:8} FAILED, see {folder}: {error}", flush=True)
         return False
     counts = f"{len(trial.confirmed):5} writes confirmed, {len(trial.missing)} missing"
-    print(f"{program:15} {scenario:8} {counts} ({time.monotonic() - started:.0f} s)", flush=True)
+    print(f"{program:16} {scenario:8} {counts} ({time.monotonic() - started:.0f} s)", flush=True)
     if trial.missing:
         print(f"FAILED, see {folder}: {sorted(trial.missing)[:10]}", flush=True)
         return False
@@ -327,24 +345,25 @@ def passes(program: str, scenario: str, options: argparse.Namespace) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("built", type=Path, help="the directory of the highwater executable")
-    parser.add_argument("names", nargs="*", help=f"run only these of: {', '.join([*PROGRAMS, *SCENARIOS])}")
+    parser.add_argument("names", nargs="*", help=f"run only these of: {', '.join([*ALL_PROGRAMS, *SCENARIOS])}")
     parser.add_argument("--wipes", type=int, default=3, help="machines that the scenario `wipe` destroys")
     parser.add_argument("--writes", type=int, default=50, help="confirmed writes before each fault")
     parser.add_argument("--without-gate", action="store_true", help="use the program's own port, which loses writes")
+    parser.add_argument("--without-files", action="store_true", help="omit --files, which breaks programs that need it")
     parser.add_argument("--bucket", action="store_true", help="replicate to SeaweedFS instead of a server")
     options = parser.parse_intermixed_args()
-    if unknown := set(options.names) - {*PROGRAMS, *SCENARIOS}:
-        parser.error(f"{', '.join(unknown)}: choose from {', '.join([*PROGRAMS, *SCENARIOS])}")
+    if unknown := set(options.names) - {*ALL_PROGRAMS, *SCENARIOS}:
+        parser.error(f"{', '.join(unknown)}: choose from {', '.join([*ALL_PROGRAMS, *SCENARIOS])}")
     if min(options.wipes, options.writes) < 1:
         parser.error("--wipes and --writes must be at least 1")
     for name in [name for name in os.environ if name.startswith("HIGHWATER_")]:
         del os.environ[name]
-    programs = [name for name in PROGRAMS if name in options.names] or list(PROGRAMS)
+    programs = [name for name in ALL_PROGRAMS if name in options.names] or list(ALL_PROGRAMS)
     scenarios = [name for name in SCENARIOS if name in options.names] or list(SCENARIOS)
     with tempfile.TemporaryDirectory() as folder, ExitStack() as services:
         options.store = Seaweed(Path(folder), services) if options.bucket else None
         scenarios = [name for name in scenarios if name != "cluster" or not options.bucket]
-        results = [passes(program, scenario, options) for program, scenario in product(programs, scenarios)]
+        results = [passes(*pair, options) for pair in product(programs, scenarios) if applies(*pair)]
     print(f"{sum(results)} of {len(results)} passed")
     return 0 if results and all(results) else 1
 

@@ -27,7 +27,9 @@ Stopped = Callable[[], AbstractContextManager[None]]
 JSON = {"Content-Type": "application/json", "Accept": "application/json"}
 
 
-def exchange(port: int, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[HTTPResponse, bytes]:
+def exchange(
+    port: int, method: str, path: str, body: bytes | None, headers: dict[str, str]
+) -> tuple[HTTPResponse, bytes]:
     with closing(HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)) as connection:
         try:
             connection.request(method, path, body, headers)
@@ -72,6 +74,7 @@ class Program:
 
     # The clients' directory, which outlives every machine.
     home: Path
+    needs_files = False
 
     def launcher(self, folder: Path) -> list[str]:
         """The words before `highwater protect`."""
@@ -193,7 +196,7 @@ class Gitea(Program):
         # Gitea does not run as root.
         if os.geteuid() != 0:
             return []
-        for path in (folder, folder / "app.ini"):
+        for path in (folder, *folder.glob("app.ini")):
             shutil.chown(path, "nobody")
         return [find("setpriv"), "--reuid=nobody", "--regid=nogroup", "--clear-groups"]
 

@@ -29,7 +29,7 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["cargo", "clippy", "--version"], Rustup("clippy"), &["lints", "tests"]),
     (&["test", "-f", "/usr/include/sqlite3.h"], Debian("libsqlite3-dev"), &["build"]),
     (&["curl", "--version"], Debian("curl"), &["tests"]),
-    (&["git", "--version"], Debian("git"), &["tests"]),
+    (&["git", "--version"], Debian("git"), &["tests", "applications"]),
     (&["kill", "-l"], Debian("procps"), &["tests"]),
     (&["/usr/bin/systemd-analyze", "--version"], Debian("systemd"), &["tests"]),
     (&["tar", "--version"], Debian("tar"), &["tests", "packages", "sqlite", "dist"]),

@@ -22,10 +22,12 @@ from typing import Any
 
 sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("demo", "interop/s3")]
 
+from file_programs import FILE_PROGRAMS
 from machines import Link, Processes, reserve_port
-from programs import PROGRAMS, Program
+from programs import PROGRAMS, SETTLE_S, Program
 from services import Seaweed, run, running, wait_for
 
+ALL_PROGRAMS = PROGRAMS | FILE_PROGRAMS
 STREAM = "/v1/stream/apps/app"
 CLIENTS = 3
 # Keeps the clients from taking all the CPU time.
@@ -48,6 +50,17 @@ class Trial:
         self.numbers = count()
         self.confirmed: list[str] = []
         self.missing: set[str] = set()
+        # Writes that a restore has undone.
+        self.undone: set[str] = set()
+        # `protect` runs beside the program, on its whole directory.
+        self.is_sidecar = False
+        # Restored settings name the port and the directory, so every machine has the same.
+        self.fixed_port = reserve_port() if program.needs_files else None
+        program.home = folder / "clients"
+        program.home.mkdir()
+
+    def protected(self, file: Path) -> Path:
+        return file.parent if self.is_sidecar else self.program.protected(file)
 
     def connection(self, link: Link | None = None) -> tuple[str, dict[str, str]]:
         """The database's URL, and the environment that reaches it."""
@@ -104,7 +117,7 @@ class Trial:
     def check_restore(self) -> None:
         restored = self.folder / "restored"
         restored.mkdir()
-        target = self.program.protected(restored / "app.db")
+        target = self.protected(restored / "app.db")
         url, settings = self.connection()
         run(self.highwater, "db", "restore", "--detached", url, target, **settings)
         for copy in restored.rglob("*.db"):
@@ -118,7 +131,7 @@ class Instance(Processes):
 
     def __init__(self, trial: Trial, name: str, link: Link | None = None) -> None:
         self.trial = trial
-        self.disk = trial.folder / name
+        self.disk = trial.folder / ("machine" if trial.program.needs_files else name)
         self.disk.mkdir(exist_ok=True)
         self.confirmed: list[str] = []
         self.errors: list[Exception] = []
@@ -130,22 +143,41 @@ class Instance(Processes):
 
     def start(self, url: str) -> None:
         trial, program, file = self.trial, self.trial.program, self.disk / "app.db"
-        gate_port, own_port = reserve_port(), reserve_port()
+        gate_port, own_port = reserve_port(), trial.fixed_port or reserve_port()
         self.port = own_port if trial.options.without_gate else gate_port
         is_first = not trial.confirmed
         if is_first:
             program.before_first_start(file)
-        command = program.command(file, own_port)
-        capture = ["protect", f"--gate=127.0.0.1:{gate_port}=127.0.0.1:{own_port}", url, program.protected(file)]
-        self.process = self.spawn(*program.launcher(self.disk), trial.highwater, *capture, "--", *command)
+        self.gate_port = gate_port
+        self.command = program.command(file, own_port)
+        capture = ["protect", f"--gate=127.0.0.1:{gate_port}=127.0.0.1:{own_port}", url, trial.protected(file)]
+        if program.needs_files and not trial.options.without_files:
+            capture.append("--files")
+        child = [] if trial.is_sidecar else ["--", *self.command]
+        self.process = self.spawn(*program.launcher(self.disk), trial.highwater, *capture, *child)
+        if trial.is_sidecar:
+            self.wait_for("protect", lambda: "capturing the databases" in self.log.read_text())
+            self.spawn(*program.launcher(self.disk), *self.command)
+        self.await_program()
+        if is_first:
+            program.after_first_start(file, gate_port)
 
+    def await_program(self) -> None:
         def is_ready() -> bool:
-            program.ping(gate_port)
+            self.trial.program.ping(self.gate_port)
             return True
 
         self.wait_for("the program", is_ready)
-        if is_first:
-            program.after_first_start(file, gate_port)
+
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Its sidecar keeps running."""
+        os.killpg(self.running[-1].pid, signal.SIGTERM)
+        self.running[-1].wait(60)
+        time.sleep(SETTLE_S)
+        yield
+        self.spawn(*self.trial.program.launcher(self.disk), *self.command)
+        self.await_program()
 
     def wait_for(self, what: str, holds: Callable[[], object]) -> None:
         wait_for(what, lambda: self.process.poll() is not None or holds())
@@ -194,7 +226,11 @@ class Instance(Processes):
         wait_for("the deletion of the files", is_deleted)
 
     def verify(self) -> None:
-        self.trial.missing |= self.trial.program.missing(self.port, set(self.trial.confirmed))
+        trial = self.trial
+        absent = trial.program.missing(self.port, set(trial.confirmed))
+        trial.missing |= absent - trial.undone
+        if returned := trial.undone - absent:
+            sys.exit(f"writes that the restore undid are back: {sorted(returned)[:10]}")
 
 
 def wipe(trial: Trial) -> None:
@@ -219,6 +255,14 @@ def restart(trial: Trial) -> None:
         instance.verify()
         with instance.under_load():
             end(instance)
+
+
+def kill(trial: Trial) -> None:
+    """Nothing is wiped, which shows what the program itself survives."""
+    trial.start_server()
+    instance = Instance(trial, "machine")
+    with instance.under_load():
+        instance.kill()
 
 
 def cluster(trial: Trial) -> None:
@@ -247,7 +291,32 @@ def deploy(trial: Trial) -> None:
         old.wipe()
 
 
-SCENARIOS = {scenario.__name__: scenario for scenario in (wipe, restart, cluster, deploy)}
+def backup(trial: Trial) -> None:
+    """The program makes two backups in its protected directory, and returns to the second. Then it is wiped."""
+    trial.start_server()
+    trial.is_sidecar = True
+    instance = Instance(trial, "machine")
+    file, folder = instance.disk / "app.db", instance.disk / "backup"
+    folder.mkdir()
+    for _ in range(2):
+        with instance.under_load():
+            pass
+        trial.program.back_up(file, instance.port, folder)
+    saved = set(trial.confirmed)
+    with instance.under_load():
+        pass
+    trial.undone = set(trial.confirmed) - saved
+    trial.program.restore(file, instance.port, folder, instance.stopped)
+    instance.verify()
+    with instance.under_load():
+        instance.wipe()
+
+
+SCENARIOS = {scenario.__name__: scenario for scenario in (wipe, restart, kill, cluster, deploy, backup)}
+
+
+def applies(program: str, scenario: str) -> bool:
+    return scenario not in (("deploy", "backup") if program in FILE_PROGRAMS else ("kill",))
 
 
 def passes(program: str, scenario: str, options: argparse.Namespace) -> bool:
@@ -257,15 +326,15 @@ def passes(program: str, scenario: str, options: argparse.Namespace) -> bool:
     folder.chmod(0o711)
     try:
         with ExitStack() as cleanup:
-            trial = Trial(PROGRAMS[program](), options, folder, cleanup)
+            trial = Trial(ALL_PROGRAMS[program](), options, folder, cleanup)
             SCENARIOS[scenario](trial)
             Instance(trial, "last").verify()
             trial.check_restore()
     except (Exception, SystemExit) as error:
-        print(f"{program:15} {scenario:8} FAILED, see {folder}: {error}", flush=True)
+        print(f"{program:16} {scenario:8} FAILED, see {folder}: {error}", flush=True)
         return False
     counts = f"{len(trial.confirmed):5} writes confirmed, {len(trial.missing)} missing"
-    print(f"{program:15} {scenario:8} {counts} ({time.monotonic() - started:.0f} s)", flush=True)
+    print(f"{program:16} {scenario:8} {counts} ({time.monotonic() - started:.0f} s)", flush=True)
     if trial.missing:
         print(f"FAILED, see {folder}: {sorted(trial.missing)[:10]}", flush=True)
         return False
@@ -276,24 +345,25 @@ def passes(program: str, scenario: str, options: argparse.Namespace) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("built", type=Path, help="the directory of the highwater executable")
-    parser.add_argument("names", nargs="*", help=f"run only these of: {', '.join([*PROGRAMS, *SCENARIOS])}")
+    parser.add_argument("names", nargs="*", help=f"run only these of: {', '.join([*ALL_PROGRAMS, *SCENARIOS])}")
     parser.add_argument("--wipes", type=int, default=3, help="machines that the scenario `wipe` destroys")
     parser.add_argument("--writes", type=int, default=50, help="confirmed writes before each fault")
     parser.add_argument("--without-gate", action="store_true", help="use the program's own port, which loses writes")
+    parser.add_argument("--without-files", action="store_true", help="omit --files, which breaks programs that need it")
     parser.add_argument("--bucket", action="store_true", help="replicate to SeaweedFS instead of a server")
     options = parser.parse_intermixed_args()
-    if unknown := set(options.names) - {*PROGRAMS, *SCENARIOS}:
-        parser.error(f"{', '.join(unknown)}: choose from {', '.join([*PROGRAMS, *SCENARIOS])}")
+    if unknown := set(options.names) - {*ALL_PROGRAMS, *SCENARIOS}:
+        parser.error(f"{', '.join(unknown)}: choose from {', '.join([*ALL_PROGRAMS, *SCENARIOS])}")
     if min(options.wipes, options.writes) < 1:
         parser.error("--wipes and --writes must be at least 1")
     for name in [name for name in os.environ if name.startswith("HIGHWATER_")]:
         del os.environ[name]
-    programs = [name for name in PROGRAMS if name in options.names] or list(PROGRAMS)
+    programs = [name for name in ALL_PROGRAMS if name in options.names] or list(ALL_PROGRAMS)
     scenarios = [name for name in SCENARIOS if name in options.names] or list(SCENARIOS)
     with tempfile.TemporaryDirectory() as folder, ExitStack() as services:
         options.store = Seaweed(Path(folder), services) if options.bucket else None
         scenarios = [name for name in scenarios if name != "cluster" or not options.bucket]
-        results = [passes(program, scenario, options) for program, scenario in product(programs, scenarios)]
+        results = [passes(*pair, options) for pair in product(programs, scenarios) if applies(*pair)]
     print(f"{sum(results)} of {len(results)} passed")
     return 0 if results and all(results) else 1
 

@@ -7,6 +7,7 @@ use super::code::{Code, is_temporary};
 use super::context::{CaptureError, Context, Event, Result};
 use super::emptying::empty_idle_wal;
 use super::evidence::Evidence;
+use super::handling::Handling;
 use super::health::Condition;
 use super::image::Image;
 use super::lock_thread;
@@ -140,7 +141,9 @@ impl Worker {
         self.show_condition(Some(Condition::of(&error)));
         (self.context.options.report)(Event::Stopped);
         // The program may be deleting the whole folder, and a new file there would fail that.
-        if self.context.root().is_none() || self.context.source.database.exists() {
+        let has_lost_sidecar = in_directory.is_some_and(|source| source.paths.iter().any(|path| !path.exists()));
+        let may_be_deleted = !self.context.source.database.exists() || (has_lost_sidecar && !self.is_overwritten());
+        if self.context.root().is_none() || !may_be_deleted {
             drop(State::update(&self.context, |state| {
                 state.condition = Some(error.to_string());
                 state.overwritten = self.is_overwritten();
@@ -339,6 +342,9 @@ impl Worker {
             let is_unchanged = lock(&self.shared.queue).poll().is_some();
             if is_unchanged {
                 source.was_open.store(is_open, Ordering::SeqCst);
+            }
+            if self.context.handling() == Handling::Switched {
+                source.checkpoint_passively(|| lock(&self.shared.queue).evidence() == Evidence::Explained)?;
             }
         }
         match &self.source {

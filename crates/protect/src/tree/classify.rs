@@ -27,8 +27,8 @@ pub(crate) const DIRECTORY_RECORD: &str = "directory.json";
 pub(crate) const PRIVATE_FOLDER: &str = ".highwater";
 pub(crate) const PRIVATE_RECORD: &str = "files.json";
 /// What capture keeps in its folder, besides its mirror and unfinished files (`docs/formats/capture.md`).
-const CAPTURE_FILES: [&str; 7] =
-    ["state.json", "versions", "versions.old", "history", "lock", "flush", DIRECTORY_RECORD];
+const CAPTURE_FILES: [&str; 8] =
+    ["state.json", "versions", "versions.old", "history", "lock", "flush", "gate-open", DIRECTORY_RECORD];
 
 /// Why a path is not replicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]

@@ -122,7 +122,7 @@ impl<'a> Plan<'a> {
                     .with_context(|| format!("{} cannot go back to that time, so nothing was changed", member.name))?;
             plan.steps.push(Step { member, rollback, _folder: folder });
         }
-        if plan.steps.is_empty() {
+        if plan.steps.is_empty() && plan.files.is_none() {
             let text = format!(
                 "not_found: no database of {} had a commit by that time; see `highwater db history`",
                 subject.url

@@ -3,6 +3,9 @@
 Usage: protect_bench.py DIRECTORY [kill] [idle] [ungated] [restore] [deploys], where DIRECTORY holds an optimized build
 of highwater with the feature s3. Needs `weed` and `litestream`. SECONDS_PER_RUN (60) is the length of each load.
 Litestream runs at its defaults. It exits with 1 if Highwater loses a confirmed write.
+
+The row `waits` runs only if it is named. It measures starts, uploads, restores and the gate, on MEGABYTES (100) of text
+rows. The row `memory` measures only the peak memory of those steps, without Litestream.
 """
 
 import json
@@ -15,17 +18,17 @@ import sys
 import tempfile
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
+from link import Link, serve
+from protect_waits import Waits
 from services import ACCESS_KEY, SECRET, Process, Seaweed, free_ports, run, running, wait_for
 
 HIGHWATER = Path(sys.argv[1]).resolve() / "highwater"
 SECONDS = float(os.environ.get("SECONDS_PER_RUN", "60"))
-DELAY_S = 0.030
 RESTORE_MEGABYTES = 100
 DEPLOYS = 5
 SIDES = ("highwater", "litestream")
@@ -33,52 +36,6 @@ SIDES = ("highwater", "litestream")
 
 def report(what: str, value: float, target: float | None = None) -> None:
     print(f"{what:<68}{value:>10.2f}" + ("" if target is None else f"   target {target}"), flush=True)
-
-
-def serve(handle: Callable[[socket.socket], None]) -> int:
-    """Gives each connection a thread, and returns the port."""
-    listener = socket.create_server(("127.0.0.1", 0), backlog=256)
-
-    def guarded(connection: socket.socket) -> None:
-        with connection, suppress(OSError, sqlite3.Error):
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            handle(connection)
-
-    def accept() -> None:
-        while True:
-            threading.Thread(target=guarded, args=[listener.accept()[0]], daemon=True).start()
-
-    threading.Thread(target=accept, daemon=True).start()
-    return int(listener.getsockname()[1])
-
-
-class Link:
-    """Delays and counts each request to the bucket."""
-
-    def __init__(self, store: Seaweed) -> None:
-        self.store = store
-        self.counts: Counter[str] = Counter()
-        self.url = f"http://127.0.0.1:{serve(self.relay)}"
-        os.environ["AWS_ENDPOINT_URL"] = self.url
-
-    def relay(self, client: socket.socket) -> None:
-        with socket.create_connection(("127.0.0.1", int(self.store.url.rsplit(":", 1)[1]))) as bucket:
-            bucket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-
-            def respond() -> None:
-                with suppress(OSError):
-                    while data := bucket.recv(1 << 20):
-                        client.sendall(data)
-                    client.shutdown(socket.SHUT_RDWR)
-
-            threading.Thread(target=respond, daemon=True).start()
-            while data := client.recv(1 << 20):
-                line = data[:2000].partition(b"\r\n")[0]
-                if line.endswith(b" HTTP/1.1"):
-                    self.counts["LIST" if b"list-type" in line else line.split()[0].decode()] += 1
-                    time.sleep(DELAY_S)
-                bucket.sendall(data)
-            bucket.shutdown(socket.SHUT_RDWR)
 
 
 class Machine:
@@ -247,9 +204,17 @@ def deploys(link: Link, folder: Path) -> None:
     check_loss(machines[-1], confirmed)
 
 
+def waits(link: Link, folder: Path) -> None:
+    Waits(HIGHWATER, link, folder / "waits").print_all()
+
+
+def memory(link: Link, folder: Path) -> None:
+    Waits(HIGHWATER, link, folder / "memory").print_memory()
+
+
 if __name__ == "__main__":
     rows = {"kill": kill, "idle": idle, "ungated": ungated, "restore": restore, "deploys": deploys}
     with tempfile.TemporaryDirectory() as temporary, ExitStack() as services:
         delayed = Link(Seaweed(Path(temporary), services))
         for row in sys.argv[2:] or rows:
-            rows[row](delayed, Path(temporary))
+            (rows | {"waits": waits, "memory": memory})[row](delayed, Path(temporary))

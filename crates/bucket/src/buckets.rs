@@ -17,6 +17,7 @@ use highwater_objects::{FileSystem, Scheme, Store};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
 
@@ -45,17 +46,23 @@ pub struct Buckets {
     /// All handles on a stream share what the process remembers of it.
     streams: Arc<Mutex<BTreeMap<StreamLocation, Arc<Stream>>>>,
     upkeep: Once,
+    allows_bursts: AtomicBool,
 }
 
 impl Buckets {
     /// Makes the URLs of buckets and directories stream URLs in this process.
     #[must_use]
     pub fn install(settings: Settings) -> &'static Self {
-        let (meter, connections, streams) = Default::default();
+        let (meter, connections, streams, allows_bursts) = Default::default();
         let buckets: &'static Self =
-            Box::leak(Box::new(Self { settings, meter, connections, streams, upkeep: Once::new() }));
+            Box::leak(Box::new(Self { settings, meter, connections, streams, upkeep: Once::new(), allows_bursts }));
         backend::install(buckets);
         buckets
+    }
+
+    /// Makes the interval an average over each minute, for the streams that are opened afterwards.
+    pub fn allow_bursts(&self) {
+        self.allows_bursts.store(true, Ordering::Relaxed);
     }
 
     fn connection(&self, bucket: &str) -> Result<Arc<Connection>> {
@@ -206,6 +213,10 @@ impl backend::Buckets for Buckets {
 
     fn interval(&self) -> Duration {
         self.settings.interval
+    }
+
+    fn allows_bursts(&self) -> bool {
+        self.allows_bursts.load(Ordering::Relaxed)
     }
 
     fn key_file(&self) -> Option<&Path> {

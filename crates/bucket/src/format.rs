@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 const VERSION: u32 = 1;
+/// That of a root with kept slots, which a writer of version 1 would delete.
+const VERSION_KEPT: u32 = 2;
 
 pub(crate) const ROOT: &str = "root";
 
@@ -39,7 +41,7 @@ pub(crate) struct Root {
     /// The owner's epoch, and the digest of its claim.
     pub epoch: u64,
     pub claim: String,
-    /// The bytes below are in packs, and the others in slots.
+    /// The bytes below are in packs or in `kept`, and the others in slots.
     pub packed: u64,
     /// The bytes below may be gone.
     pub retained: u64,
@@ -48,6 +50,9 @@ pub(crate) struct Root {
     /// The number of snapshots that were published.
     pub generation: u64,
     pub snapshot: Option<Published>,
+    /// The runs of slots below `packed` that stay in place of a pack, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<Range<u64>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +89,7 @@ impl Root {
             end: 0,
             generation: 0,
             snapshot: None,
+            kept: Vec::new(),
         }
     }
 
@@ -98,14 +104,50 @@ impl Root {
         }
         let corrupt = || Error::RootCorrupt;
         let Versioned { version } = serde_json::from_slice(bytes).map_err(|_| corrupt())?;
-        if version != VERSION {
+        if ![VERSION, VERSION_KEPT].contains(&version) {
             return Err(Error::Version(version));
         }
         let has_valid_snapshot = |root: &Self| {
             let is_valid = |it: &Published| parse_generation(&it.name).is_some() && Digest::parse(&it.digest).is_some();
             root.snapshot.as_ref().is_none_or(is_valid)
         };
-        serde_json::from_slice(bytes).ok().filter(has_valid_snapshot).ok_or_else(corrupt)
+        serde_json::from_slice(bytes).ok().filter(has_valid_snapshot).filter(Self::has_valid_runs).ok_or_else(corrupt)
+    }
+
+    fn has_valid_runs(&self) -> bool {
+        let bounds = self.kept.iter().flat_map(|run| [run.start, run.end]);
+        bounds.chain([self.packed]).is_sorted() && (self.version == VERSION) == self.kept.is_empty()
+    }
+
+    /// The run of kept slots that holds an offset.
+    pub fn kept_run(&self, offset: u64) -> Option<&Range<u64>> {
+        self.kept.iter().find(|run| run.contains(&offset))
+    }
+
+    /// Moves `packed` past a run of slots, which stay.
+    pub fn keep(&mut self, run: &Range<u64>) {
+        // Invariant 7: another attempt may have packed the first of them, and deletes those.
+        let run = run.start.max(self.packed)..run.end;
+        if run.is_empty() {
+            return;
+        }
+        self.version = VERSION_KEPT;
+        self.packed = run.end;
+        match self.kept.last_mut() {
+            Some(last) if last.end == run.start => last.end = run.end,
+            _ => self.kept.push(run),
+        }
+    }
+
+    /// Gives up the bytes below `offset`, and the slots below `boundary`, where one begins at or before that offset.
+    pub fn expire(&mut self, offset: u64, boundary: u64) {
+        self.retained = self.retained.max(offset);
+        self.packed = self.packed.max(boundary);
+        self.kept.retain(|run| run.end > offset);
+        match self.kept.first_mut() {
+            Some(first) => first.start = first.start.max(boundary),
+            None => self.version = VERSION,
+        }
     }
 
     /// Whether this can be `earlier`, or a later version of it. A bucket that was rolled back gives one that cannot.

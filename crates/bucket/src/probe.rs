@@ -80,7 +80,8 @@ async fn replace(objects: &dyn Objects, name: &str, version: &str) -> Result<Ver
     for form in forms {
         for _ in 0..REPLACEMENTS_MAX {
             if objects.put(name, vec![form as u8], form.condition(version)).await? {
-                break;
+                // The caller's last read checks that.
+                return Ok(form);
             }
         }
         let (stored, _) = read(objects, name).await?;

@@ -2,17 +2,19 @@
 
 use crate::connection::Connection;
 use crate::error::{Error, Result};
-use crate::protocol::{Log, Memory, PackLimits};
+use crate::protocol::{KeepLimits, Log, Memory, PackLimits};
 use highwater_base::{Backoff, Incarnation, Lock as _};
 use highwater_objects::Fault;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// A restore reads 4 MiB at a time, and so each pack once.
-const PACK_LIMITS: PackLimits = PackLimits { slots: 256, bytes: 4 << 20, packs: 16, extended_bytes: 0 };
+/// A restore reads at least 4 MiB at a time, and so each pack once.
+const PACK_LIMITS: PackLimits =
+    PackLimits { slots: 256, bytes: 4 << 20, packs: 16, extended_bytes: 0, keep: KeepLimits::DEFAULT };
 /// Each start adds a small slot, also if it writes nothing. This many are added to the last pack.
 const TIDY_SLOTS_MIN: usize = 32;
-const TIDY_LIMITS: PackLimits = PackLimits { slots: 256, bytes: 256 << 10, packs: 1, extended_bytes: 256 << 10 };
+const TIDY_LIMITS: PackLimits =
+    PackLimits { slots: 256, bytes: 256 << 10, packs: 1, extended_bytes: 256 << 10, keep: KeepLimits::DEFAULT };
 /// Some providers allow one write a second to the root, and another machine's claim needs its turn too.
 const PACK_INTERVAL: Duration = Duration::from_secs(3);
 const AUDIT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);

@@ -28,6 +28,10 @@ pub trait Buckets: Send + Sync {
     fn audit_once(&self, _url: &str) {}
     /// The least time between two appends to a stream while a caller waits for them.
     fn interval(&self) -> Duration;
+    /// Whether that interval is only an average over each minute.
+    fn allows_bursts(&self) -> bool {
+        false
+    }
     /// The file of the key that encrypts the objects.
     fn key_file(&self) -> Option<&Path>;
     /// The requests of the last minute, and how many of them were PUT or LIST, which cost the most.
@@ -102,7 +106,8 @@ impl Transport {
     #[must_use]
     pub fn of(url: &str) -> Self {
         if is_bucket(url) {
-            Self::bucket(BUCKETS.get().map_or(Duration::ZERO, |buckets| buckets.interval()))
+            let paced = Self::bucket(BUCKETS.get().map_or(Duration::ZERO, |buckets| buckets.interval()));
+            if BUCKETS.get().is_some_and(|buckets| buckets.allows_bursts()) { paced.with_bursts() } else { paced }
         } else {
             Self::SERVER
         }

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+const MINUTE_MS: u64 = 60_000;
+/// One in this many of a minute's appends is set aside for bursts.
+const BURST_SHARE: u64 = 20;
+
 /// The least time between two small appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -10,6 +14,8 @@ pub struct Pacing {
     pub awaited_ms: u64,
     /// Otherwise.
     pub background_ms: u64,
+    /// How many more may follow an append at once, after a quiet time and while a caller waits.
+    pub burst: u64,
 }
 
 /// The rules of whatever holds a stream. It is chosen once, from the URL.
@@ -64,7 +70,7 @@ impl Transport {
             has_server: false,
             has_replicas: false,
             is_prompt: false,
-            pacing: Some(Pacing { awaited_ms, background_ms: awaited_ms.max(1_000) }),
+            pacing: Some(Pacing { awaited_ms, background_ms: awaited_ms.max(1_000), burst: 0 }),
             snapshot_pause_ms: 60_000,
             // One database's whole interval, so that many make no more requests than one does.
             idle_check_share: Duration::from_secs(10),
@@ -73,5 +79,17 @@ impl Transport {
             refusal_pause_ms: 250,
             outlasts_outages: true,
         }
+    }
+
+    /// Lets a burst of appends pass at once. The others slow down, so that no minute has more than without it.
+    #[must_use]
+    pub fn with_bursts(mut self) -> Self {
+        if let Some(pacing) = &mut self.pacing
+            && let Some(per_minute @ BURST_SHARE..) = MINUTE_MS.checked_div(pacing.awaited_ms)
+        {
+            pacing.burst = per_minute / BURST_SHARE;
+            pacing.awaited_ms = MINUTE_MS.div_ceil(per_minute - pacing.burst);
+        }
+        self
     }
 }

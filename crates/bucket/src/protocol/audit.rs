@@ -55,6 +55,12 @@ impl Log<'_> {
             let stored_bytes = object.bytes.saturating_sub(self.sealer.overhead());
             packs.extend(parse_pack(&object.name).filter(|pack| pack.end - pack.start == stored_bytes));
         }
+        if let Some((first, last)) = root.kept.first().zip(root.kept.last()) {
+            let listed = self.list_slot_objects(root, first.start..last.end).await?;
+            for run in &root.kept {
+                packs.extend(self.slot_ranges(&listed, run.start).into_iter().take_while(|slot| slot.end <= run.end));
+            }
+        }
         let Some(gap) = last_gap(packs, root.retained..root.packed) else { return Ok(()) };
         // Invariant 6: packs are deleted on purpose only after one of these has moved.
         let current = self.reload(root).await?;

@@ -4,12 +4,14 @@
 //! share: the sealed objects, the root, and what a process remembers of both.
 
 mod audit;
+mod kept;
 mod lifecycle;
 mod read;
 mod snapshot;
 mod upkeep;
 mod write;
 
+pub(crate) use kept::KeepLimits;
 pub use lifecycle::Found;
 pub(crate) use snapshot::Manifest;
 pub(crate) use upkeep::PackLimits;
@@ -25,6 +27,7 @@ use highwater_client::snapshot::ChunkId;
 use highwater_objects::seal::{Error as FrameError, Sealer};
 use highwater_objects::{Condition, Listed, Objects};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// How often an operation starts over because of other writers, before it leaves the retry to its caller.
@@ -44,7 +47,13 @@ pub(crate) struct End {
 pub(crate) struct Memory {
     /// The newest that was read or written.
     pub root: Option<Root>,
+    /// The last one that was read, whose version saves a claim from reading it again.
+    fetched: Option<Stored>,
     seen: Option<End>,
+    /// The first slots of the last listing.
+    listed: Vec<Range<u64>>,
+    /// The stream's first bytes, by which each step of a start recognizes a database.
+    opening: Vec<u8>,
     /// The end of this process's last confirmed batch.
     pub written: Option<End>,
     /// The end of its last claim.
@@ -85,6 +94,7 @@ pub(crate) struct Log<'a> {
 }
 
 /// A root as it was read.
+#[derive(Debug, Clone)]
 struct Stored {
     root: Root,
     version: String,
@@ -151,7 +161,17 @@ impl Log<'_> {
 
     /// Deletes the objects of a folder whose names `is_garbage` accepts.
     async fn sweep(&self, root: &Root, folder: &str, is_garbage: impl Fn(&str) -> bool) -> Result<()> {
-        let listed = self.list(&root.folder(folder), None, usize::MAX).await?;
+        self.sweep_after(root, folder, None, is_garbage).await
+    }
+
+    async fn sweep_after(
+        &self,
+        root: &Root,
+        folder: &str,
+        after: Option<&str>,
+        is_garbage: impl Fn(&str) -> bool,
+    ) -> Result<()> {
+        let listed = self.list(&root.folder(folder), after, usize::MAX).await?;
         let garbage = listed.iter().filter(|object| is_garbage(&object.name));
         let names = Vec::from_iter(garbage.map(|object| join(self.prefix, &root.object(folder, &object.name))));
         let deletions = stream::iter(&names).map(|name| self.objects.delete(name));
@@ -167,7 +187,9 @@ impl Log<'_> {
             return Err(Error::WentBack);
         }
         self.remember_root(&root);
-        Ok(Some(Stored { root, version: object.version }))
+        let stored = Stored { root, version: object.version };
+        self.recall(&stored.root, |memory| memory.fetched = Some(stored.clone()));
+        Ok(Some(stored))
     }
 
     fn open_root(&self, object: &[u8]) -> Result<Root> {
@@ -223,8 +245,22 @@ impl Log<'_> {
 
     /// Applies `edit` to the current root, and returns the result. It must tolerate finding its own earlier edit.
     async fn change(&self, known: &Root, edit: impl Fn(&mut Root) -> Result<()>) -> Result<Root> {
+        self.change_from(None, known, edit).await
+    }
+
+    /// Like [`Self::change`], but first tries to replace `guess`, which `edit` must change. The condition rejects an
+    /// outdated one.
+    async fn change_from(
+        &self,
+        mut guess: Option<Stored>,
+        known: &Root,
+        edit: impl Fn(&mut Root) -> Result<()>,
+    ) -> Result<Root> {
         for _ in 0..ATTEMPTS_MAX {
-            let Stored { root, version } = self.load(Some(known.incarnation)).await?;
+            let Stored { root, version } = match guess.take() {
+                Some(guess) => guess,
+                None => self.load(Some(known.incarnation)).await?,
+            };
             let mut changed = root.clone();
             edit(&mut changed)?;
             if changed == root {

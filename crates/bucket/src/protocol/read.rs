@@ -2,14 +2,17 @@
 
 use super::{ATTEMPTS_MAX, CONCURRENT_REQUESTS, End, Log};
 use crate::error::{Error, Result};
-use crate::format::{PACKS, Root, SLOTS, after_packs_until, pack_name, parse_pack, parse_slot, slot_name};
+use crate::format::{PACKS, Root, SLOTS, State, after_packs_until, pack_name, parse_pack, parse_slot, slot_name};
 use futures_util::{StreamExt as _, stream};
 use highwater_base::planted::{Bug, active};
+use highwater_objects::Listed;
 use std::ops::Range;
 
 /// Objects that one read fetches.
 const SLOTS_PER_READ: usize = 256;
 const PACKS_PER_READ: usize = 32;
+/// Callers read this much of a stream's start to see what it holds.
+const OPENING_BYTES: u64 = 4 << 10;
 
 /// The part of the stream that is not packed.
 pub(super) struct Tail {
@@ -37,33 +40,53 @@ pub(crate) struct Piece {
 }
 
 /// An object that holds the stream's bytes from an offset on.
-struct Part {
+pub(super) struct Part {
     name: String,
     start: u64,
 }
 
+/// The slots that a read fetches. A later one that does not fit would be downloaded again by the next read.
+pub(super) fn slot_parts(root: &Root, slots: &[Range<u64>], wanted: &Range<u64>) -> Vec<Part> {
+    // A listing can miss a slot that is created meanwhile. Only a GET shows that it is lost.
+    let mut starts = vec![wanted.start];
+    if let Some(first) = slots.iter().position(|slot| slot.contains(&wanted.start)) {
+        let fitting = slots[first..].iter().take_while(|slot| slot.start <= wanted.start || slot.end <= wanted.end);
+        starts = fitting.take(SLOTS_PER_READ).map(|slot| slot.start).collect();
+    }
+    starts.into_iter().map(|start| Part { name: root.slot(start), start }).collect()
+}
+
 impl Log<'_> {
-    pub(super) async fn scan(&self, known: &Root) -> Result<Tail> {
-        let after = known.packed.checked_sub(1).map(slot_name);
-        let listed = self.list(&known.folder(SLOTS), after.as_deref(), usize::MAX).await?;
-        // Invariant 2: slots below `packed` may be missing, or be a paused writer's.
-        let root = self.reload(known).await?;
+    /// The listed slots from an offset on.
+    pub(super) fn slot_ranges(&self, listed: &[Listed], from: u64) -> Vec<Range<u64>> {
         let mut slots: Vec<Range<u64>> = Vec::new();
         for object in listed {
             // A slot that begins inside another is from the writer of a history that the bucket has lost.
-            let free_from = slots.last().map_or(root.packed, |last| last.end);
+            let free_from = slots.last().map_or(from, |last| last.end);
             if let Some(start) = parse_slot(&object.name).filter(|start| *start >= free_from) {
                 // An object that was cut short still counts, so that reading it fails.
                 slots.push(start..start.saturating_add(object.bytes.saturating_sub(self.sealer.overhead()).max(1)));
             }
         }
+        slots
+    }
+
+    pub(super) async fn scan(&self, known: &Root) -> Result<Tail> {
+        let after = known.packed.checked_sub(1).map(slot_name);
+        let listed = self.list(&known.folder(SLOTS), after.as_deref(), usize::MAX).await?;
+        // Invariant 2: slots below `packed` may be missing, or be a paused writer's.
+        let root = self.reload(known).await?;
+        let slots = self.slot_ranges(&listed, root.packed);
         // Invariant 8: a gap is not the end.
         let mut end = slots.last().map_or(root.packed, |last| last.end).max(root.end);
         if active(Bug::BucketEndsAtGap) {
             end = slots.iter().fold(root.packed, |end, slot| if slot.start == end { slot.end } else { end });
         }
         self.remember_end(&root, end);
-        self.recall(&root, |memory| memory.slots = slots.len());
+        self.recall(&root, |memory| {
+            memory.slots = slots.len();
+            memory.listed = slots.iter().take(SLOTS_PER_READ).cloned().collect();
+        });
         Ok(Tail { root, slots, end })
     }
 
@@ -86,14 +109,21 @@ impl Log<'_> {
     pub async fn head(&self) -> Result<(Root, u64)> {
         let is_wanted = |root: &Root| self.incarnation.is_none_or(|wanted| wanted == root.incarnation);
         let remembered = self.memory().root.clone().filter(is_wanted);
-        if let Some(known) = remembered {
-            match self.unchanged_end(&known, None).await {
-                Ok(Some(head)) => return Ok(head),
-                Ok(None) | Err(Error::Replaced) => {}
-                Err(error) => return Err(error),
+        if let Some(known) = remembered.filter(|known| known.state != State::Deleted) {
+            match self.head_after(&known).await {
+                Err(Error::Replaced) => {}
+                head => return head,
             }
         }
         let tail = self.scan(&self.known_root().await?).await?;
+        Ok((tail.root, tail.end))
+    }
+
+    async fn head_after(&self, known: &Root) -> Result<(Root, u64)> {
+        if let Some(head) = self.unchanged_end(known, None).await? {
+            return Ok(head);
+        }
+        let tail = self.scan(known).await?;
         Ok((tail.root, tail.end))
     }
 
@@ -105,15 +135,26 @@ impl Log<'_> {
             if at < known.retained {
                 return Err(Error::Retained(known.retained));
             }
-            let piece = if at < known.packed {
+            let is_opening = wanted == (0..OPENING_BYTES) && known.epoch > 0;
+            let opening = is_opening.then(|| self.recall(&known, |memory| memory.opening.clone())).flatten();
+            if let Some(bytes) = opening.filter(|bytes| !bytes.is_empty()) {
+                return Ok(Piece { root: known, bytes, is_at_end: false });
+            }
+            let piece = if let Some(run) = known.kept_run(at) {
+                self.read_kept(&known, run, &wanted).await?
+            } else if at < known.packed {
                 self.read_packs(&known, &wanted).await?
             } else {
                 self.read_tail(&known, &wanted).await?
             };
-            match piece {
-                Some(piece) => return Ok(piece),
-                None => known = self.reload(&known).await?,
+            let Some(piece) = piece else {
+                known = self.reload(&known).await?;
+                continue;
+            };
+            if is_opening {
+                self.recall(&piece.root, |memory| memory.opening.clone_from(&piece.bytes));
             }
+            return Ok(piece);
         }
         Err(Error::Contended)
     }
@@ -161,6 +202,14 @@ impl Log<'_> {
         if let Some((root, _)) = self.unchanged_end(known, Some(wanted.start)).await? {
             return Ok(Some(Piece { root, bytes: Vec::new(), is_at_end: true }));
         }
+        // Slots never change, so an earlier listing serves a read that ends within it.
+        let slots = self.recall(known, |memory| memory.listed.clone()).unwrap_or_default();
+        let end = slots.last().map_or(0, |last| last.end);
+        if wanted.end <= end && slots.iter().any(|slot| slot.contains(&wanted.start)) {
+            let tail = Tail { root: known.clone(), slots, end };
+            let bytes = self.read_slots(&tail, wanted).await?;
+            return Ok(bytes.map(|bytes| Piece { root: tail.root, bytes, is_at_end: false }));
+        }
         let tail = self.scan(known).await?;
         if wanted.start > tail.end {
             return Err(Error::BeyondEnd(tail.end));
@@ -178,14 +227,7 @@ impl Log<'_> {
         if tail.root.packed > wanted.start {
             return Ok(None);
         }
-        let overlapping = tail.slots.iter().filter(|slot| slot.end > wanted.start && slot.start < wanted.end);
-        let mut starts = Vec::from_iter(overlapping.take(SLOTS_PER_READ).map(|slot| slot.start));
-        if starts.first().is_none_or(|first| *first > wanted.start) {
-            // A listing can miss a slot that is created meanwhile. Only a GET shows that it is lost.
-            starts = vec![wanted.start];
-        }
-        let parts = Vec::from_iter(starts.into_iter().map(|start| Part { name: tail.root.slot(start), start }));
-        let bytes = self.fetch(&parts, wanted).await;
+        let bytes = self.fetch(&slot_parts(&tail.root, &tail.slots, wanted), wanted).await;
         // Invariant 2: neither the bytes nor their absence count if the slots were packed.
         if self.reload(&tail.root).await?.packed > wanted.start {
             return Ok(None);
@@ -197,7 +239,7 @@ impl Log<'_> {
     }
 
     /// Joins the wanted bytes of the parts, up to the first gap or failure. Fails if that leaves none.
-    async fn fetch(&self, parts: &[Part], wanted: &Range<u64>) -> Result<Vec<u8>> {
+    pub(super) async fn fetch(&self, parts: &[Part], wanted: &Range<u64>) -> Result<Vec<u8>> {
         let mut bodies = stream::iter(parts).map(|part| self.get(&part.name)).buffered(CONCURRENT_REQUESTS);
         let mut bytes = Vec::new();
         for part in parts {
@@ -205,10 +247,12 @@ impl Log<'_> {
             let body = bodies.next().await.expect("each part has a response");
             let body = body.and_then(|body| body.ok_or_else(|| Error::Missing(part.name.clone())));
             let rest = body.and_then(|mut body| match next.checked_sub(part.start) {
+                Some(0) if !body.is_empty() => Ok(body),
                 Some(skipped) if skipped < body.len() as u64 => Ok(body.split_off(skipped as usize)),
                 _ => Err(Error::Corrupt(part.name.clone())),
             });
             match rest {
+                Ok(rest) if bytes.is_empty() => bytes = rest,
                 Ok(mut rest) => bytes.append(&mut rest),
                 Err(error) if bytes.is_empty() => return Err(error),
                 Err(_) => break,

@@ -1,9 +1,9 @@
 //! The owner's background work: packing slots, recording the end, and retention.
 
 use super::read::Tail;
-use super::{End, Log, Memory, require_owner};
+use super::{End, KeepLimits, Log, Memory, require_owner};
 use crate::error::{Error, Result};
-use crate::format::{PACKS, Root, SLOTS, after_packs_until, pack_name, parse_pack, parse_slot};
+use crate::format::{PACKS, Root, SLOTS, after_packs_until, pack_name, parse_pack, parse_slot, slot_name};
 use crate::location::join;
 use highwater_base::planted::{Bug, active};
 use highwater_objects::Condition;
@@ -18,6 +18,7 @@ pub(crate) struct PackLimits {
     pub packs: usize,
     /// A last pack below this size is replaced by one that also has the new slots.
     pub extended_bytes: u64,
+    pub keep: KeepLimits,
 }
 
 impl Memory {
@@ -40,40 +41,58 @@ fn slots_from(tail: &Tail, start: u64) -> impl Iterator<Item = &Range<u64>> {
 }
 
 impl Log<'_> {
-    /// Joins the oldest slots into packs, and deletes them.
+    /// Joins the oldest slots into packs, and deletes them. Runs of large ones stay.
     pub async fn pack(&self, epoch: u64, limits: PackLimits) -> Result<()> {
-        let tail = self.scan(&self.known_root().await?).await?;
+        let mut tail = self.scan(&self.known_root().await?).await?;
         require_owner(&tail.root, epoch)?;
-        let start = tail.root.packed;
-        let bytes = match self.read_next_pack(&tail, start, limits).await {
-            Err(error) if error.is_damage() => return self.skip_damage(epoch, &tail, error).await,
-            bytes => bytes?,
-        };
-        if bytes.is_empty() {
-            return Ok(());
+        // A kept slot is not read, so the next slot or our own write must vouch for its listed size.
+        let written = self.memory().written.map(|written| written.offset);
+        if let Some(last) = tail.slots.pop_if(|last| limits.keep.is_large(last) && Some(last.end) != written) {
+            tail.end = last.start;
         }
-        let mut end = start + bytes.len() as u64;
-        let earlier = self.read_small_last_pack(&tail.root, limits.extended_bytes).await?;
-        let replaced = start - earlier.len() as u64..start;
-        // Invariant 6: upload, change the root, and only then delete.
-        self.put_pack(&tail.root, replaced.start, &[earlier, bytes].concat()).await?;
-        for _ in 1..limits.packs {
-            if slots_from(&tail, end).count() < limits.slots && tail.end - end < limits.bytes {
+        let start = tail.root.packed;
+        let mut end = start;
+        let mut replaced = start..start;
+        let mut runs = Vec::new();
+        let mut packs = 0;
+        while packs < limits.packs {
+            if let Some(run) = limits.keep.run_from(&tail.root, &tail.slots, end) {
+                end = run.end;
+                runs.push(run);
+            }
+            let is_first = end == start;
+            if !is_first && slots_from(&tail, end).count() < limits.slots && tail.end - end < limits.bytes {
                 break;
             }
-            // The next call begins here, and deals with the failure.
-            let bytes = self.read_next_pack(&tail, end, limits).await.unwrap_or_default();
+            let bytes = match self.read_next_pack(&tail, end, limits).await {
+                // The next call begins here, and deals with the failure.
+                Err(_) if !is_first => break,
+                Err(error) if error.is_damage() => return self.skip_damage(epoch, &tail, error).await,
+                bytes => bytes?,
+            };
             if bytes.is_empty() {
                 break;
             }
-            self.put_pack(&tail.root, end, &bytes).await?;
+            let earlier =
+                self.read_small_last_pack(&tail.root, if is_first { limits.extended_bytes } else { 0 }).await?;
+            let pack_start = end - earlier.len() as u64;
+            replaced.start = replaced.start.min(pack_start);
             end += bytes.len() as u64;
+            packs += 1;
+            // Invariant 6: upload, change the root, and only then delete.
+            self.put_pack(&tail.root, pack_start, &[earlier, bytes].concat()).await?;
+        }
+        if end == start {
+            return Ok(());
         }
         if active(Bug::BucketDeletesFirst) {
-            self.delete_slots(&Root { packed: end, ..tail.root.clone() }).await?;
+            self.delete_slots(&Root { packed: end, ..tail.root.clone() }, 0).await?;
         }
         let advance = |root: &mut Root| {
             require_owner(root, epoch)?;
+            for run in &runs {
+                root.keep(run);
+            }
             root.packed = root.packed.max(end);
             Ok(())
         };
@@ -84,12 +103,18 @@ impl Log<'_> {
             // Invariant 7: a longer pack has these bytes for as long as they are retained.
             self.objects.delete(&join(self.prefix, &root.object(PACKS, &pack_name(&replaced)))).await?;
         }
-        self.delete_slots(&root).await
+        // Listing every kept slot each time would be costly. Retention deletes any leftovers between the runs.
+        self.delete_slots(&root, tail.root.kept.last().map_or(0, |run| run.end)).await
     }
 
     /// The bytes of the slots from `start` on that fit into one pack.
     async fn read_next_pack(&self, tail: &Tail, start: u64, limits: PackLimits) -> Result<Vec<u8>> {
-        let fitting = slots_from(tail, start).take(limits.slots).take_while(|slot| slot.end - start <= limits.bytes);
+        let begins_run = |slot: &Range<u64>| {
+            limits.keep.is_large(slot) && limits.keep.run_from(&tail.root, &tail.slots, slot.start).is_some()
+        };
+        let fitting = slots_from(tail, start)
+            .take(limits.slots)
+            .take_while(|slot| slot.end - start <= limits.bytes && !begins_run(slot));
         let Some(last) = fitting.last().or(slots_from(tail, start).next()) else { return Ok(Vec::new()) };
         self.read_slots(tail, &(start..last.end)).await?.ok_or(Error::Contended)
     }
@@ -131,8 +156,10 @@ impl Log<'_> {
     }
 
     /// Also deletes what an interrupted attempt or a paused writer left.
-    async fn delete_slots(&self, root: &Root) -> Result<()> {
-        self.sweep(root, SLOTS, |name| parse_slot(name).is_some_and(|start| start < root.packed)).await
+    async fn delete_slots(&self, root: &Root, from: u64) -> Result<()> {
+        let is_garbage = |start| start < root.packed && root.kept_run(start).is_none();
+        let after = from.checked_sub(1).map(slot_name);
+        self.sweep_after(root, SLOTS, after.as_deref(), |name| parse_slot(name).is_some_and(is_garbage)).await
     }
 
     /// Stores the end of a confirmed write in the root. Until then, the loss of the last slots looks like the end.
@@ -150,18 +177,22 @@ impl Log<'_> {
         let tail = self.scan(&self.known_root().await?).await?;
         // Expired slots need no pack. `packed` moves past them, to the boundary of a slot.
         let boundaries = tail.slots.iter().map(|slot| if slot.end == offset { slot.end } else { slot.start });
+        let kept = match tail.root.kept_run(offset) {
+            Some(run) => self.kept_slots(&tail.root, run, &(offset..offset + 1)).await?,
+            None => Vec::new(),
+        };
+        let boundaries = boundaries.chain(kept.iter().map(|slot| slot.start));
         let boundary = boundaries.filter(|boundary| *boundary <= offset).max().unwrap_or(0);
         let advance = |root: &mut Root| {
             require_owner(root, epoch)?;
             if !root.has_snapshot_from(offset) {
                 return Err(Error::SnapshotChanged);
             }
-            root.retained = root.retained.max(offset);
-            root.packed = root.packed.max(boundary);
+            root.expire(offset, boundary);
             Ok(())
         };
         let root = self.change(&tail.root, advance).await?;
         self.sweep(&root, PACKS, |name| parse_pack(name).is_some_and(|pack| pack.end <= root.retained)).await?;
-        self.delete_slots(&root).await
+        self.delete_slots(&root, 0).await
     }
 }

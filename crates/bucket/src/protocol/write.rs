@@ -2,7 +2,7 @@
 
 use super::{ATTEMPTS_MAX, End, Log, require_owner};
 use crate::error::{Error, Result};
-use crate::format::Root;
+use crate::format::{Root, State};
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Digest, Incarnation};
 use highwater_objects::Condition;
@@ -92,7 +92,10 @@ impl Log<'_> {
             require_owner(root, epoch)?;
             if root.claim == digest { Ok(()) } else { Err(Error::Fenced(root.epoch)) }
         };
-        let known = self.change(&self.known_root().await?, raise).await?;
+        let known = self.known_root().await?;
+        let fetched = self.recall(&known, |memory| memory.fetched.take()).flatten();
+        let guess = fetched.filter(|it| it.root == known && known.state == State::Open && known.epoch < epoch);
+        let known = self.change_from(guess, &known, raise).await?;
         for _ in 0..ATTEMPTS_MAX {
             let tail = self.scan(&known).await?;
             // The end that was found may follow a later claim, and epochs must not fall.

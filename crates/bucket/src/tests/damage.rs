@@ -4,7 +4,7 @@ use super::provider::{Conditions, PREFIX, Provider, finish};
 use crate::error::{Error, Result};
 use crate::format::{Root, Snapshot};
 use crate::probe::{VersionForm, probe, remove_probe};
-use crate::protocol::{Log, Manifest, Memory, PackLimits};
+use crate::protocol::{KeepLimits, Log, Manifest, Memory, PackLimits};
 use highwater_base::planted::{Bug, plant};
 use highwater_objects::Fault;
 use highwater_objects::seal::{Key, Sealer};
@@ -36,7 +36,8 @@ fn filled(key: Option<u8>) -> (Provider, Mutex<Memory>) {
             log.append(1, end, record).await?;
             end += record.len() as u64;
         }
-        log.pack(1, PackLimits { slots: 2, bytes: 100, packs: 1, extended_bytes: 0 }).await?;
+        log.pack(1, PackLimits { slots: 2, bytes: 100, packs: 1, extended_bytes: 0, keep: KeepLimits::DEFAULT })
+            .await?;
         log.put_chunk(1, CHUNK, CHUNK_BYTES).await?;
         log.publish(1, &Manifest { offset: end, replaces: None, chunks: &[CHUNK], bytes: b"manifest" }).await?;
         let written = log.memory.lock().unwrap().unrecorded_end().unwrap();
@@ -187,8 +188,8 @@ fn objects_of_format_version_1_decode() {
     let root = Root::decode(stored).unwrap();
     assert_eq!((root.epoch, root.packed, root.retained, root.end, root.generation), (3, 4096, 1024, 5000, 2));
     assert_eq!(root.encode(), stored);
-    let later = String::from_utf8_lossy(stored).replace("\"version\":1", "\"version\":2");
-    assert_eq!(Root::decode(later.as_bytes()), Err(Error::Version(2)));
+    let later = String::from_utf8_lossy(stored).replace("\"version\":1", "\"version\":3");
+    assert_eq!(Root::decode(later.as_bytes()), Err(Error::Version(3)));
     let snapshot = Snapshot::decode(include_bytes!("../../golden/snapshot-1.bin")).unwrap();
     assert_eq!(
         (Vec::from_iter(snapshot.chunks), &snapshot.manifest[..]),
@@ -212,7 +213,8 @@ fn owner_confirms_nothing_in_a_bucket_that_was_rolled_back_and_claimed_again() {
 
 #[test]
 fn owner_finds_a_lost_slot_and_packs_past_it_once_a_snapshot_covers_it() {
-    const LIMITS: PackLimits = PackLimits { slots: 10, bytes: 100, packs: 1, extended_bytes: 0 };
+    const LIMITS: PackLimits =
+        PackLimits { slots: 10, bytes: 100, packs: 1, extended_bytes: 0, keep: KeepLimits::DEFAULT };
     let (provider, owner) = filled(None);
     let lost = RECORDS.concat().len() as u64;
     let repair = async |log: &Log<'_>| {

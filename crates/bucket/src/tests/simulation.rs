@@ -4,7 +4,7 @@
 
 use super::provider::{Conditions, Provider, finish, pause};
 use crate::error::{Error, Result};
-use crate::protocol::{Log, Manifest, Memory, PackLimits};
+use crate::protocol::{KeepLimits, Log, Manifest, Memory, PackLimits};
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use highwater_base::planted::{Bug, plant};
@@ -19,7 +19,8 @@ const SEEDS: u64 = 300;
 const SEARCHED_SEEDS: u64 = 3_000;
 const STEPS_MAX: u64 = 200_000;
 const WRITERS: usize = 3;
-const LIMITS: PackLimits = PackLimits { slots: 3, bytes: 1 << 10, packs: 2, extended_bytes: 24 };
+const LIMITS: PackLimits = PackLimits { slots: 3, bytes: 1 << 10, packs: 2, extended_bytes: 24, keep: KEEP };
+const KEEP: KeepLimits = KeepLimits { slot_bytes: 12, run_bytes: 30 };
 
 /// A record is its length, its kind, its epoch, a number, and padding.
 const CLAIM: u8 = b'C';
@@ -51,7 +52,11 @@ struct World {
     has_retention: bool,
     /// Some runs resume a writer's memory image beside it. The two share an epoch.
     has_twins: bool,
+    /// The share of records that are large enough for their slots to be kept.
+    large_percent: u64,
     history: RefCell<BTreeMap<u64, u8>>,
+    /// Of the confirmed records.
+    starts: RefCell<BTreeSet<u64>>,
     confirmed_end: Cell<u64>,
     confirmed_epoch: Cell<u64>,
     records: Cell<u16>,
@@ -73,7 +78,8 @@ impl World {
     fn record(&self, kind: u8, epoch: u64) -> Vec<u8> {
         let [low, high] = self.records.replace(self.records.get() + 1).to_le_bytes();
         let mut record = vec![0, kind, epoch as u8, low, high];
-        record.resize(record.len() + self.provider.below(2) as usize, 0);
+        let padding = if kind == DATA && self.chance(self.large_percent) { 15 } else { 0 };
+        record.resize(record.len() + padding + self.provider.below(2) as usize, 0);
         record[0] = record.len() as u8;
         record
     }
@@ -88,6 +94,7 @@ impl World {
     /// Returns the write's end.
     fn confirm(&self, epoch: u64, start: u64, bytes: &[u8]) -> u64 {
         self.observe(start, bytes);
+        self.starts.borrow_mut().insert(start);
         let end = start + bytes.len() as u64;
         self.confirmed_end.set(self.confirmed_end.get().max(end));
         self.confirmed_epoch.set(self.confirmed_epoch.get().max(epoch));
@@ -169,6 +176,9 @@ impl World {
         let manifest = Manifest { offset, replaces, chunks: &chunks, bytes: &bytes };
         self.retry(process, async |log| log.publish(epoch, &manifest).await).await?;
         if self.has_retention && self.chance(50) {
+            // An earlier record can be in the middle of a pack, or of a run of kept slots.
+            let earlier = self.starts.borrow().range(..offset).nth_back(self.provider.below(6) as usize).copied();
+            let offset = earlier.filter(|_| self.chance(60)).unwrap_or(offset);
             self.retry(process, async |log| log.retain(epoch, offset).await).await?;
         }
         Ok(())
@@ -191,6 +201,11 @@ impl World {
         let (process, mut at) = (Process::default(), 0);
         for _ in 0..40 {
             at = self.read(&process, at, if self.chance(30) { 7 } else { 1_000 }).await?.0;
+            // A restore reads old bytes, with what its process remembers of them.
+            if self.chance(30) {
+                let earlier = if self.chance(30) { 0 } else { self.provider.below(at + 1) };
+                self.read(&process, earlier, if self.chance(50) { 25 } else { 4 << 10 }).await?;
+            }
         }
         Ok(())
     }
@@ -260,12 +275,15 @@ impl World {
 fn simulate(seed: u64, conditions: Conditions) -> (BTreeSet<Violation>, u64) {
     let provider = Provider::new(seed, conditions);
     let (has_retention, has_twins) = (provider.below(3) == 0, provider.below(3) == 0);
+    let large_percent = [0, 30, 70][provider.below(3) as usize];
     let (history, confirmed_end, confirmed_epoch, records, violations, spawned) = Default::default();
     let world = Rc::new(World {
         provider,
         has_retention,
         has_twins,
+        large_percent,
         history,
+        starts: RefCell::default(),
         confirmed_end,
         confirmed_epoch,
         records,

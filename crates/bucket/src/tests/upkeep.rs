@@ -2,7 +2,7 @@
 
 use super::provider::{Conditions, Provider, finish};
 use crate::Standalone;
-use crate::protocol::{Log, PackLimits};
+use crate::protocol::{KeepLimits, Log, PackLimits};
 use futures_util::FutureExt as _;
 use highwater_base::{Incarnation, Offset};
 use highwater_client::backend::{Backend, Owner};
@@ -89,7 +89,8 @@ fn stream_without_an_owner_levels_off_and_is_read_at_once() {
 
 #[test]
 fn paused_append_without_an_owner_is_not_lost_below_a_pack() {
-    const LIMITS: PackLimits = PackLimits { slots: 9, bytes: 100, packs: 1, extended_bytes: 100 };
+    const LIMITS: PackLimits =
+        PackLimits { slots: 9, bytes: 100, packs: 1, extended_bytes: 100, keep: KeepLimits::DEFAULT };
     for polls in 0.. {
         let provider = Provider::new(1, Conditions::Enforced);
         let (own, other) = (Mutex::default(), Mutex::default());

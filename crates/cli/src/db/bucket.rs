@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// A longer interval would outlast the gate's default timeout.
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Without `--bucket-interval`.
+const AVERAGE_INTERVAL: Duration = Duration::from_millis(100);
 
 static BUCKETS: OnceLock<&'static Buckets> = OnceLock::new();
 
@@ -24,9 +26,9 @@ pub struct WithBucket<A: clap::Args> {
     /// Encrypt a database in a bucket with this file of 32 or more random bytes
     #[arg(long, global = true, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Least time between two uploads to a bucket while a response waits; a longer one costs less
-    #[arg(long, global = true, value_name = "DURATION", default_value = "100ms", value_parser = interval)]
-    bucket_interval: Duration,
+    /// Least time between two uploads to a bucket while a response waits; a longer one costs less [default: 600 uploads a minute, with bursts]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = interval)]
+    bucket_interval: Option<Duration>,
 }
 
 fn interval(text: &str) -> Result<Duration> {
@@ -48,11 +50,14 @@ impl<A: clap::Args> WithBucket<A> {
         };
         let settings = Settings {
             key: self.key_file.map(read).transpose()?,
-            interval: self.bucket_interval,
+            interval: self.bucket_interval.unwrap_or(AVERAGE_INTERVAL),
             open_s3: |bucket| object_store::open_for_databases(bucket).map_err(|error| format!("{error:#}")),
             warn: |text| eprintln!("highwater: {text}"),
         };
-        BUCKETS.get_or_init(|| Buckets::install(settings));
+        let buckets = BUCKETS.get_or_init(|| Buckets::install(settings));
+        if self.bucket_interval.is_none() {
+            buckets.allow_bursts();
+        }
         let result = run(self.arguments);
         finish();
         result

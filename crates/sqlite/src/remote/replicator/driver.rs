@@ -6,6 +6,7 @@
 
 use super::idle::Idle;
 use super::machine::{Action, Environment, Event, LogView, Machine, Reply, Request, Snapshot, Start, WaiterId};
+use super::pacer::Pacer;
 use super::perform::Performer;
 use super::report::Report;
 use super::threads::{Next, Pool, Schedule, Task};
@@ -97,8 +98,7 @@ struct DriverState {
     success_marker: (Offset, u64),
     pending_since: Option<u64>,
     sent_at: Option<u64>,
-    /// When the last batch was sent.
-    appended_at: Option<u64>,
+    pacer: Pacer,
     /// When a `synced()` call was last resolved.
     resolved_at: Option<u64>,
     polled_at: u64,
@@ -108,10 +108,7 @@ struct DriverState {
 impl DriverState {
     /// The earliest time of the next small batch. Only a bucket has a limit.
     fn paced_until(&self, is_awaited: bool) -> u64 {
-        let Some((pacing, appended_at)) = self.performer.stream.transport().pacing.zip(self.appended_at) else {
-            return 0;
-        };
-        appended_at + if is_awaited { pacing.awaited_ms } else { pacing.background_ms }
+        self.performer.stream.transport().pacing.map_or(0, |pacing| self.pacer.next_at_ms(pacing, is_awaited))
     }
 }
 
@@ -165,7 +162,7 @@ impl Driver {
             success_marker: Default::default(),
             pending_since: None,
             sent_at: None,
-            appended_at: None,
+            pacer: Pacer::default(),
             resolved_at: None,
             polled_at: 0,
             local_retry_at: 0,
@@ -461,8 +458,8 @@ impl Driver {
         }
         let sent_at = self.clock.monotonic();
         core.sent_at = Some(sent_at);
-        if matches!(request, Request::Append(_)) {
-            core.appended_at = Some(sent_at);
+        if let (Request::Append(_), Some(pacing)) = (request, transport.pacing) {
+            core.pacer.record(pacing, sent_at);
         }
         let (token, reply) = match prepared {
             Ok(body) => core.performer.perform(request, body, &|| self.clock.monotonic()),

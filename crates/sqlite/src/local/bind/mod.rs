@@ -8,6 +8,7 @@
 pub(crate) mod existing;
 mod fresh;
 pub(crate) mod install;
+mod pipeline;
 mod restored;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@
 //! It starts from an image, which is a copy of the whole database. An image is mixed if its pages come from several
 //! commits; replaying the records up to the last of those commits makes it consistent.
 
+use super::pipeline::{self, PIPELINED_BYTES_MIN};
 use super::{BindError, BoundStream, Lineage, install};
 use crate::formats::batch::chunks::Chunked;
 use crate::formats::meta::{Checkpoint, Meta};
@@ -228,6 +229,16 @@ impl Restoring {
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.empty()?;
         let mut input = bytes;
+        if self.state.first && input.len() >= PIPELINED_BYTES_MIN {
+            let Self { arriving, state, file, .. } = self;
+            pipeline::decode_record(arriving, &mut input, |event| match event {
+                Ok(event) => state.event(file, &event),
+                Err(error) => Err(state.invalid(&error.to_string())),
+            })?;
+            if !state.first {
+                *arriving = Decoder::checking();
+            }
+        }
         loop {
             let before = input;
             let event = self.arriving.next(&mut input).map_err(|error| self.state.invalid(&error.to_string()))?;

@@ -4,6 +4,7 @@
 //! ones come from a later image, and the replay of the commits up to that image makes the file consistent.
 
 use super::source::{Meter, RESTARTS_MAX, Source};
+use super::width::Width;
 use super::workers;
 use crate::formats::batch::Until;
 use crate::formats::batch::chunks::Chunked;
@@ -32,6 +33,7 @@ impl<'a> Source<'a> {
         &self,
         (first, chunked): (&Image, &Chunked),
         until: Until,
+        width: &Width,
         restoring: &mut Restoring,
         meter: &mut Meter<'_>,
     ) -> Result<Option<Source<'a>>, StreamError> {
@@ -45,7 +47,7 @@ impl<'a> Source<'a> {
         loop {
             let source = later.as_ref().unwrap_or(self);
             let missing_before = target.missing.len();
-            let error = match source.copy_missing(&current, &mut target, meter) {
+            let error = match source.copy_missing(&current, width, &mut target, meter) {
                 Ok(()) => break,
                 Err(error @ StreamError::Damaged { .. }) => error,
                 Err(error) => return Err(error),
@@ -81,7 +83,13 @@ impl<'a> Source<'a> {
         Ok(later)
     }
 
-    fn copy_missing(&self, image: &Chunked, target: &mut Target<'_>, meter: &mut Meter<'_>) -> Result<(), StreamError> {
+    fn copy_missing(
+        &self,
+        image: &Chunked,
+        width: &Width,
+        target: &mut Target<'_>,
+        meter: &mut Meter<'_>,
+    ) -> Result<(), StreamError> {
         let store = self.chunks();
         let chunks = store.list(image)?;
         let Target { file, leftover_bytes, missing } = target;
@@ -102,10 +110,16 @@ impl<'a> Source<'a> {
             }
             Ok(true)
         };
-        workers::for_each(self.remote, &positions, image.chunk_bytes(), copy, |position, downloaded| {
-            missing.remove(&position);
-            let bytes = chunks[position].stored_bytes as usize;
-            if downloaded { meter.add(bytes, 0) } else { meter.skip(bytes) }
-        })
+        workers::for_each_on(
+            width.workers(self.remote),
+            &positions,
+            image.chunk_bytes(),
+            copy,
+            |position, downloaded| {
+                missing.remove(&position);
+                let bytes = chunks[position].stored_bytes as usize;
+                if downloaded { meter.add(bytes, 0) } else { meter.skip(bytes) }
+            },
+        )
     }
 }

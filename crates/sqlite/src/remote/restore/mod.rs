@@ -10,6 +10,7 @@ pub(crate) mod outage;
 pub mod resume;
 pub(crate) mod source;
 pub(crate) mod store;
+mod width;
 pub(crate) mod workers;
 
 pub use history::{History, history};

@@ -6,6 +6,7 @@
 use super::download::DownloadCache;
 use super::intact::IntactReads;
 use super::store::{ChunkStore, corrupt_snapshot};
+use super::width::Width;
 use crate::formats::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
 use crate::formats::batch::{Boundary, Sink, StreamFault, StreamReader, Until};
 use crate::local::bind::{BindError, Restoring};
@@ -23,12 +24,16 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
+use std::time::Instant;
 
-/// Bytes per request. Up to three responses are in memory.
+/// Bytes per request. Up to two responses are in memory.
 pub(crate) const READ_BYTES: u64 = 4 << 20;
 
 /// Requests for a snapshot start this small and double, so that a slow link gets some of it before it is replaced.
 const FIRST_READ_BYTES: u64 = 512 << 10;
+
+/// Enough for a claim and the first batch after it.
+const BRIEF_READ_BYTES: u64 = 128 << 10;
 
 /// How often a read starts over because a new snapshot replaced what it was reading.
 pub(super) const RESTARTS_MAX: u32 = 5;
@@ -218,9 +223,12 @@ impl<'a> Source<'a> {
                 if chunked.is_some() { Restoring::resume(disk, path)? } else { Restoring::begin(disk, path)? };
             restoring.limit_to(self.database_bytes_max);
             let (start, range) = image.map(|image| (image.boundary, image.bytes.clone())).unwrap_or_default();
-            let mut meter = Meter::new(range.end - range.start + self.snapshot.head.next.since(start.offset), report);
+            let total = range.end - range.start + self.snapshot.head.next.since(start.offset);
+            let mut meter = Meter::new(total, report);
+            // The owner's own rebuilds run beside its application, and no caller waits for them.
+            let width = if may_cache && total > READ_BYTES { Width::take(self.remote) } else { Width::NARROW };
             let loaded = match (chunked, image) {
-                (Some(chunked), _) => self.load_chunks(chunked, until, &mut restoring, &mut meter),
+                (Some(chunked), _) => self.load_chunks(chunked, until, &width, &mut restoring, &mut meter),
                 (None, Some(image)) => self.load(image, until, &mut restoring, &mut |bytes, lsn| meter.add(bytes, lsn)),
                 (None, None) => Ok(None),
             };
@@ -232,7 +240,13 @@ impl<'a> Source<'a> {
             let mut count = |bytes, lsn| meter.add(bytes, lsn);
             let cache = may_cache.then(|| self.download_cache(&**disk, &layout, start.offset)).flatten();
             let replayed = loaded.and_then(|later| {
-                later.as_ref().unwrap_or(self).replay_through(cache.as_ref(), &mut reader, &mut restoring, &mut count)
+                later.as_ref().unwrap_or(self).replay_through(
+                    cache.as_ref(),
+                    &width,
+                    &mut reader,
+                    &mut restoring,
+                    &mut count,
+                )
             });
             let kept_bytes = cache.map(|cache| cache.kept_bytes);
             match replayed {
@@ -320,12 +334,24 @@ impl<'a> Source<'a> {
         sink: &mut dyn Sink,
         count: &mut dyn FnMut(usize, u64),
     ) -> Result<(), StreamError> {
-        self.replay_through(None, reader, sink, count)
+        self.replay_through(None, &Width::NARROW, reader, sink, count)
+    }
+
+    /// Like [`Self::replay`], for a reader that most likely stops in its first batch. It does not read ahead of that.
+    pub fn replay_briefly(&self, reader: &mut StreamReader, sink: &mut dyn Sink) -> Result<(), StreamError> {
+        // The replay meets corrupt bytes again, and describes them.
+        if let Some(first) =
+            self.remote.read_unless_corrupt(reader.next(), BRIEF_READ_BYTES, self.found.head.incarnation, 1)?
+        {
+            self.push(reader, &first.body, sink)?;
+        }
+        if reader.is_done() { Ok(()) } else { self.replay(reader, sink, &mut |_, _| ()) }
     }
 
     fn replay_through(
         &self,
         cache: Option<&DownloadCache>,
+        width: &Width,
         reader: &mut StreamReader,
         sink: &mut dyn Sink,
         count: ProgressCounter<'_>,
@@ -334,16 +360,19 @@ impl<'a> Source<'a> {
         let end = self.snapshot.head.next;
         let mut has_more = false;
         let mut corrupt_at = None;
+        let mut read_bytes = READ_BYTES;
         let mut reads = IntactReads::new(self.remote, self.found.head.incarnation);
         let fetch = || {
             if let Some(bytes) = cache.and_then(|cache| cache.read(at, READ_BYTES.min(end.since(at)))) {
                 at.0 += bytes.len() as u64;
                 return Ok((bytes, at >= end));
             }
-            let Some(chunk) = reads.read(at, READ_BYTES)? else {
+            let started = Instant::now();
+            let Some(chunk) = reads.read(at, read_bytes)? else {
                 corrupt_at = Some(at);
                 return Ok((Bytes::new(), true));
             };
+            read_bytes = READ_BYTES * width.objects_after(started.elapsed());
             if let Some(cache) = cache {
                 cache.write(at, &chunk.body).map_err(BindError::Io)?;
             }
@@ -380,7 +409,7 @@ fn prefetched(
     mut apply: impl FnMut(&[u8]) -> Result<bool, StreamError>,
 ) -> Result<(), StreamError> {
     std::thread::scope(|scope| {
-        let (sender, responses) = sync_channel(1);
+        let (sender, responses) = sync_channel(0);
         let fetch_all = move || loop {
             let response = fetch();
             let last = !matches!(response, Ok((_, false)));

@@ -17,9 +17,20 @@ pub(crate) fn for_each<I: Copy + Send + Sync, T: Send>(
     items: &[I],
     item_bytes: u64,
     job: impl Fn(I) -> Result<T, StreamError> + Sync,
+    done: impl FnMut(I, T),
+) -> Result<(), StreamError> {
+    for_each_on(remote.transport().workers_max, items, item_bytes, job, done)
+}
+
+/// Like [`for_each`], with another limit than the transport's.
+pub(super) fn for_each_on<I: Copy + Send + Sync, T: Send>(
+    workers_max: u64,
+    items: &[I],
+    item_bytes: u64,
+    job: impl Fn(I) -> Result<T, StreamError> + Sync,
     mut done: impl FnMut(I, T),
 ) -> Result<(), StreamError> {
-    let workers = (HELD_BYTES_MAX / item_bytes.max(1)).clamp(1, remote.transport().workers_max) as usize;
+    let workers = (HELD_BYTES_MAX / item_bytes.max(1)).clamp(1, workers_max) as usize;
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let (sender, results) = sync_channel(0);

@@ -114,7 +114,7 @@ impl<'a> Attempt<'a> {
             && oldest.offset >= source.snapshot.head.retained
         {
             let mut reader = source.reader(oldest, Until { lsn: oldest.lsn + 1, time: Millis(0) });
-            source.replay(&mut reader, &mut History::default(), &mut |_, _| ())?;
+            source.replay_briefly(&mut reader, &mut History::default())?;
             // A commit of the first release has no time.
             state.oldest_commit_ms = Some(reader.stopped_at().map_or(self.input.now_ms, |time| time.0));
         }

@@ -9,7 +9,7 @@ use crate::start::Ready;
 use crate::tree::files::OsFiles;
 use crate::verdict;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Condition, DirectoryStream};
+use highwater_sqlite::capture::{Capture, Condition, DirectoryStream};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -190,6 +190,7 @@ impl Captures {
 fn await_all(members: Vec<Member<Arc<Database>>>, timeout: Duration) -> Option<Member<Arc<Database>>> {
     // All tickets first, so that the databases replicate at the same time.
     let tickets = Vec::from_iter(members.iter().map(|member| member.handle.capture.ticket()));
+    Capture::send_together(members.iter().map(|member| &member.handle.capture).zip(tickets.iter().copied()));
     for (member, ticket) in members.into_iter().zip(tickets) {
         let is_replicated = member.handle.capture.wait(ticket, timeout);
         if !is_replicated {

@@ -56,7 +56,8 @@ generations: dict[str, str] = {}
 written_at: dict[str, float] = {}
 lock = threading.Lock()
 link = threading.Lock()
-state = {
+grouping = threading.Condition()
+state: dict[str, Any] = {
     "key": "first",
     "secret": "secret",
     "token": None,
@@ -80,6 +81,14 @@ state = {
     # Uploads take turns on a link of this speed. With 0, it has no limit.
     "bytes_per_second": 0,
     "uploads": [],
+    # If it is a list, it gets each request's line, and the bytes of its body and of its response.
+    "requests": None,
+    # Requests whose line matches this pattern are held until `group_size` of them, with different matches, are in
+    # flight. `group` has those matches. The pattern is then cleared, and also after a timeout.
+    "group_pattern": None,
+    "group_size": 0,
+    "group": [],
+    "group_timeout_s": 8,
     # The requests that broke a rule.
     "violations": [],
 }
@@ -107,6 +116,16 @@ def is_due(fault):
     return state[fault] and state["conditional_puts"] % state[fault] == 0
 
 
+def await_group(line: str) -> None:
+    with grouping:
+        if match := state["group_pattern"] and re.search(state["group_pattern"], line):
+            state["group"] = sorted({*state["group"], match[0]})
+            if len(state["group"]) < state["group_size"]:
+                grouping.wait(state["group_timeout_s"])
+            state["group_pattern"] = None
+            grouping.notify_all()
+
+
 class Connection(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
@@ -124,6 +143,8 @@ class Connection(BaseHTTPRequestHandler):
             state["silenced"] += 1
             threading.Event().wait()
         time.sleep(state["delay_s"])
+        line = f"{self.command} {unquote(self.path)}"
+        await_group(line)
         if self.command == "PUT" and state["bytes_per_second"]:
             state["uploads"].append(self.path)
             with link:
@@ -135,6 +156,8 @@ class Connection(BaseHTTPRequestHandler):
                 if error.is_violation:
                     state["violations"].append(f"{error.code}: {self.command} {self.path}")
                 status, body, headers = error.status, f"<Error><Code>{error.code}</Code></Error>".encode(), {}
+            if state["requests"] is not None and self.path != "/control":
+                state["requests"].append([line, len(self.body), len(body)])
         self.send_response(status)
         for name, value in {"Content-Length": len(body), **headers}.items():
             self.send_header(name, str(value))

@@ -15,7 +15,7 @@ use highwater_client::backend::Transport;
 use highwater_client::exchange::PROGRESS_TIMEOUT;
 use highwater_sqlite::capture::{Options, WriterRecord, WriterStream, host_name, key_flag, quoted};
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 /// How long a request may hang if the run can go on without it.
@@ -86,19 +86,36 @@ struct State {
     has_database: bool,
 }
 
+/// What a start has read beside its probe. It reads again whatever is missing here.
+#[derive(Default)]
+pub(crate) struct ReadAhead {
+    /// With the time of the read.
+    record: OnceLock<(WriterRecord, Instant)>,
+    directory_above: OnceLock<Option<(String, WriterRecord)>>,
+    pub has_litestream_replica: OnceLock<bool>,
+}
+
 /// One run's right to the URL of a file or a directory.
 pub(crate) struct Ownership {
     pub url: String,
     deployment: Option<String>,
     options: Options,
     contact: Contact,
+    pub ahead: ReadAhead,
     /// Held during requests, so that a directory's databases share one.
     state: Mutex<State>,
 }
 
 impl Ownership {
     pub fn new(url: &str, deployment: Option<String>, options: Options, contact: Contact) -> Self {
-        Self { url: url.trim_end_matches('/').to_owned(), deployment, options, contact, state: Mutex::default() }
+        Self {
+            url: url.trim_end_matches('/').to_owned(),
+            deployment,
+            options,
+            contact,
+            ahead: ReadAhead::default(),
+            state: Mutex::default(),
+        }
     }
 
     pub fn has_responded(&self) -> bool {
@@ -109,6 +126,18 @@ impl Ownership {
     fn quick_stream(&self) -> Result<WriterStream> {
         let patience = if self.has_responded() { 5 * QUICK_PATIENCE } else { QUICK_PATIENCE };
         Ok(WriterStream::new(&self.url, &Options { timeout: Duration::ZERO, ..self.options.clone() }, patience)?)
+    }
+
+    pub fn read_record_ahead(&self) {
+        if let Ok(record) = self.quick_stream().and_then(|stream| Ok(stream.read()?)) {
+            self.ahead.record.get_or_init(|| (record, Instant::now()));
+        }
+    }
+
+    pub fn read_above_ahead(&self, options: &Options) {
+        if let Ok(above) = self.directory_above(options) {
+            self.ahead.directory_above.get_or_init(|| above);
+        }
     }
 
     /// Refuses a start with the wrong name before it does any work. Returns the record, or an empty one if that cannot be
@@ -122,7 +151,10 @@ impl Ownership {
         let stream = if needs_stream { record_at(&self.url, &self.options) } else { self.quick_stream() };
         // The start itself reports a wrong URL.
         let Ok(stream) = stream else { return Ok(WriterRecord::default()) };
-        let mut read = self.read(&mut state, &stream);
+        let mut read = match self.ahead.record.get() {
+            Some((record, at)) => self.admit_by(&mut state, record.clone(), *at),
+            None => self.read(&mut state, &stream),
+        };
         if read.as_ref().is_err_and(|error| error.code() == DAMAGED) && self.has_responded() {
             log!("warning: the record of the writer of {} is unusable, and with it any deployment's name", self.url);
             catalog.abandon_remains(&format!("{}{}", self.url, WriterStream::SUFFIX));
@@ -143,7 +175,10 @@ impl Ownership {
 
     /// Reads the record, and fails unless it admits this run.
     fn read(&self, state: &mut State, stream: &WriterStream) -> Result<WriterRecord> {
-        let record = stream.read()?;
+        self.admit_by(state, stream.read()?, Instant::now())
+    }
+
+    fn admit_by(&self, state: &mut State, record: WriterRecord, read_at: Instant) -> Result<WriterRecord> {
         let own = record.deployment.clone().map(|deployment| Mark { url: self.url.clone(), deployment });
         let may_be_part = match state.nesting {
             Nesting::File => true,
@@ -151,19 +186,20 @@ impl Ownership {
             Nesting::NewDirectory | Nesting::Settled => record.part,
         };
         if own.is_none() && may_be_part && state.is_part.is_none() {
-            let above = self.directory_above()?;
+            let above =
+                self.ahead.directory_above.get().cloned().map_or_else(|| self.directory_above(&self.options), Ok)?;
             state.is_part = Some(above.is_some());
             state.inherited = above.and_then(|(url, record)| Some(Mark { url, deployment: record.deployment? }));
         }
         admit(own.as_ref().or(state.inherited.as_ref()), self.deployment.as_deref())?;
-        state.seen = Some((record.clone(), Instant::now()));
+        state.seen = Some((record.clone(), read_at));
         Ok(record)
     }
 
     /// The nearest protected directory above, with its record. A claim of one of its databases would fence it.
-    fn directory_above(&self) -> Result<Option<(String, WriterRecord)>> {
+    fn directory_above(&self, options: &Options) -> Result<Option<(String, WriterRecord)>> {
         for url in nested::urls_above(&self.url) {
-            match nested::directory_at(url, &self.options) {
+            match nested::directory_at(url, options) {
                 Ok(Some(record)) => return Ok(Some((url.to_owned(), record))),
                 Ok(None) => {}
                 Err(error) if error.is_outage() => return Err(error),

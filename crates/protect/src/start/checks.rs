@@ -1,7 +1,7 @@
 //! What a start checks before it touches a database, so that a mistake fences no other machine.
 
 use super::outage::outlast;
-use super::{directory, empty};
+use super::{ahead, directory, empty};
 use crate::config::{Catalog, Config, IfEmpty, Target};
 use crate::error::{Error, Result};
 use crate::member::{Directory, Named};
@@ -26,7 +26,7 @@ pub(crate) struct Checked {
     pub(super) ownerships: Vec<Arc<Ownership>>,
 }
 
-pub(crate) fn check(config: &Config, catalog: &dyn Catalog) -> Result<Checked> {
+pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<Checked> {
     let excluded = match &config.target {
         Target::Directory { excluded } => Some(excluded),
         Target::Exec | Target::File => None,
@@ -52,7 +52,9 @@ pub(crate) fn check(config: &Config, catalog: &dyn Catalog) -> Result<Checked> {
         require_databases(config, catalog, &checked.named)?;
     }
     for ownership in checked.ownerships.iter().filter(|ownership| ownership.has_responded()) {
-        catalog.probe(&ownership.url)?;
+        let name = checked.named.iter().find(|name| Arc::ptr_eq(&name.ownership, ownership));
+        let may_start_empty = config.if_empty == IfEmpty::Check && name.is_some_and(|name| is_absent(&name.file));
+        ahead::probe_and_read(config, catalog, ownership, name, may_start_empty)?;
     }
     if let Some(excluded) = excluded {
         let is_new = directory::is_new(&config.path);

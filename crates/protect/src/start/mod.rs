@@ -1,6 +1,7 @@
 //! Prepares every database before the program runs, and says what it did.
 
 mod agreement;
+mod ahead;
 mod checks;
 mod clashes;
 mod directory;
@@ -95,8 +96,9 @@ impl Start<'_> {
         let needs_stream = !has_stream(&OsFiles::default(), &name.file);
         let record = name.ownership.check(self.catalog, Nesting::File, needs_stream)?;
         let mut objection = None;
-        if checks::is_absent(&name.file) {
-            let is_transfer = record.transfers.contains(&name.relative);
+        let is_transfer = record.transfers.contains(&name.relative);
+        let is_cleared = !is_transfer && name.ownership.ahead.has_litestream_replica.get() == Some(&false);
+        if checks::is_absent(&name.file) && !is_cleared {
             objection = empty::objection(self.catalog, self.config, (&name.url, &name.file), is_transfer)?;
         }
         Ok(Planned { name, objection, is_listed: true })

@@ -1,5 +1,6 @@
 //! Databases in a bucket: a directory, and the strict S3 bucket.
 
+mod counts;
 mod providers;
 mod trouble;
 
@@ -222,11 +223,14 @@ fn lost_object_is_named_and_no_program_starts_on_older_data() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn large_writes_are_packed_in_the_background() {
+fn small_writes_are_packed_in_the_background() {
     let machine = Machine::with_directory();
     machine.sql("app.db", &format!("{CREATE}; CREATE TABLE blobs (b)")).ok();
     let gated = machine.gated("app.db");
-    stock_write(&machine.path("app.db"), "INSERT INTO blobs VALUES (randomblob(5000000))");
+    for _ in 0..25 {
+        stock_write(&machine.path("app.db"), "INSERT INTO blobs VALUES (randomblob(200000))");
+        assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+    }
     machine.confirm(&gated, "app.db", 2);
     let first_slot_is_gone = || machine.objects("log").iter().all(|slot| !slot.ends_with("0000000000000000"));
     wait_for("a pack", || (first_slot_is_gone() && !machine.objects("pack").is_empty()).then_some(()));

@@ -71,6 +71,11 @@ impl Record {
         self.file == Access::own(DEFAULT_MODE) && self.directories.is_empty()
     }
 
+    /// Whether a restore arrives at it from this last line.
+    fn is_implied_by(&self, last: Option<Self>) -> bool {
+        last.map_or(self.is_default(), |last| last == *self)
+    }
+
     /// Changes only the directories that this start has created, and each of them once.
     pub fn restore_directories(&self, context: &Context) -> io::Result<()> {
         let Some(setup) = context.setup.as_ref().filter(|_| !self.directories.is_empty()) else { return Ok(()) };
@@ -192,7 +197,7 @@ fn stream(url: &str, options: &Options, patience: Duration) -> Result<LineStream
 }
 
 fn record(stream: &LineStream, record: &Record) -> Result<()> {
-    let is_recorded = stream.last()?.map_or(record.is_default(), |last: Record| last == *record);
+    let is_recorded = record.is_implied_by(stream.last()?);
     if is_recorded { Ok(()) } else { stream.append(record) }
 }
 
@@ -217,6 +222,18 @@ pub(super) fn fetch(url: &str, options: &Options) -> Result<Option<Record>> {
         Err(error) if !is_outage(&error) => Ok(None),
         found => found,
     }
+}
+
+/// Reads the record for the rest of a start, which reads it again after a failure.
+pub(super) fn read_ahead(context: &Context, url: &str) {
+    let last = stream(url, &context.options, PUBLISH_TIMEOUT).and_then(|stream| stream.last::<Record>());
+    *lock(&context.recorded_access) = last.ok().and_then(|record| serde_json::to_value(record).ok());
+}
+
+/// Like [`fetch`], after [`read_ahead`].
+pub(super) fn fetch_at_start(context: &Context, url: &str) -> Result<Option<Record>> {
+    let ahead = lock(&context.recorded_access).clone().and_then(|line| serde_json::from_value(line).ok());
+    ahead.map_or_else(|| fetch(url, &context.options), Ok)
 }
 
 /// Records a private file's mode before anything of it can be restored. Only an outage is an error.
@@ -284,6 +301,11 @@ impl Publisher {
         let file = access.file;
         if self.published.as_ref() == Some(&access) || self.will_retry() {
             return None;
+        }
+        let ahead = lock(&context.recorded_access).take().and_then(|line| serde_json::from_value(line).ok());
+        if ahead.is_some_and(|last| access.is_implied_by(last)) {
+            self.published = Some(access);
+            return Some(file);
         }
         match stream(&self.url, &context.options, self.patience).and_then(|stream| record(&stream, &access)) {
             Err(error) if is_outage(&error) => {

@@ -81,6 +81,8 @@ pub(super) struct Context {
     pub abandoned: Option<crate::local::bind::BoundStream>,
     /// How many reads in a row of a watched source the application's writes have spoiled.
     pub spoiled_reads: Arc<AtomicU32>,
+    /// The last line of the stream of its mode and owner, or `null`, if the start has read that beside its claim.
+    pub recorded_access: Arc<Mutex<Option<serde_json::Value>>>,
     handling: Arc<Mutex<Handling>>,
 }
 
@@ -98,6 +100,7 @@ impl Context {
             setup: None,
             abandoned: None,
             spoiled_reads: Arc::default(),
+            recorded_access: Arc::default(),
             handling: Arc::default(),
         }
     }

@@ -17,7 +17,7 @@ use super::start::{Prepared, Started};
 use super::state::State;
 use super::watching::Watched;
 use super::worker::{Exit, Worker};
-use super::{access, advice, lock_thread, offline, start, succession};
+use super::{access, advice, closed, lock_thread, offline, start, succession};
 use crate::local::bind::{BindError, bound_to};
 use crate::remote::replicator::errors::cause_suffix;
 use crate::sys::guard::lock;
@@ -30,6 +30,8 @@ use std::time::{Duration, Instant};
 
 /// How often a held response checks its timeout.
 const HOLD_POLL: Duration = Duration::from_millis(100);
+/// How long the databases of a response may take to log their commits, before each is left to its own wait.
+const JOINT_LOG_TIMEOUT: Duration = Duration::from_millis(500);
 /// A response that waits this long is explained in the log.
 const LONG_HOLD: Duration = Duration::from_secs(2);
 const HOLD_REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -146,12 +148,17 @@ impl Capture {
     }
 
     fn run(context: Context, url: &str, folder_lock: Arc<dyn File>, ready: Option<(Mirror, Image)>) -> Result<Self> {
+        let unchecked = ready.as_ref().map_or(Ok(None), |(_, image)| image.to_check())?;
         let (shared, source, first_lsn) = match ready {
             None => (Arc::new(Shared::new(Machine::unopened())), None, 0),
             Some((mirror, image)) => {
                 let first_lsn = mirror.engine.last_lsn();
                 let source = image.source().cloned();
-                let machine = if source.is_some() { Machine::following } else { Machine::watching };
+                let machine = match source {
+                    Some(_) if image.is_unchecked => Machine::checking,
+                    Some(_) => Machine::following,
+                    None => Machine::watching,
+                };
                 let shared = Arc::new(Shared::new(machine(first_lsn)));
                 shared.mirror.get_or_init(|| mirror);
                 if let Some(reading) = image.reading() {
@@ -165,6 +172,7 @@ impl Capture {
             }
         };
         let mut worker = Box::new(Worker::new(context.clone(), url, shared.clone(), source));
+        worker.unchecked = unchecked;
         worker.publish_access();
         let worker = Mutex::new(Thread::Running(worker.spawn()?));
         Ok(Self {
@@ -231,6 +239,35 @@ impl Capture {
         }
         self.shared.wake_worker(&mut queue);
         ticket
+    }
+
+    /// Starts to send the commits of all these tickets, so that [waiting](Self::wait) for each in turn takes one round
+    /// of uploads.
+    pub fn send_together<'a>(tickets: impl Iterator<Item = (&'a Self, u64)>) {
+        let decide =
+            |capture: &Self, queue: &Queue, ticket| Hold::new(ticket, u64::MAX).step(0, capture.progress(queue));
+        let mut held =
+            Vec::from_iter(tickets.map(|(it, ticket)| (it, ticket, decide(it, &lock(&it.shared.queue), ticket))));
+        held.retain(|(.., decision)| *decision != Decision::Release);
+        // A single wait can send from its own thread, which is quicker.
+        if held.len() < 2 {
+            return;
+        }
+        held.sort_by_key(|(.., decision)| *decision == Decision::AwaitLog);
+        let started = Instant::now();
+        for (capture, ticket, _) in held {
+            let Shared { queue, logged, mirror, .. } = &*capture.shared;
+            let is_unlogged = |queue: &mut Queue| decide(capture, queue, ticket) == Decision::AwaitLog;
+            drop(logged.wait_timeout_while(
+                lock(queue),
+                JOINT_LOG_TIMEOUT.saturating_sub(started.elapsed()),
+                is_unlogged,
+            ));
+            let decision = decide(capture, &lock(queue), ticket);
+            if let (Decision::AwaitStream(lsn), Some(mirror)) = (decision, mirror.get()) {
+                capture.request(mirror, lsn, Duration::ZERO);
+            }
+        }
     }
 
     /// Whether the stream has every commit that the application has published. It waits for no sync, no request and
@@ -345,12 +382,18 @@ impl Capture {
         }
     }
 
+    /// Has the replicator send up to this commit without delay. With enough `patience`, this thread may do so.
+    fn request(&self, mirror: &Mirror, lsn: u64, patience: Duration) {
+        let requested_before = self.requested_lsn.fetch_max(lsn, Ordering::Relaxed);
+        if requested_before < lsn {
+            drop(mirror.replication.begin_synced(patience));
+        }
+    }
+
     /// Waits briefly. The caller finds a stop in the engine.
     fn await_stream(&self, lsn: u64) {
         let Some(mirror) = self.shared.mirror.get() else { return };
-        if self.requested_lsn.fetch_max(lsn, Ordering::Relaxed) < lsn {
-            drop(mirror.replication.begin_synced(Duration::MAX));
-        }
+        self.request(mirror, lsn, Duration::MAX);
         drop(mirror.replication.wait_until(HOLD_POLL, |_| mirror.engine.meta().acknowledged_lsn >= lsn));
     }
 
@@ -381,7 +424,12 @@ impl Capture {
         // After a failure, the next start replays the log.
         drop(mirror.checkpoint());
         let lsn = mirror.engine.last_lsn();
+        let last = mirror.engine.last_commit();
+        let is_intact = captured.is_ok() && mirror.require_running().is_ok();
         mirror.engine.close();
+        if is_intact {
+            closed::record(&self.context, last);
+        }
         captured
             .and(sent)
             .map_err(|error| self.context.naming_file(error))

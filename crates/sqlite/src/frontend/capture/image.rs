@@ -46,6 +46,8 @@ pub(super) struct Image {
     pub pages: PageNumber,
     /// The last frame of each page that is in the `-wal`.
     frames: BTreeMap<PageNumber, u32>,
+    /// It is taken to equal the mirror, but was not read. No later commit may be logged until it has been.
+    pub is_unchecked: bool,
 }
 
 /// How an image differs from the mirror.
@@ -58,6 +60,13 @@ pub(super) struct Difference {
     pub checksum: u64,
     /// Valid frames account for every page of the mirror that differs.
     pub is_only_in_wal: bool,
+}
+
+impl Difference {
+    /// That of an image that equals the mirror at this commit.
+    pub fn none(at: Checkpoint) -> Self {
+        Self { pages: Vec::new(), hashes: Vec::new(), checksum: at.checksum, is_only_in_wal: true }
+    }
 }
 
 impl Image {
@@ -90,6 +99,7 @@ impl Image {
             pages: reading.pages,
             frames: reading.commits.as_ref().map(|commits| commits.frames.clone()).unwrap_or_default(),
             basis: Basis::Watched(Box::new(reading)),
+            is_unchecked: false,
         }
     }
 
@@ -113,7 +123,14 @@ impl Image {
             end,
             pages,
             frames,
+            is_unchecked: false,
         })
+    }
+
+    /// If it is unchecked, the same image with locks of its own, which keep it readable while the application writes.
+    pub fn to_check(&self) -> io::Result<Option<Self>> {
+        let Some(source) = self.source().filter(|_| self.is_unchecked) else { return Ok(None) };
+        Ok(Some(Self { end: self.end, pages: self.pages, frames: self.frames.clone(), ..Self::take(source)? }))
     }
 
     pub fn source(&self) -> Option<&Arc<Source>> {
@@ -285,13 +302,26 @@ impl Image {
 
     /// Compares with the mirror's file, which is at commit `at` and has the same page size.
     pub fn compare(&self, context: &Context, mirror: &dyn File, at: Checkpoint) -> io::Result<Difference> {
+        self.compare_and_visit(context, mirror, at, &mut |_| ())
+    }
+
+    /// Like [`Self::compare`], and passes each page that the mirror's file has to `visit`.
+    pub fn compare_and_visit(
+        &self,
+        context: &Context,
+        mirror: &dyn File,
+        at: Checkpoint,
+        visit: &mut dyn FnMut(&[u8]),
+    ) -> io::Result<Difference> {
         let page_bytes = self.page_size as usize;
-        let mut difference =
-            Difference { pages: Vec::new(), hashes: Vec::new(), checksum: at.checksum, is_only_in_wal: true };
+        let mut difference = Difference::none(at);
         let mut mirrored = vec![0; BLOCK_BYTES];
         self.scan(context, "comparing", self.pages.max(at.pages), |first, block| {
             let read = mirror.read_at(&mut mirrored[..block.len()], self.offset(first))?;
             mirrored[read..block.len()].fill(0);
+            for (page, _) in mirrored[..read].chunks_exact(page_bytes).zip(first..=at.pages) {
+                visit(page);
+            }
             for ((new, old), number) in block.chunks(page_bytes).zip(mirrored.chunks(page_bytes)).zip(first..) {
                 if new == old || number == lock_page(self.page_size) {
                     continue;

@@ -266,6 +266,14 @@ impl Machine {
         Self { phase: Phase::Following, logged_lsn: lsn, ..Self::unopened() }
     }
 
+    /// Like [`Self::following`], while a first [`Job::Maintain`] checks that the two are equal. Frames are queued, but
+    /// none is logged until that is done.
+    pub(super) fn checking(lsn: u64) -> Self {
+        let mut machine = Self::following(lsn);
+        machine.run(0, Job::Maintain);
+        machine
+    }
+
     /// For a database that equals its mirror at this commit, and is only watched.
     pub(super) fn watching(lsn: u64) -> Self {
         Self { phase: Phase::Watching { has_changed: false }, logged_lsn: lsn, ..Self::unopened() }

@@ -16,7 +16,7 @@ const COARSE_TIME: Duration = Duration::from_secs(2);
 const CLOCK_POLL: Duration = Duration::from_millis(1);
 
 /// What any write to a file changes, once the clock has moved on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Version {
     pub identity: Identity,
     bytes: u64,

@@ -8,6 +8,7 @@
 
 mod access;
 mod advice;
+mod closed;
 mod code;
 mod context;
 mod directory;

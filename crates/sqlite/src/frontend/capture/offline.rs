@@ -229,7 +229,7 @@ pub fn move_to_extension(file: &Path, url: &str, options: Options) -> Result<()>
     require_url(context, &context.mirror, url)?;
     let meta = mirror::recover(context)?;
     let is_closed = match reconcile::plan_offline(context, &meta)? {
-        Plan::Replace(replacement) => install::replace_source(context, &meta, &replacement).map(|()| true)?,
+        Plan::Replace(replacement) => install::replace_source(context, &meta, &replacement).map(|_| true)?,
         Plan::Continue(image, difference) if difference.pages.is_empty() => close(context, &image)?,
         plan => {
             let mirror = Mirror::open(context)?;

@@ -5,6 +5,7 @@ use super::access::Access;
 use super::code::Code;
 use super::context::{Context, Result};
 use super::handling::Handling;
+use super::marks::Version;
 use super::os::Identity;
 use crate::formats::meta::Meta;
 use crate::local::bind::{Lineage, bound_to};
@@ -45,6 +46,19 @@ pub(super) struct State {
     /// The source was seen to replace the database that has one of these checksums, and is not logged yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaces: Vec<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub closed: Option<Closed>,
+    /// The application was started on the strength of `closed`, and the source has not passed its check since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchecked: bool,
+}
+
+/// The two files after an orderly end, when both had this database checksum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Closed {
+    pub source: Version,
+    pub mirror: Version,
+    pub checksum: u64,
 }
 
 impl State {

@@ -3,6 +3,7 @@
 mod opening;
 
 use super::access::Publisher;
+use super::closed;
 use super::code::{Code, is_temporary};
 use super::context::{CaptureError, Context, Event, Result};
 use super::emptying::empty_idle_wal;
@@ -71,6 +72,8 @@ pub(super) struct Worker {
     saved_overwritten: bool,
     /// No connection is left, so the mirror gets the last commit.
     is_excluded: bool,
+    /// The source as the start found it, if that did not read it.
+    pub unchecked: Option<Image>,
 }
 
 impl Worker {
@@ -92,6 +95,7 @@ impl Worker {
             saved_condition: None,
             saved_overwritten: false,
             is_excluded: false,
+            unchecked: None,
         }
     }
 
@@ -139,7 +143,23 @@ impl Worker {
         Err(error)
     }
 
+    /// The job with which `Machine::checking` begins. A failure stops capture, because a comparison would log the damage.
+    fn check_source(&mut self) -> Result<()> {
+        let Some((image, mirror)) = self.unchecked.take().zip(self.shared.mirror.get()) else { return Ok(()) };
+        if let Err(error) = closed::check(&self.context, image, mirror.engine.last_commit()) {
+            // A file that was overwritten meanwhile is the better explanation, and must not get the old `-wal`.
+            lock(&self.shared.queue).poll();
+            return self.require_running().and(Err(error));
+        }
+        let progress = mirror.engine.progress();
+        self.complete(Done::Plain(Outcome::Maintained {
+            epoch: progress.epoch,
+            acknowledged_lsn: progress.acknowledged_lsn,
+        }))
+    }
+
     fn capture(&mut self) -> Result<()> {
+        self.check_source()?;
         while self.await_deadline() {
             let Some((job, taken)) = self.next_job()? else { continue };
             match self.perform(job, taken).and_then(|done| self.complete(done)) {

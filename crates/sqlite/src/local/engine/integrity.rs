@@ -6,15 +6,16 @@
 use super::checked::{UNKNOWN, checksum};
 use super::open::remove_if_exists;
 use super::pages::PageTable;
-use super::{Engine, LogPosition, OpenError, StopCode, StopReason};
+use super::{Engine, Layout, LogPosition, OpenError, StopCode, StopReason};
 use crate::formats::meta::Checkpoint;
-use crate::formats::record::Decoder;
+use crate::formats::record::{Decoder, lock_page, page_hash};
 use crate::local::shared::{Text, Word};
 use crate::sys::guard::lock;
-use highwater_disk::OpenMode;
+use highwater_disk::{Disk, OpenMode};
 use std::io;
 use std::path::PathBuf;
 
+const CACHE_FILE: &str = "checksums";
 /// Magic and format version of the checksum cache.
 const CACHE_MAGIC: &[u8; 10] = b"HWPAGSUM\x01\x00";
 /// A database below this size has no checksum cache, because one read scans it.
@@ -34,6 +35,50 @@ pub fn decode_checksum_cache(bytes: &[u8], header: &[u8]) -> Option<Vec<u32>> {
     let (body, crc) = bytes.split_last_chunk()?;
     let entries = body.strip_prefix(header).filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)?;
     Some(entries.as_chunks().0.iter().map(|entry| u32::from_le_bytes(*entry)).collect())
+}
+
+fn write_cache(
+    disk: &dyn Disk,
+    layout: &Layout,
+    at: Checkpoint,
+    checksums: impl Iterator<Item = u32>,
+) -> io::Result<()> {
+    let mut bytes = cache_header(at);
+    bytes.extend(checksums.flat_map(u32::to_le_bytes));
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    let file = disk.open(&layout.folder.join(CACHE_FILE), OpenMode::Create)?;
+    file.write_at(&bytes, 0)?;
+    file.set_length(bytes.len() as u64)
+}
+
+/// Verifies a closed database from the pages that a caller reads anyway.
+#[derive(Default)]
+pub(crate) struct PageScan {
+    checksums: Vec<u32>,
+    database_checksum: u64,
+    bytes: u64,
+}
+
+impl PageScan {
+    /// Takes the next page.
+    pub fn push(&mut self, page: &[u8]) {
+        self.checksums.push(checksum(page));
+        self.bytes += page.len() as u64;
+        let number = self.checksums.len() as u32;
+        if number != lock_page(page.len() as u32) {
+            self.database_checksum ^= page_hash(number, page);
+        }
+    }
+
+    /// Returns whether the pages were those of `at`. The next open then need not read them again.
+    pub fn finish(self, disk: &dyn Disk, layout: &Layout, at: Checkpoint) -> bool {
+        let is_intact = self.checksums.len() == at.pages as usize && self.database_checksum == at.checksum;
+        if is_intact && self.bytes >= CACHED_BYTES_MIN {
+            // A failure costs only that read.
+            drop(write_cache(disk, layout, at, self.checksums.into_iter()));
+        }
+        is_intact
+    }
 }
 
 impl Engine {
@@ -70,7 +115,7 @@ impl Engine {
     }
 
     fn cache_path(&self) -> PathBuf {
-        self.layout.folder.join("checksums")
+        self.layout.folder.join(CACHE_FILE)
     }
 
     /// `None` if the cache is missing, torn, or describes other content.
@@ -101,12 +146,12 @@ impl Engine {
         let zero = checksum(&vec![0; self.page_size() as usize]);
         let checksums =
             (0..at.pages as usize).map(|index| self.database.checksum(index)).collect::<io::Result<Vec<_>>>()?;
-        let mut bytes = cache_header(at);
-        bytes.extend(checksums.into_iter().flat_map(|entry| if entry == UNKNOWN { zero } else { entry }.to_le_bytes()));
-        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
-        let file = self.disk.open(&self.cache_path(), OpenMode::Create)?;
-        file.write_at(&bytes, 0)?;
-        file.set_length(bytes.len() as u64)
+        write_cache(
+            &*self.disk,
+            &self.layout,
+            at,
+            checksums.into_iter().map(|entry| if entry == UNKNOWN { zero } else { entry }),
+        )
     }
 
     /// Decodes log bytes as a restore would, before they are put into a batch. Stops the database if they are corrupt.

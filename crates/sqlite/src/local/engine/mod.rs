@@ -19,7 +19,7 @@ mod error;
 pub(crate) mod file_locks;
 mod hashes;
 pub(crate) mod inspect;
-mod integrity;
+pub(crate) mod integrity;
 pub(crate) mod lost;
 pub(crate) mod open;
 pub(crate) mod pages;

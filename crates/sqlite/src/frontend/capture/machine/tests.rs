@@ -79,3 +79,16 @@ fn machine_rests_only_while_every_frame_is_logged() {
     }
     assert!(!Machine::unopened().is_at_rest());
 }
+
+#[test]
+fn nothing_is_logged_before_the_source_is_checked() {
+    let mut machine = Machine::checking(1);
+    let response = Input::Response(Evidence::Explained);
+    let checked = Input::Done(Outcome::Maintained { epoch: 1, acknowledged_lsn: 1 });
+    check(
+        &mut machine,
+        &[(0, response, Some(Output::Ticket(0))), (1, FRAME, None), (1, response, Some(Output::Ticket(1)))],
+    );
+    check(&mut machine, &[(1, Input::Offer { has_room: true }, None), (2, Input::Finish, None), (90, READY, None)]);
+    check(&mut machine, &[(99, checked, None), (99, READY, run(Job::Log))]);
+}

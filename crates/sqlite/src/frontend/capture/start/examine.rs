@@ -7,6 +7,7 @@ use crate::formats::btree::Uses;
 use crate::formats::meta::Meta;
 use crate::formats::record::pages_of;
 use crate::formats::reserved::is_encrypted;
+use crate::frontend::capture::closed;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::history::Past;
 use crate::frontend::capture::image::{Difference, Image, check_structure};
@@ -14,12 +15,23 @@ use crate::frontend::capture::os::Identity;
 use crate::frontend::capture::state::State;
 use crate::local::bind::BindError;
 use crate::local::bind::existing::FileGeometry;
+use crate::local::engine::integrity::PageScan;
 use crate::remote::repair::SCHEMA_COOKIE;
 use highwater_disk::OpenMode;
 use std::io;
 use std::sync::atomic::Ordering;
 
 const CHANGE_COUNTER: usize = 24;
+
+/// What an examination can do without.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reads {
+    Everything,
+    /// The mirror was just checked against its checksum.
+    OnlyToCompare,
+    /// The caller goes on to capture, and then checks a source that is as it was closed.
+    UnlessClosed,
+}
 
 /// The facts, and what they were found in.
 pub(super) struct Examination {
@@ -31,6 +43,8 @@ pub(super) struct Examination {
     pub past: Past,
     /// Why the source or the stream's history could not be read.
     pub error: Option<CaptureError>,
+    /// The comparison has also checked the mirror against its checksum.
+    pub is_mirror_verified: bool,
     state: State,
     uses: Option<Uses>,
 }
@@ -60,18 +74,19 @@ impl Facts {
 
 impl Examination {
     /// Compares the source with the mirror, whose file holds all its commits.
-    pub fn new(context: &Context, meta: &Meta, stream: Stream) -> Result<Self> {
+    pub fn new(context: &Context, meta: &Meta, stream: Stream, reads: Reads) -> Result<Self> {
         let mut this = Self {
             facts: Facts::basic(context, stream, MirrorState::Usable),
             image: None,
             difference: None,
             past: Past::default(),
             error: None,
+            is_mirror_verified: false,
             state: State::load(context)?,
             uses: None,
         };
         if this.facts.file != File::Missing {
-            this.facts.file = this.compare(context, meta)?;
+            this.facts.file = this.compare(context, meta, reads)?;
         }
         if !matches!(this.facts.file, File::Missing | File::Equal) {
             this.past = Past::load(context, meta.checkpoint);
@@ -86,8 +101,18 @@ impl Examination {
             this.find_origin(context, meta);
             this.date_pages(meta);
             this.facts.adopt |= this.is_successor(context, meta)?;
+            if this.state.unchecked && this.difference.is_some() {
+                this.check_structure(context, meta)?;
+                this.facts.is_open &= !this.has_inherited_damage();
+            }
         }
         Ok(this)
+    }
+
+    /// Whether the application may have built on damage that the last start did not look for. Neither its connection
+    /// nor its frames vouch for the file then.
+    fn has_inherited_damage(&self) -> bool {
+        self.state.unchecked && self.facts.structure == Structure::Broken && !self.facts.adopt
     }
 
     /// Whether the last run saw this intact file replace the stream's database, and ended before it was logged.
@@ -98,11 +123,11 @@ impl Examination {
         Ok(self.state.replaces.contains(&meta.checkpoint.checksum) && image.structure(context)?.is_some())
     }
 
-    fn compare(&mut self, context: &Context, meta: &Meta) -> Result<File> {
+    fn compare(&mut self, context: &Context, meta: &Meta, reads: Reads) -> Result<File> {
         let had_left_wal = self.state.handling.is_followed() && context.has_rollback_journal();
         let spoiled_reads = context.spoiled_reads.load(Ordering::SeqCst);
         let image = match Image::open(context) {
-            Ok(Some(image)) => &*self.image.insert(image),
+            Ok(Some(image)) => self.image.insert(image),
             Ok(None) => return Ok(File::Missing),
             Err(error) if context.spoiled_reads.load(Ordering::SeqCst) > spoiled_reads => return Err(error),
             Err(error) => {
@@ -117,8 +142,21 @@ impl Examination {
             self.facts.has_read_history = true;
             return Ok(File::OtherPageSize);
         }
+        if reads == Reads::UnlessClosed && closed::is_untouched(context, &self.state, image, meta.checkpoint) {
+            image.is_unchecked = true;
+            self.difference = Some(Difference::none(meta.checkpoint));
+            return Ok(File::Equal);
+        }
         let mirror = context.disk.open(&context.mirror.database, OpenMode::Read)?;
-        let difference = self.difference.insert(image.compare(context, &*mirror, meta.checkpoint)?);
+        let mut scan = PageScan::default();
+        // After an orderly end, the two are most likely equal and the mirror's checksums are cached.
+        let difference = if self.state.is_source_unchanged(context) {
+            image.compare(context, &*mirror, meta.checkpoint)?
+        } else {
+            image.compare_and_visit(context, &*mirror, meta.checkpoint, &mut |page| scan.push(page))?
+        };
+        self.is_mirror_verified = scan.finish(&*context.disk, &context.mirror, meta.checkpoint);
+        let difference = self.difference.insert(difference);
         Ok(if difference.pages.is_empty() {
             File::Equal
         } else if self.state.base_checksum == Some(difference.checksum) {
@@ -163,6 +201,7 @@ impl Examination {
 
     /// Looks the differing pages up in the past.
     fn date_pages(&mut self, meta: &Meta) {
+        let has_inherited_damage = self.has_inherited_damage();
         let Self { facts, past, uses, .. } = self;
         let Some((image, difference)) = self.image.as_ref().zip(self.difference.as_ref()) else { return };
         let pages = || difference.pages.iter().copied().zip(difference.hashes.iter().copied());
@@ -180,7 +219,7 @@ impl Examination {
                 && facts.has_read_history
                 && has_nothing_later
                 && past.is_complete);
-        facts.is_only_in_wal = difference.is_only_in_wal && is_wal_later;
+        facts.is_only_in_wal = difference.is_only_in_wal && is_wal_later && !has_inherited_damage;
         facts.pages = if pages().any(is_lost_write) {
             Pages::SomeEarlier
         } else if past.is_complete {

@@ -9,6 +9,8 @@ use crate::frontend::capture::access::{self, Access as FileAccess, Record};
 use crate::frontend::capture::advice;
 use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
+use crate::frontend::capture::image::Image;
+use crate::frontend::capture::marks::Version;
 use crate::frontend::capture::os::{Access, Identity, LockFile, is_on_other_mount};
 use crate::frontend::capture::source::{self, EXCLUSIVE};
 use crate::frontend::capture::state::{State, modified_ns};
@@ -20,6 +22,7 @@ use crate::sys::permissions;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, MetadataExt, fchown};
 use std::path::Path;
+use std::time::SystemTime;
 use std::{fs, io};
 
 /// Bytes between two reports of progress.
@@ -103,11 +106,34 @@ impl Replacement {
     }
 }
 
+/// The mirror's copy, just before any application could open it.
+pub(in crate::frontend::capture) struct FreshCopy {
+    identity: Identity,
+    /// Any later write gets another time.
+    modified: SystemTime,
+}
+
+impl FreshCopy {
+    fn at(path: &Path) -> Option<Self> {
+        let file = path.metadata().ok()?;
+        // With times in whole seconds, the wait could take longer than a comparison.
+        Version::at(path).ok()?.filter(|_| file.ctime_nsec() != 0)?.await_next_tick();
+        Some(Self { identity: Identity::of(&file), modified: file.modified().ok()? })
+    }
+
+    /// Whether the image is of this copy, and nothing was committed to it.
+    pub fn is_all_of(&self, context: &Context, image: &Image) -> bool {
+        let modified = context.source.database.metadata().and_then(|file| file.modified());
+        image.identity == self.identity && image.end.is_none() && modified.is_ok_and(|time| time == self.modified)
+    }
+}
+
+/// `None` if only a comparison can show that the source is still that copy.
 pub(in crate::frontend::capture) fn replace_source(
     context: &Context,
     meta: &Meta,
     replacement: &Replacement,
-) -> Result<()> {
+) -> Result<Option<FreshCopy>> {
     let Context { disk, source: layout, .. } = context;
     let old = disk.exists(&layout.database)?.then(|| LockFile::open(&layout.database)).transpose()?;
     if let Some(old) = &old
@@ -121,20 +147,21 @@ pub(in crate::frontend::capture) fn replace_source(
     if !is_unchanged && !context.is_source_empty() && !is_being_overwritten(context) {
         return Err(in_use(context, meta));
     }
-    match &old {
+    let fresh = match &old {
         Some(old) if is_on_other_mount(&layout.database, &context.folder) => {
-            overwrite(context, meta, old, replacement.keep)?
+            overwrite(context, meta, old, replacement.keep)?;
+            None
         }
         _ => exchange(context, meta, old.as_ref(), replacement.keep)?,
-    }
+    };
     // The caller of a start reports what that did.
     if context.setup.is_none() {
         context.notice(format!("restored to commit {}", meta.checkpoint.lsn));
     }
-    Ok(())
+    Ok(fresh)
 }
 
-fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option<Reason>) -> Result<()> {
+fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option<Reason>) -> Result<Option<FreshCopy>> {
     let Context { disk, source: layout, .. } = context;
     let earlier = earlier_record(context, meta)?;
     let access =
@@ -154,6 +181,7 @@ fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option
     if let Some(earlier) = &earlier {
         earlier.restore_directories(context)?;
     }
+    let fresh = FreshCopy::at(&new);
     if old.map_or(layout.database.exists(), LockFile::is_open_elsewhere) {
         disk.remove(&new)?;
         return Err(in_use(context, meta));
@@ -169,7 +197,8 @@ fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(in_use(context, meta)),
         Err(_) => disk.rename(&new, &layout.database)?,
     }
-    Ok(disk.sync_directory(&layout.parent())?)
+    disk.sync_directory(&layout.parent())?;
+    Ok(fresh)
 }
 
 /// What was recorded of the source, here or beside its stream.
@@ -180,7 +209,7 @@ fn earlier_record(context: &Context, meta: &Meta) -> Result<Option<Record>> {
         return Ok(state.access.map(|file| Record { file, directories: Vec::new() }));
     }
     let directory = context.source.parent().metadata()?;
-    let record = access::fetch(&meta.binding.url, &context.options)?;
+    let record = access::fetch_at_start(context, &meta.binding.url)?;
     Ok(record.map(|record| Record { file: record.file.adapted_to(&directory), ..record }))
 }
 

@@ -12,7 +12,6 @@ mod replay;
 pub(super) mod stream;
 pub(super) mod undo;
 
-use super::advice;
 use super::code::{Code, is_damage};
 use super::context::{CaptureError, Context, Result};
 use super::image::Image;
@@ -20,6 +19,7 @@ use super::mirror::{self, Mirror};
 use super::os::is_on_other_mount;
 use super::state::State;
 use super::watching::until_unspoiled;
+use super::{access, advice};
 use crate::formats::meta::Meta;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
@@ -27,6 +27,7 @@ use crate::local::outbox::detect::may_have_outbox;
 use crate::remote::handover;
 use crate::remote::replicator::StreamError;
 use decision::{Decision, Facts, MirrorState, Refusal, Stream, decide};
+use examine::Reads;
 use highwater_client::StreamUrl;
 use install::Replacement;
 use rebuild::Retired;
@@ -238,13 +239,24 @@ impl Start<'_> {
 
     fn take_over(&mut self, meta: &Meta, stream: Stream) -> Result<Next> {
         let context = &*self.context;
+        let reads = if self.is_mirror_new { Reads::OnlyToCompare } else { Reads::UnlessClosed };
         // Before the claim, so that a start that is refused fences no other machine.
-        let plan = reconcile::plan(context, meta, stream, self.is_mirror_new)?;
+        let plan = reconcile::plan(context, meta, stream, reads)?;
         if !(self.may_claim)() {
             return Ok(Next::Done(Prepared::Declined));
         }
         let mirror = Mirror::open(context)?;
-        if stream::claim(context, &mirror, stream != Stream::Unreadable) {
+        let is_reachable = stream != Stream::Unreadable;
+        let is_claimed = std::thread::scope(|scope| {
+            if is_reachable && context.setup.as_ref().is_some_and(|setup| setup.has_responded) {
+                // Without a thread, the record is read when it is needed.
+                drop(
+                    std::thread::Builder::new().spawn_scoped(scope, || access::read_ahead(context, &meta.binding.url)),
+                );
+            }
+            stream::claim(context, &mirror, is_reachable)
+        });
+        if is_claimed {
             if may_have_outbox(&*mirror.engine.database(), meta.binding.page_size).unwrap_or(false) {
                 context.notice("outbox: its jobs stay in their table, because only the extension sends them");
             }

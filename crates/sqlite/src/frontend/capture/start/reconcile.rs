@@ -1,7 +1,7 @@
 //! Makes the source and a usable mirror equal, as the decision says.
 
 use super::decision::{Decision, File, Origin, Pages, Reason, Refusal, Stream, Structure, decide};
-use super::examine::{Examination, header_fields};
+use super::examine::{Examination, Reads, header_fields};
 use super::install::{self, Replacement};
 use crate::formats::meta::Meta;
 use crate::formats::reserved::protects_header;
@@ -24,15 +24,15 @@ pub(in crate::frontend::capture) enum Plan {
 
 /// Plans for a command that has not looked at the stream.
 pub(in crate::frontend::capture) fn plan_offline(context: &Context, meta: &Meta) -> Result<Plan> {
-    plan(context, meta, Stream::Database, false)
+    plan(context, meta, Stream::Database, Reads::Everything)
 }
 
-/// The mirror's file holds all its commits. `is_verified` says that it was just checked against their checksum.
-pub(super) fn plan(context: &Context, meta: &Meta, stream: Stream, is_verified: bool) -> Result<Plan> {
-    let mut found = Examination::new(context, meta, stream)?;
+/// The mirror's file holds all its commits.
+pub(super) fn plan(context: &Context, meta: &Meta, stream: Stream, reads: Reads) -> Result<Plan> {
+    let mut found = Examination::new(context, meta, stream, reads)?;
     // Two equal files vouch for each other. Otherwise damage to the mirror would pass for a change of the source, or be
     // copied over it.
-    if found.facts.file != File::Equal && !is_verified {
+    if found.facts.file != File::Equal && reads != Reads::OnlyToCompare && !found.is_mirror_verified {
         mirror::verify(context, meta)?;
     }
     loop {
@@ -56,7 +56,7 @@ pub(super) fn plan(context: &Context, meta: &Meta, stream: Stream, is_verified: 
                     set_wal_aside(context)?;
                 }
                 drop(found);
-                return plan(context, meta, stream, true);
+                return plan(context, meta, stream, Reads::OnlyToCompare);
             }
             Decision::Adopt => {
                 let has_changed = raise_cookie(context, found.image.as_ref().expect("an adopted file is readable"))?;
@@ -64,7 +64,7 @@ pub(super) fn plan(context: &Context, meta: &Meta, stream: Stream, is_verified: 
                     return Ok(keep(found));
                 }
                 drop(found);
-                return plan(context, meta, stream, true);
+                return plan(context, meta, stream, Reads::OnlyToCompare);
             }
             Decision::Keep => {
                 warn_of_earlier_pages(context, &found);
@@ -175,16 +175,22 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
         Plan::Continue(image, difference) => (*image, difference),
         Plan::Replace(replacement) => {
             let meta = mirror.engine.meta().clone();
-            install::replace_source(context, &meta, &replacement)?;
+            let copy = install::replace_source(context, &meta, &replacement)?;
             // A sidecar's application may have opened it already.
             let image = Image::open(context)?;
             let image = image.ok_or_else(|| context.error(Code::FileReplaced, "was deleted while it was restored"))?;
-            let difference = mirror.compare(&image)?;
+            let at = mirror.engine.last_commit();
+            let is_untouched = copy.is_some_and(|copy| copy.is_all_of(context, &image))
+                && image.pages == at.pages
+                && meta.checkpoint == at;
+            let difference = if is_untouched { Difference::none(at) } else { mirror.compare(&image)? };
             (image, difference)
         }
     };
     // First, or a crash would make this commit look like another machine's.
-    State::following(context, Some(image.identity)).save(context)?;
+    let mut state = State::following(context, Some(image.identity));
+    state.unchecked = image.is_unchecked;
+    state.save(context)?;
     let before = mirror.engine.last_lsn();
     mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
     if !difference.pages.is_empty() {

@@ -1,0 +1,174 @@
+//! What starts, uploads and restores cost: requests, bytes moved and bytes read.
+
+use super::*;
+use serde_json::Value;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+
+const MB: u64 = 1_000_000;
+
+/// Uploads an existing, incompressible `app.db` with row 1, and ends in order.
+fn upload(machine: &Machine, bytes: u64) {
+    let sql = format!("{CREATE}; CREATE TABLE blobs AS SELECT randomblob({bytes}); PRAGMA journal_mode=WAL");
+    stock_write(&machine.path("app.db"), &sql);
+    machine.sql("app.db", ROWS).ok();
+}
+
+/// The line of each request that `work` makes, and its bytes up and down.
+fn requests(bucket: &StrictBucket, work: impl FnOnce()) -> Vec<(String, u64, u64)> {
+    bucket.control(json!({ "requests": [] }));
+    work();
+    serde_json::from_value(bucket.control(json!({}))["requests"].take()).expect("a list")
+}
+
+/// Asserts that the first `size` requests with different matches of the pattern are in flight together.
+#[track_caller]
+fn assert_together(bucket: &StrictBucket, pattern: &str, size: usize, work: impl FnOnce()) {
+    bucket.control(json!({ "group_pattern": pattern, "group_size": size, "group": [] }));
+    work();
+    let group = bucket.control(json!({}))["group"].take();
+    assert_eq!(group.as_array().map(Vec::len), Some(size), "{group}");
+}
+
+fn state(machine: &Machine) -> Value {
+    serde_json::from_slice(&fs::read(machine.path("app.db-capture/state.json")).expect("a state")).expect("JSON")
+}
+
+/// The bytes that a process has read from files.
+fn bytes_read(running: &Running) -> u64 {
+    let counters = fs::read_to_string(format!("/proc/{}/io", running.process.id())).expect("Linux counts them");
+    counters.split_whitespace().nth(1).and_then(|rchar| rchar.parse().ok()).expect("a number")
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_reads_each_file_once_and_after_an_orderly_end_only_the_source() {
+    const BYTES: u64 = 12 * MB;
+    let machine = Machine::with_directory();
+    upload(&machine, BYTES);
+    let start = |row, passes| {
+        let gated = machine.gated("app.db");
+        machine.confirm(&gated, "app.db", row);
+        let read = bytes_read(&gated.capture);
+        assert_eq!(read / BYTES, passes, "row {row}: {read} bytes");
+        gated.capture
+    };
+    start(2, 1).stop();
+    start(3, 1).stop();
+    stock_write(&machine.path("app.db"), &insert(4));
+    start(5, 2).stop();
+    fs::remove_file(machine.path("app.db")).unwrap();
+    // The mirror is verified and copied, and the copy is not compared.
+    start(6, 2).stop();
+    assert_eq!(machine.restored(&[]), rows(6));
+}
+
+/// Zeroes a page of the blob, and keeps the modification time.
+fn damage(path: &Path) {
+    let file = fs::File::options().write(true).open(path).expect("it opens");
+    let modified = file.metadata().and_then(|file| file.modified()).expect("a time");
+    file.write_all_at(&[0; 4096], 100 * 4096).and_then(|()| file.set_modified(modified)).expect("it can be written");
+}
+
+/// A fault of the disk changes no time. No program can keep the change time, so the recorded one follows instead.
+fn damage_silently(machine: &Machine, name: &str, role: &str) {
+    damage(&machine.path(name));
+    let file = machine.path(name).metadata().expect("it exists");
+    let mut state = state(machine);
+    state["closed"][role]["changed_at"] = json!({ "secs": file.ctime(), "nanos": file.ctime_nsec() });
+    fs::write(machine.path("app.db-capture/state.json"), state.to_string()).expect("it can be written");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn damage_after_an_orderly_end_never_reaches_the_stream() {
+    let machine = Machine::with_directory();
+    upload(&machine, 5 * MB);
+    damage(&machine.path("app.db"));
+    machine.sql("app.db", ROWS).fails(0, &["unverified_file"]);
+    damage(&machine.path("app.db-capture/mirror"));
+    machine.sql("app.db", ROWS).fails(0, &["rebuilt from the file"]);
+
+    damage_silently(&machine, "app.db", "source");
+    machine.sql("app.db", &insert(99)).fails(1, &["differs from the file that was closed"]);
+    // A sidecar's application goes on, and its connection would otherwise vouch for the file.
+    let application = rusqlite::Connection::open(machine.path("app.db")).unwrap();
+    application.execute_batch(&insert(98)).unwrap();
+    machine.sql("app.db", ROWS).fails(1, &["another program has it open"]);
+    drop(application);
+    machine.sql("app.db", &insert(2)).fails(0, &["unverified_file"]);
+    assert_eq!(machine.restored(&[]), rows(2));
+
+    damage_silently(&machine, "app.db-capture/mirror", "mirror");
+    machine.sql("app.db", &format!("{}; VACUUM", insert(3))).fails(1, &["private copy"]);
+    machine.sql("app.db", ROWS).ok();
+    assert_eq!(machine.restored(&[]), rows(3));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn restart_reads_beside_its_probe_and_claims_after_it() {
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    machine.sql("app.db", CREATE).ok();
+    let restart = || drop(machine.gated("app.db").capture.stop());
+    let independent = r"/probe-|/writer/root|é/\.protect/root|/app/_\d+/log";
+    let all = requests(&bucket, || assert_together(&bucket, independent, 4, restart));
+    let probe_end = all.iter().rposition(|(line, ..)| line.contains("/probe-")).unwrap();
+    let claim = all.iter().position(|(line, ..)| line.starts_with("PUT") && line.ends_with("/app/root")).unwrap();
+    assert!(probe_end < claim, "{all:#?}");
+    // The key, the listing, the first bytes, the mirror's position and the replicator's.
+    let root_reads = all[..claim].iter().filter(|(line, ..)| line.ends_with("/app/root")).count();
+    assert!(root_reads <= 7, "{all:#?}");
+    assert_together(&bucket, "PUT .*/app/root|/file-access/root", 2, restart);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn large_commit_crosses_the_link_once_and_is_restored_in_parallel() {
+    const BYTES: u64 = 18 * MB;
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    let assert_moved_once = |all: Vec<(String, u64, u64)>| {
+        let moved: u64 = all.iter().map(|(_, up, down)| up + down).sum();
+        assert!((BYTES..BYTES * 11 / 10).contains(&moved), "{moved}: {all:#?}");
+    };
+    assert_moved_once(requests(&bucket, || {
+        upload(&machine, BYTES);
+        let gated = machine.gated("app.db");
+        for row in 2..=34 {
+            machine.confirm(&gated, "app.db", row);
+        }
+        // So many slots are packed at the end.
+        gated.capture.stop();
+    }));
+    let restore = || assert_eq!(machine.restored(&[]), rows(34));
+    // The slots from 4 MiB to 16 MiB.
+    assert_moved_once(requests(&bucket, || assert_together(&bucket, "GET [^?]*/log/0{10}[4-9a-f].*", 3, restore)));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn databases_of_one_response_are_uploaded_together() {
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    fs::create_dir(machine.path("data")).unwrap();
+    let files = Vec::from_iter((0..8).map(|number| machine.path(&format!("data/{number}.db"))));
+    let connections = Vec::from_iter(files.iter().map(|file| rusqlite::Connection::open(file).unwrap()));
+    let commit = |sql: &str| connections.iter().for_each(|connection| connection.execute_batch(sql).unwrap());
+    commit(&format!("PRAGMA journal_mode=WAL; {CREATE}"));
+    let gated = machine.gated("data/");
+    let confirm = || assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+    confirm();
+    // Left to itself, each database uploads a second after its last upload. The group ends before that, so a slow
+    // machine gets several attempts.
+    wait_for("eight uploads in flight", || {
+        commit(&insert(2));
+        confirm();
+        bucket.control(
+            json!({ "group_pattern": r"PUT .*/\d\.db/_", "group_size": 8, "group": [], "group_timeout_s": 0.3 }),
+        );
+        commit(&insert(3));
+        confirm();
+        bucket.control(json!({ "group_pattern": null }))["group"].get(7).map(drop)
+    });
+}

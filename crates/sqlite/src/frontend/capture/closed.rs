@@ -30,10 +30,10 @@ pub(super) fn record(context: &Context, at: Checkpoint) {
 
 /// Whether the image and the mirror, which is at this commit, are the files that were closed.
 pub(super) fn is_untouched(context: &Context, state: &State, image: &Image, at: Checkpoint) -> bool {
-    // No lock would keep a watched file as it is until its check.
-    let is_locked = image.source().is_some();
+    // No lock would keep a watched file as it is until its check, and a capture that sleeps has no thread for it.
+    let can_check = image.source().is_some() && context.setup.as_ref().is_some_and(|setup| !setup.starts_asleep);
     let is_same = |closed: Closed| closed.source.identity == image.identity && Some(closed) == observe(context, at);
-    is_locked && image.end.is_none() && image.pages == at.pages && state.closed.is_some_and(is_same)
+    can_check && image.end.is_none() && image.pages == at.pages && state.closed.is_some_and(is_same)
 }
 
 /// Reads an image that was taken to be of this commit, and fails unless it is.

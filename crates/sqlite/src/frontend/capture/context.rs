@@ -15,7 +15,7 @@ use highwater_disk::{Disk, File, OpenMode};
 use std::fmt::Display;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -83,6 +83,8 @@ pub(super) struct Context {
     pub spoiled_reads: Arc<AtomicU32>,
     /// The last line of the stream of its mode and owner, or `null`, if the start has read that beside its claim.
     pub recorded_access: Arc<Mutex<Option<serde_json::Value>>>,
+    /// The source has taken a database's name while empty, and counts as one without tables until its first commit.
+    pub is_blank: Arc<AtomicBool>,
     handling: Arc<Mutex<Handling>>,
 }
 
@@ -101,6 +103,7 @@ impl Context {
             abandoned: None,
             spoiled_reads: Arc::default(),
             recorded_access: Arc::default(),
+            is_blank: Arc::default(),
             handling: Arc::default(),
         }
     }
@@ -121,6 +124,11 @@ impl Context {
             _ if is_named && !self.leaves_alone() => Handling::Followed,
             handling => handling,
         };
+    }
+
+    /// For a file that cannot be followed, whatever the command line says.
+    pub fn watch_for_now(&self) {
+        *lock(&self.handling) = Handling::Watched;
     }
 
     /// The database that had the source's name earlier in this run.

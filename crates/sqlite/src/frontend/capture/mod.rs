@@ -31,10 +31,12 @@ mod mirror;
 mod monitor;
 mod offline;
 mod os;
+mod pending;
 mod processes;
 mod queue;
 mod reading;
 mod removal;
+mod resized;
 mod setup;
 mod sleep;
 mod source;
@@ -59,6 +61,7 @@ pub use history::recode_history;
 pub use offline::{
     awaits_first_upload, differing_pages, explain_stop, log_changes, mirror_of, move_to_extension, source_of, status,
 };
+pub use pending::PendingStart;
 pub use setup::{ClaimGuard, Setup, Usage};
 pub use start::Started;
 pub use start::stream::holds_database;

@@ -34,6 +34,8 @@ pub struct Setup {
     pub root: Option<PathBuf>,
     /// The file is always only watched.
     pub leaves_alone: bool,
+    /// The capture starts without threads, and counts as idle. The caller must wake it, or try to put it to sleep.
+    pub starts_asleep: bool,
     /// The directories that this start has created, and that get their recorded owner and mode.
     pub new_directories: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// The last database under each name that was deleted or replaced during this run.
@@ -47,6 +49,8 @@ pub(super) struct Predecessor {
     /// That of its last commit.
     pub checksum: u64,
     pub handling: Handling,
+    /// Its file has left the name, rather than being truncated or overwritten.
+    pub has_moved: bool,
 }
 
 /// Keeps a capture from taking over a stream that belongs to another application.

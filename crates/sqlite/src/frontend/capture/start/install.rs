@@ -124,7 +124,9 @@ impl FreshCopy {
     /// Whether the image is of this copy, and nothing was committed to it.
     pub fn is_all_of(&self, context: &Context, image: &Image) -> bool {
         let modified = context.source.database.metadata().and_then(|file| file.modified());
-        image.identity == self.identity && image.end.is_none() && modified.is_ok_and(|time| time == self.modified)
+        // A resized image does not show its frames.
+        let has_no_frames = image.end.is_none() && !image.is_resized();
+        image.identity == self.identity && has_no_frames && modified.is_ok_and(|time| time == self.modified)
     }
 }
 

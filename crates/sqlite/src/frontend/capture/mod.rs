@@ -37,6 +37,7 @@ mod queue;
 mod reading;
 mod removal;
 mod resized;
+mod retention;
 mod setup;
 mod sleep;
 mod source;
@@ -62,6 +63,7 @@ pub use offline::{
     awaits_first_upload, differing_pages, explain_stop, log_changes, mirror_of, move_to_extension, source_of, status,
 };
 pub use pending::PendingStart;
+pub use retention::Retention;
 pub use setup::{ClaimGuard, Setup, Usage};
 pub use start::Started;
 pub use start::stream::holds_database;

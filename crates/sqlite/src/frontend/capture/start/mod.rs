@@ -106,6 +106,7 @@ pub(super) fn resume(
         damage: None,
         has_repaired: false,
         retired: None,
+        retention: None,
         is_mirror_new: false,
     };
     let result = until_unspoiled(&start.context.clone(), || start.run());
@@ -130,6 +131,8 @@ struct Start<'a> {
     damage: Option<CaptureError>,
     has_repaired: bool,
     retired: Option<Retired>,
+    /// That of the retired mirror, which a new stream inherits.
+    retention: Option<super::Retention>,
     /// The mirror was just built, and so has just been verified.
     is_mirror_new: bool,
 }
@@ -183,6 +186,7 @@ impl Start<'_> {
                     return Ok(Next::Done(Prepared::Absent));
                 };
                 rebuild::upload(context, self.url, image)?;
+                self.retention.map_or(Ok(()), |retention| retention.store(context))?;
                 self.is_mirror_new = true;
             }
             Decision::Download => self.download(survey.found.and_then(|found| found.ok()?.written))?,
@@ -195,6 +199,7 @@ impl Start<'_> {
                 if self.damage.take().is_some() {
                     context.notice("capture's private copy is damaged, and is rebuilt from the stream");
                 }
+                self.retention = super::Retention::load(context);
                 self.retired = Some(rebuild::retire(context, survey.mirror == MirrorState::Orphaned)?);
             }
             Decision::Restore => {

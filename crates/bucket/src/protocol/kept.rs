@@ -54,14 +54,7 @@ impl KeepLimits {
 }
 
 impl Log<'_> {
-    /// The slots that begin in `range`, which starts at the boundary of one.
-    async fn list_slots(&self, root: &Root, range: Range<u64>) -> Result<Vec<Range<u64>>> {
-        let mut slots = self.slot_ranges(&self.list_slot_objects(root, range.clone()).await?, range.start);
-        slots.retain(|slot| slot.start < range.end);
-        Ok(slots)
-    }
-
-    /// Their objects, and perhaps later ones.
+    /// The objects of the slots that begin in `range`, and perhaps later ones.
     pub(super) async fn list_slot_objects(&self, root: &Root, range: Range<u64>) -> Result<Vec<Listed>> {
         let mut after = range.start.checked_sub(1).map(slot_name);
         let mut listed = Vec::new();
@@ -76,7 +69,7 @@ impl Log<'_> {
         }
     }
 
-    /// The slots of a run that overlap `wanted`.
+    /// The slots of a run that overlap `wanted`, and perhaps later ones of it.
     pub(super) async fn kept_slots(
         &self,
         root: &Root,
@@ -84,12 +77,19 @@ impl Log<'_> {
         wanted: &Range<u64>,
     ) -> Result<Vec<Range<u64>>> {
         let end = wanted.end.min(run.end);
-        let mut slots = self.list_slots(root, wanted.start..end).await?;
-        // Most reads begin where a slot does.
-        if slots.first().is_none_or(|first| first.start != wanted.start) {
-            slots = self.list_slots(root, run.start..end).await?;
-            slots.retain(|slot| slot.end > wanted.start);
+        let list_from = async |start| -> Result<_> {
+            Ok(self.slot_ranges(&self.list_slot_objects(root, start..end).await?, start))
+        };
+        let mut slots = self.recall(root, |memory| memory.kept_listed.clone()).unwrap_or_default();
+        let is_listed = [wanted.start, end - 1].iter().all(|offset| slots.iter().any(|slot| slot.contains(offset)));
+        if !is_listed {
+            slots = list_from(wanted.start).await?;
+            // Most reads begin where a slot does.
+            if slots.first().is_none_or(|first| first.start != wanted.start) {
+                slots = list_from(run.start).await?;
+            }
         }
+        slots.retain(|slot| slot.end > wanted.start && slot.start < run.end);
         Ok(slots)
     }
 
@@ -106,6 +106,7 @@ impl Log<'_> {
             let next = slots.iter().map(|slot| slot.start).find(|start| *start > wanted.start);
             self.remember_damage(&root, next.unwrap_or(run.end));
         }
+        self.recall(&root, |memory| memory.kept_listed = slots);
         Ok(Some(Piece { root, bytes: bytes?, is_at_end: false }))
     }
 }

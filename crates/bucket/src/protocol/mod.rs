@@ -52,6 +52,8 @@ pub(crate) struct Memory {
     seen: Option<End>,
     /// The first slots of the last listing.
     listed: Vec<Range<u64>>,
+    /// The kept slots that follow the last read of one, so that a restore lists them once.
+    kept_listed: Vec<Range<u64>>,
     /// The stream's first bytes, by which each step of a start recognizes a database.
     opening: Vec<u8>,
     /// The end of this process's last confirmed batch.

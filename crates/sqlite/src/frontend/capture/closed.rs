@@ -7,8 +7,11 @@ use super::code::Code;
 use super::context::{Context, Result};
 use super::image::Image;
 use super::marks::Version;
+use super::os::is_on_other_mount;
 use super::state::{Closed, State};
 use crate::formats::meta::Checkpoint;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 /// A smaller database is compared in less time than a request takes.
 const DATABASE_BYTES_MIN: u64 = 4 << 20;
@@ -34,6 +37,16 @@ pub(super) fn is_untouched(context: &Context, state: &State, image: &Image, at: 
     let can_check = image.source().is_some() && context.setup.as_ref().is_some_and(|setup| !setup.starts_asleep);
     let is_same = |closed: Closed| closed.source.identity == image.identity && Some(closed) == observe(context, at);
     can_check && image.end.is_none() && image.pages == at.pages && state.closed.is_some_and(is_same)
+}
+
+/// For a start's warning. The exact test links the file, which moves its change time, so a closed one is spared that.
+pub(super) fn is_mounted_alone(context: &Context) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    let is_closed = State::load(context).is_ok_and(|state| state.closed.is_some());
+    if is_closed && device(&context.source.database) == device(&context.folder) {
+        return false;
+    }
+    is_on_other_mount(&context.source.database, &context.folder)
 }
 
 /// Reads an image that was taken to be of this commit, and fails unless it is.

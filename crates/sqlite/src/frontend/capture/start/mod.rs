@@ -12,11 +12,11 @@ mod replay;
 pub(super) mod stream;
 pub(super) mod undo;
 
+use super::closed;
 use super::code::{Code, is_damage};
 use super::context::{CaptureError, Context, Result};
 use super::image::Image;
 use super::mirror::{self, Mirror};
-use super::os::is_on_other_mount;
 use super::state::State;
 use super::watching::until_unspoiled;
 use super::{access, advice};
@@ -80,7 +80,7 @@ impl Decided {
 pub(super) fn prepare(context: &mut Context, url: &str) -> Result<Prepared> {
     let url = StreamUrl::parse(url).map_err(StreamError::from)?;
     replay::clean_up(context);
-    if is_on_other_mount(&context.source.database, &context.folder) {
+    if closed::is_mounted_alone(context) {
         context.notice(
             "warning: the file is mounted alone, so its -wal and capture's directory are lost with the container. Mount \
              its directory instead",

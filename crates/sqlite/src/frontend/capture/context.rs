@@ -81,6 +81,8 @@ pub(super) struct Context {
     pub abandoned: Option<crate::local::bind::BoundStream>,
     /// How many reads in a row of a watched source the application's writes have spoiled.
     pub spoiled_reads: Arc<AtomicU32>,
+    /// The last line of the stream of its mode and owner, or `null`, if the start has read that beside its claim.
+    pub recorded_access: Arc<Mutex<Option<serde_json::Value>>>,
     /// The source has taken a database's name while empty, and counts as one without tables until its first commit.
     pub is_blank: Arc<AtomicBool>,
     handling: Arc<Mutex<Handling>>,
@@ -100,6 +102,7 @@ impl Context {
             setup: None,
             abandoned: None,
             spoiled_reads: Arc::default(),
+            recorded_access: Arc::default(),
             is_blank: Arc::default(),
             handling: Arc::default(),
         }

@@ -10,6 +10,7 @@ mod access;
 mod advice;
 mod catalog_stream;
 mod ceiling;
+mod closed;
 mod code;
 mod context;
 mod directory;

@@ -234,7 +234,7 @@ pub fn move_to_extension(file: &Path, url: &str, options: Options) -> Result<()>
         return Err(context.error(Code::PageSize, "has another page size than its stream; bind a copy to a new URL"));
     }
     let is_closed = match reconcile::plan_offline(context, &meta)? {
-        Plan::Replace(replacement) => install::replace_source(context, &meta, &replacement).map(|()| true)?,
+        Plan::Replace(replacement) => install::replace_source(context, &meta, &replacement).map(|_| true)?,
         Plan::Continue(image, difference) if difference.pages.is_empty() => close(context, &image)?,
         plan => {
             let mirror = Mirror::open(context)?;

@@ -5,7 +5,8 @@ of highwater with the feature s3. Needs `weed` and `litestream`. SECONDS_PER_RUN
 Litestream runs at its defaults. It exits with 1 if Highwater loses a confirmed write.
 
 The row `waits` runs only if it is named. It measures starts, uploads, restores and the gate, on MEGABYTES (100) of text
-rows. The row `memory` measures only the peak memory of those steps, without Litestream.
+rows. The row `memory` measures only the peak memory of those steps, without Litestream. The row `files` measures
+`--files`, and needs `rclone` and `restic`.
 """
 
 import json
@@ -24,6 +25,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from link import Link, serve
+from protect_files import Files
 from protect_waits import Waits
 from services import ACCESS_KEY, SECRET, Process, Seaweed, free_ports, run, running, wait_for
 
@@ -212,9 +214,13 @@ def memory(link: Link, folder: Path) -> None:
     Waits(HIGHWATER, link, folder / "memory").print_memory()
 
 
+def files(link: Link, folder: Path) -> None:
+    Files(HIGHWATER, link, folder / "files").print_all()
+
+
 if __name__ == "__main__":
     rows = {"kill": kill, "idle": idle, "ungated": ungated, "restore": restore, "deploys": deploys}
     with tempfile.TemporaryDirectory() as temporary, ExitStack() as services:
         delayed = Link(Seaweed(Path(temporary), services))
         for row in sys.argv[2:] or rows:
-            (rows | {"waits": waits, "memory": memory})[row](delayed, Path(temporary))
+            (rows | {"waits": waits, "memory": memory, "files": files})[row](delayed, Path(temporary))

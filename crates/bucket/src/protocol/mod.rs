@@ -75,7 +75,7 @@ pub(crate) struct Memory {
     /// The root's generation at the last [`Log::find_chunks`], and the generations of the chunks that it found.
     found: Option<(u64, BTreeMap<ChunkId, u64>)>,
     /// The same for a listing that stands in for a damaged snapshot.
-    listed: Option<(u64, Arc<unlisted::Generations>)>,
+    listed_chunks: Option<(u64, Arc<unlisted::Generations>)>,
 }
 
 /// A snapshot that has lost its own object, or chunks.

@@ -46,12 +46,12 @@ impl Log<'_> {
 
     /// Where a chunk is, although the snapshot that would say so is lost.
     pub(super) async fn listed_generation(&self, root: &Root, id: ChunkId) -> Result<Option<u64>> {
-        let remembered = self.recall(root, |memory| memory.listed.clone()).flatten();
+        let remembered = self.recall(root, |memory| memory.listed_chunks.clone()).flatten();
         let listed = match remembered.filter(|(generation, _)| *generation == root.generation) {
             Some((_, listed)) => listed,
             None => Arc::new(generations(self.names(root, CHUNKS).await?.iter())),
         };
-        self.recall(root, |memory| memory.listed = Some((root.generation, listed.clone())));
+        self.recall(root, |memory| memory.listed_chunks = Some((root.generation, listed.clone())));
         Ok(listed.get(&self.sealer.name_hash(&id)).copied())
     }
 }

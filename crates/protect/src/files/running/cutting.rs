@@ -16,7 +16,7 @@ use crate::files::opening::Opening;
 use crate::files::store::writer::is_final;
 use crate::files::system::{now_ms, show_time};
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Condition, Event, FileGuard as _, Retention, key_flag, quoted};
+use highwater_sqlite::capture::{Condition, Event, FileGuard as _, Pacer, Retention, key_flag, quoted};
 use highwater_sqlite::settings::RETENTION_MS_DEFAULT;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,6 +44,8 @@ struct Cutting {
     shared: Arc<Shared>,
     background: Background,
     retention: Option<Retention>,
+    started: Instant,
+    pacer: Pacer,
     cut_at: Instant,
     chores_at: Instant,
     /// When the index was saved, and after how many cuts.
@@ -77,6 +79,8 @@ pub(super) fn run(
         shared,
         background: Background::new(),
         retention,
+        started: Instant::now(),
+        pacer: Pacer::default(),
         cut_at: Instant::now(),
         chores_at: Instant::now(),
         indexed: None,
@@ -156,7 +160,15 @@ impl Cutting {
         if !is_due && finished.files.is_empty() {
             return Ok(());
         }
+        // A bucket charges for each append, as for a database's.
+        let pacing = self.cutter.host.writer.store.remote.stream().transport().pacing.filter(|_| !is_closing);
+        let due_ms = pacing.map_or(0, |pacing| self.pacer.next_at_ms(pacing, true));
+        std::thread::sleep(Duration::from_millis(due_ms).saturating_sub(self.started.elapsed()));
+        let (began_ms, cuts_before) = (self.started.elapsed().as_millis() as u64, self.cutter.catalog.cuts);
         self.cutter.cut(finished.files)?;
+        if let Some(pacing) = pacing.filter(|_| self.cutter.catalog.cuts > cuts_before) {
+            self.pacer.record(pacing, began_ms);
+        }
         self.shared.barrier.has_cut.notify_all();
         drop(finished.leases);
         self.cutter.host.lease = self.cutter.host.writer.lease();

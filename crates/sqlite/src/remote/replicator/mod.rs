@@ -10,7 +10,7 @@ pub mod errors;
 mod idle;
 pub mod machine;
 pub(crate) mod nodes;
-mod pacer;
+pub(crate) mod pacer;
 mod perform;
 mod replication;
 pub(crate) mod report;

@@ -2,8 +2,9 @@
 
 use highwater_client::backend::Pacing;
 
+/// The appends of one stream. Times are monotonic.
 #[derive(Debug, Default)]
-pub(super) struct Pacer {
+pub struct Pacer {
     appended_at_ms: Option<u64>,
     /// When a whole burst may pass again.
     refilled_at_ms: u64,
@@ -18,6 +19,7 @@ impl Pacer {
         self.appended_at_ms.map_or(0, |at| at + pacing.background_ms)
     }
 
+    /// Counts an append.
     pub fn record(&mut self, pacing: Pacing, now_ms: u64) {
         self.appended_at_ms = Some(now_ms);
         // Large appends do not wait, and must not leave a debt to the small one that follows.

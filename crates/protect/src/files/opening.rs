@@ -38,6 +38,18 @@ impl Remembered {
         Record::of(&self.root).is_some_and(|record| record.url == url)
     }
 
+    /// For a start at a URL without files, so that no command takes them for protected.
+    pub fn forget(root: &Path, options: &Options) -> Result<()> {
+        let Some(Record { url, .. }) = Record::of(root).filter(|record| !record.url.is_empty()) else { return Ok(()) };
+        log!(
+            "warning: the other files of {} were protected at {url}. Add --files to protect them here",
+            root.display()
+        );
+        let mut folder = Folder::open(root, options.timeout)?;
+        folder.record.get_or_insert_default().url.clear();
+        folder.save(false)
+    }
+
     /// Whether it was no database then, and has not changed. One of a single byte must be watched, and does not count.
     pub fn is_plain_file(&self, path: &Path) -> bool {
         let stat = || stat_of(&path.symlink_metadata().ok()?).filter(|it| it.kind == Kind::File && it.stamp.bytes > 1);
@@ -162,9 +174,28 @@ impl Opening {
             }
         }
         if self.origin == Origin::Unknown {
-            Plan::new(Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?, self.origin, disk)?;
+            let survey = Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?;
+            let plan = Plan::new(survey, self.origin, disk)?;
+            if plan.only_restores() {
+                self.restore_ahead(plan)?;
+            }
         }
         Ok(successors)
+    }
+
+    /// A new machine downloads while the old one still serves, and fences nothing if it cannot.
+    fn restore_ahead(&mut self, plan: Plan) -> Result<()> {
+        let Replay { catalog, store, .. } = self.replay.as_ref().expect("the catalog was read");
+        // From here on, the directory is an earlier state of the stored one.
+        let mut folder = self.folder.locked();
+        folder.record = Some(Record { writers: Vec::new(), ..self.record(catalog, store) });
+        folder.save(false)?;
+        self.origin = Origin::Outdated;
+        let Reconciled { known, restored, .. } = plan.restore(&self.barrier.disk, store, catalog, &self.options)?;
+        self.reconciled.restored = restored;
+        let files = known.paths().iter().filter_map(|(name, it)| Some((name, it.stamp, catalog.entries.get(name)?)));
+        self.index = Index::of(files);
+        Ok(())
     }
 
     pub fn is_deleted(&self, file: &Path) -> bool {
@@ -239,7 +270,9 @@ impl Opening {
         }
         plan.set_aside(disk, &folder, catalog, &databases)?;
         drop(folder);
+        plan.warn_of_pending(disk, catalog);
         let mut reconciled = plan.restore(disk, store, catalog, &self.options)?;
+        reconciled.restored += self.reconciled.restored;
         // A crash has come between the first commit of a database and the removal of what had its name.
         let shadowed =
             catalog.entries.keys().filter(|name| name.ancestors().any(|it| it.belongs_to(|it| databases.contains(it))));

@@ -122,15 +122,21 @@ impl Plan {
                 _ => {}
             }
         }
-        let lost = catalog
-            .pending
-            .iter()
-            .filter(|name| !matches!(self.actions.get(name), Some(Action::Upload | Action::Keep)));
+        Ok(result)
+    }
+
+    /// Names the pending files that this machine cannot upload.
+    pub fn warn_of_pending(&self, disk: &Disk, catalog: &Catalog) {
+        let lost = catalog.pending.iter().filter(|name| self.actions.get(name) != Some(&Action::Upload));
         for name in lost.filter(|name| !self.survey.scan.unreadable.contains(name) && !disk.ignores(name)) {
-            let state = if catalog.entries.contains_key(name) { "has an earlier version" } else { "is missing" };
+            let state = if catalog.entries.contains_key(name) { "may be outdated or cut short" } else { "is missing" };
             log!("warning: {} {state}, because its upload had not ended", disk.path(name).display());
         }
-        Ok(result)
+    }
+
+    /// Whether files are missing, and the directory has nothing of its own.
+    pub fn only_restores(&self) -> bool {
+        self.with(Action::Restore).next().is_some() && self.with(Action::Upload).next().is_none()
     }
 }
 

@@ -111,6 +111,8 @@ impl DirectoryStart<'_> {
             let mut databases = start.databases();
             databases.retain(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
             opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect())?;
+        } else if is_listed {
+            Remembered::forget(&directory.root, &start.config.options)?;
         }
         Ok(stream)
     }

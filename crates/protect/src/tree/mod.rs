@@ -216,19 +216,22 @@ impl<F: Files> Tree<F> {
 
     /// Names each entry of the root once, until the limit. `db status` has the whole list.
     fn warn_of_plain_files(&mut self, uncovered: &BTreeMap<PathBuf, Uncovered>) {
-        if self.has_catalog || self.plain_warnings >= NAMES_MAX {
+        if self.plain_warnings >= NAMES_MAX {
             return;
         }
         // Most of those are about to become databases.
         let plain =
             uncovered.iter().filter(|(_, it)| !matches!(it, Uncovered::Empty | Uncovered::Incomplete) && !it.is_gap());
+        let plain = plain.filter(|(_, it)| !self.has_catalog || **it == Uncovered::LinkOutside);
         let entries = BTreeSet::from_iter(plain.map(|(path, _)| first_entry(self.relative(path))));
         let new = Vec::from_iter(entries.difference(&self.named).cloned());
         if !new.is_empty() {
-            log!(
-                "warning: only SQLite databases are replicated. Add --files, or back up the other files yourself: {}",
-                names(&new)
-            );
+            let text = if self.has_catalog {
+                "a symbolic link is stored, but not its target outside the directory"
+            } else {
+                "only SQLite databases are replicated. Add --files, or back up the other files yourself"
+            };
+            log!("warning: {text}: {}", names(&new));
             self.plain_warnings += 1;
             self.named.extend(new);
         }

@@ -11,7 +11,7 @@ pub use history::Writer;
 
 use crate::formats::batch::manifest::{Image, Manifest};
 use crate::formats::batch::{
-    BATCH_BYTES_MAX, Batch, Body, Boundary, Claim, ClaimNote, Commit, Header, Kind, MAGIC, Sink, Splitter,
+    BATCH_BYTES_MAX, Batch, Body, Boundary, Claim, ClaimNote, Commit, FILES_MAGIC, Header, Kind, MAGIC, Sink, Splitter,
     StreamReader, Until, encode_data_header,
 };
 use crate::formats::record;
@@ -130,6 +130,22 @@ impl Stored<'_> {
     /// # Errors
     /// A read fails, or `InvalidData`.
     pub fn describe(&self) -> io::Result<Description> {
+        self.describe_database().map_err(|error| {
+            let is_catalog = match self.manifest {
+                Some(manifest) => manifest.starts_with(&FILES_MAGIC),
+                None => {
+                    (self.read)(self.retained, FILES_MAGIC.len() as u64).is_ok_and(|it| it.starts_with(&FILES_MAGIC))
+                }
+            };
+            if is_catalog {
+                not_found("it holds the files of a protected directory, and is no database".to_owned())
+            } else {
+                error
+            }
+        })
+    }
+
+    fn describe_database(&self) -> io::Result<Description> {
         let manifest = self.decode_manifest()?;
         let point = |at: Boundary| (at.lsn, at.time);
         let latest = manifest.images.first();

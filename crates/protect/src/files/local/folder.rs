@@ -87,7 +87,7 @@ impl Status {
     #[must_use]
     pub fn of(root: &Path) -> Option<Self> {
         let folder = root.join(PRIVATE_FOLDER);
-        let Record { url, closed_ms, .. } = Record::of(root)?;
+        let Record { url, closed_ms, .. } = Record::of(root).filter(|record| !record.url.is_empty())?;
         let published = fs::read(folder.join(STATUS)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let starting = || Self { condition: Some("its start has not ended".to_owned()), ..Self::default() };
         let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
@@ -170,7 +170,7 @@ impl Folder {
 
     fn create(&self, path: &Path) -> io::Result<()> {
         match fs::DirBuilder::new().mode(0o700).create(path) {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists && !path.is_symlink() => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists && !path.is_symlink() => {}
             created => created?,
         }
         // Only root can. A program that copies its directory must be able to read this too.
@@ -224,6 +224,8 @@ impl Folder {
     }
 
     fn write_record(&mut self, is_current: bool) -> io::Result<()> {
+        // A restore may have given the directory another owner since.
+        self.create(&self.path)?;
         self.lock(Duration::from_secs(1))?;
         let record = self.record.get_or_insert_default();
         record.version = VERSION;

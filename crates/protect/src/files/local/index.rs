@@ -52,6 +52,11 @@ impl Index {
         bytes
     }
 
+    pub fn of<'a>(files: impl Iterator<Item = (&'a Name, Stamp, &'a Entry)>) -> Self {
+        let entries = files.map(|(name, stamp, entry)| (key(name, &stamp), value(entry))).collect();
+        Self { entries, trusted_until_ms: u64::MAX }
+    }
+
     /// A damaged index is an empty one.
     pub fn decode(bytes: &[u8], boot: &str) -> Self {
         let intact = bytes.split_last_chunk().filter(|(body, stored)| checksum(body) == **stored);

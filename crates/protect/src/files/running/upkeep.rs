@@ -2,7 +2,7 @@
 
 use super::host::OsHost;
 use super::shared::Shared;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::files::catalog::Change;
 use crate::files::cut::Cutter;
 use crate::files::format::Manifest;
@@ -13,7 +13,7 @@ use crate::files::store::writer::Writer;
 use crate::files::system::now_ms;
 use crate::names::stream_url;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::forget_access;
+use highwater_sqlite::capture::{Options, forget_access};
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
@@ -142,23 +142,29 @@ pub(super) fn expire_database(cutter: &mut Cutter<OsHost>) {
     let Some((name, _)) = deleted.find(|(name, deleted_ms)| **deleted_ms < cutoff_ms && !is_member(name)) else {
         return;
     };
-    let mut is_deleted = false;
     // A failure is tried again later.
-    host.members.while_unchanged(&mut || is_deleted = !is_member(name) && delete_stream(host, name).is_ok());
+    let is_deleted = delete_stream(host, name, &|| !is_member(name)).unwrap_or(false);
     if is_deleted {
         cutter.add_change(Change::ForgetDeletion(name.clone()));
     }
 }
 
-fn delete_stream(host: &OsHost, name: &Name) -> Result<()> {
+/// Returns `false` if the name is in use again.
+fn delete_stream(host: &OsHost, name: &Name, is_unused: &dyn Fn() -> bool) -> Result<bool> {
     let url = stream_url(&host.shared.url, &name.to_string());
-    let options = highwater_sqlite::capture::Options { timeout: Duration::ZERO, ..host.shared.options.clone() };
-    if let Some(stream) = Store::open(&url, &options)? {
+    let options = Options { timeout: Duration::ZERO, ..host.shared.options.clone() };
+    // Responses wait during the rest, so an outage must show before.
+    let stream = Store::open(&url, &options)?;
+    let delete = || {
         // Another machine may have created a database under that name.
-        if host.writer.is_taken_over()? {
-            return Err(Error::TakenOver);
+        if !is_unused() || host.writer.is_taken_over()? {
+            return Ok(false);
         }
-        stream.delete()?;
-    }
-    Ok(forget_access(&url, options)?)
+        stream.as_ref().map_or(Ok(()), Store::delete)?;
+        forget_access(&url, options.clone())?;
+        Ok(true)
+    };
+    let mut result = Ok(false);
+    host.members.while_unchanged(&mut || result = delete());
+    result
 }

@@ -27,3 +27,6 @@ pub const BATCH_BYTES_MAX: u64 = 4 << 20;
 
 #[cfg(test)]
 mod tests;
+
+/// Begins each append to a stream that has a database's content type, but holds a directory's files.
+pub(crate) const FILES_MAGIC: [u8; 8] = *b"HWFILES\0";

@@ -3,7 +3,7 @@
 //! It has a database's content type, so that servers fence it, and earlier releases refuse its directory.
 
 use super::context::{CaptureError, Options};
-use crate::formats::batch::CONTENT_TYPE;
+use crate::formats::batch::{CONTENT_TYPE, FILES_MAGIC};
 use crate::remote::replicator::connect::Remote;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use highwater_client::{Answer, Head, Stream};
@@ -21,7 +21,7 @@ pub struct CatalogStream {
 
 impl CatalogStream {
     /// The first bytes of each of its appends, and of its manifest.
-    pub const MAGIC: [u8; 8] = *b"HWFILES\0";
+    pub const MAGIC: [u8; 8] = FILES_MAGIC;
 
     /// It makes no request. Later ones are retried for the options' timeout.
     /// # Errors

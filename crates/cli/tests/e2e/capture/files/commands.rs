@@ -86,7 +86,7 @@ fn verify_move_and_delete_cover_the_files() {
 fn a_servers_backup_has_the_files() {
     let place = shop(Kind::Server);
     assert_eq!(place.run("db list URL --json").json()["databases"].as_array().unwrap().len(), 2);
-    place.run("db branch URL URL-branch").fails(1, &[]);
+    place.run("db branch URL URL-branch").fails(3, &["holds the files"]);
     place.run(&format!("backup {} backup", place.server_url)).ok();
     place.run("restore backup --database apps/app --to all/").ok();
     place.run("restore backup --database apps/app --into apps/app-2").ok();

@@ -96,6 +96,8 @@ fn lost_objects_are_reported_and_replaced() {
     place.run("db verify URL").fails(4, &["upload: its stored copy is damaged"]);
     place.run("db restore URL partial/").fails(6, &["upload"]);
     assert!(tree(&place.path("partial")).is_empty());
+    place.run("protect URL partial-start/ -- true").fails(1, &["cannot restore upload"]);
+    assert!(!place.path("partial-start/app.db").exists(), "it has claimed nothing");
     place.run("protect URL data/ -- true").ok();
     place.run("db verify data").ok();
 

@@ -2,13 +2,14 @@
 
 pub mod arguments;
 pub mod firehose;
+pub mod line_changes;
 pub mod list;
 pub mod take_over;
 
 use crate::exit::{self, Status};
 use anyhow::Result;
 use arguments::{KeyArguments, PointArguments};
-use highwater_node::offsite::{self, Backup, Bucket, Error, Kind, Point};
+use highwater_node::offsite::{self, Backup, Bucket, Error, Kind, LineChange, Point};
 use std::path::Path;
 
 pub use highwater_server::bucket::{failure, open, open_for_writing};
@@ -25,6 +26,8 @@ pub struct Selected {
     pub backup: Backup,
     /// The newest complete one up to it.
     pub last_complete: Option<Point>,
+    /// Those before it, unless the user named it.
+    pub line_changes: Vec<LineChange>,
 }
 
 fn is_bucket(backup: &Path) -> bool {
@@ -72,7 +75,11 @@ pub fn select(backup: &Path, arguments: &PointArguments, except_damaged: bool) -
     let precedes = |other: &Point| is_related(other) && other.time <= point.time && *other != point;
     let last_complete = points.iter().rfind(|other| other.kind == Kind::Complete && precedes(other)).copied();
     let backup = if except_damaged { Backup::salvage(&bucket, point) } else { Backup::open(&bucket, point) };
-    Ok(Some(Selected { bucket, point, backup: backup.map_err(failure)?, last_complete }))
+    let backup = backup.map_err(failure)?;
+    let is_named = arguments.point.is_some();
+    let line_changes =
+        if is_named { Vec::new() } else { line_changes::report(&bucket, &points, &point, &arguments.key) };
+    Ok(Some(Selected { bucket, point, backup, last_complete, line_changes }))
 }
 
 impl Selected {

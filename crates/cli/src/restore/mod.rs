@@ -18,7 +18,7 @@ use highwater_disk::{Disk, OsDisk, SystemRandom};
 use highwater_node::ColdOptions;
 use highwater_node::backup::{self, Findings, Outcome, RestoreError, RestoreOptions};
 use highwater_node::data_dir::rehearsal;
-use highwater_node::offsite::{Kind, Point};
+use highwater_node::offsite::Kind;
 use serde_json::json;
 use source::{Source, failure, list_losses};
 use std::path::Path;
@@ -32,7 +32,7 @@ pub fn run(arguments: &RestoreArguments) -> Result<()> {
         let advice = if exit::is(&error, Status::Later) { "; run the command again to continue" } else { "" };
         error.context(format!("{} was not restored{advice}", data.display()))
     })?;
-    print(&outcome, data, source.point(), arguments)?;
+    print(&outcome, data, &source, arguments)?;
     let admitted = source.incompleteness(&arguments.backup);
     let earlier = source
         .selected()
@@ -121,7 +121,9 @@ fn report_losses(outcome: &Outcome, admitted: Option<String>) -> Result<()> {
     if text.is_empty() { Ok(()) } else { Err(exit::with(Status::Partly, text)) }
 }
 
-fn print(outcome: &Outcome, data: &Path, point: Option<Point>, arguments: &RestoreArguments) -> Result<()> {
+fn print(outcome: &Outcome, data: &Path, source: &Source, arguments: &RestoreArguments) -> Result<()> {
+    let point = source.point();
+    let line_changes = source.selected().into_iter().flat_map(|selected| &selected.line_changes);
     let Outcome { contents, findings, resumed_bytes, .. } = outcome;
     let is_rehearsal = arguments.rehearsal || rehearsal::is_backup_id(&contents.cluster_id);
     if arguments.json {
@@ -134,6 +136,7 @@ fn print(outcome: &Outcome, data: &Path, point: Option<Point>, arguments: &Resto
             "bytes": contents.bytes(),
             "absent": contents.absent,
             "point": point.map(|point| point.id()),
+            "line_changes": Vec::from_iter(line_changes.map(offsite::line_changes::to_json)),
             "resumed_bytes": resumed_bytes,
             "lost": findings.losses,
             "omitted_forks": findings.omitted_forks,

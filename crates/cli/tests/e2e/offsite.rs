@@ -174,6 +174,48 @@ fn copy_with_a_new_address_uploads_nothing_and_a_moved_cluster_continues() {
     assert_eq!(kept, ["one ", "one two three"], "the last points before the move and the takeover");
 }
 
+/// Regression: while the original was stopped, a restore returned a complete copy's data without a word.
+#[test]
+fn restore_of_a_possible_copy_names_the_command_for_the_original() {
+    for cause in ["host", "addresses", "restore"] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let mut original = bucket.server(folder.path(), "100ms");
+        if cause == "addresses" {
+            cluster(&original, &["init", "--peer-address", &peer()]);
+        }
+        append_and_wait(&base(&original), "one ");
+        original.terminate();
+        original.restart();
+        append_and_wait(&base(&original), "two ");
+        original.terminate();
+        let restore = |name: &str| bucket.run(&["restore", "--data", text(&folder.path().join(name))], &[]);
+        assert_eq!(restore("before").json()["line_changes"], Value::Array(Vec::new()), "a restart is no change");
+
+        let mut copy = crate::operations::server(folder.path(), "copy");
+        copy.options.clone_from(&original.options);
+        copy_folder(&original.data, &copy.data);
+        let moved = (cause != "restore").then_some("--moved");
+        highwater(["mark-restored", "--data", text(&copy.data)].into_iter().chain(moved)).ok();
+        if cause == "addresses" {
+            highwater(["cluster", "set-address", "--data", text(&copy.data), "--peer-address", &peer()]).ok();
+        }
+        copy.restart();
+        append_and_wait(&base(&copy), "staging");
+        copy.terminate();
+
+        let restored = restore("after");
+        let warning = restored.stderr.clone();
+        assert_eq!(restored.json()["line_changes"][0]["cause"], cause, "{warning}");
+        let advice = warning.lines().find_map(|line| line.strip_prefix("  highwater ")).expect("a command");
+        let words = shlex::split(&advice.replace("NEW_DIRECTORY", text(&original.data))).expect("shell words");
+        fs::remove_dir_all(&original.data).expect("removed");
+        highwater(words.iter().map(String::as_str)).ok();
+        original.restart();
+        assert_eq!(notes(&original), "one two ", "{cause}");
+    }
+}
+
 #[test]
 fn mistakes_stop_a_start_and_an_outage_does_not() {
     let folder = folder();

@@ -115,6 +115,15 @@ impl Source for Live {
         heard.chain(own).collect()
     }
 
+    fn host(&self) -> Option<String> {
+        if self.handle.is_member() {
+            return None;
+        }
+        let data = &self.handle.shared.data;
+        let data = data.canonicalize().unwrap_or_else(|_| data.clone());
+        Some(format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), data.display()))
+    }
+
     fn position(&mut self, id: PartitionId) -> Result<Position, Unavailable> {
         if id == PartitionId::Pds
             && let Some(position) = self.stopped_pds_position()?

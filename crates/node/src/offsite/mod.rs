@@ -12,7 +12,9 @@ mod databases;
 mod download;
 mod drafts;
 mod error;
+mod hosts;
 mod line;
+mod line_changes;
 mod live;
 mod manifest;
 mod manual;
@@ -36,6 +38,7 @@ pub use bucket::Bucket;
 pub use error::Error;
 use highwater_objects::seal as cipher;
 pub use highwater_objects::seal::{Key, Sealer};
+pub use line_changes::{Cause, LineChange, line_changes};
 pub use manual::upload_backup;
 pub use packer::Sizes;
 pub use point::{Kind, Point, choose, lines_after};
@@ -56,5 +59,6 @@ pub fn fuzz(bytes: &[u8]) {
         drop(choose(&[point], None));
     }
     let names = String::from_utf8_lossy(bytes);
+    drop(hosts::changes(names.lines()));
     drop(choose(&point::parse_listing(names.lines().map(|name| (name.to_owned(), 0))), None));
 }

@@ -114,7 +114,7 @@ fn addresses_folder(run: &Run) -> String {
     format!("{}/addresses-{:05x}", history_name(run.history), run.line.0)
 }
 
-fn address_name(address: &str) -> String {
+pub(super) fn address_name(address: &str) -> String {
     format!("{:016x}", Digest::of(address.as_bytes()).0.first_chunk().copied().map_or(0, u64::from_be_bytes))
 }
 

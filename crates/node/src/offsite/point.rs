@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 /// How far the times of two nodes of a cluster may differ.
 const SKEW_MS: u64 = 2_000;
 /// No number in a name is larger, except the random ones. As a time, it is in the year 6429.
-const NUMBER_MAX: u64 = 1 << 47;
+pub(super) const NUMBER_MAX: u64 = 1 << 47;
 
 /// The rounds of one process in one term as the uploader, or those of them between two deletions of databases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

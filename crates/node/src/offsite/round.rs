@@ -4,6 +4,7 @@ use super::bucket::Bucket;
 use super::cipher::{Salt, draw_salt};
 use super::drafts;
 use super::error::Error;
+use super::hosts;
 use super::manifest::{Files, Manifest, PackId, Part, Range};
 use super::ownership::{self, Start};
 use super::packer::{Packer, Sizes};
@@ -211,6 +212,9 @@ impl Rounds {
         let addresses = source.peer_addresses();
         if self.is_manifest_lost || self.recorded.as_ref() != Some(&addresses) {
             ownership::record(&self.bucket, &self.run, &addresses)?;
+            if let Some(host) = source.host() {
+                hosts::record(&self.bucket, &self.run, &host)?;
+            }
             self.recorded = Some(addresses);
         }
         Ok(())

@@ -42,6 +42,11 @@ pub trait Source {
         BTreeSet::new()
     }
 
+    /// The host name and the data directory of a single server. `None` for a member of a cluster.
+    fn host(&self) -> Option<String> {
+        None
+    }
+
     /// A position that covers every write acknowledged before the call.
     /// # Errors
     /// The partition does not serve.

@@ -252,3 +252,52 @@ fn ended_line_is_live_again_after_its_next_point() {
         assert_eq!(chosen(count, at_ms).as_deref(), expected, "{count} names, at {at_ms:?}");
     }
 }
+
+fn changes_before(bucket: &Bucket, points: &[Point], at_ms: Option<u64>) -> Vec<(Cause, u64, u64)> {
+    let changes = line_changes(bucket, points, &choose(points, at_ms.map(Millis)).unwrap()).unwrap();
+    changes.iter().map(|change| (change.cause, change.last.number, change.at.0)).collect()
+}
+
+#[test]
+fn markers_match_their_golden_file() {
+    let bucket = empty_bucket();
+    let line = line::Line(0xabcde);
+    let runs = [run(0, 1_000), run(1, 20_000), Run { line, id: line.run_id(1), ..run(2, 40_000) }];
+    let points = runs.map(|run| point(run, run.after + 1, run.began_ms + 500));
+    hosts::record(&bucket, &runs[0], "one:/data").unwrap();
+    hosts::record(&bucket, &runs[1], "two:/data").unwrap();
+    hosts::record(&bucket, &runs[2], "two:/data").unwrap();
+    ownership::record(&bucket, &runs[2], &["three:4439".to_owned()].into()).unwrap();
+    let ends = [line::end_marker(&points[1], Millis(39_000)), line::takeover_marker(&points[1])];
+    bucket.put_markers(bucket::POINTS, points.iter().map(Point::name).chain(ends)).unwrap();
+    let mut written = Vec::new();
+    for folder in ["0-0000000000000000/addresses-abcde", "0-0000000000000000/hosts", "points"] {
+        written.extend(bucket.list(folder).unwrap().iter().map(|(name, _)| format!("{folder}/{name}")));
+    }
+    written.sort();
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/offsite-markers-1.txt");
+    if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden.exists() {
+        std::fs::write(&golden, written.join("\n") + "\n").unwrap();
+    }
+    assert_eq!(written, Vec::from_iter(std::fs::read_to_string(golden).unwrap().lines()));
+
+    let points = bucket.points().unwrap();
+    assert_eq!(choose(&points, None).unwrap().line(), "abcde");
+    assert_eq!(changes_before(&bucket, &points, None), [(Cause::Addresses, 2, 39_000), (Cause::Host, 1, 20_000)]);
+}
+
+#[test]
+fn rollbacks_and_restores_are_line_changes_and_restarts_are_not() {
+    let restarted = point(run(1, 20_000), 2, 21_000);
+    let points = [
+        point(run(0, 0), 1, 1_000),
+        restarted,
+        Point { kind: Kind::Kept, ..restarted },
+        point(run(2, 30_000), 3, 31_000),
+        point(Run { history: History { restores: 1, nonce: 1 }, ..run(0, 40_000) }, 1, 41_000),
+    ];
+    let changes = |at_ms| changes_before(&empty_bucket(), &points, Some(at_ms));
+    assert_eq!(changes(25_000), []);
+    assert_eq!(changes(35_000), [(Cause::Rollback, 2, 30_000)]);
+    assert_eq!(changes(45_000), [(Cause::Restore, 3, 40_000)]);
+}

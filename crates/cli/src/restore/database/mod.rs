@@ -110,6 +110,9 @@ impl Rebuild<'_> {
             replayed = self.replay(&found.temporary, RestoreMode::At(at)).0;
         }
         let commit = replayed.map_err(exit::of(StreamError::code))?;
+        if let Some(chosen) = found.source.point() {
+            offsite::line_changes::report(&bucket, &bucket.points().map_err(offsite::failure)?, &chosen, &point.key);
+        }
         let contents = self.describe(&found.temporary);
         Ok(Some(Rebuilt { source: found.source, commit, contents, as_of: Some(at), lacking: Vec::new() }))
     }

@@ -8,14 +8,18 @@ use crate::cluster::{replay, run_workload};
 use crate::invariants::{Checked, Invariant, hold};
 use crate::report::{Failure, Report};
 use highwater_base::Random as _;
-use highwater_node::offsite::{Error, Kind, choose};
+use highwater_node::offsite::{Error, Kind, choose, line_changes};
 use std::sync::Arc;
 
-/// Runs one seed, whose remainder selects what the original does after it is cloned. Odd seeds have three nodes.
+/// Runs one seed, whose remainder selects what the original does after it is cloned. The clusters of odd seeds have three nodes.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let run = |cluster: &mut Cluster, _: &mut NoClients| {
+        let case = seed / 2 % 5;
+        if case == 4 {
+            return single_server(cluster, seed.is_multiple_of(2));
+        }
         cluster.size = if seed.is_multiple_of(2) { 1 } else { 3 };
         shop::set_up(cluster)?;
         let mut original = Site::new(cluster, Arc::default(), None);
@@ -25,7 +29,7 @@ pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>
         let mut copy = Site::new(&mut cloned, Arc::clone(&original.store), None);
         copy.network = Some("staging");
         copy.clocks.skipped_ms = original.now();
-        match seed / 2 % 4 {
+        match case {
             0 => return moved(&mut original, &mut copy),
             1 => return both_write(&mut original, &mut copy),
             2 => original.write()?,
@@ -35,6 +39,38 @@ pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>
         older_copy(&mut original, &mut copy)
     };
     run_workload(seed, print, run, replay(seed, "offsite::default"))
+}
+
+/// A single server has no addresses, so its copy continues the backup.
+fn single_server(cluster: &mut Cluster, is_complete: bool) -> Checked {
+    cluster.size = 1;
+    shop::set_up(cluster)?;
+    let mut original = Site::new(cluster, Arc::default(), None);
+    original.host = Some("production");
+    original.pass_days(1)?;
+    let mut cloned = clone_volumes(original.cluster);
+    if !is_complete {
+        repeat_a_job(&mut original)?;
+        original.catch_up()?;
+    }
+    let mut copy = Site::new(&mut cloned, Arc::clone(&original.store), None);
+    copy.host = Some("staging");
+    copy.clocks.skipped_ms = original.now();
+    for _ in 0..2 {
+        copy.pass_days(2)?;
+        check_restore_names(&original)?;
+        restart(&mut copy)?;
+    }
+    original.cluster.trace.count("a single server was copied");
+    Ok(())
+}
+
+/// A restore that takes the copy's point names the original's last one, and no other.
+fn check_restore_names(original: &Site<'_>) -> Checked {
+    let points = original.points();
+    let changes = choose(&points, None).and_then(|chosen| line_changes(&original.view(), &points, &chosen));
+    let is_named = matches!(changes.as_deref(), Ok([change]) if change.last.id() == original.newest().id());
+    hold(Invariant::CopyStaysApart, is_named, || format!("a restore reports {changes:?}"))
 }
 
 fn clone_volumes(original: &mut Cluster) -> Cluster {
@@ -78,6 +114,7 @@ fn moved(original: &mut Site<'_>, copy: &mut Site<'_>) -> Checked {
         "the points before a move do not expire".to_owned()
     })?;
     check_last_is_kept(original)?;
+    check_restore_names(original)?;
     restart(original)?;
     original.catch_up()?;
     check_restore_asks(original)
@@ -91,6 +128,7 @@ fn check_restore_asks(site: &Site<'_>) -> Checked {
 /// The copy lacks nothing at its start. No restart of either lets a restore choose by itself.
 fn both_write<'a>(original: &mut Site<'a>, copy: &mut Site<'a>) -> Checked {
     copy.pass_days(1)?;
+    check_restore_names(original)?;
     // The original notices within a minute, without a write.
     original.clocks.skipped_ms += 60_000;
     let status = original.step()?;

@@ -35,6 +35,7 @@ pub(super) struct NodeSource<'a> {
     pub process: u64,
     pub clocks: Clocks,
     pub network: Option<&'static str>,
+    pub host: Option<&'static str>,
     /// The first invariant that broke during a call.
     pub checked: Checked,
 }
@@ -120,6 +121,10 @@ impl Source for NodeSource<'_> {
 
     fn peer_addresses(&self) -> BTreeSet<String> {
         self.cluster.up.keys().filter_map(|node| Some(format!("{}{node}", self.network?))).collect()
+    }
+
+    fn host(&self) -> Option<String> {
+        self.host.map(str::to_owned)
     }
 
     fn position(&mut self, id: PartitionId) -> Result<Position, Unavailable> {

@@ -1,0 +1,51 @@
+//! Warns that a restore point may have a copy's data, and says how to get the original's.
+
+use super::arguments::KeyArguments;
+use crate::output;
+use highwater_node::offsite::{Bucket, LineChange, Point, line_changes};
+use highwater_sqlite::capture::quoted;
+use serde_json::{Value, json};
+
+/// Older changes get one line each, without a command.
+const EXPLAINED_MAX: usize = 3;
+
+/// Prints and returns the changes before a point that the user did not name.
+pub fn report(bucket: &Bucket, points: &[Point], chosen: &Point, key: &KeyArguments) -> Vec<LineChange> {
+    let changes = line_changes(bucket, points, chosen).unwrap_or_else(|error| {
+        eprintln!("highwater: warning: cannot tell whether a copy wrote the restore point {}: {error}", chosen.id());
+        Vec::new()
+    });
+    let url = quoted(bucket.url());
+    let key_file = key.offsite_key_file.as_ref();
+    let key_flag = key_file.map_or(String::new(), |file| format!(" --offsite-key-file {}", quoted(file.display())));
+    if !changes.is_empty() {
+        eprintln!(
+            "highwater: warning: the line of writes changed before the restore point {}. If the server that wrote it is \
+             a copy, such as staging, restore the original's last point instead",
+            chosen.id()
+        );
+    }
+    for LineChange { last, at, cause, .. } in changes.iter().take(EXPLAINED_MAX) {
+        eprintln!(
+            "highwater: at {}, {}. To restore the line that ended at {}, run:\n  \
+             highwater restore {url}{key_flag} --point {} --data NEW_DIRECTORY",
+            output::time(at.0),
+            cause.description(),
+            output::time(last.time.0),
+            last.id()
+        );
+    }
+    for LineChange { last, at, cause, .. } in changes.iter().skip(EXPLAINED_MAX) {
+        eprintln!(
+            "highwater: it also changed at {} ({}), after --point {}",
+            output::time(at.0),
+            cause.name(),
+            last.id()
+        );
+    }
+    changes
+}
+
+pub fn to_json(change: &LineChange) -> Value {
+    json!({ "at_ms": change.at.0, "cause": change.cause.name(), "last_point": change.last.id() })
+}

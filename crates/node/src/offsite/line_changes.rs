@@ -1,0 +1,112 @@
+//! Finds where the points that lead to a restore point stop being those of one server.
+//!
+//! Until the original writes again, the bucket cannot tell a copy from a move, a rollback or a recovery. The operator can,
+//! so a restore names each change and the last point before it.
+
+use super::bucket::Bucket;
+use super::error::Error;
+use super::hosts::{self, Arrival};
+use super::line;
+use super::point::{Kind, Point};
+use highwater_base::Millis;
+use std::collections::BTreeMap;
+
+/// What continued the backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cause {
+    /// A cluster at other addresses, or one that took the backup over.
+    Addresses,
+    /// A single server with another host name or data directory.
+    Host,
+    /// An older or copied data directory.
+    Rollback,
+    /// A restored server.
+    Restore,
+}
+
+impl Cause {
+    /// Its name in JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Addresses => "addresses",
+            Self::Host => "host",
+            Self::Rollback => "rollback",
+            Self::Restore => "restore",
+        }
+    }
+
+    /// The same in words.
+    #[must_use]
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::Addresses => "a cluster continued the backup from other addresses, or took it over",
+            Self::Host => "a server continued the backup from another host or directory",
+            Self::Rollback => "a server continued the backup from an older or copied data directory",
+            Self::Restore => "a restored server continued the backup",
+        }
+    }
+}
+
+/// From here on, the points may be those of a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LineChange {
+    /// The last point before it.
+    pub last: Point,
+    /// When it happened. It is later than that if the first points after a rollback or a restore have expired.
+    pub at: Millis,
+    /// What happened.
+    pub cause: Cause,
+}
+
+/// The changes before the point `chosen`, newest first. `points` are all of the bucket.
+/// # Errors
+/// The bucket's.
+pub fn line_changes(bucket: &Bucket, points: &[Point], chosen: &Point) -> Result<Vec<LineChange>, Error> {
+    // The operator named the server of a manual backup.
+    if chosen.kind == Kind::Manual {
+        return Ok(Vec::new());
+    }
+    let markers = bucket.list(&hosts::folder(chosen.run.history))?;
+    Ok(find(points, &hosts::changes(markers.iter().map(|(name, _)| name.as_str())), chosen))
+}
+
+fn find(points: &[Point], arrivals: &[Arrival], chosen: &Point) -> Vec<LineChange> {
+    let history = chosen.run.history;
+    let heads = line::heads(points);
+    let next_run_at = |last: &Point| {
+        let follows = |next: &&Point| {
+            next.run.history.restores > last.run.history.restores
+                || (next.run.history == last.run.history && next.run.after >= last.number)
+        };
+        points.iter().filter(follows).map(|next| Millis(next.run.began_ms)).min().unwrap_or(chosen.time)
+    };
+    let change_after = |last: &Point| {
+        if last.run.history != history {
+            let is_live_head = heads.contains(last) && last.line_ended_at.is_none();
+            let is_earlier = last.run.history.restores < history.restores && last.kind != Kind::Manual;
+            return (is_live_head && is_earlier).then(|| (Cause::Restore, next_run_at(last)));
+        }
+        if last.number >= chosen.number {
+            return None;
+        }
+        let ends_line = |head: &Point| head.run == last.run && head.number == last.number;
+        if last.run.line != chosen.run.line && heads.iter().any(ends_line) {
+            return Some((Cause::Addresses, last.line_ended_at.unwrap_or_else(|| next_run_at(last))));
+        }
+        match arrivals.iter().rfind(|arrival| arrival.after == last.number) {
+            Some(arrival) => Some((Cause::Host, arrival.at)),
+            None => (last.kind == Kind::Kept).then(|| (Cause::Rollback, next_run_at(last))),
+        }
+    };
+    // A kept point is listed twice until its original expires.
+    let mut changes = BTreeMap::new();
+    for last in points {
+        if let Some((cause, at)) = change_after(last) {
+            changes.insert((last.run.history, last.number, last.run), LineChange { last: *last, at, cause });
+        }
+    }
+    changes.into_values().rev().collect()
+}

@@ -4,7 +4,18 @@
 //! led to the crawl request. After `FutureCursor` it keeps its cursor, and so fails again at each crawl request.
 
 use super::{BUSY_MS, Crawl, Local, Report, SETTLE_MS};
+use crate::state::State;
+use crate::values::{SINGLE_USE, ServerValue};
 use thiserror::Error;
+
+/// A restore deletes the value, and is the remedy: it announces every account above the relay's cursor.
+fn ahead_name(url: &str) -> String {
+    format!("{SINGLE_USE}relay.{url}")
+}
+
+fn stored_ahead(state: &State, url: &str) -> Option<u64> {
+    std::str::from_utf8(state.values.get(&ahead_name(url), state.newest)?).ok()?.parse().ok()
+}
 
 /// Why a relay misses this server's events. The text follows the relay's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -46,7 +57,7 @@ pub struct Health {
     fault: Option<Fault>,
     cursor: Option<u64>,
     /// Its highest cursor that was above the sequence. No report clears it, because reading later events does not
-    /// bring back the skipped ones. The remedy announces every account at a startup, which has a new `Health`.
+    /// bring back the skipped ones.
     ahead_at: Option<u64>,
     /// Whether it had no cursor when it first responded, and has not been told of the accounts since.
     is_new: Option<bool>,
@@ -59,6 +70,20 @@ pub struct Health {
 }
 
 impl Health {
+    /// What a startup or a new leader knows of the relay at `url`.
+    #[must_use]
+    pub fn load(state: &State, url: &str) -> Self {
+        let ahead_at = stored_ahead(state, url);
+        Self { ahead_at, fault: ahead_at.map(Fault::Ahead), ..Self::default() }
+    }
+
+    /// What must still be stored for [`Self::load`]. Once the sequence has passed a cursor, no check finds it ahead.
+    #[must_use]
+    pub fn unstored(&self, state: &State, url: &str) -> Option<ServerValue> {
+        let cursor = self.ahead_at.filter(|cursor| Some(*cursor) > stored_ahead(state, url))?;
+        Some(ServerValue { name: ahead_name(url), bytes: cursor.to_string().into(), expires: None })
+    }
+
     /// The fault as of the last check.
     #[must_use]
     pub fn fault(&self) -> Option<Fault> {

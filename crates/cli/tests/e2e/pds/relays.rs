@@ -305,6 +305,29 @@ fn relay_that_is_ahead_reads_after_the_advised_commands() {
     status(&server).ok();
 }
 
+/// Regression: a restart cleared the problem once the sequence had passed the relay's cursor.
+#[test]
+fn skipped_events_stay_a_problem_until_the_remedy() {
+    let (folder, relay) = (folder(), Relay::start());
+    relay.respond_with(200, r#"{"status":"idle","seq":2}"#);
+    let mut server = start_with_relay(folder.path(), &relay, true);
+    server.restart();
+    wait_for("the problem", || relay_problem(&server));
+    let account = create(&server, &[]);
+    relay.respond_with(200, r#"{"status":"active","seq":3}"#);
+    server.kill();
+    for _ in 0..2 {
+        server.restart();
+        wait_for("a check", || operate(&server, &["status"])["relays"][0]["seq"].as_u64());
+        assert!(relay_problem(&server).is_some_and(|advice| advice.contains("--min-seq 2`")));
+        server.terminate();
+    }
+    highwater(["pds", "mark-restored", "--min-seq", "2", "--data", text(&server.data)]).ok();
+    server.restart();
+    read_until(&mut subscribe(&server, "?cursor=3"), &account.did);
+    assert_eq!(relay_problem(&server), None);
+}
+
 #[test]
 fn ban_is_a_problem_until_it_is_lifted() {
     let (folder, relay) = (folder(), Relay::start());

@@ -86,7 +86,12 @@ impl Relays {
             host.state(|state| Monitor::new(state.sequence.ceiling(), settings.check_on_boot, state.poke_pending));
         let relay = |url: &String| Relay {
             url: url.clone(),
-            state: RelayState { monitor: monitor.clone(), ..RelayState::default() }.into(),
+            state: RelayState {
+                monitor: monitor.clone(),
+                health: host.state(|state| Health::load(state, url)),
+                ..RelayState::default()
+            }
+            .into(),
         };
         let options = Options { token: TokenSource::none(), patience: RELAY_TIMEOUT, ..Options::from_environment() };
         Self {
@@ -184,6 +189,10 @@ impl Relays {
         };
         let afterwards = self.local(local.subscribed);
         let newest = self.host.state(|state| state.sequence.durable);
+        // Stored before it shows, so that no restart clears a reported problem. The status does not wait for the write.
+        let mut health = relay.lock_state().health.clone();
+        health.checked(afterwards, newest, check);
+        self.store_health(&relay.url, &health);
         let mut state = relay.lock_state();
         state.health.checked(afterwards, newest, check);
         match &report {
@@ -205,6 +214,13 @@ impl Relays {
             state.outcome.take_if(|last| last.outcome != "asked");
         }
         crawl
+    }
+
+    fn store_health(&self, relay: &str, health: &Health) {
+        let Some(value) = self.host.state(|state| health.unstored(state, relay)) else { return };
+        if let Err(error) = self.host.store_values(vec![value]) {
+            tracing::warn!(event = "relay_inactive", relay, %error, "cannot record that the relay is ahead; retrying at its next check");
+        }
     }
 
     fn log_changes(&self, relay: &str, before: &Report, report: &Report) {

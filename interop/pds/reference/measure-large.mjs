@@ -57,6 +57,8 @@ async function coldReads(count) {
   for (const [name, request] of [["a like", () => create(count + 1)], ...reads]) {
     await world.server.end()
     await world.server.restart()
+    // The start goes on to load the system's CA certificates, which are larger than what a request reads.
+    for (let before = 0; counter(world, "io", "rchar") > before + 1_000; await sleep(1_000)) before = counter(world, "io", "rchar")
     await measure(`${name} after a restart`, request)
   }
   await world.server.finish()

@@ -132,7 +132,7 @@ impl Index {
 
     fn get_from_file(&mut self, short: u64) -> io::Result<Option<u64>> {
         let Some(file) = &self.file else { return Ok(None) };
-        let number = file.page_of(Table::Blocks, short);
+        let number = file.page_of(Table::Blocks, short)?;
         let page = self.pages.entry(number).or_default();
         if page.is_empty() {
             *page = file.read(Table::Blocks, number..number + 1)?;
@@ -166,7 +166,7 @@ impl Index {
         let mut commits = Vec::new();
         let mut is_file_exhausted = true;
         if let Some(file) = &self.file {
-            let page = file.page_of(Table::Commits, rev.bits());
+            let page = file.page_of(Table::Commits, rev.bits())?;
             commits = file.read(Table::Commits, page..page + 2)?;
             is_file_exhausted = page + 2 >= file.pages(Table::Commits);
         }

@@ -1,7 +1,7 @@
 //! The file that holds an account's indexes as of one commit. See `docs/formats/pds-directory.md`.
 //!
 //! It is a cache of the account's blocks, local to one node. Its tables are sorted pairs of integers in checksummed
-//! pages, so a lookup reads one page.
+//! pages, so a lookup reads one page, and the small *directory* that has the first keys of that page and its neighbors.
 
 use crate::error::ReadError;
 use crate::layout::{decode_framed, encode_framed};
@@ -14,18 +14,22 @@ use highwater_repo::mst::TreeError;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 const MAGIC: [u8; 8] = *b"HWPDSIDX";
-const VERSION: u16 = 1;
+const VERSION: u16 = 2;
 const LENGTH_BYTES: usize = 4;
-/// Enough for the pages of 500 million entries. A corrupt length cannot cause a larger allocation.
-const HEADER_BYTES_MAX: usize = 16 << 20;
+/// Enough for a billion entries. A corrupt length cannot cause a larger allocation.
+const HEADER_BYTES_MAX: usize = 1 << 20;
 const CHECKSUM_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 16;
-/// About one disk page. Smaller pages would enlarge the header, which every cold request reads.
+/// About one disk page.
 const PAGE_ENTRIES: usize = 256;
 pub(crate) const PAGE_BYTES: usize = CHECKSUM_BYTES + PAGE_ENTRIES * ENTRY_BYTES;
+const KEY_BYTES: usize = 8;
+/// Every cold request reads the header, which has one key for each directory.
+const DIRECTORY_PAGES: usize = 32;
+const DIRECTORY_BYTES: usize = CHECKSUM_BYTES + DIRECTORY_PAGES * KEY_BYTES;
 
 /// Why a query of the indexes failed.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +79,28 @@ struct Pages {
     /// The file position of the first page.
     position: u64,
     entries: u64,
-    first_keys: Vec<u64>,
+    directories: Vec<Directory>,
+}
+
+#[derive(Debug)]
+struct Directory {
+    first_key: u64,
+    /// The first key of each of its pages, once they are read.
+    keys: OnceLock<Vec<u64>>,
+}
+
+impl Pages {
+    fn count(&self) -> usize {
+        (self.entries as usize).div_ceil(PAGE_ENTRIES)
+    }
+
+    fn directories_position(&self) -> u64 {
+        self.position + self.entries * ENTRY_BYTES as u64 + (self.count() * CHECKSUM_BYTES) as u64
+    }
+
+    fn end(&self) -> u64 {
+        self.directories_position() + (self.count() * KEY_BYTES + self.directories.len() * CHECKSUM_BYTES) as u64
+    }
 }
 
 /// An index file whose header is loaded. It keeps no descriptor open, because thousands may be loaded.
@@ -114,7 +139,7 @@ pub(crate) fn encode(coverage: &Coverage, tables: [Vec<Entry>; TABLES]) -> Vec<u
         out.raw(&coverage.commit.to_bytes()).raw(&coverage.root.to_bytes()).u64(coverage.records);
         for table in &tables {
             out.u64(table.len() as u64);
-            for (key, _) in table.iter().step_by(PAGE_ENTRIES) {
+            for (key, _) in table.iter().step_by(PAGE_ENTRIES * DIRECTORY_PAGES) {
                 out.u64(*key);
             }
         }
@@ -126,6 +151,13 @@ pub(crate) fn encode(coverage: &Coverage, tables: [Vec<Entry>; TABLES]) -> Vec<u
             for (key, value) in page {
                 file.extend_from_slice(&key.to_le_bytes());
                 file.extend_from_slice(&value.to_le_bytes());
+            }
+            file.extend(page_checksum(header_checksum(&header), position as u64, &file[position..]));
+        }
+        for covered in table.chunks(PAGE_ENTRIES * DIRECTORY_PAGES) {
+            let position = file.len();
+            for (key, _) in covered.iter().step_by(PAGE_ENTRIES) {
+                file.extend_from_slice(&key.to_le_bytes());
             }
             file.extend(page_checksum(header_checksum(&header), position as u64, &file[position..]));
         }
@@ -147,10 +179,12 @@ fn decode_header(header: &Bytes) -> Result<(Coverage, [Pages; TABLES]), DecodeEr
     let mut position = (LENGTH_BYTES + header.len()) as u64;
     for table in &mut tables {
         let entries = input.u64()?;
-        let pages = entries.div_ceil(PAGE_ENTRIES as u64);
-        let first_keys = (0..pages).map(|_| input.u64()).collect::<Result<_, _>>()?;
-        *table = Pages { position, entries, first_keys };
-        position += entries * ENTRY_BYTES as u64 + pages * CHECKSUM_BYTES as u64;
+        let mut directories = Vec::new();
+        for _ in 0..entries.div_ceil((PAGE_ENTRIES * DIRECTORY_PAGES) as u64) {
+            directories.push(Directory { first_key: input.u64()?, keys: OnceLock::new() });
+        }
+        *table = Pages { position, entries, directories };
+        position = table.end();
     }
     input.finish()?;
     Ok((coverage, tables))
@@ -183,12 +217,36 @@ impl IndexFile {
     }
 
     pub fn pages(&self, table: Table) -> usize {
-        self.tables[table as usize].first_keys.len()
+        self.tables[table as usize].count()
     }
 
     /// The page of the last entry at or below `key`, or else the first page.
-    pub fn page_of(&self, table: Table, key: u64) -> usize {
-        self.tables[table as usize].first_keys.partition_point(|first| *first <= key).saturating_sub(1)
+    pub fn page_of(&self, table: Table, key: u64) -> io::Result<usize> {
+        let table = &self.tables[table as usize];
+        let number = table.directories.partition_point(|directory| directory.first_key <= key).saturating_sub(1);
+        let Some(directory) = table.directories.get(number) else { return Ok(0) };
+        let keys = if let Some(keys) = directory.keys.get() {
+            keys
+        } else {
+            let keys = self.read_directory(table, number)?;
+            directory.keys.get_or_init(|| keys)
+        };
+        Ok(number * DIRECTORY_PAGES + keys.partition_point(|first| *first <= key).saturating_sub(1))
+    }
+
+    fn read_directory(&self, table: &Pages, number: usize) -> io::Result<Vec<u64>> {
+        let position = table.directories_position() + (number * DIRECTORY_BYTES) as u64;
+        let mut bytes = vec![0; DIRECTORY_BYTES.min((table.end() - position) as usize)];
+        self.disk.open(&self.path, OpenMode::Read)?.read_exact_at(&mut bytes, position)?;
+        Ok(self.verify(&bytes, position)?.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect())
+    }
+
+    /// A page or a directory without its checksum.
+    fn verify<'a>(&self, bytes: &'a [u8], position: u64) -> io::Result<&'a [u8]> {
+        match bytes.split_last_chunk::<CHECKSUM_BYTES>() {
+            Some((body, checksum)) if *checksum == page_checksum(self.header_checksum, position, body) => Ok(body),
+            _ => Err(invalid(DecodeError::Invalid("page checksum"))),
+        }
     }
 
     /// The entries of these pages, as far as they exist.
@@ -197,16 +255,12 @@ impl IndexFile {
         let file = self.disk.open(&self.path, OpenMode::Read)?;
         let mut entries = Vec::new();
         let mut buffer = [0; PAGE_BYTES];
-        for number in pages.start..pages.end.min(table.first_keys.len()) {
+        for number in pages.start..pages.end.min(table.count()) {
             let position = table.position + (number * PAGE_BYTES) as u64;
             let length = PAGE_ENTRIES.min(table.entries as usize - number * PAGE_ENTRIES) * ENTRY_BYTES;
             let page = &mut buffer[..length + CHECKSUM_BYTES];
             file.read_exact_at(page, position)?;
-            let (body, checksum) = page.split_at(length);
-            if checksum != page_checksum(self.header_checksum, position, body) {
-                return Err(invalid(DecodeError::Invalid("page checksum")));
-            }
-            let pairs = body.as_chunks::<8>().0.as_chunks::<2>().0;
+            let pairs = self.verify(page, position)?.as_chunks::<8>().0.as_chunks::<2>().0;
             entries.extend(pairs.iter().map(|[key, value]| (u64::from_le_bytes(*key), u64::from_le_bytes(*value))));
         }
         Ok(entries)
@@ -218,14 +272,14 @@ impl IndexFile {
 
     /// The values of a key.
     pub fn get(&self, table: Table, key: u64) -> io::Result<Vec<u64>> {
-        let first = key.checked_sub(1).map_or(0, |below| self.page_of(table, below));
-        let entries = self.read(table, first..self.page_of(table, key) + 1)?;
+        let first = key.checked_sub(1).map_or(Ok(0), |below| self.page_of(table, below))?;
+        let entries = self.read(table, first..self.page_of(table, key)? + 1)?;
         Ok(entries.into_iter().filter(|(found, _)| *found == key).map(|(_, value)| value).collect())
     }
 
     /// Approximate memory use.
     pub fn bytes(&self) -> u64 {
-        self.tables.iter().map(|table| table.first_keys.capacity() as u64 * 8).sum()
+        self.tables.iter().map(|table| (table.count() * KEY_BYTES) as u64).sum()
     }
 }
 
@@ -234,7 +288,7 @@ mod tests {
     use super::*;
     use highwater_repo::Codec;
 
-    const GOLDEN: &[u8] = include_bytes!("../golden/index-1.bin");
+    const GOLDEN: &[u8] = include_bytes!("../golden/index-2.bin");
 
     fn open(bytes: &[u8]) -> io::Result<IndexFile> {
         let disk: Arc<dyn Disk> = Arc::new(highwater_disk::SimDisk::new(1));
@@ -256,12 +310,36 @@ mod tests {
     }
 
     #[test]
+    fn version_1_is_refused_and_so_rebuilt() {
+        assert!(open(include_bytes!("../golden/index-1.bin")).is_err());
+    }
+
+    #[test]
+    fn keys_are_found_across_directories_behind_a_small_header() {
+        let covered = (PAGE_ENTRIES * DIRECTORY_PAGES) as u64;
+        for count in [2 * covered, 2 * covered + 1, 3 * covered + 700] {
+            let entries = Vec::from_iter((0..count).map(|n| (n / 3, n)));
+            let bytes = encode(&open(GOLDEN).unwrap().coverage, [entries.clone(), vec![], vec![], entries]);
+            assert!(u32::from_le_bytes(*bytes.first_chunk().unwrap()) < 256);
+            let file = open(&bytes).unwrap();
+            for key in (0..count + 300).step_by(PAGE_ENTRIES / 2).map(|n| n / 3) {
+                assert_eq!(file.get(Table::Backlinks, key).unwrap(), Vec::from_iter(3 * key..count.min(3 * key + 3)));
+            }
+        }
+    }
+
+    #[test]
     fn any_changed_byte_is_detected() {
         for at in 0..GOLDEN.len() {
             let mut bytes = GOLDEN.to_vec();
             bytes[at] ^= 2;
             let tables = [Table::Blocks, Table::References, Table::Backlinks];
-            assert!(!open(&bytes).is_ok_and(|file| tables.iter().all(|table| file.read_all(*table).is_ok())), "{at}");
+            assert!(
+                !open(&bytes).is_ok_and(|file| tables
+                    .iter()
+                    .all(|table| file.read_all(*table).is_ok() && file.page_of(*table, 0).is_ok())),
+                "{at}"
+            );
         }
     }
 }

@@ -445,18 +445,18 @@ impl Settle {
 pub(crate) const RETAKE_PREFIX: &str = "retake/";
 
 impl Receive {
-    /// The ID of its message, if it is a retake.
-    pub(crate) fn retaken_id(&self) -> Option<u64> {
+    /// The ID of its message and the old token, if it is a retake.
+    pub(crate) fn retaken(&self) -> Option<(u64, &str)> {
         if self.max > 0 {
             return None;
         }
-        let (id, _) = self.receive_id.as_ref()?.strip_prefix(RETAKE_PREFIX)?.split_once('/')?;
-        id.parse().ok()
+        let (id, token) = self.receive_id.as_ref()?.strip_prefix(RETAKE_PREFIX)?.split_once('/')?;
+        Some((id.parse().ok()?, token))
     }
 
     fn check(&self) -> Result<(), Error> {
         let shortest_lease = if self.sqs { 0 } else { 1 };
-        if self.retaken_id().is_none() {
+        if self.retaken().is_none() {
             check_range("max", self.max as u64, 1..=BATCH_MAX as u64)?;
         }
         check_range("waitSeconds", self.wait_seconds, 0..=WAIT_SECONDS_MAX)?;

@@ -122,6 +122,8 @@ pub struct Machine {
     effects: Vec<Effect>,
 
     // Every replica keeps these for itself.
+    /// See [`Self::revision`].
+    revision: u64,
     interner: Interner,
     garbage: Garbage,
     visits: upkeep::Visits,
@@ -157,6 +159,18 @@ impl Machine {
         self.queues.values().map(|queue| queue.stored.bytes).sum()
     }
 
+    /// Changes whenever this replica's queues or their counts may have, so that a caller can keep what it derived from
+    /// them. Heartbeats and empty receives leave it as it is.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Follows the log time, so that a machine which is loaded in place of this one does not count from 0 again.
+    fn revise(&mut self) {
+        self.revision = self.now.max(self.revision + 1);
+    }
+
     /// The tasks: those that run, and the latest that ended.
     pub fn tasks(&self) -> impl Iterator<Item = &Task> {
         self.meta.tasks.values()
@@ -188,6 +202,7 @@ impl Machine {
             queue.delivery.has_stale_leases = !queue.delivery.leases.is_empty();
             self.visits.touch(*number);
         }
+        self.revise();
         self.forget_all_deliveries();
         self.allow_retakes_from(monotonic);
         self.tick();
@@ -198,6 +213,7 @@ impl Machine {
     pub fn allow_retakes_from(&mut self, monotonic: u64) {
         for queue in self.queues.values_mut() {
             let period_ms = crate::retake::seconds(&queue.stored.tags) * 1_000;
+            queue.retaken.clear();
             queue.retakes_until =
                 (period_ms > 0 && queue.stored.messages > queue.dead).then_some(monotonic + period_ms);
         }
@@ -357,6 +373,7 @@ impl Machine {
     /// Borrows a queue to change its stored state: marks it for the next checkpoint, and wakes its receivers.
     fn edit(&mut self, queue: u64) -> &mut Queue {
         self.changed.insert(queue, queue);
+        self.revise();
         self.woken.insert(queue);
         self.volatile(queue).0
     }

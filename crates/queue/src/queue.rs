@@ -150,6 +150,8 @@ pub(crate) struct Queue {
     pub is_throttled: bool,
     /// The monotonic time until which workers can retake their messages. Nothing is delivered or expires meanwhile.
     pub retakes_until: Option<u64>,
+    /// The latest delivery for which each message was retaken in that period.
+    pub retaken: BTreeMap<u64, crate::retake::Claim>,
     /// The log time and the size of the last send, if a limit rejected it.
     pub rejected_send: Option<(u64, u64)>,
 }

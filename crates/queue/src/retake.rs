@@ -28,11 +28,43 @@ pub fn set_seconds(seconds: u64) -> Result<Request, Error> {
     Ok(Request::Manage(Manage::Tag([(TAG.to_owned(), (seconds > 0).then(|| seconds.to_string()))].into())))
 }
 
+/// What a token says of its delivery. A later primary cannot verify it. Later deliveries compare greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Claim {
+    epoch: u64,
+    delivery: u64,
+    pub attempt: u64,
+}
+
+/// The most that [`with_claim`] returns. A receive ID has room for it.
+const TOKEN_BYTES_MAX: usize = 100;
+
+impl Claim {
+    pub fn of(token: &str) -> Option<Self> {
+        let number = |text| u64::from_str_radix(text, 16).ok();
+        let (signed, rest) = token.split_once('.')?;
+        let (epoch, attempt) = rest.split_once('.')?;
+        Some(Self { epoch: number(epoch)?, delivery: number(signed.split('-').nth(1)?)?, attempt: number(attempt)? })
+    }
+}
+
+/// A signed token as a queue with retakes issues it.
+pub(crate) fn with_claim(signed: &str, epoch: u64, attempt: u64) -> String {
+    format!("{signed}.{epoch:x}.{attempt:x}")
+}
+
+pub(crate) fn without_claim(token: &str) -> &str {
+    token.split_once('.').map_or(token, |(signed, _)| signed)
+}
+
 /// The request for a new lease on a message. It returns that message or none, and can be repeated with the same `old_lease`.
 ///
 /// A spool that has lost writes gives their IDs out again, so the caller must check that it got the same message.
 #[must_use]
 pub fn request(id: u64, old_lease: &str, lease_seconds: Option<u64>) -> Request {
-    let receive_id = Some(format!("{RETAKE_PREFIX}{id}/{}", blake3::hash(old_lease.as_bytes())));
+    // Any other text is no token, and gets no message.
+    let is_token = |text: &&str| text.len() <= TOKEN_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let token = Some(old_lease.trim()).filter(is_token).unwrap_or_default();
+    let receive_id = Some(format!("{RETAKE_PREFIX}{id}/{token}"));
     Request::Receive(Receive { max: 0, lease_seconds, receive_id, ..Receive::default() })
 }

@@ -16,8 +16,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The first sample comes sooner, so that a new server has something to show.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_MAX: usize = 360;
-/// More queues than this are described again only after a write to a spool. One with messages logs a heartbeat each minute,
-/// so a lease or the end of a delay shows at most that late.
+/// More queues than this are described again only after a change of this node's copies. Only a primary's copy has leases,
+/// so other nodes show those with the next write.
 const ALWAYS_DESCRIBED_MAX: usize = 500;
 
 /// Rates are per second since the previous sample.
@@ -36,7 +36,7 @@ pub(crate) struct Sample {
     queues: Option<QueueSample>,
 }
 
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Copy, Default, Serialize)]
 struct QueueSample {
     sent: f64,
     acked: f64,
@@ -84,8 +84,10 @@ struct Reading {
     status: Status,
     /// By spool and name.
     queues: Arc<BTreeMap<u32, BTreeMap<String, Description>>>,
-    /// The last applied entry of each spool copy on this node.
-    spools_applied: Vec<u64>,
+    /// See [`Handle::spool_revisions`].
+    revisions: BTreeMap<u32, (u64, bool)>,
+    /// The messages in those queues, without rates.
+    depths: QueueSample,
     has_all_spools: bool,
 }
 
@@ -94,29 +96,28 @@ impl Reading {
     async fn take(context: &Context<Handle>, before: Option<&Self>) -> Option<Self> {
         let node = context.service.clone();
         let spools = node.active_spools().await.ok()?;
-        let spools_applied = Vec::from_iter(node.spool_copies().await.ok()?.iter().map(|copy| copy.applied));
+        let revisions = node.spool_revisions().await.ok()?;
         let is_reusable = |before: &&Self| {
-            let is_unchanged = spools_applied.len() == spools.len() && spools_applied == before.spools_applied;
+            let is_unchanged = revisions.len() == spools.len() && revisions == before.revisions;
             let is_served = before.has_all_spools && spools.values().all(|spool| spool.primary.is_some());
             is_unchanged && is_served && before.queues.values().map(BTreeMap::len).sum::<usize>() > ALWAYS_DESCRIBED_MAX
         };
-        let queues = match before.filter(is_reusable) {
-            Some(before) => Arc::clone(&before.queues),
-            None => Arc::new(node.describe_queues(spools.keys().copied().collect()).await),
+        let (queues, depths) = if let Some(before) = before.filter(is_reusable) {
+            (Arc::clone(&before.queues), before.depths)
+        } else {
+            let queues = node.describe_queues(spools.keys().copied().collect()).await;
+            let depths = Self::count_messages(&queues);
+            (Arc::new(queues), depths)
         };
         let status = spawn_blocking(move || node.status()).await.ok()?;
         let (responses, server_errors) = context.counts.totals();
         let has_all_spools = queues.len() == spools.len();
-        Some(Self { at: Instant::now(), responses, server_errors, status, queues, spools_applied, has_all_spools })
+        Some(Self { at: Instant::now(), responses, server_errors, status, queues, revisions, depths, has_all_spools })
     }
 
     fn since(&self, before: &Self, at_ms: u64) -> Sample {
         let seconds = (self.at - before.at).as_secs_f64();
         let rate = |count: u64| (count as f64 / seconds * 100.0).round() / 100.0;
-        let (targets, others) = self.split_dead_letter_queues();
-        let total = |of: fn(&Description) -> u64| others.iter().copied().map(of).sum::<u64>();
-        let dead_letters: u64 =
-            targets.iter().map(|queue| queue.ready + queue.leased + queue.delayed + queue.dead).sum();
         let writes = self.status.groups.iter().filter_map(|group| {
             let earlier = before.status.groups.iter().find(|other| other.id == group.id)?;
             // A group that is starting has not counted its log yet.
@@ -132,28 +133,28 @@ impl Reading {
             queues: self.has_all_spools.then(|| QueueSample {
                 sent: rate(self.growth(before, |queue| queue.sent)),
                 acked: rate(self.growth(before, |queue| queue.acked)),
-                ready: total(|queue| queue.ready),
-                leased: total(|queue| queue.leased),
-                delayed: total(|queue| queue.delayed),
-                dead: total(|queue| queue.dead) + dead_letters,
+                ..self.depths
             }),
         }
     }
 
-    /// The dead-letter queues, whose messages have all failed, and the others. A queue and its target share a spool.
-    fn split_dead_letter_queues(&self) -> (Vec<&Description>, Vec<&Description>) {
-        let (mut targets, mut others) = (Vec::new(), Vec::new());
-        for queues in self.queues.values() {
-            let names = BTreeSet::from_iter(queues.values().filter_map(|queue| queue.settings.dead_letter.as_ref()));
+    /// All messages of a dead-letter queue count as dead. A queue and its target share a spool.
+    fn count_messages(spools: &BTreeMap<u32, BTreeMap<String, Description>>) -> QueueSample {
+        let mut depths = QueueSample::default();
+        for queues in spools.values() {
+            let targets = BTreeSet::from_iter(queues.values().filter_map(|queue| queue.settings.dead_letter.as_ref()));
             for (name, queue) in queues {
-                if names.contains(name) {
-                    targets.push(queue);
+                depths.dead += queue.dead;
+                if targets.contains(name) {
+                    depths.dead += queue.ready + queue.leased + queue.delayed;
                 } else {
-                    others.push(queue);
+                    depths.ready += queue.ready;
+                    depths.leased += queue.leased;
+                    depths.delayed += queue.delayed;
                 }
             }
         }
-        (targets, others)
+        depths
     }
 
     /// How much a counter grew over the queues that are in both readings. Any other queue would add its lifetime total

@@ -29,7 +29,7 @@ const STATUS_WAIT: Duration = Duration::from_secs(3);
 const METRICS_WAIT: Duration = Duration::from_millis(500);
 
 const SERVICES_INTERVAL: Duration = Duration::from_secs(5);
-/// Thousands of queues are examined less often, or that would be most of an idle server's work.
+/// Thousands of queues with problems are examined less often, or that would be most of an idle server's work.
 const INTERVAL_PER_QUEUE: Duration = Duration::from_millis(4);
 const SERVICES_INTERVAL_MAX: Duration = Duration::from_secs(20);
 

@@ -42,7 +42,19 @@ pub(crate) struct Usage {
     pub queue_bytes: RwLock<BTreeMap<String, BTreeMap<u32, u64>>>,
     /// The time and the size of each account's last send that this node rejected for its storage quota.
     pub rejected_sends: Mutex<BTreeMap<String, (Instant, u64)>>,
+    /// The last totals of each spool whose primary is this node, with its revision before they were counted.
+    pub spool_totals: Mutex<BTreeMap<u32, (u64, SpoolTotals)>>,
     pub meters: Meters,
+}
+
+/// What the queues of a spool hold together.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SpoolTotals {
+    pub messages: u64,
+    pub bytes: u64,
+    pub dedup_keys: u64,
+    pub schedules: u64,
+    pub sources: u64,
 }
 
 /// An account's use of a resource, counted over groups or spools.

@@ -4,9 +4,8 @@ use super::{ShardCore, Slot, Token};
 use crate::api::{GroupState, GroupStatus};
 use highwater_cluster::formation::Sponsor;
 use highwater_cluster::health::Health;
-use highwater_cluster::{PartitionId, ReplicaId, ReplicaReport, Spool};
+use highwater_cluster::{ReplicaId, ReplicaReport, Spool};
 use highwater_control::View;
-use highwater_queue::Trouble;
 use std::sync::Arc;
 
 impl<T: Token> ShardCore<T> {
@@ -44,14 +43,6 @@ impl<T: Token> ShardCore<T> {
     pub(crate) fn spool_copy_statuses(&self) -> Vec<GroupStatus> {
         let spools = self.slots.keys().filter(|number| self.id_of(**number).is_spool());
         spools.map(|number| self.group_status(*number)).collect()
-    }
-
-    /// The queues of this node's replica of a spool that need attention.
-    pub(crate) fn queue_troubles(&self, spool: u32) -> Vec<Trouble> {
-        match self.slots.get(&self.number_of(PartitionId::Spool(spool))) {
-            Some(Slot::Queues(queues)) => queues.machine.troubles(),
-            _ => Vec::new(),
-        }
     }
 
     /// The state of every partition on this node.

@@ -16,6 +16,10 @@ impl Machine {
         self.note_outage(record.at);
         self.meta.time = self.meta.time.max(record.at);
         self.now = self.now.max(self.meta.time);
+        // That record is also the heartbeat, which changes nothing.
+        if !matches!(record.operation, Operation::Expire) {
+            self.revise();
+        }
         let queue = self.writable(&record.queue);
         let payload_bytes = record.payload.len() as u32;
         match record.operation {

@@ -38,6 +38,7 @@ impl Machine {
         let mut machine = Self { version, meta, ..Self::default() };
         machine.chunks.purges = purges;
         machine.now = machine.meta.time;
+        machine.revise();
         Ok(machine)
     }
 

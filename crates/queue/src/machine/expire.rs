@@ -194,6 +194,7 @@ impl Machine {
             let Some(object) = self.queues[&number].expired_key_page(self.meta.time) else { break };
             self.changed.insert(object, number);
             self.volatile(number).0.keys.remove_page(object);
+            self.revise();
         }
         for _ in 0..EXPIRED_MAX / KEYS_PER_PAGE {
             let Some(object) = self.queues[&number].expired_dropped_page(self.meta.time) else { break };

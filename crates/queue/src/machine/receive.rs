@@ -9,6 +9,7 @@ use crate::details::Detail;
 use crate::error::Error;
 use crate::limits::{LEASES_MAX, RESPONSE_BYTES};
 use crate::queue::Queue;
+use crate::retake::{self, Claim};
 use std::num::NonZeroU64;
 
 /// How long an SQS receive can be repeated.
@@ -42,8 +43,11 @@ impl Machine {
         if let Some(repeated) = self.repeat(number, receive, end) {
             return Ok(repeated);
         }
-        if let Some((id, receive_id)) = receive.retaken_id().zip(receive.receive_id.as_ref()) {
-            return self.retake(number, id, receive_id, end).map(Vec::from_iter);
+        if let Some(((id, token), receive_id)) = receive.retaken().zip(receive.receive_id.as_ref()) {
+            let Some(lease) = self.retake(number, id, token, end)? else { return Ok(Vec::new()) };
+            let earlier = EarlierReceive { delivered: vec![lease], at: self.monotonic, lease_end: end };
+            self.tokens.remember_receive(number, receive_id, earlier);
+            return Ok(Vec::from_iter(self.leased(number, lease)));
         }
         let queue = &self.queues[&number];
         let export = queue.stored.moving.and_then(|task| self.exports.get(&task));
@@ -86,25 +90,35 @@ impl Machine {
         Ok(deliveries)
     }
 
-    /// Leases a message to the worker that had it under an earlier primary.
-    fn retake(&mut self, number: u64, public_id: u64, receive_id: &str, end: u64) -> Result<Option<Delivery>, Error> {
+    /// Leases a message to the worker that had it last under an earlier primary.
+    fn retake(&mut self, number: u64, public_id: u64, token: &str, end: u64) -> Result<Option<DeliveryId>, Error> {
         let queue = &self.queues[&number];
         let (Some(_), Ok(id)) = (queue.retakes_until, self.find_message(number, public_id)) else { return Ok(None) };
         if queue.delivery.has_stale_leases {
             return Err(Error::Switching);
         }
         let detail = self.chunks.detail(id).expect("found above");
+        let Some(claim) = Claim::of(token) else { return Ok(None) };
+        let earlier_claim = queue.retaken.get(&id).copied();
+        // The log counts an attempt when its lease expires or is nacked. A token of this primary needs no retake.
+        let has_ended = claim.attempt <= detail.attempts || self.tokens.verify(number, token).is_some();
+        if has_ended || earlier_claim >= Some(claim) {
+            return Ok(None);
+        }
+        // The old primary may have failed before it logged an expiry. Only the next delivery's token shows that.
+        if earlier_claim.is_some() && matches!(queue.delivery.hold(id), Hold::Until(_)) {
+            self.change_lease(number, id, |lease| Lease { attempts: detail.attempts, hold: Hold::Lapsed, ..lease });
+        }
+        let queue = &self.queues[&number];
         // The old token cannot be verified, so a retake gets only what a receive could: it breaks no order and no limit.
-        let is_free = !queue.delivery.leases.contains_key(&id) && queue.state(id, &detail, self.now) == State::Ready;
+        let is_free = queue.delivery.hold(id) == Hold::Lapsed && queue.state(id, &detail, self.now) == State::Ready;
         let is_limited =
             queue.is_saturated() || queue.is_group_saturated(&detail) || queue.delivery.leased >= LEASES_MAX;
         if id >= queue.deliveries_known_from || !is_free || is_limited || queue.is_blocked(id, &detail) {
             return Ok(None);
         }
-        let lease = self.lease(id, &detail, end, false);
-        let earlier = EarlierReceive { delivered: vec![lease], at: self.monotonic, lease_end: end };
-        self.tokens.remember_receive(number, receive_id, earlier);
-        Ok(self.leased(number, lease))
+        self.volatile(number).0.retaken.insert(id, claim);
+        Ok(Some(self.lease(id, &detail, end, false)))
     }
 
     /// The response to a receive that returns these messages. An empty one says whether ready messages are withheld.
@@ -192,6 +206,7 @@ impl Machine {
     }
 
     fn lease(&mut self, id: u64, detail: &Detail, end: u64, strict: bool) -> DeliveryId {
+        self.revise();
         let delivery = self.tokens.next_delivery();
         let now = self.now;
         let monotonic = self.monotonic;
@@ -222,9 +237,13 @@ impl Machine {
 
     /// A message with its token, if this delivery's lease still runs.
     fn leased(&self, number: u64, (id, delivery): DeliveryId) -> Option<Delivery> {
-        let lease = self.queues[&number].delivery.leases.get(&id).filter(|lease| lease.delivery == delivery)?;
+        let queue = &self.queues[&number];
+        let lease = queue.delivery.leases.get(&id).filter(|lease| lease.delivery == delivery)?;
         let Hold::Until(end) = lease.hold else { return None };
-        let token = self.tokens.sign(number, (id, delivery));
+        let mut token = self.tokens.sign(number, (id, delivery));
+        if retake::seconds(&queue.stored.tags) > 0 {
+            token = retake::with_claim(&token, self.epoch, lease.attempts);
+        }
         Some(Delivery { lease: Some((token, end.saturating_sub(self.monotonic))), ..self.peek(number, id)? })
     }
 
@@ -240,6 +259,7 @@ impl Machine {
     /// Changes the lease of a message of this queue, and indexes the message and its group accordingly.
     pub(super) fn change_lease(&mut self, number: u64, id: u64, change: impl FnOnce(Lease) -> Lease) {
         let Some(detail) = self.detail_in(number, id) else { return };
+        self.revise();
         self.woken.insert(number);
         let now = self.now;
         let monotonic = self.monotonic;

@@ -63,7 +63,7 @@ impl Tokens {
 
     /// The contents of a valid token.
     pub fn verify(&self, queue: u64, token: &str) -> Option<DeliveryId> {
-        let token = token.trim();
+        let token = crate::retake::without_claim(token.trim());
         if let Some(delivered) = self.adopted.get(&queue).and_then(|adopted| adopted.get(token)) {
             return Some(*delivered);
         }

@@ -2,6 +2,9 @@
 
 use super::Machine;
 use super::expire::retention_ms;
+use crate::api::Description;
+use crate::cost;
+use crate::limits::DEDUP_KEYS_MAX;
 use crate::queue::Queue;
 use highwater_base::Millis;
 
@@ -51,7 +54,33 @@ impl Machine {
                 dead_letters_expire_at: self.dead_letter_expiry(queue),
             })
         };
-        self.queues.values().filter(|queue| !queue.is_arriving()).filter_map(trouble).collect()
+        self.watched().filter_map(|(_, queue)| trouble(queue)).collect()
+    }
+
+    /// Includes every queue that has overdue messages, or has used half of a limit on sends.
+    #[must_use]
+    pub fn describe_watched(&self) -> Vec<Description> {
+        self.watched().map(|(number, _)| self.describe(number)).collect()
+    }
+
+    fn watched(&self) -> impl Iterator<Item = (u64, &Queue)> {
+        self.visits.maybe_troubled().filter_map(|number| {
+            cost::count_unit();
+            Some((*number, self.queues.get(number).filter(|queue| !queue.is_arriving())?))
+        })
+    }
+
+    /// Whether a queue has a problem, or can get one without a change or a timer. Health checks skip all others.
+    pub(super) fn needs_watching(&self, queue: &Queue) -> bool {
+        let stored = &queue.stored;
+        let is_half_used = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used >= limit / 2);
+        let is_filling = is_half_used(stored.messages, stored.settings.max_messages)
+            || is_half_used(stored.bytes, stored.settings.max_bytes)
+            || queue.keys.len() >= DEDUP_KEYS_MAX / 2
+            || queue.rejected_send.is_some();
+        let has_failures = !queue.failed.is_empty() || stored.undelivered.count(self.now) > 0;
+        // Leases can stall a queue, and blocked messages can become overdue.
+        is_filling || has_failures || queue.delivery.leased > 0 || queue.delivery.blocked.first().is_some()
     }
 
     fn dead_letter_expiry(&self, queue: &Queue) -> Option<Millis> {

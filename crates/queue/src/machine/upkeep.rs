@@ -48,6 +48,8 @@ pub(super) struct Visits {
     heartbeats: Timers,
     /// The queues that had schedules at their last visit.
     scheduled: BTreeSet<u64>,
+    /// The queues that had a problem at their last visit, or could get one before their next.
+    watched: BTreeSet<u64>,
     next_rotated: u64,
 }
 
@@ -55,6 +57,11 @@ impl Visits {
     /// Includes every queue with a schedule, because a change is followed by a visit.
     pub fn maybe_scheduled(&self) -> impl Iterator<Item = &u64> {
         self.scheduled.iter().chain(&self.for_timers.numbers)
+    }
+
+    /// Includes every queue with a problem, for the same reason.
+    pub fn maybe_troubled(&self) -> impl Iterator<Item = &u64> {
+        self.watched.union(&self.for_timers.numbers)
     }
 
     pub fn touch(&mut self, queue: u64) {
@@ -94,6 +101,7 @@ impl Machine {
             self.visits.for_records.numbers.remove(&number);
             self.visits.heartbeats.set(number, None);
             self.visits.scheduled.remove(&number);
+            self.visits.watched.remove(&number);
             return 0;
         };
         let mut steps = 0;
@@ -104,8 +112,13 @@ impl Machine {
             next = self.next_timer(&self.queues[&number]);
         }
         let queue = &self.queues[&number];
-        let expiry =
-            self.earliest_expiry(queue).map(|at| if at > self.now { at } else { self.now + OVERDUE_INTERVAL_MS });
+        let expiry = self.earliest_expiry(queue);
+        if expiry.is_some_and(|at| at <= self.now) || self.needs_watching(queue) {
+            self.visits.watched.insert(number);
+        } else {
+            self.visits.watched.remove(&number);
+        }
+        let expiry = expiry.map(|at| if at > self.now { at } else { self.now + OVERDUE_INTERVAL_MS });
         self.visits.wake_ups.set(number, next.into_iter().chain(expiry).min());
         let needs_heartbeat = queue.stored.messages > 0 && !queue.is_arriving() && !self.is_frozen(queue);
         self.visits.heartbeats.set(number, needs_heartbeat.then(|| heartbeat_interval_ms(retention_ms(queue))));
@@ -158,9 +171,11 @@ impl Machine {
                 queue.is_throttled = false;
             } else if queue.retakes_until.is_some_and(|until| until <= monotonic) {
                 queue.retakes_until = None;
+                queue.retaken.clear();
             } else {
                 break;
             }
+            self.revise();
             self.woken.insert(number);
             steps += 1;
         }

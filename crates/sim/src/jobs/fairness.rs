@@ -37,7 +37,7 @@ impl Tenant {
     }
 }
 
-fn call(spool: &mut Spool<()>, request: Request) -> Response {
+pub(super) fn call(spool: &mut Spool<()>, request: Request) -> Response {
     let response = spool.request(QUEUE, request, ());
     let mut last = None;
     while let Some((record, _)) = spool.next_record() {

@@ -3,6 +3,7 @@
 //! The queue state machine, the mover and the outbox relay are production code. The log that replicates a spool, the
 //! database and its inbox workers are models, so that a run covers several retention periods in a short time.
 
+mod crashes;
 mod database;
 mod draws;
 mod fairness;
@@ -39,6 +40,22 @@ pub fn run_fairness(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let mut trace = Trace::new(print);
     let result = fairness::run(seed, &mut trace);
     report(seed, result, &trace, fairness::RUN_MS, "jobs::fairness")
+}
+
+/// Runs one seed in which a job crashes every worker that runs it.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_crashes(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_crashes_with(seed, print, true)
+}
+
+/// As [`run_crashes`]. Without `runs_alone`, the workers ignore which jobs the queue suspects.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_crashes_with(seed: u64, print: bool, runs_alone: bool) -> Result<Report, Box<Failure>> {
+    let mut world = crashes::World::new(seed, Trace::new(print), runs_alone);
+    let result = world.run();
+    report(seed, result, &world.trace, world.spool.now, "jobs::crashing")
 }
 
 fn report(seed: u64, result: Checked, trace: &Trace, elapsed_ms: u64, tests: &str) -> Result<Report, Box<Failure>> {

@@ -22,6 +22,8 @@ pub(super) struct Spool<T> {
     payloads: BTreeMap<u64, Vec<u8>>,
     number: u32,
     epoch: u64,
+    /// The epoch, the revision and a queue's counts at the last check of the reports.
+    counted: Option<((u64, u64), [u64; 7])>,
     pub now: u64,
 }
 
@@ -36,6 +38,7 @@ impl<T> Spool<T> {
             payloads: BTreeMap::new(),
             number,
             epoch: 0,
+            counted: None,
             now: 0,
         };
         spool.begin_epoch();
@@ -143,6 +146,22 @@ impl<T> Spool<T> {
         assert_state(self.replica.check_invariants())?;
         let agree = self.primary.fingerprint() == self.replica.fingerprint();
         hold(Invariant::ReplicasAgree, agree, || format!("spool {}", self.number))
+    }
+
+    /// Health checks and statistics skip idle queues, and must miss nothing by that.
+    pub fn check_reports(&mut self, name: &str) -> Checked {
+        let queue = self.describe(name);
+        let is_filling = queue.limits().any(|usage| usage.reached || 2 * usage.used > usage.limit);
+        let has_problem = is_filling || queue.overdue > 0 || queue.dead > 0;
+        let is_watched = self.primary.describe_watched().iter().any(|watched| watched.name == name);
+        hold(Invariant::StatusIsHonest, is_watched || !has_problem, || format!("no health check sees {queue:?}"))?;
+        let revision = (self.epoch, self.primary.revision());
+        let counts =
+            [queue.ready, queue.delayed, queue.leased, queue.dead, queue.bytes, queue.dedup_keys, queue.sources];
+        let before = self.counted.replace((revision, counts));
+        let is_stale =
+            before.is_some_and(|(old_revision, old_counts)| old_revision == revision && old_counts != counts);
+        hold(Invariant::StatusIsHonest, !is_stale, || format!("{before:?} became {counts:?} in one revision"))
     }
 
     /// What an operator can see of a queue. Empty if it is not in this spool.

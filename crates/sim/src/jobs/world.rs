@@ -163,6 +163,9 @@ impl World {
         for spool in 0..self.spools.len() {
             let was_idle = self.spools[spool].is_idle();
             self.spools[spool].tick(self.now);
+            if spool == self.directory[QUEUE] && !self.is_moving() {
+                self.spools[spool].check_reports(QUEUE)?;
+            }
             // Otherwise the records wait while workers and the relay act.
             if !self.has_faults || self.draws.chance(70) {
                 self.commit_all(spool)?;

@@ -1,7 +1,7 @@
 //! Simulates committed jobs with random options, and tenants that share workers.
 
 use crate::cluster::explore;
-use crate::scenarios::{FAIRNESS, JOBS};
+use crate::scenarios::{CRASHING_JOBS, FAIRNESS, JOBS};
 use highwater_queue::format::Version;
 use highwater_sim::{Invariant, jobs};
 
@@ -50,4 +50,23 @@ fn the_losses_of_earlier_formats_are_found() {
 #[test]
 fn fairness_starves_no_group_and_favors_no_slow_one() {
     explore(FAIRNESS, &["a lease held no worker", "a slow tenant's share was checked"]);
+}
+
+#[test]
+fn crashing_job_is_the_only_dead_letter() {
+    explore(
+        CRASHING_JOBS,
+        &[
+            "a crash ended other jobs",
+            "a job crashed alone",
+            "an ended lease was refused",
+            "an ended lease was retaken first",
+        ],
+    );
+}
+
+#[test]
+fn workers_that_run_no_job_alone_lose_healthy_ones() {
+    let failure = (1..200).find_map(|seed| jobs::run_crashes_with(seed, false, false).err());
+    assert_eq!(failure.map(|failure| failure.violation.invariant), Some(Invariant::JobsAreAccountedFor));
 }

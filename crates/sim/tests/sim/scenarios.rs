@@ -83,6 +83,7 @@ scenarios! {
     LOADING: cluster::run_loading, cluster_seeds(8);
     JOB_LIMITS: cluster::run_job_limits, cluster_seeds(4);
     JOBS: highwater_sim::jobs::run, cluster_seeds(40);
+    CRASHING_JOBS: highwater_sim::jobs::run_crashes, cluster_seeds(100);
     FAIRNESS: highwater_sim::jobs::run_fairness, cluster_seeds(12);
     ROUTING: cluster::run_routing, cluster_seeds(6);
     FAILOVERS: cluster::run_failovers, cluster_seeds(5);
@@ -91,7 +92,7 @@ scenarios! {
     QUEUE_IMPAIRMENTS: cluster::run_impaired::<Queues>, cluster_seeds(4);
     STREAM_SLOW_LINKS: cluster::run_slow_links::<Streams, NEWEST>, cluster_seeds(4);
     QUEUE_SLOW_LINKS: cluster::run_slow_links::<Queues, NEWEST>, cluster_seeds(2);
-    OFFSITE_CLONES: cluster::run_offsite_clones, cluster_seeds(8);
+    OFFSITE_CLONES: cluster::run_offsite_clones, cluster_seeds(10);
     OFFSITE: cluster::run_offsite, cluster_seeds(17);
     PDS_FAULTS: cluster::run::<Pds>, cluster_seeds(1);
     PDS_IMPAIRMENTS: cluster::run_impaired::<Pds>, cluster_seeds(1);

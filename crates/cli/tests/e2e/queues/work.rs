@@ -137,9 +137,10 @@ fn restarts_repeat_no_running_job_of_a_queue_with_retakes() {
 
     api.send("q", "job").is(201);
     let id = api.get("queues/q/messages")["messages"][0]["id"].clone();
+    let lease = "1-1-1.1.1";
     server.terminate();
     server.restart();
-    api.call("POST queues/q/retake", json!({"id": id, "sentAt": "2020-01-01T00:00:00.000Z", "lease": "old"})).is(410);
+    api.call("POST queues/q/retake", json!({"id": id, "sentAt": "2020-01-01T00:00:00.000Z", "lease": lease})).is(410);
     assert_eq!(api.get("queues/q/stats")["ready"], 1, "another message with that ID is left alone");
 }
 

@@ -1,12 +1,13 @@
 //! Gives the health model its facts about the queues whose primary is this node, and about their accounts.
 
+use crate::api::usage::SpoolTotals;
 use crate::handle::Handle;
 use crate::problems::{OverdueQueue, SendLimit, ServiceFacts};
 use highwater_base::Lock as _;
 use highwater_control::Resource;
-use highwater_queue::api::{Description, LimitUse};
+use highwater_queue::api::LimitUse;
 use highwater_queue::limits::MESSAGE_BYTES_MAX;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,15 +38,17 @@ impl Handle {
         accounts.retain(|account, numbers| {
             !account.is_empty() && (is_led(&numbers[0]) || self.recent_rejections().contains_key(*account))
         });
-        let mut wanted = BTreeSet::from_iter(spools.keys().copied().filter(is_led));
-        wanted.extend(accounts.values().flatten());
-        let described = self.describe_queues(wanted).await;
-        for (number, queues) in described.iter().filter(|(number, _)| is_led(number)) {
-            let account = &spools[number].spool.account;
-            let spool = *number;
-            let troubles = self.query_core(move |core| core.queue_troubles(spool)).await.unwrap_or_default();
+        let watched = self.query_core(|core| {
+            let led = core.spools().filter(|(.., is_primary)| *is_primary);
+            Vec::from_iter(led.map(|(number, machine, _)| (number, machine.troubles(), machine.describe_watched())))
+        });
+        let mut examined = 0;
+        for (number, troubles, mut queues) in watched.await.unwrap_or_default() {
+            let Some(account) = spools.get(&number).map(|status| &status.spool.account) else { continue };
+            examined += queues.len();
+            queues.sort_by(|one, other| one.name.cmp(&other.name));
             facts.troubled_queues.extend(troubles.into_iter().map(|trouble| (account.clone(), trouble)));
-            for queue in queues.values() {
+            for queue in &queues {
                 if queue.overdue > 0 {
                     let name = queue.name.clone();
                     facts.overdue_queues.push(OverdueQueue { account: account.clone(), name, messages: queue.overdue });
@@ -54,31 +57,32 @@ impl Handle {
                 facts.send_limits.extend(limits);
             }
         }
+        let totals = self.spool_totals(accounts.values().flatten().copied().collect()).await;
         for (account, numbers) in accounts {
-            let queues = numbers.iter().filter_map(|number| described.get(number)).flat_map(BTreeMap::values);
-            let limits = self.plan_limits(account, &Vec::from_iter(queues));
+            let limits =
+                self.plan_limits(account, &Vec::from_iter(numbers.iter().filter_map(|number| totals.get(number))));
             facts.send_limits.extend(limits.into_iter().filter_map(|usage| SendLimit::if_near(account, None, usage)));
         }
-        described.values().map(BTreeMap::len).sum()
+        examined
     }
 
     /// The limits of an account's plan that can reject a send.
-    fn plan_limits(&self, name: &str, queues: &[&Description]) -> Vec<LimitUse> {
+    fn plan_limits(&self, name: &str, spools: &[&SpoolTotals]) -> Vec<LimitUse> {
         let Some(view) = self.shared.control.borrow().clone() else { return Vec::new() };
         let Some(account) = view.account(name).filter(|account| account.revoked.is_none()) else { return Vec::new() };
-        let sum = |of: fn(&Description) -> u64| queues.iter().copied().map(of).sum::<u64>();
+        let sum = |of: fn(&SpoolTotals) -> u64| spools.iter().copied().map(of).sum::<u64>();
         let mut limits = Vec::new();
         for (resource, used) in [
-            (Resource::Messages, sum(|queue| queue.ready + queue.delayed + queue.leased + queue.dead)),
-            (Resource::DedupKeys, sum(|queue| queue.dedup_keys)),
-            (Resource::OutboxSources, sum(|queue| queue.sources)),
+            (Resource::Messages, sum(|spool| spool.messages)),
+            (Resource::DedupKeys, sum(|spool| spool.dedup_keys)),
+            (Resource::OutboxSources, sum(|spool| spool.sources)),
         ] {
             if let Some(limit) = view.limit(name, resource) {
                 limits.push(LimitUse { name: resource.name(), used, limit, reached: used >= limit });
             }
         }
         if let Some(limit) = view.plan_of(account).and_then(|plan| plan.limits.storage_bytes_max) {
-            let used = self.stored_bytes(&account.buckets) + sum(|queue| queue.bytes);
+            let used = self.stored_bytes(&account.buckets) + sum(|spool| spool.bytes);
             // Sends fail before the last byte is used.
             let margin = (limit / 20).min(MESSAGE_BYTES_MAX as u64);
             // A send that could never fit is the sender's mistake.

@@ -1,9 +1,10 @@
 //! Collects queue statistics from many spools at once, for status reports and account limits.
 
 use super::SpoolStatus;
-use crate::api::usage::Count;
+use crate::api::usage::{Count, SpoolTotals};
 use crate::api::{GroupStatus, Unavailable};
 use crate::handle::Handle;
+use highwater_base::Lock as _;
 use highwater_cluster::PartitionId;
 use highwater_control::{PerResource, Resource};
 use highwater_queue::api::Description;
@@ -58,11 +59,11 @@ impl Handle {
             let limited = BTreeMap::from_iter(
                 routes.topology.spools.active().filter(|(_, spool)| limit(&spool.account).is_some()),
             );
-            let described = self.describe_queues(limited.keys().copied().collect()).await;
+            let totals = self.spool_totals(limited.keys().copied().collect()).await;
             let mut counts = self.shared.usage.queue_bytes.write().unwrap_or_else(PoisonError::into_inner);
             let before = std::mem::take(&mut *counts);
             for (number, spool) in limited {
-                let now = described.get(&number).map(|queues| queues.values().map(|queue| queue.bytes).sum());
+                let now = totals.get(&number).map(|totals| totals.bytes);
                 // While a spool has no primary, its last count is used.
                 let bytes = now.or_else(|| before.get(&spool.account)?.get(&number).copied());
                 counts.entry(spool.account.clone()).or_default().insert(number, bytes.unwrap_or(0));
@@ -74,17 +75,59 @@ impl Handle {
     pub async fn count_in_queues(&self, account: &str) -> PerResource<Count> {
         let listed = self.routes().topology.spools.queues.get(account).map(|queues| queues.values().copied().collect());
         let spools: BTreeSet<u32> = listed.unwrap_or_default();
-        let described = self.describe_queues(spools.clone()).await;
-        let sum = |of: fn(&Description) -> u64| Count {
-            used: described.values().flat_map(BTreeMap::values).map(of).sum(),
-            complete: described.len() == spools.len(),
+        let totals = self.spool_totals(spools.clone()).await;
+        let sum = |of: fn(&SpoolTotals) -> u64| Count {
+            used: totals.values().map(of).sum(),
+            complete: totals.len() == spools.len(),
         };
         let mut counts = PerResource::default();
-        counts[Resource::Messages] = sum(|queue| queue.ready + queue.delayed + queue.leased + queue.dead);
-        counts[Resource::DedupKeys] = sum(|queue| queue.dedup_keys);
-        counts[Resource::Schedules] = sum(|queue| queue.schedules);
-        counts[Resource::OutboxSources] = sum(|queue| queue.sources);
+        counts[Resource::Messages] = sum(|spool| spool.messages);
+        counts[Resource::DedupKeys] = sum(|spool| spool.dedup_keys);
+        counts[Resource::Schedules] = sum(|spool| spool.schedules);
+        counts[Resource::OutboxSources] = sum(|spool| spool.sources);
         counts
+    }
+
+    /// The [revision](highwater_queue::Machine::revision) of each spool copy on this node, and whether it is the primary.
+    /// # Errors
+    /// After a shutdown.
+    pub async fn spool_revisions(&self) -> Result<BTreeMap<u32, (u64, bool)>, Unavailable> {
+        self.query_core(|core| {
+            core.spools().map(|(spool, machine, is_primary)| (spool, (machine.revision(), is_primary))).collect()
+        })
+        .await
+    }
+
+    /// As [`Self::describe_queues`], added up. A spool that this node leads is counted again only after a change.
+    pub(super) async fn spool_totals(&self, mut spools: BTreeSet<u32>) -> BTreeMap<u32, SpoolTotals> {
+        let mut found = BTreeMap::new();
+        if spools.is_empty() {
+            return found;
+        }
+        let revisions =
+            tokio::time::timeout(TIMEOUT, self.spool_revisions()).await.ok().and_then(Result::ok).unwrap_or_default();
+        let cache = &self.shared.usage.spool_totals;
+        cache.locked().retain(|spool, _| revisions.contains_key(spool));
+        found.extend(spools.iter().filter_map(|spool| {
+            let (revision, totals) = *cache.locked().get(spool)?;
+            (revisions.get(spool) == Some(&(revision, true))).then_some((*spool, totals))
+        }));
+        spools.retain(|spool| !found.contains_key(spool));
+        for (spool, queues) in self.describe_queues(spools).await {
+            let sum = |of: fn(&Description) -> u64| queues.values().map(of).sum();
+            let totals = SpoolTotals {
+                messages: sum(|queue| queue.ready + queue.delayed + queue.leased + queue.dead),
+                bytes: sum(|queue| queue.bytes),
+                dedup_keys: sum(|queue| queue.dedup_keys),
+                schedules: sum(|queue| queue.schedules),
+                sources: sum(|queue| queue.sources),
+            };
+            found.insert(spool, totals);
+            if let Some(&(revision, true)) = revisions.get(&spool) {
+                cache.locked().insert(spool, (revision, totals));
+            }
+        }
+        found
     }
 
     /// Whether a spool's primary responds, and has messages in any queue.

@@ -9,7 +9,6 @@ use super::moves::STEP_WAIT;
 use super::routing;
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
-use highwater_cluster::PartitionId;
 use highwater_cluster::version::{V7, V8, V10};
 use highwater_control::{KeyId, Resource};
 use highwater_queue::api::{Manage, Task, TaskKind, TaskState};
@@ -103,12 +102,9 @@ impl Handle {
         loop {
             tokio::time::sleep(RECOVERY_INTERVAL).await;
             // A search reads every queue. It finds nothing new until a spool or the directory changes.
-            let state = self.query_core(|core| {
-                let position = |spool| core.position(core.number_of(PartitionId::Spool(spool)));
-                let spools = core.spools().map(|(spool, _, is_primary)| (is_primary, position(spool)));
-                (core.routes().control_applied, Vec::from_iter(spools))
-            });
-            let Ok(state) = state.await else { return };
+            let control_applied = self.routes().control_applied;
+            let Ok(revisions) = self.spool_revisions().await else { return };
+            let state = (control_applied, revisions);
             if searched.as_ref() == Some(&state) {
                 continue;
             }

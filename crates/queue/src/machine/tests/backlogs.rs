@@ -128,3 +128,35 @@ fn idle_queues_cost_a_tick_nothing_and_delay_no_expiry() {
     });
     assert_eq!(costs[0], costs[1]);
 }
+
+#[test]
+fn health_checks_skip_idle_queues() {
+    let costs = [50, 500].map(|queues| {
+        let mut spool = Spool::in_version(Version::Eight, Settings { max_messages: Some(5), ..Settings::default() });
+        for number in 0..queues {
+            spool.create(&format!("idle-{number}"), Settings::default());
+        }
+        spool.fill(4);
+        spool.advance_and_commit(1);
+        cost_of(|| {
+            assert!(spool.primary.troubles().is_empty());
+            assert_eq!(Vec::from_iter(spool.primary.describe_watched().into_iter().map(|queue| queue.name)), ["q"]);
+        })
+    });
+    assert_eq!(costs[0], costs[1]);
+}
+
+#[test]
+fn heartbeats_and_empty_receives_keep_the_revision() {
+    let mut spool = Spool::in_version(Version::Eight, Settings::default());
+    spool.create("empty", Settings::default());
+    spool.fill(1);
+    let (revision, logged_at) = (spool.primary.revision(), spool.primary.meta.time);
+    for _ in 0..13 {
+        spool.advance_and_commit(10);
+        assert!(spool.ids("empty").is_empty());
+    }
+    assert!(spool.primary.meta.time > logged_at && spool.primary.revision() == revision);
+    spool.receive("q", 1);
+    assert_ne!(spool.primary.revision(), revision);
+}

@@ -216,10 +216,23 @@ fn message_runs_alone_after_two_expired_leases_until_a_worker_settles_it() {
     assert!(!spool.receive("q", 1)[0].should_run_alone());
 }
 
-fn retake(spool: &mut Spool, id: u64, old_lease: &str) -> Option<Delivery> {
+fn retake_with(spool: &mut Spool, id: u64, old_lease: &str) -> Option<Delivery> {
     let Request::Receive(receive) = crate::retake::request(id, old_lease, None) else { panic!("not a receive") };
     spool.receive_with("q", receive).pop()
 }
+
+fn retake(spool: &mut Spool, old: &Delivery) -> Option<Delivery> {
+    retake_with(spool, old.id, &old.lease.as_ref().expect("leased").0)
+}
+
+fn with_retakes(settings: Settings) -> Spool {
+    let mut spool = Spool::in_version(Version::Eight, settings);
+    spool.run("q", crate::retake::set_seconds(10).expect("valid")).expect("set");
+    spool
+}
+
+/// A token of a first attempt that no primary issued.
+const MADE_UP: &str = "1-1-1.1.1";
 
 #[test]
 fn running_message_is_retaken_once_and_nothing_is_delivered_meanwhile() {
@@ -228,20 +241,23 @@ fn running_message_is_retaken_once_and_nothing_is_delivered_meanwhile() {
         spool.send(&[Message { ttl_seconds: Some(1), ..Message::default() }]).expect("sent");
         spool.fill(3);
         change_primary(&mut spool);
-        assert_eq!(retake(&mut spool, 1, "a"), None, "it is off by default");
+        assert_eq!(retake_with(&mut spool, 1, MADE_UP), None, "it is off by default");
         spool.run("q", crate::retake::set_seconds(10).expect("valid")).expect("set");
         let old = spool.receive("q", 3);
         change_primary(&mut spool);
         spool.advance_and_commit(9);
         assert!(spool.ids("q").is_empty() && !spool.settle(&old[0], Settle::Ack));
 
-        let new = retake(&mut spool, 1, "a").expect("it has not expired");
+        for malformed in ["", "1-1-1", "..", "1-1-1.1.x", "é\n1", &"1".repeat(500)] {
+            assert_eq!(retake_with(&mut spool, 1, malformed), None, "{malformed}");
+        }
+        let new = retake(&mut spool, &old[0]).expect("it has not expired");
         assert_eq!(new.attempts, 1);
-        assert_eq!(retake(&mut spool, 1, "a"), Some(new.clone()));
-        assert_eq!(retake(&mut spool, 1, "another worker's"), None);
-        assert!(retake(&mut spool, 3, "c").is_some());
+        assert_eq!(retake(&mut spool, &old[0]), Some(new.clone()));
+        assert_eq!(retake_with(&mut spool, 1, MADE_UP), None);
+        assert!(retake(&mut spool, &old[2]).is_some());
         spool.advance_and_commit(1);
-        assert_eq!(retake(&mut spool, 2, "late"), None);
+        assert_eq!(retake(&mut spool, &old[1]), None);
         assert_eq!(spool.ids("q"), [2, 4]);
         assert!(spool.settle(&new, Settle::Ack));
     }
@@ -249,10 +265,38 @@ fn running_message_is_retaken_once_and_nothing_is_delivered_meanwhile() {
 
 #[test]
 fn retake_keeps_the_order_and_the_limits() {
-    let mut spool = Spool::in_version(Version::Eight, Settings { ordered: true, ..Settings::default() });
+    let mut spool = with_retakes(Settings { ordered: true, ..Settings::default() });
     spool.set(Setting::MaxInFlight(Some(1)));
-    spool.run("q", crate::retake::set_seconds(10).expect("valid")).expect("set");
     spool.send(&[grouped("a"), grouped("a"), grouped("b")]).expect("sent");
     spool.fail_over();
-    assert_eq!([2, 1, 3].map(|id| retake(&mut spool, id, "old").is_some()), [false, true, false]);
+    assert_eq!([2, 1, 3].map(|id| retake_with(&mut spool, id, MADE_UP).is_some()), [false, true, false]);
+}
+
+/// Regression: the first retake won, so a stalled worker cancelled the job of the one that had replaced it.
+#[test]
+fn expired_lease_is_not_retaken() {
+    let mut spool = with_retakes(Settings { lease_seconds: 5, ..Settings::default() });
+    spool.fill(1);
+    let expired = spool.receive("q", 1).remove(0);
+    spool.advance_and_commit(6);
+    let running = spool.receive("q", 1).remove(0);
+    spool.fail_over();
+    assert_eq!(retake(&mut spool, &expired), None);
+    assert_eq!(retake(&mut spool, &running).map(|new| new.attempts), Some(2));
+}
+
+#[test]
+fn later_delivery_wins_if_the_end_of_a_lease_was_not_logged() {
+    let mut spool = with_retakes(Settings::default());
+    spool.set(Setting::MaxInFlight(Some(1)));
+    spool.fill(1);
+    let ended = spool.receive("q", 1).remove(0);
+    spool.fail_over();
+    spool.advance_and_commit(10);
+    let running = spool.receive("q", 1).remove(0);
+    spool.fail_over();
+    let loser = retake(&mut spool, &ended).expect("nothing shows yet that it has ended");
+    let winner = retake(&mut spool, &running).expect("it is the later one");
+    assert_eq!((retake(&mut spool, &ended), retake(&mut spool, &loser), winner.attempts), (None, None, 1));
+    assert!(!spool.settle(&loser, Settle::Ack) && spool.settle(&winner, Settle::Ack));
 }

@@ -206,7 +206,7 @@ impl Engine {
             is_resized |= other_page_size(after, page_size).is_some();
             let lock_pages = u32::from(pages_after >= lock_page(page_size));
             let is_whole = commit.pages.len() as u32 + lock_pages >= pages_after;
-            if is_whole && hides_new_schema(before, after) {
+            if is_whole && !is_resized && hides_new_schema(before, after) {
                 return refuse("another database has replaced this one");
             }
         }

@@ -161,7 +161,10 @@ impl Buckets {
         let streams = owned(&self.streams);
         std::thread::scope(|scope| {
             for share in streams.chunks(streams.len().div_ceil(FINISH_THREADS).max(1)) {
-                scope.spawn(move || finish(share));
+                let thread = std::thread::Builder::new().spawn_scoped(scope, move || finish(share));
+                if thread.is_err() {
+                    finish(share);
+                }
             }
         });
     }

@@ -54,14 +54,12 @@ pub fn owners_below(url: &str, listing: &Listing, options: &Options) -> std::res
         }
         Ok(owners)
     };
-    std::thread::scope(|scope| {
-        let shares = candidates.chunks(candidates.len().div_ceil(WORKERS).max(1));
-        let mut owners = Vec::new();
-        for thread in Vec::from_iter(shares.map(|names| scope.spawn(|| look_up(names)))) {
-            owners.extend(thread.join().expect("a lookup does not panic")?);
-        }
-        Ok(owners)
-    })
+    let shares = candidates.chunks(candidates.len().div_ceil(WORKERS).max(1));
+    let mut owners = Vec::new();
+    for found in crate::pool::map(WORKERS, shares.collect(), look_up) {
+        owners.extend(found?);
+    }
+    Ok(owners)
 }
 
 fn owner(directory_url: &str, name: &str, is_folder: bool, options: &Options) -> Result<Option<Owner>> {

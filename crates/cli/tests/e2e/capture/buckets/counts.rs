@@ -41,7 +41,7 @@ fn bytes_read(running: &Running) -> u64 {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn start_reads_each_file_once_and_after_an_orderly_end_only_the_source() {
+fn clean_restart_reads_only_the_source_and_others_compare_once() {
     const BYTES: u64 = 12 * MB;
     let machine = Machine::with_directory();
     upload(&machine, BYTES);
@@ -55,7 +55,8 @@ fn start_reads_each_file_once_and_after_an_orderly_end_only_the_source() {
     start(2, 1).stop();
     start(3, 1).stop();
     stock_write(&machine.path("app.db"), &insert(4));
-    start(5, 2).stop();
+    // One pass over both files, and the check of the structure of one that has changed.
+    start(5, 3).stop();
     fs::remove_file(machine.path("app.db")).unwrap();
     // The mirror is verified and copied, and the copy is not compared.
     start(6, 2).stop();
@@ -93,7 +94,7 @@ fn damage_after_an_orderly_end_never_reaches_the_stream() {
     // A sidecar's application goes on, and its connection would otherwise vouch for the file.
     let application = rusqlite::Connection::open(machine.path("app.db")).unwrap();
     application.execute_batch(&insert(98)).unwrap();
-    machine.sql("app.db", ROWS).fails(1, &["another program has it open"]);
+    machine.sql("app.db", ROWS).fails(5, &["another program has it open"]);
     drop(application);
     machine.sql("app.db", &insert(2)).fails(0, &["unverified_file"]);
     assert_eq!(machine.restored(&[]), rows(2));

@@ -7,13 +7,16 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from services import Seaweed
 
 DELAY_S = 0.030
 # Idle replication moves less than this at a time.
 BULK_BYTES = 16 << 10
+# SeaweedFS stalls simultaneous PUTs of one name for seconds, and each start's probe makes some. With this, the link
+# passes them on one after another, which shows a start without that stall.
+QUEUES_PUTS = os.environ.get("QUEUE_PUTS") == "1"
 
 
 def serve(handle: Callable[[socket.socket], None]) -> int:
@@ -41,6 +44,7 @@ class Link:
         self.counts: Counter[str] = Counter()
         self.delay_s = DELAY_S
         self.lock = threading.Lock()
+        self.turns: dict[bytes, threading.Lock] = {}
         self.moved_bytes = 0
         self.busy_at = 0.0
         self.url = f"http://127.0.0.1:{serve(self.relay)}"
@@ -56,10 +60,12 @@ class Link:
     def relay(self, client: socket.socket) -> None:
         with socket.create_connection(("127.0.0.1", int(self.store.url.rsplit(":", 1)[1]))) as bucket:
             bucket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            turn = ExitStack()
 
             def respond() -> None:
-                with suppress(OSError):
+                with turn, suppress(OSError):
                     while data := bucket.recv(1 << 20):
+                        turn.close()
                         self.forward(data, client)
                     client.shutdown(socket.SHUT_RDWR)
 
@@ -69,5 +75,7 @@ class Link:
                 if line.endswith(b" HTTP/1.1"):
                     self.counts["LIST" if b"list-type" in line else line.split()[0].decode()] += 1
                     time.sleep(self.delay_s)
+                    if QUEUES_PUTS and line.startswith(b"PUT"):
+                        turn.enter_context(self.turns.setdefault(line, threading.Lock()))
                 self.forward(data, bucket)
             bucket.shutdown(socket.SHUT_RDWR)

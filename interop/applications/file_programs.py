@@ -134,6 +134,21 @@ class DjangoUploads(WithFiles):
         return self.lost_session(port, "/", b"owner") | failed_downloads(port, "/", keys)
 
 
+class Photos(WithFiles):
+    """It needs only the standard library, so the demo uses it."""
+
+    def command(self, file: Path, port: int) -> list[str]:
+        return [sys.executable, str(HERE / "drivers/photos.py"), str(file.parent), str(port)]
+
+    def write(self, port: int, key: str) -> None:
+        response, _ = exchange(port, "POST", f"/{key}", content(key), {})
+        if response.status != 200:
+            raise RuntimeError(f"POST /{key}: {response.status}")
+
+    def missing(self, port: int, keys: set[str]) -> set[str]:
+        return failed_downloads(port, "/", keys)
+
+
 class Chroma(WithFiles):
     """Adds vectors, and searches for each. Chroma moves them from its database into index files."""
 

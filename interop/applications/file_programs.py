@@ -105,6 +105,8 @@ class TracAttachments(WithFiles, Trac):
 
     def after_first_start(self, file: Path, port: int) -> None:
         super().write(port, "attachments")
+        # Trac fails if two first attachments create their directory at once.
+        self.write(port, "first")
         fields = {"__FORM_TOKEN": "token", "action": "save", "name": "First Visitor"}
         self.session = cookies(submit(port, "/prefs", fields, self.COOKIE))
 

@@ -8,7 +8,6 @@
 //! - `opening`, `survey`, `reconcile`: a start; `running`: the threads of a run; `stored`: the other commands
 
 mod barrier;
-mod bugs;
 mod catalog;
 mod cut;
 mod entry;

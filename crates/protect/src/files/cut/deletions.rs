@@ -3,9 +3,9 @@
 //! Invariant 6: a deletion comes last. A row that names the file may still be in a stream, and its contents may have
 //! moved to a file that is pending.
 
-use crate::files::bugs::{Bug, active};
 use crate::files::entry::Entry;
 use crate::files::name::Name;
+use highwater_base::planted::{Bug, active};
 use std::collections::BTreeMap;
 
 /// Deletions that follow each other within this time may be one `rm -r`.

@@ -3,9 +3,9 @@
 use super::host::{Host, Upload, Uploaded};
 use super::state::Cutter;
 use crate::error::Result;
-use crate::files::bugs::{Bug, active};
 use crate::files::entry::{Content, Entry, Kind, Stat};
 use crate::files::name::Name;
+use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 

@@ -2,8 +2,8 @@
 //!
 //! Each time that a cut takes the changes is a *pass*. A *ticket* is the number of the pass that a response waits for.
 
-use crate::files::bugs::{Bug, active};
 use crate::files::name::Name;
+use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
 
 /// More changed paths are found by a scan instead, as during a long outage.

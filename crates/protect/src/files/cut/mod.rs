@@ -21,12 +21,12 @@ pub(crate) use pending::Job;
 pub(crate) use state::Cutter;
 
 use crate::error::Result;
-use crate::files::bugs::{Bug, active};
 use crate::files::catalog::{Catalog, Change, Cut};
 use crate::files::entry::{Entry, Kind, Stat};
 use crate::files::name::Name;
 use deletions::{Deletions, Seen};
 use examine::TICK_MS_MAX;
+use highwater_base::planted::{Bug, active};
 use pending::Pending;
 use state::Draft;
 use std::collections::BTreeSet;

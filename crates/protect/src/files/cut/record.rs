@@ -2,10 +2,10 @@
 
 use super::host::Host;
 use super::state::Cutter;
-use crate::files::bugs::{Bug, active};
 use crate::files::catalog::Change;
 use crate::files::entry::{Content, Entry, Kind};
 use crate::files::name::Name;
+use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
 
 impl<H: Host> Cutter<H> {

@@ -3,10 +3,10 @@
 use super::reader::{Replay, is_damage};
 use super::writer::{Lease, Writer};
 use crate::error::Result;
-use crate::files::bugs::{Bug, active};
 use crate::files::catalog::Catalog;
 use crate::files::format::{Image, Manifest, encode_image};
 use highwater_base::Lock as _;
+use highwater_base::planted::{Bug, active};
 use highwater_client::snapshot::ChunkId;
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -2,10 +2,10 @@
 
 use super::reader::{NOT_FOUND, Store};
 use crate::error::{Error, Result};
-use crate::files::bugs::{Bug, active};
 use crate::files::catalog::{Claim, Cut, WriterId};
 use crate::files::entry::Chunk;
 use crate::files::format::{Frame, Manifest, PART_BYTES, encode_cut};
+use highwater_base::planted::{Bug, active};
 use highwater_base::{Digest, Lock as _, Offset};
 use highwater_client::snapshot::{ChunkId, Snapshots};
 use highwater_client::{Answer, Append, Key, Outcome, ProducerRejection, Rejection, Written};

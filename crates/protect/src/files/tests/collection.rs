@@ -2,7 +2,6 @@
 
 use super::program::name;
 use crate::error::Result;
-use crate::files::bugs::{Bug, plant};
 use crate::files::catalog::{Catalog, Change, Claim, Cut};
 use crate::files::entry::{Attributes, Chunk, Content, Entry};
 use crate::files::local::install::Install;
@@ -10,6 +9,7 @@ use crate::files::store::collection::Collection;
 use crate::files::store::reader::{Store, is_damage};
 use crate::files::store::writer::{Lease, Writer};
 use highwater_base::Lock as _;
+use highwater_base::planted::{Bug, plant};
 use highwater_bucket::Standalone;
 use highwater_client::backend::Transport;
 use highwater_objects::memory::{Conditions, MemoryStore};

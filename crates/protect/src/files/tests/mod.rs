@@ -5,7 +5,7 @@ mod formats;
 mod program;
 mod world;
 
-use crate::files::bugs::{Bug, plant};
+use highwater_base::planted::{Bug, plant};
 use world::{Violation, simulate};
 
 const SEEDS: u64 = 150;

@@ -42,6 +42,7 @@ def write_under_litestream(db, replica):
 def test_move_and_go_back(tmp_path, monkeypatch, file_survives):
     send_last_commits, move, start, go_back = blocks("databases/from-litestream.md", "bash")
     replica = f"file://{tmp_path}/replica"
+    monkeypatch.setenv("URL", "apps/app")
     monkeypatch.setenv("REPLICA", replica)
     monkeypatch.setenv("NEW_REPLICA", f"{replica}-2")
     with closing(sqlite3.connect("app.db", isolation_level=None, timeout=30)) as db:

@@ -163,11 +163,20 @@ fn recipes_are_valid_and_their_commands_run() {
 
     let commands = Vec::from_iter(PAGE.lines().filter(|line| line.contains("protect") && line.contains("--gate")));
     assert_eq!(commands.len(), 3);
+    let bucket = format!("file://{}", text(&site.path("bucket")));
+    let key = site.path("encryption.key");
+    std::fs::write(&key, "0123456789abcdef".repeat(4)).unwrap();
     for (n, command) in commands.into_iter().enumerate() {
         let words = command.split([' ', ',', '"', '[', ']']).filter(|word| !word.is_empty());
         let words = words.skip_while(|word| *word != "protect").take_while(|word| *word != "--");
         let directory = format!("{}/", text(&site.path(&n.to_string())));
         let local = |word: &str| {
+            if word.ends_with("/encryption.key") {
+                return text(&key).to_owned();
+            }
+            if let Some(prefix) = word.strip_prefix("s3://example-bucket") {
+                return format!("{bucket}{prefix}");
+            }
             let word = if word.ends_with('/') { &directory } else { word }.replace("0.0.0.0", "127.0.0.1");
             word.replace("8080", &free_port().to_string()).replace("9437", &free_port().to_string())
         };

@@ -40,9 +40,9 @@ pub enum Error {
     /// The directory itself is gone.
     #[error("file_replaced: {} was deleted or replaced. The next start restores it", .0.display())]
     DirectoryReplaced(PathBuf),
-    /// A file system within the directory is gone.
-    #[error("file_replaced: {} is no longer mounted. Its stored files stay; mount it before the next start", .0.display())]
-    MountLost(PathBuf),
+    /// A file system within the directory has come or gone.
+    #[error("file_replaced: {} was mounted or unmounted. Its stored files stay. Start again once it is mounted, or --exclude it", .0.display())]
+    MountChanged(PathBuf),
     /// Anything else, such as an error of the operating system.
     #[error("{0}")]
     Other(String),
@@ -64,7 +64,7 @@ impl Error {
             Self::WrongDeployment(_) => "wrong_deployment",
             Self::OtherOwner(_) => "other_owner",
             Self::TakenOver => StopCode::Fenced.as_str(),
-            Self::DirectoryReplaced(_) | Self::MountLost(_) => "file_replaced",
+            Self::DirectoryReplaced(_) | Self::MountChanged(_) => "file_replaced",
             Self::Usage(_) | Self::Other(_) => "other",
         }
     }

@@ -266,8 +266,11 @@ impl Host for Launcher {
         self.registry.databases.locked().retain(|other| !Arc::ptr_eq(other, database));
         self.paused_at = Some(Instant::now());
         finished?;
-        // A file that has lost its contents in place is damaged, and the next start restores it.
-        let is_gone = database.capture.has_freed_name() || !database.name.file.is_file();
+        // A file that cannot be examined, or has lost its contents in place, was not deleted.
+        let is_gone = match database.name.file.symlink_metadata() {
+            Ok(found) => database.capture.has_freed_name() || !found.is_file(),
+            Err(error) => crate::tree::classify::is_gone(&error),
+        };
         if self.registry.files.get().is_some() && database.name.is_in_directory() && is_gone {
             self.record_departure(database);
             return Ok(true);
@@ -291,7 +294,8 @@ impl Host for Launcher {
     }
 
     fn has_freed_name(&self, database: &Arc<Database>) -> bool {
-        database.capture.has_freed_name()
+        // A catalog records the deletion, and the empty file as a file.
+        database.capture.has_freed_name() && self.registry.files.get().is_none()
     }
 
     fn has_nothing_pending(&self, database: &Arc<Database>) -> bool {

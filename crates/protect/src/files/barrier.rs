@@ -5,6 +5,7 @@
 
 use super::cut::Inbox;
 use super::local::disk::{Disk, as_changed};
+use super::local::mounts::Mounts;
 use super::name::Name;
 use super::store::writer::{Activity, Writer};
 use super::system::now_ms;
@@ -25,6 +26,7 @@ const WAIT_POLL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Barrier {
     pub disk: Disk,
+    pub mounts: Mutex<Mounts>,
     watched: Mutex<(Watcher, Inbox)>,
     /// Signals the end of a cut.
     pub has_cut: Condvar,
@@ -49,6 +51,7 @@ impl Barrier {
         let watcher =
             Watcher::new().map_err(Error::io("cannot watch the files; raise fs.inotify.max_user_instances"))?;
         Ok(Self {
+            mounts: Mutex::new(Mounts::new(&disk)),
             disk,
             watched: Mutex::new((watcher, Inbox::new(now_ms()))),
             has_cut: Condvar::new(),
@@ -75,6 +78,8 @@ impl Barrier {
             }
             Ok(None) | Err(_) => inbox.overflow(),
         }
+        // No watch covers what is there now, so nothing passes. The cut that this starts stops the program.
+        inbox.events.has_new_members |= self.mounts.locked().find_change(&self.disk).is_some();
         inbox.mark_drained(time_ms);
         use_it(inbox)
     }

@@ -13,7 +13,7 @@ use super::store::collection::Collection;
 use super::store::reader::{Replay, Store, is_damage};
 use super::store::writer::Writer;
 use super::survey::Survey;
-use super::system::{now_ms, random};
+use super::system::{now_ms, random, show_time};
 use crate::config::{Config, FilesConfig};
 use crate::error::{Error, Result};
 use crate::platform::Watcher;
@@ -119,12 +119,16 @@ impl Opening {
             }
             loaded => {
                 let replay = loaded?;
-                let last = self.folder.locked().last_run(store.incarnation.get());
+                let last = self.folder.locked().last_run(store.incarnation.get(), &self.mounts());
                 self.origin = plan::origin(&replay.catalog, last.as_ref());
                 self.set_replay(replay);
             }
         }
         Ok(())
+    }
+
+    fn mounts(&self) -> BTreeSet<String> {
+        self.barrier.mounts.locked().points.clone()
     }
 
     fn set_replay(&mut self, replay: Replay) {
@@ -135,7 +139,7 @@ impl Opening {
     /// A torn file would otherwise be served, and then replace its confirmed version.
     fn require_intact_files(&self) -> Result<()> {
         let folder = self.folder.locked();
-        let last = folder.record.as_ref().and_then(|record| folder.last_run(record.incarnation));
+        let last = folder.record.as_ref().and_then(|record| folder.last_run(record.incarnation, &self.mounts()));
         if last.is_none_or(|last| last.is_same_folder && (last.is_same_boot || last.closed_ms.is_some())) {
             return Ok(());
         }
@@ -250,8 +254,22 @@ impl Opening {
     pub fn reconcile(&mut self, databases: &BTreeSet<PathBuf>) -> Result<()> {
         let (disk, databases) = (&self.barrier.disk, self.names(databases));
         let Some(Replay { catalog, store, .. }) = &self.replay else {
+            let scan = disk.scan(&databases)?;
+            // Programs replace a missing key silently. Only an orderly end leaves an index that can show one.
+            let was_closed = self.folder.locked().record.as_ref().is_some_and(|record| record.closed_ms.is_some());
+            if was_closed && scan.paths.len() < self.index.len() {
+                let (root, url) = (disk.root.display(), &self.url);
+                return Err(Error::Unavailable(format!(
+                    "unavailable: {root} lacks files that only {url} has, and that does not respond"
+                )));
+            }
             log!("warning: no file is restored, and none is protected, until {} responds", self.url);
-            self.scan = Some(disk.scan(&databases)?);
+            self.scan = Some(scan);
+            let mut folder = self.folder.locked();
+            if was_closed {
+                folder.record.get_or_insert_default().closed_ms = None;
+                folder.save(true)?;
+            }
             return Ok(());
         };
         let survey = Survey::of(disk, &databases, catalog, &std::mem::take(&mut self.index), &self.options)?;
@@ -288,6 +306,7 @@ impl Opening {
             incarnation: store.incarnation.get(),
             writers: vec![catalog.claim.writer],
             excluded: self.barrier.disk.excluded.clone(),
+            mounts: self.mounts(),
             ..Record::default()
         }
     }
@@ -312,7 +331,19 @@ impl Opening {
         }
         self.claim_after(Some(self.replay.as_ref().map_or(0, |replay| replay.decoded)))?;
         let Replay { catalog, .. } = self.replay.as_ref().expect("the catalog is claimed");
-        for (name, stat) in self.scan.take().unwrap_or_default().paths {
+        let Scan { paths, .. } = self.scan.take().unwrap_or_default();
+        let missing =
+            catalog.entries.keys().filter(|name| !paths.contains_key(name) && !self.barrier.disk.ignores(name));
+        let missing = Vec::from_iter(missing.map(Name::to_string));
+        if !missing.is_empty() {
+            log!(
+                "warning: the program was started without these stored files: {}. The next start restores them. If it has \
+                 replaced one, `highwater db restore` with --at {} has the earlier version",
+                crate::tree::names(&missing),
+                show_time(catalog.time_ms)
+            );
+        }
+        for (name, stat) in paths {
             if catalog.entries.get(&name).is_some_and(|entry| self.index.holds(&name, &stat.stamp, entry)) {
                 self.reconciled.known.insert(&name, &stat);
             } else {

@@ -17,6 +17,9 @@ use crate::tree::names;
 use highwater_sqlite::capture::Options;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+const OWNER_MAY_WRITE: u32 = 0o200;
 
 /// What the first cut begins with.
 #[derive(Default)]
@@ -45,6 +48,13 @@ impl Plan {
                 actions.insert(name.clone(), action);
             }
         }
+        // A folder gets its mode and its time back after its entries have changed.
+        let changed = actions.iter().filter(|(_, action)| matches!(action, Action::Restore | Action::SetAside));
+        for folder in BTreeSet::from_iter(changed.filter_map(|(name, _)| name.parent())) {
+            if let Some(action @ Action::Keep) = actions.get_mut(&folder) {
+                *action = Action::RestoreAttributes;
+            }
+        }
         let plan = Self { survey, actions };
         let refused = Vec::from_iter(plan.with(Action::Refuse).map(Name::to_string));
         if refused.is_empty() {
@@ -67,6 +77,16 @@ impl Plan {
     pub fn set_aside(&self, disk: &Disk, folder: &Folder, catalog: &Catalog, databases: &BTreeSet<Name>) -> Result<()> {
         for path in &self.survey.scan.temporary {
             drop(fs::remove_file(path));
+        }
+        for name in self.with(Action::RestoreAttributes).chain(self.with(Action::SetAside)) {
+            let Stat { kind, attributes, .. } = self.survey.scan.paths[name];
+            if kind == Kind::Directory && attributes.mode & OWNER_MAY_WRITE == 0 {
+                // After a failure, the write into it reports that.
+                drop(fs::set_permissions(
+                    disk.path(name),
+                    fs::Permissions::from_mode(attributes.mode | OWNER_MAY_WRITE),
+                ));
+            }
         }
         // Such a folder may also hold databases, or excluded files.
         let stays = |name: &&Name| {

@@ -97,18 +97,6 @@ pub fn with_short_path<T>(directory: &Path, action: impl FnOnce(&Path) -> io::Re
     action(format!("/proc/self/fd/{}", directory.as_raw_fd()).as_ref())
 }
 
-/// Also for a bind mount, which keeps its device.
-pub(crate) fn is_mount_point(path: &Path) -> bool {
-    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-    let found = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
-    match found {
-        Ok(found) if found.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
-            found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
-        }
-        _ => super::portable::is_mount_point(path),
-    }
-}
-
 /// Makes everything durable that was written to the file system of `path`.
 pub(crate) fn sync_file_system(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::syncfs(fs::File::open(path)?)?)

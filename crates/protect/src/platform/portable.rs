@@ -97,11 +97,6 @@ impl Watcher {
     }
 }
 
-pub(crate) fn is_mount_point(path: &Path) -> bool {
-    let device = |path: &Path| path.metadata().ok().as_ref().map(std::os::unix::fs::MetadataExt::dev);
-    device(path).zip(path.parent().and_then(device)).is_some_and(|(own, parents)| own != parents)
-}
-
 pub(crate) fn sync_file_system(_path: &Path) -> io::Result<()> {
     rustix::fs::sync();
     Ok(())

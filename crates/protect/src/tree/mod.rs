@@ -191,6 +191,7 @@ impl<F: Files> Tree<F> {
 
     /// Reports what a walk of `walked` found uncovered, and returns the databases to capture.
     pub fn account(&mut self, walked: &BTreeSet<PathBuf>, mut found: Found) -> BTreeSet<PathBuf> {
+        found.databases.retain(|file| !self.has_catalog || !classify::has_trailer(&self.files, file));
         let (foreign, own): (BTreeSet<_>, _) = found.databases.into_iter().partition(|file| self.is_foreign(file));
         found.uncovered.extend(foreign.into_iter().map(|file| (file, Uncovered::OtherOwner)));
         self.warn_of_plain_files(&found.uncovered);

@@ -39,6 +39,7 @@ pub(super) struct Deletions {
 struct Run {
     /// A database has no entry.
     deleted: Vec<(Name, Option<Entry>)>,
+    had_wipe: bool,
     began_ms: u64,
     last_ms: u64,
 }
@@ -88,10 +89,12 @@ impl Deletions {
         self.run.last_ms = equal_ms;
     }
 
-    /// Returns the time before the run, when that becomes large.
+    /// Returns the time before the run, when that becomes large, or has taken the last database too.
     pub fn remember(&mut self, name: Name, entry: Option<Entry>) -> Option<u64> {
+        let is_file = entry.is_some();
         self.run.deleted.push((name, entry));
-        (self.run.deleted.len() == LARGE_RUN).then_some(self.run.began_ms)
+        let follows_wipe = is_file && std::mem::take(&mut self.run.had_wipe);
+        (follows_wipe || self.run.deleted.len() == LARGE_RUN).then_some(self.run.began_ms)
     }
 
     pub fn note_new_path(&mut self) {
@@ -105,6 +108,7 @@ impl Deletions {
     /// Returns the deletions to undo.
     pub fn note_wipe(&mut self) -> Vec<(Name, Option<Entry>)> {
         self.is_wiped = true;
+        self.run.had_wipe = true;
         std::mem::take(&mut self.run.deleted)
     }
 }

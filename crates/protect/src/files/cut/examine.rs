@@ -142,7 +142,9 @@ impl<H: Host> Cutter<H> {
 
     /// Notes that the path exists in this version.
     fn accept(&mut self, name: &Name, stat: &Stat) {
-        if stat.kind == Kind::File && !self.known.paths().contains_key(name) && !self.host.is_log(name) {
+        // Merely opening a deleted database leaves an empty file.
+        let is_new = stat.stamp.bytes > 0 && self.known.paths().get(name).is_none_or(|it| it.stamp.bytes == 0);
+        if stat.kind == Kind::File && is_new && !self.host.is_log(name) {
             self.deletions.note_new_path();
         }
         self.known.insert(name, stat);

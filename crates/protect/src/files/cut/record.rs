@@ -18,10 +18,9 @@ impl<H: Host> Cutter<H> {
 
         // A restore prefers a database, so one whose place a file has taken cannot wait.
         let is_file = |name: Name| entries.get(&name).is_some_and(|entry| entry.content.kind() != Kind::Directory);
-        let displaced = self
-            .deletions
-            .databases
-            .extract_if(.., |name, _| entries.contains_key(name) || name.ancestors().any(is_file));
+        let is_wiped = self.deletions.is_wiped;
+        let is_displaced = |name: &Name| !is_wiped && (entries.contains_key(name) || name.ancestors().any(is_file));
+        let displaced = self.deletions.databases.extract_if(.., |name, _| is_displaced(name));
         due.databases.extend(displaced.map(|(name, _)| name));
 
         let mut marks = Vec::new();

@@ -7,6 +7,7 @@ use crate::files::catalog::WriterId;
 use crate::files::name::Name;
 use crate::tree::classify::{PRIVATE_FOLDER, PRIVATE_RECORD};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown, lchown};
@@ -21,6 +22,8 @@ const STATUS: &str = "status.json";
 /// A run deletes it once it has stored what changed before.
 const FLUSH: &str = "flush";
 const LOST: &str = "lost";
+/// A program that has moved the folder away may be about to move another in, which a new one would fail.
+const REBUILD_DELAY: Duration = Duration::from_secs(30);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +39,8 @@ pub(crate) struct Record {
     pub folder: (u64, u64),
     pub closed_ms: Option<u64>,
     pub excluded: Vec<String>,
+    /// With others, a folder may hold an older state of its files.
+    pub mounts: BTreeSet<String>,
 }
 
 /// The files of a directory, as the `protect` on this machine last saw them.
@@ -122,14 +127,23 @@ pub(crate) struct Folder {
     /// What this run has written, to notice when the program replaces it.
     saved: Option<Record>,
     status: Option<Status>,
+    missing_since: Option<Instant>,
 }
 
 impl Folder {
     /// Keeps other runs out, if the folder exists.
     pub fn open(root: &Path, timeout: Duration) -> Result<Self> {
         let path = root.join(PRIVATE_FOLDER);
-        let mut folder =
-            Self { root: root.to_owned(), path, record: None, cuts: 0, lock: None, saved: None, status: None };
+        let mut folder = Self {
+            root: root.to_owned(),
+            path,
+            record: None,
+            cuts: 0,
+            lock: None,
+            saved: None,
+            status: None,
+            missing_since: None,
+        };
         if Record::of(root).is_some() {
             folder.lock(timeout).map_err(folder.failure())?;
             // The last run's must not pass for this one's.
@@ -153,13 +167,13 @@ impl Folder {
     }
 
     /// `None` if it ran with another stream.
-    pub fn last_run(&self, incarnation: u64) -> Option<LastRun> {
+    pub fn last_run(&self, incarnation: u64, mounts: &BTreeSet<String>) -> Option<LastRun> {
         let record = self.record.as_ref().filter(|record| record.incarnation == incarnation)?;
         Some(LastRun {
             writers: record.writers.clone(),
             cuts: self.cuts,
             is_same_boot: record.boot == boot(),
-            is_same_folder: identity(&self.path) == Some(record.folder),
+            is_same_folder: identity(&self.path) == Some(record.folder) && record.mounts == *mounts,
             closed_ms: record.closed_ms,
         })
     }
@@ -258,6 +272,10 @@ impl Folder {
 
     /// Invariant 10: the program's own restore may move or replace the folder.
     pub fn rebuild_if_replaced(&mut self) -> Result<()> {
+        self.missing_since = (!self.path.exists()).then(|| self.missing_since.unwrap_or_else(Instant::now));
+        if self.missing_since.is_some_and(|since| since.elapsed() < REBUILD_DELAY) {
+            return Ok(());
+        }
         let is_replaced = self.saved.is_some() && (!self.is_locked() || Record::of(&self.root) != self.saved);
         if is_replaced { self.save(true) } else { Ok(()) }
     }

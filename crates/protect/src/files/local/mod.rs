@@ -7,4 +7,5 @@ pub(crate) mod disk;
 pub(crate) mod folder;
 pub(crate) mod index;
 pub(crate) mod install;
+pub(crate) mod mounts;
 pub(crate) mod plan;

@@ -18,7 +18,6 @@ use crate::files::system::{now_ms, show_time};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Condition, Event, FileGuard as _, Pacer, Retention, key_flag, quoted};
 use highwater_sqlite::settings::RETENTION_MS_DEFAULT;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
@@ -99,7 +98,7 @@ fn new_cutter(mut opening: Opening, shared: Arc<Shared>, members: Arc<dyn Member
     let Opening { reconciled, config, origin, .. } = opening;
     let writer = shared.barrier.writer.get().expect("the catalog is claimed").clone();
     let (lease, cuts) = (writer.lease(), catalog.cuts);
-    let host = OsHost { shared, members, writer, lease, logs: config.logs, cuts, mounts: BTreeSet::new() };
+    let host = OsHost { shared, members, writer, lease, logs: config.logs, cuts };
     let mut cutter = Cutter::new(host, catalog, reconciled.known, config.wait_bytes.unwrap_or(u64::MAX));
     if let Some(wait_bytes) = config.wait_bytes {
         let bytes: u64 = reconciled.unstored.iter().map(|(_, stat)| stat.stamp.bytes).sum();
@@ -214,7 +213,7 @@ impl Cutting {
         let mut paths = cutter.known.paths().range(self.recheck_from.clone()..);
         for (name, version) in paths.by_ref().take(count) {
             let is_same = |stat: crate::files::entry::Stat| match version.kind {
-                // A mount has covered it otherwise.
+                // Its times change with each of a database's journals.
                 Kind::Directory => (stat.stamp.device, stat.stamp.inode) == (version.stamp.device, version.stamp.inode),
                 _ => stat.stamp == version.stamp,
             };

@@ -11,12 +11,11 @@ use crate::files::store::transfer;
 use crate::files::store::writer::{Lease, Writer};
 use crate::files::system::now_ms;
 use crate::member::Database;
-use crate::platform::is_mount_point;
 use crate::tree::exclude::is_excluded;
 use highwater_base::Lock as _;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -32,7 +31,6 @@ pub(super) struct OsHost {
     pub lease: Arc<Lease>,
     pub logs: Vec<String>,
     pub cuts: u64,
-    pub mounts: BTreeSet<PathBuf>,
 }
 
 impl OsHost {
@@ -111,7 +109,6 @@ impl Host for OsHost {
         // A long scan must not look like an outage to the gate.
         barrier.activity.progress.fetch_add(1, SeqCst);
         barrier.watch(folder)?;
-        self.mounts.extend(Some(barrier.disk.path(folder)).filter(|path| is_mount_point(path)));
         barrier.disk.list(folder, &mut Vec::new())
     }
 
@@ -140,8 +137,9 @@ impl Host for OsHost {
         if !self.shared.is_in_place() {
             return Err(Error::DirectoryReplaced(self.shared.barrier.disk.root.clone()));
         }
-        match self.mounts.iter().find(|mount| !is_mount_point(mount)) {
-            Some(mount) => Err(Error::MountLost(mount.clone())),
+        let barrier = &self.shared.barrier;
+        match barrier.mounts.locked().find_change(&barrier.disk) {
+            Some(mount) => Err(Error::MountChanged(mount.clone())),
             None => Ok(()),
         }
     }

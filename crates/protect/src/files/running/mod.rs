@@ -22,7 +22,6 @@ use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
-/// A program that empties its directory should be done before `.highwater/` returns.
 const REBUILD_INTERVAL: Duration = Duration::from_secs(2);
 const FINISH_POLL: Duration = Duration::from_millis(5);
 

@@ -13,6 +13,7 @@ fn shop(kind: Kind) -> Place {
     write(&place, "data/media/a", noise(1, 1_000));
     write(&place, "data/key", "good");
     stock_write(&place.path("data/tenant.db"), CREATE);
+    write(&place, "data/media/signed", [fs::read(place.path("data/tenant.db")).expect("a file"), noise(2, 4)].concat());
     place.sql("URL data/ --files --retention 30d", "data/app.db", CREATE).ok();
     place
 }

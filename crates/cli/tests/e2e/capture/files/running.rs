@@ -161,6 +161,8 @@ fn emptying_or_losing_the_directory_deletes_nothing() {
     assert_eq!(tree(&place.path("undone")), whole);
     fs::remove_file(place.path("data/app.db")).unwrap();
     confirm(&gated);
+    write(&place, "data/app.db", "");
+    confirm(&gated);
     drop(gated);
 
     let gated = place.gated("URL data/");

@@ -59,6 +59,7 @@ fn a_torn_file_is_restored_after_a_power_loss() {
     write(&place, "data/upload", "confirmed");
     confirm(&gated);
     fs::rename(place.path("data/.highwater"), place.path("moved")).unwrap();
+    write(&place, "data/.highwater/index", "of a backup");
     let record = wait_for("a new folder", || read(&place, "data/.highwater/files.json"));
     drop(gated);
     write(&place, "data/.highwater/files.json", record.replace(r#""boot":""#, r#""boot":"earlier"#));
@@ -76,11 +77,14 @@ fn a_start_in_an_outage_catches_up() {
     place.sql("URL data/ --files", "data/app.db", CREATE).ok();
     place.set_down(true);
     fs::remove_file(place.path("data/unseen")).unwrap();
+    place.run("protect URL data/ --timeout-s 1 -- true").fails(5, &["lacks files"]);
+    write(&place, "data/extra", "it hides the loss");
     let gated = place.gated("URL data/ --timeout-s 1");
     fs::rename(place.path("data/deleted"), place.path("data/new")).unwrap();
     place.run("db status data --check").fails(5, &["not protected"]);
     place.set_down(false);
     confirm(&gated);
+    assert!(gated.capture.log().contains("without these stored files: unseen"));
     place.run("db restore URL all/").ok();
     assert_eq!(["all/deleted", "all/unseen", "all/new"].map(|name| read(&place, name).is_some()), [false, true, true]);
 }

@@ -52,7 +52,7 @@ pub struct Arguments {
 /// The tools.
 #[derive(Debug, Subcommand)]
 pub enum Tool {
-    /// Run an unchanged program, and replicate its SQLite databases
+    /// Run an unchanged program, and replicate its SQLite databases and files to a bucket or a server
     ///
     /// It restores what is missing first. With --gate, no response leaves before the commits that precede it are
     /// replicated. It exits with the program's status, or with 100 after another machine has taken over.

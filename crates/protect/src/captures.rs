@@ -32,7 +32,7 @@ pub(crate) struct Captures {
     driver: Mutex<Driver<OsFiles, Launcher>>,
     view: Mutex<View>,
     registry: Arc<Registry>,
-    stream: Option<DirectoryStream>,
+    stream: Option<Arc<DirectoryStream>>,
     pub ownerships: Vec<Arc<Ownership>>,
     pub files: Option<Running>,
     started: Instant,
@@ -47,7 +47,7 @@ impl Captures {
             registry: launcher.registry.clone(),
             driver: Mutex::new(Driver::new(ready.tree, launcher)),
             view: Mutex::default(),
-            stream: ready.stream,
+            stream: ready.stream.map(|stream| ready.ownerships[0].starts.get_or_init(|| Arc::new(stream)).clone()),
             ownerships: ready.ownerships,
             started: Instant::now(),
         });

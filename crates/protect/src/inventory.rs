@@ -93,9 +93,12 @@ impl Inventory {
         }
         inventory.files = directory.canonicalize()?.ancestors().find_map(Status::of);
         if inventory.files.is_some() {
-            inventory
-                .uncovered
-                .retain(|_, it| it.is_gap() || matches!(it, Uncovered::LinkOutside | Uncovered::NotNamed));
+            // The catalog also has the SQLite files that capture has not taken.
+            inventory.uncovered.retain(|path, reason| match reason {
+                Uncovered::NoStream | Uncovered::NotNamed => is_running(path),
+                _ => reason.is_gap() || *reason == Uncovered::LinkOutside,
+            });
+            inventory.gaps.retain(|path| inventory.uncovered.contains_key(path));
         }
         Ok(inventory)
     }

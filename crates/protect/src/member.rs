@@ -91,6 +91,11 @@ impl Database {
         Watcher::IS_EXACT && self.capture.watched_paths()[0] == self.name.file
     }
 
+    /// Whether the program has closed it, and deleted or renamed it. Its last commits may wait out an outage.
+    pub fn is_departing(&self) -> bool {
+        self.name.is_in_directory() && self.capture.has_left() && self.capture.is_closed()
+    }
+
     /// Why it may not claim its stream.
     pub fn refusal(&self) -> Option<Error> {
         self.guard.refusal()
@@ -266,11 +271,9 @@ impl Host for Launcher {
         self.registry.databases.locked().retain(|other| !Arc::ptr_eq(other, database));
         self.paused_at = Some(Instant::now());
         finished?;
-        // A file that cannot be examined, or has lost its contents in place, was not deleted.
-        let is_gone = match database.name.file.symlink_metadata() {
-            Ok(found) => database.capture.has_freed_name() || !found.is_file(),
-            Err(error) => crate::tree::classify::is_gone(&error),
-        };
+        // A file that cannot be examined was not deleted.
+        let is_gone =
+            database.name.file.symlink_metadata().err().is_none_or(|error| crate::tree::classify::is_gone(&error));
         if self.registry.files.get().is_some() && database.name.is_in_directory() && is_gone {
             self.record_departure(database);
             return Ok(true);

@@ -64,7 +64,7 @@ const STRESS: &[Command] = &[
     Command {
         name: "sweep",
         arguments: "",
-        summary: "the simulator and the crash, decoder and stress tests, for much longer than in the gate",
+        summary: "the simulator and the crash, decoder and stress tests, for much longer than in CI",
         tools: &["build", "tests"],
         run: |_| sweep::run(),
     },

@@ -37,7 +37,7 @@ pub struct Arguments {
     /// Replicate each file even if it does not continue its stream, as after you restored a backup
     #[arg(long)]
     adopt: bool,
-    /// Timeout in seconds for reaching the server before the command, and for sending pending commits after it
+    /// Timeout in seconds for reaching the server or bucket before the command, and for sending pending commits after it
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
     /// Other nodes of the same cluster, for failover [env: HIGHWATER_NODES]

@@ -58,6 +58,11 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
+    /// What a rename leaves unchanged.
+    pub fn after_rename(self) -> Self {
+        Self { changed_ns: i64::MIN, ..self }
+    }
+
     pub fn changed_ms(&self) -> u64 {
         u64::try_from(self.changed_ns / 1_000_000).unwrap_or(0)
     }

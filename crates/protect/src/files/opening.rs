@@ -208,6 +208,11 @@ impl Opening {
             || self.reconciled.changes.iter().any(|it| matches!(it, Change::DeleteDatabase(other, _) if *other == name))
     }
 
+    pub fn has_entry(&self, file: &Path) -> bool {
+        let name = Name::within(&self.barrier.disk.root, file);
+        self.replay.as_ref().zip(name).is_some_and(|(replay, name)| replay.catalog.has(&name))
+    }
+
     pub fn has_stored_files(&self) -> bool {
         self.replay.as_ref().is_some_and(|replay| !replay.catalog.entries.is_empty())
     }

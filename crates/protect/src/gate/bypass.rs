@@ -85,7 +85,7 @@ impl Bypass {
         let (view, databases) = (self.captures.view(), self.captures.list());
         if view.failure.is_some() || view.has_ended || databases.iter().any(|it| it.capture.has_lost_stream()) {
             Standing::Ended
-        } else if databases.iter().any(|database| database.stop_reason().is_some()) {
+        } else if databases.iter().any(|database| database.stop_reason().is_some() && !database.is_departing()) {
             Standing::InDoubt
         } else {
             Standing::Running

@@ -5,16 +5,19 @@ use super::nested::owners_below;
 use crate::config::Listing;
 use crate::error::{Error, Result};
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::ClaimGuard;
+use highwater_sqlite::capture::{ClaimGuard, DirectoryStream};
 use std::fmt;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 /// Guards the claims of one database.
 pub(crate) struct Guard {
     ownership: Arc<Ownership>,
     /// Its path in the directory, until that is known to belong to no other application.
     unlisted: Mutex<Option<String>>,
+    /// Present for a database that has appeared during the run.
+    starts: Option<Arc<DirectoryStream>>,
     refusal: OnceLock<Error>,
     /// Signals a refusal.
     alarm: Sender<()>,
@@ -22,7 +25,13 @@ pub(crate) struct Guard {
 
 impl Guard {
     pub fn new(ownership: Arc<Ownership>, unlisted: Option<String>, alarm: Sender<()>) -> Self {
-        Self { ownership, unlisted: Mutex::new(unlisted), refusal: OnceLock::new(), alarm }
+        Self {
+            starts: ownership.starts.get().cloned(),
+            ownership,
+            unlisted: Mutex::new(unlisted),
+            refusal: OnceLock::new(),
+            alarm,
+        }
     }
 
     pub fn refusal(&self) -> Option<Error> {
@@ -32,6 +41,12 @@ impl Guard {
     fn may_claim(&self) -> Result<()> {
         if let Some(refusal) = self.refusal() {
             return Err(refusal);
+        }
+        // The machine that has taken over may give that name to a database of its own.
+        match self.starts.as_ref().map(|starts| starts.is_taken_over(Duration::ZERO).map_err(Error::from)) {
+            Some(Ok(true)) => return Err(Error::TakenOver),
+            Some(Err(error)) if error.is_outage() => return Err(error),
+            _ => {}
         }
         self.ownership.enter()?;
         let mut unlisted = self.unlisted.locked();
@@ -54,7 +69,7 @@ impl ClaimGuard for Guard {
     fn check(&self) -> std::result::Result<(), String> {
         let Err(error) = self.may_claim() else { return Ok(()) };
         let message = error.to_string();
-        if matches!(error, Error::WrongDeployment(_) | Error::OtherOwner(_)) {
+        if matches!(error, Error::WrongDeployment(_) | Error::OtherOwner(_) | Error::TakenOver) {
             self.refusal.get_or_init(|| error);
             // The run may have ended.
             _ = self.alarm.send(());

@@ -13,9 +13,9 @@ use crate::error::{Error, Result};
 use highwater_base::Lock as _;
 use highwater_client::backend::Transport;
 use highwater_client::exchange::PROGRESS_TIMEOUT;
-use highwater_sqlite::capture::{Options, WriterRecord, WriterStream, host_name, key_flag, quoted};
+use highwater_sqlite::capture::{DirectoryStream, Options, WriterRecord, WriterStream, host_name, key_flag, quoted};
 use std::collections::BTreeSet;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 /// How long a request may hang if the run can go on without it.
@@ -102,6 +102,8 @@ pub(crate) struct Ownership {
     options: Options,
     contact: Contact,
     pub ahead: ReadAhead,
+    /// The stream of a directory's starts, once this one has ended.
+    pub starts: OnceLock<Arc<DirectoryStream>>,
     /// Held during requests, so that a directory's databases share one.
     state: Mutex<State>,
 }
@@ -114,6 +116,7 @@ impl Ownership {
             options,
             contact,
             ahead: ReadAhead::default(),
+            starts: OnceLock::new(),
             state: Mutex::default(),
         }
     }

@@ -11,6 +11,7 @@ use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
 use crate::tree::Tree;
+use crate::tree::classify::has_stream;
 use crate::tree::files::OsFiles;
 use highwater_sqlite::capture::{DirectoryStream, Started, create_directories};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -77,6 +78,11 @@ impl DirectoryStart<'_> {
         let mut files = listed.unwrap_or_default();
         let transfers = self.check_ownership(is_listed, !files.is_empty())?;
         self.look_at_files(remembered, is_listed)?;
+        if let Some(opening) = self.files {
+            self.tree.stored.bytes_max = start.config.files.wait_bytes.unwrap_or(u64::MAX);
+            self.tree.stored.databases.extend(files.iter().filter(|file| !opening.is_deleted(file)).cloned());
+            self.tree.leave_to_catalog(&mut found, &|file| opening.has_entry(file));
+        }
         let local = found.databases.clone();
         // If the server is new, capture's copy may be the last one.
         files.extend(found.captured.iter().chain(&transfers).filter(|file| !self.tree.is_foreign(file)).cloned());
@@ -86,6 +92,10 @@ impl DirectoryStart<'_> {
         files.retain(|file| !named.contains(file));
         let chosen = self.files.as_mut().map(|opening| opening.choose_databases(&mut files, &local));
         let successors = chosen.transpose()?.unwrap_or_default();
+        // Their first upload needs the server, so they join like databases that the program has just created.
+        if !is_listed && start.config.gate.max_wait.is_some() {
+            self.tree.revisited.extend(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)));
+        }
         clashes::resolve(&mut files, directory, &start.config.options)?;
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
         for it in &mut planned {

@@ -116,13 +116,6 @@ pub(crate) fn is_database(files: &impl Files, path: &Path) -> bool {
     content(files, path).is_ok_and(|content| content.is_none())
 }
 
-/// Whether a database that is only stored ends inside a page. A stream would drop those bytes, and a catalog keeps them.
-pub(super) fn has_trailer(files: &impl Files, file: &Path) -> bool {
-    files.head(file, 0).is_ok_and(|head| !head.file_bytes.is_multiple_of(512))
-        && !has_stream(files, file)
-        && !SQLITE_SUFFIXES.iter().any(|suffix| files.exists(&with_suffix(file, suffix)))
-}
-
 fn classify(header: &[u8], file_bytes: u64, has_journal: impl FnOnce() -> bool) -> Option<Uncovered> {
     if header.is_empty() {
         return Some(Uncovered::Empty);

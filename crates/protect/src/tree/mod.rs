@@ -3,6 +3,7 @@
 pub(crate) mod classify;
 pub(crate) mod exclude;
 pub(crate) mod files;
+mod stored;
 pub(crate) mod walk;
 
 pub use classify::Uncovered;
@@ -44,6 +45,8 @@ pub(crate) struct Tree<F> {
     headers: BTreeMap<PathBuf, Vec<u8>>,
     /// The catalog covers what is no database.
     pub has_catalog: bool,
+    pub stored: stored::StoredFiles,
+    has_just_removed: bool,
     recheck_turn: usize,
     /// The entries of the root that the log has named for their plain files.
     named: BTreeSet<String>,
@@ -65,6 +68,8 @@ impl<F: Files> Tree<F> {
             freed: BTreeSet::new(),
             headers: BTreeMap::new(),
             has_catalog: false,
+            stored: stored::StoredFiles::default(),
+            has_just_removed: false,
             recheck_turn: 0,
             named: BTreeSet::new(),
             plain_warnings: 0,
@@ -112,7 +117,7 @@ impl<F: Files> Tree<F> {
 
     /// Whether [`Self::changes`] is certain to find nothing.
     pub fn is_unchanged(&self) -> bool {
-        self.is_in_place() && self.files.is_quiet()
+        self.revisited.is_empty() && self.is_in_place() && self.files.is_quiet()
     }
 
     /// No event shows a directory that has taken the root's place.
@@ -152,8 +157,28 @@ impl<F: Files> Tree<F> {
             return Err(Error::OtherOwner(file.clone()));
         }
         self.refuse_unsupported_commits(&found, &journaled)?;
+        for file in Vec::from_iter(changed.iter().flat_map(|path| at_or_below(&self.stored.headers, path)).cloned()) {
+            if !self.files.exists(&file) {
+                self.stored.headers.remove(&file);
+            }
+        }
+        // A database that has just left its name may have been renamed to any of them.
+        let may_be_renamed = changes.has_removal || self.has_just_removed;
+        self.has_just_removed = changes.has_removal;
+        self.leave_to_catalog(&mut found, &|file| !journaled.contains(file) && !may_be_renamed);
         changes.created = self.account(&changed, found);
         Ok(changes)
+    }
+
+    /// Removes the files from the databases that are only stored.
+    pub fn leave_to_catalog(&mut self, found: &mut Found, may_be_upload: &dyn Fn(&Path) -> bool) {
+        if !self.has_catalog {
+            return;
+        }
+        for file in std::mem::take(&mut found.databases) {
+            let is_stored = !self.is_foreign(&file) && self.stored.admit(&self.files, &file, may_be_upload(&file));
+            found.databases.extend((!is_stored).then_some(file));
+        }
     }
 
     /// The database beside which SQLite would create this path. Many programs have a `.lock` file of their own.
@@ -191,7 +216,6 @@ impl<F: Files> Tree<F> {
 
     /// Reports what a walk of `walked` found uncovered, and returns the databases to capture.
     pub fn account(&mut self, walked: &BTreeSet<PathBuf>, mut found: Found) -> BTreeSet<PathBuf> {
-        found.databases.retain(|file| !self.has_catalog || !classify::has_trailer(&self.files, file));
         let (foreign, own): (BTreeSet<_>, _) = found.databases.into_iter().partition(|file| self.is_foreign(file));
         found.uncovered.extend(foreign.into_iter().map(|file| (file, Uncovered::OtherOwner)));
         self.warn_of_plain_files(&found.uncovered);

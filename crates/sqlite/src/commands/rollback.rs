@@ -101,6 +101,11 @@ impl Rollback {
         let target = restore("reading the earlier state", &earlier, target)?.lsn;
         let last = restore("reading the current state", &current, RestoreMode::Bound)?.lsn;
         let is_current = have_same_contents(&*disk, &earlier, &current)?;
+        if !is_current && is_resized(&*disk, &earlier, &current)? {
+            let text = "that state has another page size than its stream. Restore it to a file, and copy that over the \
+                        closed database while `protect` runs";
+            return Err(RepairError::Refused("page_size", text.to_owned()));
+        }
         let has_outbox = file_may_have_outbox(&*disk, &earlier)? || file_may_have_outbox(&*disk, &current)?;
         let retention_ms = settings::retention_ms(&*disk, &current);
         let remote = Remote::new(url, ConnectOptions { client: client(), nodes: nodes.clone() })?;
@@ -125,6 +130,12 @@ impl Rollback {
     #[must_use]
     pub fn cancels_jobs(&self) -> bool {
         self.has_outbox && system_sqlite().is_some()
+    }
+
+    /// Whether another rollback can bring the current state back. Otherwise only a restore can.
+    #[must_use]
+    pub fn can_be_undone(&self) -> bool {
+        !is_resized(&*self.disk, &self.current, &self.current).unwrap_or(false)
     }
 
     /// Whether an earlier rollback has made the target current. A program that changes a value back leaves the schema
@@ -283,6 +294,12 @@ pub fn fence(disk: Arc<dyn Disk>, path: &Path, client: fn() -> Options) -> Resul
     });
     engine.close();
     result
+}
+
+/// Whether `file` has another page size than the stream of `bound`.
+fn is_resized(disk: &dyn Disk, file: &Path, bound: &Path) -> Result<bool, RepairError> {
+    let Some(binding) = crate::local::bind::bound_to(disk, bound)? else { return Ok(false) };
+    Ok(crate::formats::first_page::has_other_page_size(&*disk.open(file, OpenMode::Read)?, binding.page_size)?)
 }
 
 fn count_undone_effects(remote: &Remote, states: (&Path, &Path), target: u64) -> Option<u64> {

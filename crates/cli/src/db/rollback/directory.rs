@@ -144,9 +144,15 @@ impl<'a> Plan<'a> {
         eprintln!("This takes {} back to {}:", self.subject.url, times::show(Some(self.at)).unwrap_or_default());
         for Step { member, rollback, .. } in &self.steps {
             if rollback.is_current {
-                eprintln!("  {} already has the contents of that time", member.name);
+                eprintln!(
+                    "  {} already has the contents of that time. Changes that its machine has not sent stay",
+                    member.name
+                );
             } else {
                 eprintln!("  {} goes from commit {} back to commit {}", member.name, rollback.last, rollback.target);
+                if !rollback.can_be_undone() {
+                    eprintln!("  {} has had a new page size, so only a restore can undo this", member.name);
+                }
                 explain_jobs(rollback);
             }
         }

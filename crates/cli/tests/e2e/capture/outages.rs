@@ -78,3 +78,35 @@ fn refused_credentials_stop_only_a_start_without_the_flag_or_the_database() {
         assert_eq!(place.restored(if path == "data/" { "URL/a.db" } else { "URL" }), "1,2");
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn databases_come_and_go_behind_an_open_gate() {
+    let mut place = Place::new(Kind::Server);
+    for file in ["data/a.db", "data/b.db"] {
+        place.sql("URL data/", file, CREATE).ok();
+    }
+    place.set_down(true);
+    stock_write(&place.path("data/new.db"), CREATE);
+    let gated = place.gated("URL data/ --gate-max-wait 50ms --timeout-s 1");
+    stock_write(&place.path("data/b.db"), &insert(2));
+    assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+    std::fs::remove_file(place.path("data/b.db")).unwrap();
+    assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+    place.set_down(false);
+    crate::fixture::wait_for("its upload", || (place.run("db verify URL/new.db").status == 0).then_some(()));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_fenced_instance_uploads_no_new_database() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL old/", "old/a.db", CREATE).ok();
+    let old = place.sidecar("URL old/");
+    signal(&old.process, Signal::STOP);
+    stock_write(&place.path("old/next.db"), CREATE);
+    place.run("protect URL new/ -- true").ok();
+    signal(&old.process, Signal::CONT);
+    old.ends(100, "fenced");
+    place.sql("URL new/", "new/next.db", CREATE).ok();
+}

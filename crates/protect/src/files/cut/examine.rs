@@ -31,6 +31,14 @@ impl<H: Host> Cutter<H> {
         let links = Vec::from_iter(inodes.flat_map(|inode| self.known.names_of(inode)).cloned());
         unread.extend(links.into_iter().filter(|_| !active(Bug::FilesIgnoreHardLinks)));
         for name in &unread {
+            let large = self
+                .known
+                .paths()
+                .get(name)
+                .filter(|it| it.stamp.bytes > self.wait_bytes && !self.pending.contains(name));
+            if let Some((version, entry)) = large.zip(self.catalog.entries.get(name)) {
+                self.draft.moved.insert(version.stamp.after_rename(), entry.content.clone());
+            }
             self.known.distrust(name);
             // Before the other paths, one of which may be its new name.
             let is_gone = self.known.is_directory(name) && matches!(self.host.stat(name), Ok(None));
@@ -132,6 +140,13 @@ impl<H: Host> Cutter<H> {
         let unread_bytes = if has_grown { stat.stamp.bytes - previous_bytes } else { stat.stamp.bytes };
         self.accept(name, &stat);
         if unread_bytes > self.wait_bytes {
+            // A new file may take its old name at once, so its stored version moves with it until it has been read.
+            if let Some(content) = self.draft.moved.get(&stat.stamp.after_rename()).cloned() {
+                let is_stored = self.host.keep(&content);
+                self.draft
+                    .entries
+                    .extend(is_stored.then(|| (name.clone(), Entry { attributes: stat.attributes, content })));
+            }
             self.pending.add(name, stat.stamp.bytes, Some(self.draft.at.first_pass), self.host.now_ms());
         } else {
             self.pending.remove(name);

@@ -270,6 +270,9 @@ impl Cutting {
         if total > 0 {
             (self.shared.options.report)(Event::Progress("uploading files", total - left, total));
         }
+        if left > 0 && self.pending_total == 0 {
+            self.shared.publish();
+        }
         self.pending_total = if left == 0 { 0 } else { total };
     }
 

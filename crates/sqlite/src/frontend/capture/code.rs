@@ -74,6 +74,11 @@ pub(super) fn is_outage(error: &RepairError) -> bool {
     matches!(error, RepairError::Stream(error) if error.kind() == ErrorKind::Unavailable) || Code::Unreachable.is(error)
 }
 
+/// Whether the credentials were refused.
+pub(super) fn is_refusal(error: &RepairError) -> bool {
+    matches!(error.code(), "forbidden" | "unauthorized")
+}
+
 /// Whether a running capture waits and tries again.
 pub(super) fn is_temporary(error: &RepairError) -> bool {
     let local = [Code::BacklogFull, Code::DiskFull, Code::ExclusiveLock, Code::Io, Code::UnlockedWriter];

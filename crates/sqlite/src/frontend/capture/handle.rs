@@ -75,6 +75,7 @@ impl Capture {
         let abandoned = lock(&setup.abandoned).remove(file);
         let mut context = Context::new(file, options).with_setup(setup);
         context.abandoned = abandoned;
+        succession::resume(&context);
         let predecessor = context.predecessor();
         let is_bound_here =
             || bound_to(&*context.disk, &context.mirror.database).is_ok_and(|it| it.is_some_and(|it| it.url == url));

@@ -15,6 +15,8 @@ use std::sync::{Arc, Mutex};
 pub struct Setup {
     /// A gate holds the application's responses, so it confirms only what the stream has.
     pub has_gate: bool,
+    /// A new database waits while its credentials are refused, as in an outage.
+    pub outlasts_refusals: bool,
     /// If capture vanishes, the server reports a warning instead of a notice.
     pub is_required: bool,
     /// Databases that share it count as used once the application opens one of them. Without it, each must be opened.

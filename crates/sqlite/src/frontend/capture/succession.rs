@@ -32,6 +32,16 @@ pub(super) fn record(context: &Context, predecessor: &Predecessor, image: &Image
     Ok(state.save(context)?)
 }
 
+/// Continues a replacement that an earlier run has recorded, and could not log.
+pub(super) fn resume(context: &Context) {
+    let state = State::load(context).unwrap_or_default();
+    let is_same_file = state.source.is_some() && state.source == super::os::Identity::at(&context.source.database);
+    if let (Some(&checksum), Some(setup), true) = (state.replaces.last(), &context.setup, is_same_file) {
+        let predecessor = Predecessor { meta: None, checksum, has_moved: false, handling: state.handling };
+        crate::sys::guard::lock(&setup.predecessors).entry(context.source.database.clone()).or_insert(predecessor);
+    }
+}
+
 /// Makes a mirror of what the predecessor has left in the stream, if that is a whole commit.
 pub(super) fn download(context: &mut Context, url: &str, predecessor: &Predecessor) -> Result<()> {
     let Some(written) = stream::find(context, url, None)?.written else { return Ok(()) };
@@ -56,7 +66,10 @@ pub(super) fn download(context: &mut Context, url: &str, predecessor: &Predecess
 
 fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool> {
     let Some(meta) = &predecessor.meta else {
-        return Ok(context.file_guard().map_or(Ok(true), |guard| guard.is_taken_over())?);
+        return Ok(match context.file_guard() {
+            Some(guard) => guard.is_taken_over()?,
+            None => open_meta(&*context.disk, &context.mirror)?.1.checkpoint.checksum != predecessor.checksum,
+        });
     };
     let remote = stream::remote(context, &meta.binding.url)?;
     let head = remote.find()?.map(|found| found.head).filter(|head| head.incarnation == meta.binding.incarnation);

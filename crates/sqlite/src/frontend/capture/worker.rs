@@ -4,7 +4,7 @@ mod opening;
 
 use super::access::Publisher;
 use super::closed;
-use super::code::{Code, is_temporary};
+use super::code::{Code, is_refusal, is_temporary};
 use super::context::{CaptureError, Context, Event, Result};
 use super::emptying::empty_idle_wal;
 use super::evidence::Evidence;
@@ -192,7 +192,9 @@ impl Worker {
         // A replaced file or a stopped mirror is the better explanation.
         self.require_running()?;
         let mut queue = lock(&self.shared.queue);
-        queue.step(Input::Done(Outcome::Failed { is_temporary: is_temporary(&error) }));
+        let outlasts_refusals = self.context.setup.as_ref().is_some_and(|setup| setup.outlasts_refusals);
+        let is_temporary = is_temporary(&error) || (outlasts_refusals && is_refusal(&error));
+        queue.step(Input::Done(Outcome::Failed { is_temporary }));
         if queue.machine.is_stopped() {
             return Err(error);
         }

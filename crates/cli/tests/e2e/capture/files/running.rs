@@ -203,3 +203,29 @@ fn retention_frees_old_versions_and_deleted_databases() {
         assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_uploaded_database_is_a_file_until_it_is_used_and_after_it_is_overwritten() {
+    let place = Place::new(Kind::Folder);
+    stock_write(&place.path("source"), CREATE);
+    let bytes = fs::read(place.path("source")).unwrap();
+    write(&place, "data/overwritten", &bytes);
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let gated = place.gated("URL data/");
+    write(&place, "data/uploads/one", &bytes);
+    write(&place, "data/used.db", &bytes);
+    confirm(&gated);
+    stock_write(&place.path("data/used.db"), &insert(2));
+    write(&place, "data/overwritten", "text");
+    confirm(&gated);
+    wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
+    drop(gated);
+    assert_eq!(place.restored("URL/used.db"), "1,2");
+    for root in ["new", "data"] {
+        assert_eq!(place.sql(&format!("URL {root}/"), &format!("{root}/used.db"), ROWS).ok(), "1,2\n");
+        assert_eq!(read(&place, &format!("{root}/overwritten")).unwrap(), "text");
+        assert_eq!(place.path(root).join("uploads").read_dir().unwrap().count(), 1);
+    }
+    assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
+}

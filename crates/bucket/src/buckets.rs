@@ -165,6 +165,13 @@ impl Buckets {
         self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.search().await)
     }
 
+    /// Removes the objects of deleted streams at and below a URL.
+    /// # Errors
+    /// As [`Self::search`].
+    pub fn finish_deletions(&self, url: &str) -> Result<()> {
+        self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.finish_deletions().await)
+    }
+
     /// Whether Litestream 0.3 or 0.5 has a replica at or below a URL. It opens the 256 folders that are nearest to it.
     /// # Errors
     /// A request failed.

@@ -121,6 +121,15 @@ impl Log<'_> {
 
     /// The streams at and below the prefix, sorted.
     pub async fn search(&self) -> Result<Vec<Found>> {
+        self.walk(false).await
+    }
+
+    /// Removes what interrupted deletions have left at and below the prefix.
+    pub async fn finish_deletions(&self) -> Result<()> {
+        self.walk(true).await.map(drop)
+    }
+
+    async fn walk(&self, purges: bool) -> Result<Vec<Found>> {
         let mut found = Vec::new();
         let mut level = vec![String::new()];
         let mut opened = 0;
@@ -130,7 +139,7 @@ impl Log<'_> {
                 let text = format!("the prefix has more than {SEARCHED_FOLDERS_MAX} folders; give a longer one");
                 return Err(Error::Setup(text));
             }
-            let searches = stream::iter(std::mem::take(&mut level)).map(|path| self.search_folder(path));
+            let searches = stream::iter(std::mem::take(&mut level)).map(|path| self.search_folder(path, purges));
             for searched in searches.buffered(CONCURRENT_REQUESTS).try_collect::<Vec<_>>().await? {
                 found.extend(searched.stream);
                 level.extend(searched.subfolders);
@@ -140,13 +149,17 @@ impl Log<'_> {
         Ok(found)
     }
 
-    async fn search_folder(&self, path: String) -> Result<Searched> {
+    async fn search_folder(&self, path: String, purges: bool) -> Result<Searched> {
         let prefix = join(self.prefix, &path);
         let memory = Mutex::default();
         let log = Log { prefix: &prefix, memory: &memory, ..*self };
         let mut subfolders = self.objects.folders(&prefix).await?;
         let has_objects = subfolders.iter().any(|folder| is_incarnation(folder));
         let content_type = match log.fetch_root().await {
+            Ok(Some(Stored { root, .. })) if purges && has_objects && root.state == State::Deleted => {
+                log.purge(&root).await?;
+                None
+            }
             Ok(Some(Stored { root, .. })) => (root.state != State::Deleted).then_some(Ok(root.content_type)),
             Ok(None) => has_objects.then_some(Err(Error::RootMissing)),
             // One damaged database does not hide the others. Without objects beside it, the file is not ours.

@@ -20,7 +20,13 @@ use serde_json::json;
 const NAMES_MAX: usize = 20;
 
 pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {
-    let subject = resolve(operand, Prefer::Url, nodes)?.require_url()?;
+    let mut subject = resolve(operand, Prefer::Url, nodes)?.require_url()?;
+    // An interrupted run may have deleted its last database.
+    let options = Options { nodes: nodes.cloned(), ..Options::default() };
+    if recursive && !subject.is_directory && DirectoryStream::exists(&subject.url, &options).unwrap_or(false) {
+        subject.is_directory = true;
+        subject.members.clear();
+    }
     if !subject.is_directory {
         return each::run(&subject, json, &|member, page| database(&member.url, nodes.cloned(), yes, page));
     }
@@ -45,8 +51,11 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
     }
     let delete = |url: &str, page: &mut Page| database(url, nodes.cloned(), true, page);
     each::run_with_files(&subject, json, &|member, page| delete(&member.url, page), Some(&|page| delete(url, page)))?;
+    if let Some(buckets) = super::bucket::holding(url) {
+        buckets.finish_deletions(url).map_err(|error| super::bucket::failure(url, &error))?;
+    }
     // Last, because they keep other applications away from the databases.
-    forget_records(url, Options { nodes: nodes.cloned(), ..Options::default() });
+    forget_records(url, options);
     let starts =
         stream::open(&format!("{url}{}", DirectoryStream::SUFFIX), &nodes::or_from_environment(nodes.cloned())?)?;
     match stream::fetch_head(&starts) {

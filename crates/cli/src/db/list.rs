@@ -13,6 +13,7 @@ use highwater_sqlite::capture::{DirectoryStream, Options};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 /// Explains a 404, which means that the server has no route for listing databases.
 fn explain(error: anyhow::Error) -> anyhow::Error {
@@ -87,9 +88,18 @@ pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
 
 /// Whether the stream holds a directory's files. The command that reads one reports any lasting failure.
 pub(super) fn is_catalog(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
+    // A start lists its URL twice, and each answer takes five requests to a bucket.
+    static KNOWN: OnceLock<String> = OnceLock::new();
+    if KNOWN.get().is_some_and(|known| known == url) {
+        return Ok(true);
+    }
     match highwater_protect::files::is_catalog(url, &Options { nodes: nodes.cloned(), ..Options::default() }) {
         Err(error) if error.is_outage() => Err(exit::with(Status::Later, error.to_string())),
-        found => Ok(found.unwrap_or(false)),
+        Ok(true) => {
+            KNOWN.get_or_init(|| url.to_owned());
+            Ok(true)
+        }
+        Ok(false) | Err(_) => Ok(false),
     }
 }
 

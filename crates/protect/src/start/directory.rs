@@ -196,7 +196,7 @@ impl DirectoryStart<'_> {
         let is_new = || DirectoryStream::exists(&ownership.url, &self.start.config.options).is_ok_and(|exists| !exists);
         let record = ownership.check(
             self.start.catalog,
-            if has_streams && is_new() { Nesting::NewDirectory } else { Nesting::Settled },
+            if has_streams && !self.tree.has_catalog && is_new() { Nesting::NewDirectory } else { Nesting::Settled },
             true,
         )?;
         // The name becomes a file's, and must stay inside its directory.

@@ -342,6 +342,9 @@ impl Capture {
                 .context
                 .notice(format!("the gate holds responses until the latest commits are captured{hint}"));
         };
+        if mirror.engine.is_held_back() {
+            return self.context.notice("the gate holds responses until the files that precede its commits are stored");
+        }
         let is_first = mirror.engine.progress().acknowledged_lsn == 0;
         self.context.notice(format!(
             "the gate holds responses until the server has {}: {} KiB left to send{}{hint}",
@@ -360,6 +363,11 @@ impl Capture {
         is_stored.then(|| format!(". If it is only a copy, --exclude {pattern} avoids that"))
     }
 
+    /// Whether its commits wait for files that this run will not store.
+    fn is_held_for_good(&self, mirror: &Mirror) -> bool {
+        self.context.file_guard().is_some_and(|guard| guard.has_ended()) && mirror.engine.is_held_back()
+    }
+
     fn progress(&self, queue: &Queue) -> Progress {
         let progress = queue.machine.progress();
         let Some(mirror) = self.shared.mirror.get() else { return progress };
@@ -367,7 +375,7 @@ impl Capture {
         Progress {
             acknowledged_lsn: replicated.acknowledged_lsn,
             acknowledged_bytes: replicated.acknowledged.0,
-            is_stopped: progress.is_stopped || mirror.engine.stop_reason().is_some(),
+            is_stopped: progress.is_stopped || mirror.engine.stop_reason().is_some() || self.is_held_for_good(mirror),
             ..progress
         }
     }
@@ -463,7 +471,7 @@ impl Capture {
             } else if self.context.claim_guard().is_some_and(|guard| guard.has_refused()) {
                 let text = "has unsent commits, which stay in the file, because it may not claim its stream";
                 return Err(self.context.error(Code::SyncedTimeout, text));
-            } else if self.context.file_guard().is_some_and(|it| it.has_ended()) && mirror.engine.is_held_back() {
+            } else if self.is_held_for_good(mirror) {
                 let text = "has unsent commits, because the files that they may name are not stored; the next start sends them";
                 return Err(self.context.error(Code::SyncedTimeout, text));
             } else if mirror.replication.is_stream_closed() {

@@ -72,6 +72,12 @@ fn verify_move_and_delete_cover_the_files() {
     for _ in 0..2 {
         place.run("db move URL URL-2 --new-key-file secret --yes").ok();
     }
+    let left = chunks(&place).remove(0);
+    place.run("db delete URL/app.db --yes").ok();
+    place.run("db delete URL --recursive --yes").ok();
+    // What an interrupted deletion leaves.
+    place.run("protect URL nothing/ -- true").ok();
+    write(&place, crate::fixture::text(&left), "left");
     place.run("db delete URL --recursive --yes").ok();
     assert!(chunks(&place).is_empty());
     assert_eq!(place.sql("URL-2 new/ --key-file secret", "new/app.db", ROWS).ok(), "1\n");

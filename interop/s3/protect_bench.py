@@ -6,7 +6,7 @@ Litestream runs at its defaults. It exits with 1 if Highwater loses a confirmed 
 
 The row `waits` runs only if it is named. It measures starts, uploads, restores and the gate, on MEGABYTES (100) of text
 rows. The row `memory` measures only the peak memory of those steps, without Litestream. The row `files` measures
-`--files`, and needs `rclone` and `restic`.
+`--files`, and `copies` compares it with `rclone` and `restic`.
 """
 
 import json
@@ -215,7 +215,11 @@ def memory(link: Link, folder: Path) -> None:
 
 
 def files(link: Link, folder: Path) -> None:
-    Files(HIGHWATER, link, folder / "files").print_all()
+    Files(HIGHWATER, link, folder / "files").print_waits()
+
+
+def copies(link: Link, folder: Path) -> None:
+    Files(HIGHWATER, link, folder / "copies").print_copies()
 
 
 if __name__ == "__main__":
@@ -223,4 +227,4 @@ if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as temporary, ExitStack() as services:
         delayed = Link(Seaweed(Path(temporary), services))
         for row in sys.argv[2:] or rows:
-            (rows | {"waits": waits, "memory": memory, "files": files})[row](delayed, Path(temporary))
+            (rows | {"waits": waits, "memory": memory, "files": files, "copies": copies})[row](delayed, Path(temporary))

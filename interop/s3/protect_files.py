@@ -1,4 +1,4 @@
-"""What `highwater protect --files` costs, beside rclone and restic: the row `files` of protect_bench.py."""
+"""What `highwater protect --files` costs, beside rclone and restic: the rows `files` and `copies` of protect_bench.py."""
 
 import os
 import shutil
@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -20,7 +21,7 @@ COPIED_FILES = int(20_000 * SCALE)
 LARGE_MEGABYTES = int(1_000 * SCALE)
 FILE_BYTES = 100_000
 FILES_PER_FOLDER = 100
-READS = 2_000
+READS = 500
 WRITES = 20
 
 
@@ -94,13 +95,10 @@ class Site(Highwater):
             self.settle()
         return f"{started_s:.2f} s, first response at {served_s:.2f} s, {self.peak_bytes / 1e6:.0f} MB"
 
-    def longest_wait_beside_large_file(self) -> float:
-        size, path = f"count={LARGE_MEGABYTES}", self.path / "video"
-        before = self.link.moved_bytes
+    def longest_wait(self, request: bytes, until_moved_bytes: float) -> float:
         waits = []
-        with subprocess.Popen(["dd", "if=/dev/urandom", f"of={path}", "bs=1MB", size, "status=none"]):
-            while self.link.moved_bytes - before < LARGE_MEGABYTES * 1e6:
-                waits.append(self.wait(b"u", 1))
+        while self.link.moved_bytes < until_moved_bytes:
+            waits.append(self.wait(request, 1))
         return max(waits)
 
 
@@ -115,30 +113,35 @@ class Files:
         fill(site.path, files, size)
         return site
 
-    def print_all(self) -> None:
-        self.print_waits()
-        self.print_copies()
-
     def print_waits(self) -> None:
         print_header("Measure", "Highwater", "Target")
         # The largest files that the catalog holds in memory.
         few, site = self.site("few", IDLE_FILES // 10, 256), self.site("idle", IDLE_FILES, 256)
-        site.flags = []
-        with site.serving():
-            before = site.wait(b"r", READS), site.wait(b"c", WRITES)
+        plain = self.site("plain", 0, 0)
+        plain.flags = []
         for each, files in (few, IDLE_FILES // 10), (site, IDLE_FILES):
             each.upload_all()
             print_row(f"A restart with {files:,} files", each.describe_restart(), "Linear; 150 MB")
-        with site.serving():
-            after = site.wait(b"r", READS), site.wait(b"c", WRITES)
-            for name, old, new in zip(["read", "commit"], before, after, strict=True):
+        with site.serving(), plain.serving():
+            for name, request, count in ("read", b"r", READS), ("commit", b"c", 2):
+                turns = [(plain.wait(request, count), site.wait(request, count)) for _ in range(WRITES)]
+                old, new = (statistics.median(side) for side in zip(*turns, strict=True))
                 result = f"{1000 * new:.2f} ms, {new / old:.2f} times that without `--files`"
                 print_row(f"A gated {name} beside them", result, 1.1)
             upload = site.wait(b"u", WRITES)
-            print_row("An upload of 100 kB with its row", f"{1000 * upload:.0f} ms, {upload / after[1]:.2f} commits", 3)
-            longest = site.longest_wait_beside_large_file()
-            print_row(f"The longest wait beside an upload of {LARGE_MEGABYTES} MB", f"{longest:.2f} s", "1 s")
+            print_row("An upload of 100 kB with its row", f"{1000 * upload:.0f} ms, {upload / new:.2f} commits", 3)
+            self.print_longest_waits(site, plain)
         shutil.rmtree(site.path)
+
+    def print_longest_waits(self, site: Site, plain: Site) -> None:
+        """The other directory shows the stalls of the disk and of the store."""
+        until = self.link.moved_bytes + LARGE_MEGABYTES * 1e6
+        copy = ["dd", "if=/dev/urandom", f"of={site.path}/video", "bs=1MB", f"count={LARGE_MEGABYTES}", "status=none"]
+        with subprocess.Popen(copy), ThreadPoolExecutor(1) as threads:
+            beside = threads.submit(plain.longest_wait, b"c", until)
+            longest = site.longest_wait(b"u", until)
+        print_row(f"The longest wait beside an upload of {LARGE_MEGABYTES} MB", f"{longest:.2f} s", "1 s")
+        print_row("That of another directory's commits meanwhile", f"{beside.result():.2f} s", "")
 
     def restored(self, *command: str | Path) -> float:
         copy = self.folder / "restored"

@@ -122,7 +122,12 @@ impl Captures {
     fn follow_streams(&self) {
         std::thread::sleep(FIRST_REPORT);
         while self.report() {
-            self.is_last_start(Duration::ZERO);
+            let has_responded = self.is_last_start(Duration::ZERO) && self.stream.is_some();
+            if has_responded {
+                for database in self.list() {
+                    database.capture.retry_if_idle();
+                }
+            }
             self.record_transfers();
             std::thread::sleep(DirectoryStream::REPORT_INTERVAL);
         }

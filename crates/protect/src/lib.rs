@@ -55,5 +55,6 @@ pub mod verdict;
 pub use config::{Address, Catalog, Config, Contact, FilesConfig, GateConfig, IfEmpty, Listing, Route, Target};
 pub use error::Error;
 pub use log::log_to;
+pub use notices::show_duration;
 pub use run::{Ending, run};
 pub use tree::Uncovered;

@@ -64,10 +64,20 @@ fn announce_retention(config: &Config, captures: &Captures) {
     let shortest = windows.iter().copied().min_by_key(|window| window.0.unwrap_or(u64::MAX));
     let shortest = shortest.or(config.retention).unwrap_or(Retention(Some(RETENTION_MS_DEFAULT)));
     let time = match shortest.0 {
-        Some(ms) => format!("for {}", humantime::format_duration(Duration::from_millis(ms))),
+        Some(ms) => format!("for {}", show_duration(ms)),
         None => "forever".to_owned(),
     };
     let others = if windows.iter().all(|window| *window == shortest) { "" } else { ", and longer for some databases" };
     let advice = if config.retention.is_some() { "" } else { "; --retention changes that" };
     log!("history is kept {time}{others}{advice}");
+}
+
+/// Whole days stay days, because a month has no whole number of them.
+#[must_use]
+pub fn show_duration(ms: u64) -> String {
+    const DAY_MS: u64 = 86_400_000;
+    if ms > DAY_MS && ms.is_multiple_of(DAY_MS) {
+        return format!("{}days", ms / DAY_MS);
+    }
+    humantime::format_duration(Duration::from_millis(ms)).to_string()
 }

@@ -4,7 +4,6 @@ use crate::values;
 use highwater_base::{Clock, Millis, rfc3339};
 use highwater_disk::SystemClock;
 use jiff::civil::DateTime;
-use std::time::Duration;
 
 const MILLISECONDS: (&str, u128) = ("milliseconds", 1);
 
@@ -64,7 +63,7 @@ pub fn restore_time(text: &str) -> Result<Millis, Invalid> {
 }
 
 pub fn show_window(ms: Option<u64>) -> String {
-    ms.map_or("forever".into(), |ms| humantime::format_duration(Duration::from_millis(ms)).to_string())
+    ms.map_or("forever".into(), highwater_protect::show_duration)
 }
 
 /// Parses an absolute time, or a relative one such as `10m ago`. A time without a zone is UTC.

@@ -14,11 +14,16 @@ use super::store::writer::Writer;
 use super::survey::Survey;
 use super::system::{now_ms, random};
 use crate::error::Error;
+use crate::platform::sync_file_system;
 use highwater_sqlite::capture::{CatalogStream, DirectoryStream, Event, Options};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+
+const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether the stream at `url` holds a directory's files, and no database.
 /// # Errors
@@ -195,9 +200,9 @@ impl Stored {
                 _ => missing.push((name, entry)),
             }
         }
-        let failures = Install::new(root, random()).run(&self.store, &self.options, missing, Vec::new())?;
+        let failures =
+            while_syncing(root, || Install::new(root, random()).run(&self.store, &self.options, missing, Vec::new()))?;
         report.problems.extend(failures.into_iter().map(|(name, why)| (name.to_string(), why)));
-        crate::platform::sync_file_system(root).map_err(Error::io(format!("cannot sync {}", root.display())))?;
         Ok(report)
     }
 
@@ -333,6 +338,24 @@ impl Takeover {
         self.writer.append(&[cut_of(changes)])?;
         Ok(count)
     }
+}
+
+/// Has the disk write beside the download, so that little is left for the last sync.
+fn while_syncing<T>(root: &Path, download: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    let (running, ended) = channel::<()>();
+    let sync = move || {
+        while ended.recv_timeout(SYNC_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            sync_file_system(root)?;
+        }
+        sync_file_system(root)
+    };
+    std::thread::scope(|scope| {
+        let syncing = std::thread::Builder::new().spawn_scoped(scope, sync).map_err(Error::no_thread)?;
+        let result = download();
+        drop(running);
+        syncing.join().expect("a sync does not panic").map_err(Error::io(format!("cannot sync {}", root.display())))?;
+        result
+    })
 }
 
 fn cut_of(changes: Vec<Change>) -> Cut {

@@ -65,6 +65,7 @@ impl Bypass {
         if action != Action::Pass {
             return action;
         }
+        self.record_successors();
         if was_protected {
             // The verdict changes before the first response leaves.
             let since = Millis(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
@@ -89,6 +90,13 @@ impl Bypass {
             Standing::InDoubt
         } else {
             Standing::Running
+        }
+    }
+
+    /// A response may confirm rows of a database that the driver has yet to find under an old name.
+    fn record_successors(&self) {
+        for database in self.captures.list().iter().filter(|database| database.is_departing()) {
+            database.capture.record_successor();
         }
     }
 

@@ -110,3 +110,24 @@ fn a_fenced_instance_uploads_no_new_database() {
     old.ends(100, "fenced");
     place.sql("URL new/", "new/next.db", CREATE).ok();
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_database_recreated_behind_an_open_gate_survives_a_kill() {
+    let mut place = Place::new(Kind::Server);
+    let file = place.path("data/a.db");
+    place.sql("URL data/", "data/a.db", CREATE).ok();
+    let gated = place.gated("URL data/ --gate-max-wait 50ms");
+    place.set_down(true);
+    stock_write(&file, &insert(2));
+    assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+    for suffix in ["", "-wal", "-shm"] {
+        drop(std::fs::remove_file(place.path(&format!("data/a.db{suffix}"))));
+    }
+    stock_write(&file, &format!("{CREATE}; {}", insert(3)));
+    assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+    drop(gated);
+    place.set_down(false);
+    assert_eq!(place.sql("URL data/", "data/a.db", ROWS).ok(), "1,3\n");
+    assert_eq!(place.restored("URL/a.db"), "1,3");
+}

@@ -18,6 +18,10 @@ const PINNED_MAX: usize = 256;
 /// How long one cut waits for files that have just become empty.
 const EMPTY_WAIT_MS: u64 = 250;
 const EMPTY_POLL_MS: u64 = 5;
+/// The same for files that grow by this much in each poll, which is faster than most links.
+const GROWTH_WAIT_MS: u64 = 400;
+const GROWTH_POLL_MS: u64 = 20;
+const GROWTH_BYTES_MIN: u64 = 1 << 20;
 /// No file system's clock is coarser. A file that has not changed for this long cannot share its stamp.
 pub(super) const TICK_MS_MAX: u64 = 2_000;
 /// A file that is rewritten all the time is then stored as it was read.
@@ -128,6 +132,17 @@ impl<H: Host> Cutter<H> {
         while stat.stamp.bytes == 0 && may_refill && self.draft.paused_ms < EMPTY_WAIT_MS {
             self.host.pause(EMPTY_POLL_MS);
             self.draft.paused_ms += EMPTY_POLL_MS;
+            (stat, pin) = self.host.pin(name)?;
+        }
+        // A file that is being copied in may soon be too large to wait for, and its beginning is worth nothing.
+        let mut earlier_bytes = self.known.paths().get(name).map_or(0, |it| it.stamp.bytes);
+        while (earlier_bytes + GROWTH_BYTES_MIN..=self.wait_bytes).contains(&stat.stamp.bytes)
+            && stat.stamp.changed_ms() + GROWTH_POLL_MS >= self.host.now_ms()
+            && self.draft.followed_ms < GROWTH_WAIT_MS
+        {
+            earlier_bytes = stat.stamp.bytes;
+            self.host.pause(GROWTH_POLL_MS);
+            self.draft.followed_ms += GROWTH_POLL_MS;
             (stat, pin) = self.host.pin(name)?;
         }
         if stat.stamp.bytes > FILE_BYTES_MAX {

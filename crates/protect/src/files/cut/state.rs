@@ -44,7 +44,9 @@ pub(super) struct Draft<P> {
     pub moved: BTreeMap<Stamp, Content>,
     /// The current pass has found a path gone.
     pub has_missed: bool,
+    /// How long it has waited for files that are empty, and for those that grow.
     pub paused_ms: u64,
+    pub followed_ms: u64,
     pub torn_reads: u32,
 }
 
@@ -61,6 +63,7 @@ impl<P> Default for Draft<P> {
             moved: BTreeMap::new(),
             has_missed: false,
             paused_ms: 0,
+            followed_ms: 0,
             torn_reads: 0,
         }
     }

@@ -25,7 +25,8 @@ pub(super) struct Finished {
 }
 
 pub(super) struct Background {
-    running: usize,
+    /// One for each batch.
+    running: Vec<Arc<Lease>>,
     sender: Sender<Result<Finished>>,
     results: Receiver<Result<Finished>>,
 }
@@ -33,7 +34,12 @@ pub(super) struct Background {
 impl Background {
     pub fn new() -> Self {
         let (sender, results) = channel();
-        Self { running: 0, sender, results }
+        Self { running: Vec::new(), sender, results }
+    }
+
+    /// What the running batches have stored so far.
+    pub fn done_bytes(&self) -> u64 {
+        self.running.iter().map(|lease| lease.bytes.load(std::sync::atomic::Ordering::SeqCst)).sum()
     }
 
     /// Returns the uploads that have ended, and starts those that are due.
@@ -41,11 +47,11 @@ impl Background {
         let mut finished = Finished::default();
         for batch in self.results.try_iter() {
             let Finished { files, leases } = batch?;
-            self.running -= 1;
+            self.running.retain(|lease| !leases.iter().any(|ended| Arc::ptr_eq(lease, ended)));
             finished.files.extend(files);
             finished.leases.extend(leases);
         }
-        while self.running < BATCHES_MAX {
+        while self.running.len() < BATCHES_MAX {
             let jobs = cutter.pending.next_batch(now_ms(), is_closing);
             if jobs.is_empty() {
                 break;
@@ -54,8 +60,10 @@ impl Background {
             let jobs = Vec::from_iter(jobs.into_iter().map(|job| (previous(&job), job)));
             let (barrier, writer, sender) =
                 (cutter.host.shared.barrier.clone(), cutter.host.writer.clone(), self.sender.clone());
+            let lease = writer.lease();
+            self.running.push(lease.clone());
             let work = move || {
-                let result = catch_unwind(AssertUnwindSafe(|| upload(&barrier, &writer, jobs)));
+                let result = catch_unwind(AssertUnwindSafe(|| upload(&barrier, &writer, lease, jobs)));
                 // The run may have ended.
                 drop(sender.send(
                     result.unwrap_or_else(|_| Err(Error::Other("an internal error ended an upload".to_owned()))),
@@ -63,14 +71,17 @@ impl Background {
                 barrier.wake_cutter();
             };
             std::thread::Builder::new().name("uploads".into()).spawn(work).map_err(Error::no_thread)?;
-            self.running += 1;
         }
         Ok(finished)
     }
 }
 
-fn upload(barrier: &Barrier, writer: &Writer, jobs: Vec<(Option<Content>, Job)>) -> Result<Finished> {
-    let lease = writer.lease();
+fn upload(
+    barrier: &Barrier,
+    writer: &Writer,
+    lease: Arc<Lease>,
+    jobs: Vec<(Option<Content>, Job)>,
+) -> Result<Finished> {
     let (mut files, mut opened, mut uploads) = (Vec::new(), Vec::new(), Vec::new());
     for (previous, job) in jobs {
         match barrier.disk.open(&job.name) {

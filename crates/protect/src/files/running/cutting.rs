@@ -50,6 +50,7 @@ struct Cutting {
     /// When the index was saved, and after how many cuts.
     indexed: Option<(Instant, u64)>,
     recheck_from: Name,
+    pending_bytes: u64,
     /// The most bytes that were pending since none was.
     pending_total: u64,
 }
@@ -84,6 +85,7 @@ pub(super) fn run(
         chores_at: Instant::now(),
         indexed: None,
         recheck_from: Name::root(),
+        pending_bytes: 0,
         pending_total: 0,
     };
     let result = cutting.follow().and_then(|()| cutting.close());
@@ -157,6 +159,7 @@ impl Cutting {
         upkeep::repair(&mut self.cutter)?;
         let finished = self.background.poll(&mut self.cutter, is_closing)?;
         if !is_due && finished.files.is_empty() {
+            self.show_progress();
             return Ok(());
         }
         // A bucket charges for each append, as for a database's.
@@ -265,15 +268,20 @@ impl Cutting {
             condition,
             retention_ms: catalog.retention_ms,
         });
-        let left = pending.uploads().map(|(_, bytes)| bytes).sum();
-        let total = self.pending_total.max(left);
+        self.pending_bytes = pending.uploads().map(|(_, bytes)| bytes).sum();
+        if self.pending_bytes > 0 && self.pending_total == 0 {
+            self.shared.publish();
+        }
+        self.show_progress();
+    }
+
+    fn show_progress(&mut self) {
+        let total = self.pending_total.max(self.pending_bytes);
+        let left = self.pending_bytes.saturating_sub(self.background.done_bytes());
         if total > 0 {
             (self.shared.options.report)(Event::Progress("uploading files", total - left, total));
         }
-        if left > 0 && self.pending_total == 0 {
-            self.shared.publish();
-        }
-        self.pending_total = if left == 0 { 0 } else { total };
+        self.pending_total = if self.pending_bytes == 0 { 0 } else { total };
     }
 
     fn close(&mut self) -> Result<()> {

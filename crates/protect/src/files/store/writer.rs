@@ -26,7 +26,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Keeps chunks from being collected before the catalog names them.
 #[derive(Default)]
-pub(crate) struct Lease(Mutex<Vec<ChunkId>>);
+pub(crate) struct Lease {
+    ids: Mutex<Vec<ChunkId>>,
+    /// The size of those that were put.
+    pub bytes: AtomicU64,
+}
 
 /// What other threads see of a writer that waits out failures.
 #[derive(Default)]
@@ -184,7 +188,7 @@ impl Writer {
     /// Returns whether the chunk is stored. It then stays for as long as the lease.
     pub fn keep(&self, lease: &Lease, id: ChunkId) -> bool {
         let _no_publication = self.publication.read().unwrap_or_else(PoisonError::into_inner);
-        lease.0.locked().push(id);
+        lease.ids.locked().push(id);
         self.stored.locked().contains(&id)
     }
 
@@ -192,6 +196,7 @@ impl Writer {
         let chunk = Chunk::of(bytes);
         let is_stored = self.keep(lease, chunk.id);
         self.persist(|| if is_stored { Ok(()) } else { self.put_once(chunk.id, bytes) })?;
+        lease.bytes.fetch_add(chunk.bytes.into(), SeqCst);
         Ok(chunk)
     }
 
@@ -235,7 +240,7 @@ impl Writer {
         let leases = Vec::from_iter(self.leases.locked().iter().filter_map(Weak::upgrade));
         let mut kept = needed()?;
         for lease in leases.iter().filter(|_| !active(Bug::FilesCollectUploads)) {
-            kept.extend(lease.0.locked().iter());
+            kept.extend(lease.ids.locked().iter());
         }
         let mut stored = self.stored.locked();
         stored.retain(|id| kept.contains(id) || active(Bug::FilesReuseCollected));

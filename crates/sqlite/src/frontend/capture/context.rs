@@ -145,7 +145,8 @@ impl Context {
     pub fn predecessor(&self) -> Option<Predecessor> {
         let file = &self.source.database;
         let of_this_run = lock(&self.setup.as_ref()?.predecessors).get(file).cloned();
-        let of_earlier_run = Predecessor { meta: None, checksum: 0, has_moved: false, handling: Handling::Watched };
+        let of_earlier_run =
+            Predecessor { meta: None, checksums: Vec::new(), has_moved: false, handling: Handling::Watched };
         of_this_run.or_else(|| self.file_guard()?.was_deleted(file).then_some(of_earlier_run))
     }
 

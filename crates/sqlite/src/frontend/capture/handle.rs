@@ -193,6 +193,14 @@ impl Capture {
         })
     }
 
+    /// Repeats a request that has failed. Without pending commits nothing else would, and its error would stay.
+    pub fn retry_if_idle(&self) {
+        let Some(Mirror { engine, replication, .. }) = self.shared.mirror.get() else { return };
+        if engine.pending_bytes() == 0 && !replication.trouble().is_empty() {
+            drop(replication.sync_point());
+        }
+    }
+
     /// Has it check soon that its stream can be reached, and show a lasting failure as its condition.
     pub fn check_contact(&self) {
         if let Some(mirror) = self.shared.mirror.get() {

@@ -3,15 +3,21 @@
 use super::code::Code;
 use super::context::Result;
 use super::handle::Capture;
+use super::history;
 use super::machine::Input;
+use super::mirror::Mirror;
+use super::os::Identity;
 use super::queue::Queue;
 use super::setup::Predecessor;
+use super::state::State;
 use crate::sys::guard::lock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long the comparison of a file that may have been overwritten can hold up its directory.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Unsent commits that a request in flight is taken to hold at most.
+const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
 
 impl Capture {
     /// Whether the file has been a database during this run.
@@ -100,10 +106,10 @@ impl Capture {
         }
         if let Some((mirror, setup)) = mirror.zip(self.context.setup.as_ref().filter(|setup| setup.root.is_some())) {
             let meta = Some(mirror.engine.meta().clone());
-            let checksum = mirror.engine.last_commit().checksum;
+            let checksums = self.final_checksums(mirror);
             let has_moved = self.shared.source.get().is_some_and(|source| source.has_left())
                 || self.shared.watched.get().is_some_and(|watched| watched.has_moved(&self.context));
-            let predecessor = Predecessor { meta, checksum, has_moved, handling: self.context.handling() };
+            let predecessor = Predecessor { meta, checksums, has_moved, handling: self.context.handling() };
             lock(&setup.predecessors).insert(self.context.source.database.clone(), predecessor);
         }
         // The folder may have moved with the file, whose next capture needs it.
@@ -114,6 +120,31 @@ impl Capture {
             drop(std::fs::remove_dir_all(&self.context.folder));
         }
         Ok(())
+    }
+
+    /// Records at once that a new file has taken the name of this closed one. In an outage, [`Self::finish_deleted`]
+    /// takes long, and a start after a crash would bring the old rows back.
+    pub fn record_successor(&self) {
+        let Some((mirror, file)) = self.shared.mirror.get().zip(Identity::at(&self.context.source.database)) else {
+            return;
+        };
+        // After a failure, that start keeps the new file in `lost/`.
+        drop(State::update(&self.context, |state| {
+            if state.source != Some(file) {
+                state.source = Some(file);
+                state.replaces = self.final_checksums(mirror);
+            }
+        }));
+    }
+
+    /// Those of its last commit, and of the earlier ones at which an outage may have left its stream.
+    fn final_checksums(&self, mirror: &Mirror) -> Vec<u64> {
+        let mut checksums = vec![mirror.engine.last_commit().checksum];
+        if mirror.engine.pending_bytes() > 0 {
+            let acknowledged = mirror.engine.progress().acknowledged_lsn;
+            checksums.extend(history::checksums_from(&self.context, acknowledged).take(IN_FLIGHT_COMMITS_MAX));
+        }
+        checksums
     }
 
     fn require_own_wal(&self) -> Result<()> {

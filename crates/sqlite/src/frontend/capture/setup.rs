@@ -53,8 +53,8 @@ pub struct Setup {
 pub(super) struct Predecessor {
     /// `None` if it was deleted in an earlier run.
     pub meta: Option<Meta>,
-    /// That of its last commit.
-    pub checksum: u64,
+    /// Those of the commits at which its stream may end.
+    pub checksums: Vec<u64>,
     pub handling: Handling,
     /// Its file has left the name, rather than being truncated or overwritten.
     pub has_moved: bool,

@@ -27,7 +27,7 @@ pub(super) fn discard_mirror(context: &Context) -> Result<()> {
 /// Records that the file has replaced its predecessor, so that a start after a crash does not bring the old rows back.
 pub(super) fn record(context: &Context, predecessor: &Predecessor, image: &Image) -> Result<()> {
     let mut state = State::following(context, Some(image.identity));
-    state.replaces = vec![predecessor.checksum];
+    state.replaces.clone_from(&predecessor.checksums);
     state.forget_mirror();
     Ok(state.save(context)?)
 }
@@ -36,8 +36,9 @@ pub(super) fn record(context: &Context, predecessor: &Predecessor, image: &Image
 pub(super) fn resume(context: &Context) {
     let state = State::load(context).unwrap_or_default();
     let is_same_file = state.source.is_some() && state.source == super::os::Identity::at(&context.source.database);
-    if let (Some(&checksum), Some(setup), true) = (state.replaces.last(), &context.setup, is_same_file) {
-        let predecessor = Predecessor { meta: None, checksum, has_moved: false, handling: state.handling };
+    if let Some(setup) = context.setup.as_ref().filter(|_| is_same_file && !state.replaces.is_empty()) {
+        let predecessor =
+            Predecessor { meta: None, checksums: state.replaces, has_moved: false, handling: state.handling };
         crate::sys::guard::lock(&setup.predecessors).entry(context.source.database.clone()).or_insert(predecessor);
     }
 }
@@ -68,7 +69,7 @@ fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool
     let Some(meta) = &predecessor.meta else {
         return Ok(match context.file_guard() {
             Some(guard) => guard.is_taken_over()?,
-            None => open_meta(&*context.disk, &context.mirror)?.1.checkpoint.checksum != predecessor.checksum,
+            None => !predecessor.checksums.contains(&open_meta(&*context.disk, &context.mirror)?.1.checkpoint.checksum),
         });
     };
     let remote = stream::remote(context, &meta.binding.url)?;

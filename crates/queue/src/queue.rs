@@ -151,7 +151,7 @@ pub(crate) struct Queue {
     /// The monotonic time until which workers can retake their messages. Nothing is delivered or expires meanwhile.
     pub retakes_until: Option<u64>,
     /// The latest delivery for which each message was retaken in that period.
-    pub retaken: BTreeMap<u64, crate::retake::Claim>,
+    pub retaken: BTreeMap<u64, Claim>,
     /// The log time and the size of the last send, if a limit rejected it.
     pub rejected_send: Option<(u64, u64)>,
 }
@@ -470,4 +470,12 @@ impl Queue {
     pub fn dropped_bits(&self, block: u64) -> u64 {
         self.dropped.get(&DroppedIds::key_of(block)).map_or(0, |dropped| dropped.bits)
     }
+}
+
+/// What a token says of its delivery. A later primary cannot verify it. Later deliveries compare greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Claim {
+    pub epoch: u64,
+    pub delivery: u64,
+    pub attempt: u64,
 }

@@ -6,6 +6,7 @@
 
 use crate::api::{Manage, RETAKE_PREFIX, Receive, Request};
 use crate::error::{Error, check_range};
+pub(crate) use crate::queue::Claim;
 use std::collections::BTreeMap;
 
 /// The tag that holds the setting.
@@ -26,14 +27,6 @@ pub fn seconds(tags: &BTreeMap<String, String>) -> u64 {
 pub fn set_seconds(seconds: u64) -> Result<Request, Error> {
     check_range("retakeSeconds", seconds, 0..=SECONDS_MAX)?;
     Ok(Request::Manage(Manage::Tag([(TAG.to_owned(), (seconds > 0).then(|| seconds.to_string()))].into())))
-}
-
-/// What a token says of its delivery. A later primary cannot verify it. Later deliveries compare greater.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Claim {
-    epoch: u64,
-    delivery: u64,
-    pub attempt: u64,
 }
 
 /// The most that [`with_claim`] returns. A receive ID has room for it.

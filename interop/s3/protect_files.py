@@ -1,4 +1,4 @@
-"""What `highwater protect --files` costs, beside rclone and restic: the rows `files` and `copies` of protect_bench.py."""
+"""What `highwater protect --files` costs, beside rclone and restic. protect_bench.py runs these rows."""
 
 import os
 import shutil

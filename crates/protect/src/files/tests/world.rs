@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 
 const CUTS: usize = 40;
+/// Of each worker. The program runs during every scan, so with frequent overflows its tree would grow exponentially.
+const REQUESTS_MAX: u64 = 200;
 /// As in the kernel, writes within one tick share their time.
 const TICK_MS: u64 = 4;
 
@@ -189,7 +191,7 @@ impl World {
         let choice = self.random.next_u64();
         let (number, steps) = &mut self.workers[worker];
         let awaits_pack = worker == WORKERS - 1 && !self.stored.entries.contains_key(&name(format!("pack-{number}")));
-        if steps.is_empty() && self.pace > 0 && !awaits_pack {
+        if steps.is_empty() && self.pace > 0 && *number < REQUESTS_MAX && !awaits_pack {
             *number += 1;
             *steps = program::request(worker, *number, choice).into();
         }

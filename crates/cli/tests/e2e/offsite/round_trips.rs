@@ -287,6 +287,8 @@ fn a_restored_database_equals_its_original() {
         // The source now keeps its early history only for its branches.
         highwater(["db", "retention", text(&live_file), "0"]).ok();
         highwater(["db", "snapshot", text(&live_file)]).ok();
+        // The writer stays attached to this process, and would trim the next commits at some time during the comparison.
+        highwater(["db", "retention", text(&live_file), "1h"]).ok();
         site.compact();
         let originals = [
             ("d/live", change(&live, &live_file, random)),
@@ -313,7 +315,7 @@ fn a_restored_database_equals_its_original() {
             listed["databases"].as_array().unwrap().iter().find(|found| found["path"] == path).unwrap()["retention_ms"]
                 .clone()
         };
-        assert_eq!([window("d/live"), window("back/0")], [0, 0]);
+        assert_eq!([window("d/live"), window("back/0")], [3_600_000; 2]);
         let history = |site: &Site| {
             originals.each_ref().map(|(path, _)| highwater(["db", "history", &site.server.url(path), "--json"]).ok())
         };

@@ -329,6 +329,25 @@ impl Takeover {
         self.current.catalog.time_ms
     }
 
+    /// Brings back the paths that were deleted since that time, and returns how many. It precedes the rollback of the
+    /// databases, so that an interruption leaves no row without its file.
+    pub fn bring_back_deleted(&mut self, time_ms: u64, created_later: &[&str]) -> Result<usize, Error> {
+        let Some((past, _)) = self.current.at(time_ms)? else { return Ok(0) };
+        let (now, databases) = (&self.current.catalog, parse_all(created_later));
+        let is_taken = |name: Name| {
+            now.entries.get(&name).is_some_and(|entry| entry.content.kind() != Kind::Directory)
+                || name.belongs_to(|it| databases.contains(it))
+        };
+        let deleted =
+            past.catalog.entries.into_iter().filter(|(name, _)| !now.has(name) && !name.ancestors().any(is_taken));
+        let cut = cut_of(deleted.map(|(name, entry)| Change::Put(name, entry)).collect());
+        if !cut.changes.is_empty() {
+            self.writer.append(std::slice::from_ref(&cut))?;
+            self.current.catalog.apply(&cut);
+        }
+        Ok(cut.changes.len())
+    }
+
     /// Records the files of that time as the next cut, so that it can be undone. Returns how many paths have changed.
     pub fn roll_back(self, time_ms: u64, created_later: &[&str]) -> Result<usize, Error> {
         // Read again, because the writer may have collected that state before it was fenced.

@@ -69,13 +69,16 @@ pub(super) fn run(
         undo_at =
             plan.await_undo_time(takeover.as_ref().map(|it| it.last_time_ms())).context("nothing was rolled back")?;
     }
+    let stopped_at_files = || format!("the rollback stopped at the other files; {resume}");
+    let returned = takeover.as_mut().map_or(Ok(0), |it| it.bring_back_deleted(at.0, &created_later));
+    let returned = returned.map_err(failure).with_context(stopped_at_files)?;
     let mut pages = Vec::new();
     for step in plan.steps {
         let name = &step.member.name;
         pages.push(step.apply(json).with_context(|| format!("the rollback stopped at {name}; {resume}"))?);
     }
     let changed_paths = takeover.map(|it| it.roll_back(at.0, &created_later)).transpose().map_err(failure);
-    let changed_paths = changed_paths.with_context(|| format!("the rollback stopped at the other files; {resume}"))?;
+    let changed_paths = changed_paths.with_context(stopped_at_files)?.map(|count| count + returned);
     if let Some(count) = changed_paths.filter(|_| !json) {
         println!("{count} other path(s) are as they were");
     }

@@ -48,6 +48,9 @@ fn a_mistake_is_restored_and_rolled_back_and_that_is_undone() {
         assert_eq!(read(&place, "then/key").unwrap(), "good");
 
         let done = place.run(&format!("db rollback URL --at {time} --yes --json")).json();
+        // An interruption after this database must leave the files of its rows.
+        let halfway = &place.run("db history URL/app.db --json").json()["last"]["time"];
+        place.run(&format!("db restore URL halfway/ --only media/a --at {halfway}")).ok();
         write(&place, "data/unconfirmed", "");
         gated.capture.ends(100, "fenced");
         place.run("protect URL data/ -- true").ok();

@@ -218,12 +218,16 @@ impl World {
             self.sent = self.ceiling;
             self.check_crash_point();
         }
+        // Beside a pending file, a deletion is not promised. The response may outlast that file, waiting for its commit.
+        for response in self.held.iter_mut().filter(|it| self.inbox.covers(it.ticket)) {
+            if matches!(response.promise, Promise::Deleted(_)) && !self.stored.pending.is_empty() {
+                response.promise = Promise::Commit;
+            }
+        }
         let released =
             Vec::from_iter(self.held.extract_if(.., |it| self.inbox.covers(it.ticket) && it.commit <= self.sent));
         if !released.is_empty() {
-            // Beside a pending file, a deletion is not promised.
-            let is_promised = |it: &Promise| !matches!(it, Promise::Deleted(_)) || self.stored.pending.is_empty();
-            self.confirmed.extend(released.into_iter().map(|it| it.promise).filter(is_promised));
+            self.confirmed.extend(released.into_iter().map(|it| it.promise));
             self.check_crash_point();
         }
     }

@@ -174,7 +174,7 @@ fn copy_with_a_new_address_uploads_nothing_and_a_moved_cluster_continues() {
     assert_eq!(kept, ["one ", "one two three"], "the last points before the move and the takeover");
 }
 
-/// Regression: while the original was stopped, a restore returned a complete copy's data without a word.
+/// Regression: while the original was stopped, a restore returned a complete copy's data without a warning.
 #[test]
 fn restore_of_a_possible_copy_names_the_command_for_the_original() {
     for cause in ["host", "addresses", "restore"] {

@@ -162,7 +162,7 @@ impl Opening {
     ) -> Result<BTreeSet<PathBuf>> {
         let Some(Replay { catalog, .. }) = &self.replay else { return Ok(BTreeSet::new()) };
         let disk = &self.barrier.disk;
-        // A lost volume, or a database that was put back alone, must not delete everything else.
+        // A lost volume, or a database that was restored alone, must not delete everything else.
         let has_files =
             || disk.scan(&self.names(all)).is_ok_and(|it| it.paths.values().any(|it| it.kind == Kind::File));
         if self.options.adopt && self.origin != Origin::First && has_files() {

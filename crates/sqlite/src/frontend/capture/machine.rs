@@ -336,7 +336,7 @@ impl Machine {
         self.phase == Phase::Following
     }
 
-    /// Whether a comparison has yet to judge a write to the database file.
+    /// Whether a comparison has yet to check a write to the database file.
     pub(super) fn is_verifying(&self) -> bool {
         self.phase == Phase::Interrupted(Evidence::DatabaseChanged)
     }

@@ -41,7 +41,7 @@ impl Capture {
     }
 
     /// Whether another database was copied over the followed file while that was closed. It waits for the worker to
-    /// judge any change so far.
+    /// check any change so far.
     #[must_use]
     pub fn await_overwriting(&self) -> bool {
         let Some(source) = self.shared.source.get().filter(|source| !source.has_left()) else { return false };

@@ -70,12 +70,17 @@ class Link:
                     client.shutdown(socket.SHUT_RDWR)
 
             threading.Thread(target=respond, daemon=True).start()
+            is_slot = False
             while data := client.recv(1 << 20):
                 line = data[:2000].partition(b"\r\n")[0]
                 if line.endswith(b" HTTP/1.1"):
+                    is_slot = b"/log/" in line
                     self.counts["LIST" if b"list-type" in line else line.split()[0].decode()] += 1
                     time.sleep(self.delay_s)
                     if QUEUES_PUTS and line.startswith(b"PUT"):
                         turn.enter_context(self.turns.setdefault(line, threading.Lock()))
+                elif len(data) == 1 and is_slot:
+                    # The last byte of a PUT that was held back has a round trip of its own.
+                    time.sleep(self.delay_s)
                 self.forward(data, bucket)
             bucket.shutdown(socket.SHUT_RDWR)

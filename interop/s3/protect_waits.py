@@ -224,13 +224,14 @@ class Highwater(Side):
                 self.await_replication()
                 return statistics.median(self.burst() for _ in range(REPEATS))
 
-    def put_and_get(self) -> float:
-        """The median seconds of a small PUT and a GET on the same link, by curl's clock."""
+    def put_and_get(self, objects: int) -> float:
+        """The median seconds of small PUTs at once, and then their GETs, on the same link and by curl's clock."""
 
         def request(*arguments: str) -> float:
-            return float(run(*CURL, "-o", os.devnull, "-w", "%{time_total}", *arguments))
+            parallel = ["--parallel", "--parallel-immediate", "-o", os.devnull, "-w", "%{time_total} "]
+            return max(map(float, run(*CURL, *parallel, *arguments).split()))
 
-        urls = [f"{self.link.url}/{self.bucket}/floor/{number}" for number in range(BURST)]
+        urls = [f"{self.link.url}/{self.bucket}/floor/{objects}-{number}-[1-{objects}]" for number in range(BURST)]
         put = ["-X", "PUT", "-H", "Content-Type: application/octet-stream", "-d", "x" * 200]
         return statistics.median(request(*put, url) + request(url) for url in urls)
 
@@ -289,11 +290,12 @@ class Waits:
         self.print_footprint(highwater, ratios)
         self.link.delay_s = GATE_DELAY_S
         one, eight = self.highwater("one").gated_write(1), self.highwater("eight").gated_write(8)
-        floor = highwater.put_and_get()
+        floor, floor_of_eight = highwater.put_and_get(1), highwater.put_and_get(8)
         self.link.delay_s = DELAY_S
         burst = f"{1000 * one:.0f} ms, {one / floor:.2f} times a PUT and a GET"
         print_row(f"Each of {BURST} gated writes in a row, at 10 ms a request", burst, 1.5)
         print_row("The same with commits to eight databases, against one", f"{eight / one:.2f}", 1.3)
+        print_row("Eight PUTs and GETs by curl, against one", f"{floor_of_eight / floor:.2f}", "")
 
     def print_memory(self) -> None:
         highwater = self.highwater("highwater")

@@ -2,12 +2,13 @@
 
 use crate::error::{Error, Result};
 use crate::format::{Root, State as RootState};
-use crate::protocol::{Log, Manifest};
+use crate::protocol::{Appended, Log, Manifest};
+use crate::staged::stage;
 use crate::stream::Stream;
 use bytes::Bytes;
 use highwater_api::Code;
-use highwater_base::{Digest, Incarnation, Millis, Offset, limits};
-use highwater_client::backend::{self, Backend, Owner, State, rejection};
+use highwater_base::{Digest, Incarnation, Lock as _, Millis, Offset, limits};
+use highwater_client::backend::{self, Backend, Owner, Staged, State, rejection};
 use highwater_client::snapshot::ChunkId;
 use highwater_client::{
     Answer, Append, Create, From as ReadFrom, Head, Key, Outcome, ProducerRejection, Read, ReadResponse, Receipt,
@@ -16,12 +17,13 @@ use highwater_client::{
 use highwater_objects::Fault;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A bucket cannot wait for new data, so a long poll pauses this long instead.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One client's handle on a stream.
+#[derive(Clone)]
 pub(crate) struct Handle {
     /// Or why it cannot be opened, which is then the answer to every request.
     pub stream: Result<Arc<Stream>>,
@@ -48,8 +50,12 @@ impl Handle {
         incarnation: Option<Incarnation>,
         operation: impl AsyncFnOnce(&Log<'_>) -> Result<T>,
     ) -> Result<T> {
-        self.stream.clone()?.require_conditions(self.patience)?;
-        self.query(incarnation, operation)
+        let stream = self.stream.clone()?;
+        stream.require_conditions(self.patience)?;
+        stream.recent.locked().record_write(Instant::now());
+        let result = self.query(incarnation, operation);
+        stream.recent.locked().record_write(Instant::now());
+        result
     }
 
     /// A write that only the stream's owner may make.
@@ -75,26 +81,31 @@ impl Handle {
             Some(end) => self.write(append.incarnation, async |log| log.append(epoch, end.0, append.body).await),
             None => return backend::needs_server(),
         };
-        if let Err(error @ Error::Fenced(current)) = &result {
-            let producer = if *current == epoch {
-                ProducerRejection::KeyConflict { epoch }
-            } else {
-                ProducerRejection::StaleEpoch { epoch: *current }
-            };
-            return refuse(Rejection { producer: Some(producer), ..rejection(403) }, error);
-        }
-        answer(result).map(|appended| {
-            Written::Receipt(Receipt {
-                epoch,
-                seq,
-                closed: None,
-                range: Some((Offset(appended.start), Offset(appended.start + append.body.len() as u64))),
-                incarnation: appended.incarnation,
-                repeat: appended.is_repeat,
-                closes_stream: false,
-            })
-        })
+        receipt(key, append.body, result)
     }
+}
+
+fn receipt(key: &Key, body: &[u8], result: Result<Appended>) -> Answer<Written> {
+    let Key { epoch, seq, .. } = *key;
+    if let Err(error @ Error::Fenced(current)) = &result {
+        let producer = if *current == epoch {
+            ProducerRejection::KeyConflict { epoch }
+        } else {
+            ProducerRejection::StaleEpoch { epoch: *current }
+        };
+        return refuse(Rejection { producer: Some(producer), ..rejection(403) }, error);
+    }
+    answer(result).map(|appended| {
+        Written::Receipt(Receipt {
+            epoch,
+            seq,
+            closed: None,
+            range: Some((Offset(appended.start), Offset(appended.start + body.len() as u64))),
+            incarnation: appended.incarnation,
+            repeat: appended.is_repeat,
+            closes_stream: false,
+        })
+    })
 }
 
 fn coded(status: u16, code: Code) -> Rejection {
@@ -181,7 +192,29 @@ fn response(root: Root, at: u64, bytes: Vec<u8>, is_at_end: bool) -> ReadRespons
 
 impl Backend for Handle {
     fn head(&self, incarnation: Option<Incarnation>) -> Answer<State> {
-        answer(self.query(incarnation, async |log| log.head().await)).map(|(root, end)| state(root, end))
+        let began = Instant::now();
+        let head = self.query(incarnation, async |log| log.head().await);
+        if let (Ok(stream), Ok((root, end))) = (&self.stream, &head) {
+            stream.recent.locked().record(began, root.clone(), *end);
+        }
+        answer(head).map(|(root, end)| state(root, end))
+    }
+
+    fn recent_state(&self) -> Option<State> {
+        self.stream.as_ref().ok()?.recent_head().map(|(root, end)| state(root, end))
+    }
+
+    fn can_stage(&self) -> bool {
+        self.stream.as_ref().is_ok_and(|stream| stream.connection.store.is_remote())
+    }
+
+    fn stage(&self, incarnation: Incarnation, key: Key, end: Offset, body: Bytes) -> Option<Box<dyn Staged>> {
+        let handle = self.clone();
+        stage(move |turn| {
+            let result = handle
+                .write(Some(incarnation), async |log| log.append_after(Some(turn), key.epoch, end.0, &body).await);
+            receipt(&key, &body, result)
+        })
     }
 
     fn create(&self, create: &Create<'_>) -> Answer<Written> {

@@ -209,6 +209,10 @@ impl Buckets {
                 }
             }
         });
+        let connections = Vec::from_iter(self.streams.locked().values().map(|stream| stream.connection.clone()));
+        for connection in connections {
+            connection.finish();
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use highwater_base::Lock as _;
 use highwater_objects::seal::Sealer;
 use highwater_objects::{Fault, Objects, Store};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 /// Failed probes whose objects are deleted later. In a longer outage, the further ones have stored nothing.
@@ -25,11 +26,22 @@ pub(crate) struct Connection {
     form: OnceLock<VersionForm>,
     /// Their names. Held during a probe, so that no write passes it.
     failed_probes: Mutex<Vec<String>>,
+    /// Deletes the probe's objects.
+    removal: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Connection {
     pub fn new(store: Arc<dyn Store>, sealer: Sealer, meter: Arc<Meter>, warn: fn(&str), random: Entropy) -> Self {
-        Self { store, sealer, meter, warn, random, form: OnceLock::new(), failed_probes: Mutex::default() }
+        Self {
+            store,
+            sealer,
+            meter,
+            warn,
+            random,
+            form: OnceLock::new(),
+            failed_probes: Mutex::default(),
+            removal: Mutex::default(),
+        }
     }
 
     pub fn form(&self) -> VersionForm {
@@ -45,7 +57,7 @@ impl Connection {
     }
 
     /// Probes the provider below `prefix`, unless that has succeeded before. Every write needs it.
-    pub fn require_conditions(&self, prefix: &str, patience: Duration) -> Result<()> {
+    pub fn require_conditions(self: &Arc<Self>, prefix: &str, patience: Duration) -> Result<()> {
         let mut failed = self.failed_probes.locked();
         if self.form.get().is_some() {
             return Ok(());
@@ -63,12 +75,37 @@ impl Connection {
         };
         failed.push(name);
         let names = std::mem::take(&mut *failed);
-        let removed = self.run(patience, async |objects| remove_probe(objects, &names).await);
-        let form = verdict?;
-        if let Err(fault) = removed {
-            (self.warn)(&format!("cannot delete objects, so the bucket will keep growing while this lasts: {fault}"));
+        if verdict.is_err() {
+            drop(self.run(patience, async |objects| remove_probe(objects, &names).await));
         }
+        let form = verdict?;
+        self.begin_removal(names, patience);
         self.form.get_or_init(|| form);
         Ok(())
+    }
+
+    /// A claim need not wait for this.
+    fn begin_removal(self: &Arc<Self>, names: Vec<String>, patience: Duration) {
+        let this = self.clone();
+        let remove = move || {
+            if let Err(fault) = this.run(patience, async |objects| remove_probe(objects, &names).await) {
+                (this.warn)(&format!(
+                    "cannot delete objects, so the bucket will keep growing while this lasts: {fault}"
+                ));
+            }
+        };
+        let thread = if self.store.is_remote() { Builder::new().spawn(remove.clone()).ok() } else { None };
+        match thread {
+            Some(thread) => *self.removal.locked() = Some(thread),
+            None => remove(),
+        }
+    }
+
+    /// Waits until the probe's objects are deleted.
+    pub fn finish(&self) {
+        let removal = self.removal.locked().take();
+        if let Some(removal) = removal {
+            drop(removal.join());
+        }
     }
 }

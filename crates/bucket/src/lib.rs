@@ -11,6 +11,7 @@
 //! - `location`: a URL's prefix; `litestream`: recognizes that program's replicas
 //! - `connection`: what the streams of a bucket share; `standalone`: one stream for a simulation
 //! - `stream`: one stream of this process; `backend`: its answers to the client
+//! - `recent`: its last head; `staged`: an append that is sent before its turn
 //! - `buckets`: all streams of this process, and their background work; `meter`: the request rate
 //!
 //! # Invariants
@@ -29,6 +30,8 @@ mod location;
 mod meter;
 mod probe;
 mod protocol;
+mod recent;
+mod staged;
 mod standalone;
 mod stream;
 #[cfg(test)]

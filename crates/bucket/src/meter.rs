@@ -67,6 +67,17 @@ impl Objects for Metered<'_> {
         self.objects.put(name, bytes, condition)
     }
 
+    fn put_after<'a>(
+        &'a self,
+        turn: Pending<'a, ()>,
+        name: &'a str,
+        bytes: Vec<u8>,
+        condition: Condition,
+    ) -> Pending<'a, bool> {
+        self.meter.count(Price::PutOrList);
+        self.objects.put_after(turn, name, bytes, condition)
+    }
+
     fn list<'a>(&'a self, folder: &'a str, after: Option<&'a str>, limit: usize) -> Pending<'a, Vec<Listed>> {
         self.meter.count(Price::PutOrList);
         self.objects.list(folder, after, limit)

@@ -2,7 +2,9 @@
 
 use crate::connection::Connection;
 use crate::error::{Error, Result};
+use crate::format::Root;
 use crate::protocol::{KeepLimits, Log, Memory, PackLimits};
+use crate::recent::RecentHead;
 use highwater_base::{Backoff, Incarnation, Lock as _};
 use highwater_objects::Fault;
 use std::sync::{Arc, Mutex};
@@ -47,6 +49,7 @@ pub(crate) struct Stream {
     pub connection: Arc<Connection>,
     prefix: String,
     memory: Mutex<Memory>,
+    pub recent: Mutex<RecentHead>,
     schedule: Mutex<Schedule>,
     /// Held during an audit.
     audit: Mutex<Option<Audit>>,
@@ -55,8 +58,8 @@ pub(crate) struct Stream {
 
 impl Stream {
     pub fn new(url: &str, connection: Arc<Connection>, prefix: String) -> Self {
-        let (memory, schedule, audit, last_warning) = Default::default();
-        Self { url: url.to_owned(), connection, prefix, memory, schedule, audit, last_warning }
+        let (memory, recent, schedule, audit, last_warning) = Default::default();
+        Self { url: url.to_owned(), connection, prefix, memory, recent, schedule, audit, last_warning }
     }
 
     /// Blocks until an operation of the protocol has ended.
@@ -90,6 +93,12 @@ impl Stream {
     /// Probes the provider, unless that has succeeded before. Every write needs it.
     pub fn require_conditions(&self, patience: Duration) -> Result<()> {
         self.connection.require_conditions(&self.prefix, patience)
+    }
+
+    /// Never older than anything that this process has read.
+    pub fn recent_head(&self) -> Option<(Root, u64)> {
+        let head = self.recent.locked().get(Instant::now());
+        head.filter(|(root, end)| self.memory.locked().is_latest(root, *end))
     }
 
     fn incarnation(&self) -> Option<Incarnation> {

@@ -5,9 +5,10 @@
 
 #![allow(missing_docs, reason = "the items are those of `Stream` and `Snapshots`, under the same names")]
 
+use crate::HeadAnswer;
 use crate::classify::{Answer, BUCKET_CODE, Outcome, Rejection, Written};
 use crate::head::{Head, Identity, PROTOCOL};
-use crate::requests::{Append, ChunkId, Create, Read, ReadResponse};
+use crate::requests::{Append, ChunkId, Create, Key, Read, ReadResponse};
 pub use crate::rules::{Pacing, Transport};
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
@@ -52,12 +53,41 @@ pub struct Owner {
     pub epoch: Option<u64>,
 }
 
+impl State {
+    /// What a request for the stream's head would have returned.
+    #[must_use]
+    pub fn into_answer(self) -> HeadAnswer {
+        HeadAnswer { identity: Some(identity()), answer: answer(Outcome::Done(self.head), String::new()) }
+    }
+}
+
+/// An append whose bytes are on their way, but which has no effect until it is released. Dropping it cancels it.
+pub trait Staged: Send {
+    /// The append before it must have been confirmed.
+    fn release(&mut self);
+    /// Releases it, and waits for the result.
+    fn finish(self: Box<Self>) -> Answer<Written>;
+}
+
 /// One stream in a bucket. The methods are those of `Stream` and `Snapshots`.
 pub trait Backend: Debug + Send + Sync {
     fn head(&self, incarnation: Option<Incarnation>) -> Answer<State>;
     fn create(&self, create: &Create<'_>) -> Answer<Written>;
     /// `end` is where the stream ends. Only a claim and an append without a key can do without it.
     fn append(&self, append: &Append<'_>, end: Option<Offset>) -> Answer<Written>;
+    /// Whether [`Self::stage`] is worth a call.
+    fn can_stage(&self) -> bool {
+        false
+    }
+    /// Begins to upload an owner's batch that will land at `end`.
+    fn stage(&self, _incarnation: Incarnation, _key: Key, _end: Offset, _body: Bytes) -> Option<Box<dyn Staged>> {
+        None
+    }
+    /// The result of a [`Self::head`] a moment ago, unless this process has since written to the stream or seen it change.
+    /// It makes no request. Another process may have written meanwhile, so it never proves ownership.
+    fn recent_state(&self) -> Option<State> {
+        None
+    }
     fn read(&self, read: &Read) -> Answer<ReadResponse>;
     fn delete(&self, incarnation: Option<Incarnation>) -> Answer<Written>;
     fn chunk_ids(&self, incarnation: Incarnation) -> Answer<Vec<ChunkId>>;

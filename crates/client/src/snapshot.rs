@@ -42,7 +42,9 @@ pub struct SnapshotHead {
 }
 
 impl SnapshotHead {
-    fn of_bucket(State { head, snapshot }: State) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_bucket(State { head, snapshot }: State) -> Self {
         let (offset, digest) = snapshot.unzip();
         let (bytes_max, forked_from, outage_end_ms, outage_ms) = (None, None, None, None);
         Self { head, offset, bytes_max, digest, takes_chunks: true, forked_from, outage_end_ms, outage_ms }

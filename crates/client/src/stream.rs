@@ -53,6 +53,13 @@ impl Stream {
         self.backend.as_ref()
     }
 
+    /// See [`Backend::recent_state`]. `None` on a server.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recent_state(&self) -> Option<backend::State> {
+        self.in_bucket(|bucket| bucket.recent_state()).flatten()
+    }
+
     /// The rules for its requests.
     #[doc(hidden)]
     #[must_use]

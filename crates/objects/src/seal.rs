@@ -117,6 +117,7 @@ impl Cipher {
     /// Frames any object but a pack.
     pub fn frame_object(&self, name: &str, version: Version, salt: &Salt, body: &[u8]) -> Vec<u8> {
         let mut object = [&MAGIC[..], &(version as u16).to_le_bytes(), &self.key_id(), salt].concat();
+        object.reserve_exact(body.len() + self.tag_bytes() + DIGEST_BYTES);
         self.append(salt, name, body, &mut object);
         let digest = blake3::hash(&object);
         object.extend_from_slice(digest.as_bytes());
@@ -145,7 +146,9 @@ impl Cipher {
         }
         let salt = header.last_chunk().ok_or_else(corrupt)?;
         let mut body = body.to_vec();
-        self.decrypt(salt, name, HEADER_BYTES as u32, &mut body).map(<[u8]>::to_vec).ok_or_else(corrupt)
+        let plain_bytes = self.decrypt(salt, name, HEADER_BYTES as u32, &mut body).ok_or_else(corrupt)?.len();
+        body.truncate(plain_bytes);
+        Ok(body)
     }
 }
 

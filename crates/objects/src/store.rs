@@ -59,6 +59,19 @@ pub trait Objects {
     fn get<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Object>>;
     /// `false` if the condition was rejected. An earlier attempt of the same request may be why.
     fn put<'a>(&'a self, name: &'a str, bytes: Vec<u8>, condition: Condition) -> Pending<'a, bool>;
+    /// Like [`Self::put`], but it takes effect only once `turn` has succeeded. The bytes may be sent earlier.
+    fn put_after<'a>(
+        &'a self,
+        turn: Pending<'a, ()>,
+        name: &'a str,
+        bytes: Vec<u8>,
+        condition: Condition,
+    ) -> Pending<'a, bool> {
+        Box::pin(async move {
+            turn.await?;
+            self.put(name, bytes, condition).await
+        })
+    }
     /// The first `limit` objects of a folder without subfolders whose names sort after `after`, in order.
     fn list<'a>(&'a self, folder: &'a str, after: Option<&'a str>, limit: usize) -> Pending<'a, Vec<Listed>>;
     /// The names of a folder's subfolders.
@@ -77,4 +90,8 @@ pub trait Store: Send + Sync {
     fn time(&self) -> Option<Millis>;
     /// The provider's name, for messages.
     fn provider(&self) -> String;
+    /// Whether its requests cross a network, so that it pays to make some on other threads.
+    fn is_remote(&self) -> bool {
+        false
+    }
 }

@@ -45,6 +45,7 @@ impl Log<'_> {
             };
             let root = Root::new(Incarnation::issue(&mut SplitMix::new((self.random)())), content_type, counter);
             if self.put_root(&root, condition).await? {
+                self.remember_end(&root, 0);
                 return Ok(root.incarnation);
             }
         }

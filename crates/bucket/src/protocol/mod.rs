@@ -16,11 +16,13 @@ pub(crate) use kept::KeepLimits;
 pub use lifecycle::Found;
 pub(crate) use snapshot::Manifest;
 pub(crate) use upkeep::PackLimits;
+pub(crate) use write::Appended;
 
 use crate::error::{Error, Result};
 use crate::format::{ROOT, Root, Snapshot, State, is_incarnation};
 use crate::location::join;
 use crate::probe::VersionForm;
+use futures_util::future::{self, OptionFuture};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Incarnation, Lock as _};
@@ -50,13 +52,15 @@ pub(crate) struct Memory {
     pub root: Option<Root>,
     /// The last one that was read, whose version saves a claim from reading it again.
     fetched: Option<Stored>,
+    /// The last read found no root.
+    was_missing: bool,
     seen: Option<End>,
     /// The first slots of the last listing.
     listed: Vec<Range<u64>>,
     /// The kept slots that follow the last read of one, so that a restore lists them once.
     kept_listed: Vec<Range<u64>>,
-    /// The stream's first bytes, by which each step of a start recognizes a database.
-    opening: Vec<u8>,
+    /// The range and the bytes of a read that the steps of a start repeat.
+    repeated_read: Option<(Range<u64>, Vec<u8>)>,
     /// The end of this process's last confirmed batch.
     pub written: Option<End>,
     /// The end of its last claim.
@@ -116,6 +120,11 @@ fn require_owner(root: &Root, epoch: u64) -> Result<()> {
 }
 
 impl Memory {
+    /// Whether this process knows of no later root or end.
+    pub fn is_latest(&self, root: &Root, end: u64) -> bool {
+        !self.was_missing && self.root.as_ref() == Some(root) && self.seen.is_some_and(|seen| seen.offset == end)
+    }
+
     /// The root and the end of this process's last write or claim, while it owns the stream as far as it knows.
     pub fn owned(&self) -> Option<(&Root, End)> {
         let last = self.written.max(self.claimed);
@@ -158,8 +167,11 @@ impl Log<'_> {
     }
 
     async fn put(&self, name: &str, body: &[u8], condition: Condition) -> Result<bool> {
-        let sealed = self.sealer.seal(name, &mut || (self.random)(), body);
-        Ok(self.objects.put(&join(self.prefix, name), sealed, condition).await?)
+        Ok(self.objects.put(&join(self.prefix, name), self.seal(name, body), condition).await?)
+    }
+
+    fn seal(&self, name: &str, body: &[u8]) -> Vec<u8> {
+        self.sealer.seal(name, &mut || (self.random)(), body)
     }
 
     async fn list(&self, folder: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
@@ -188,7 +200,9 @@ impl Log<'_> {
     /// Reads the root, which may be that of a deleted stream.
     async fn fetch_root(&self) -> Result<Option<Stored>> {
         let earlier = self.memory().root.clone();
-        let Some(object) = self.objects.get(&join(self.prefix, ROOT)).await? else { return Ok(None) };
+        let object = self.objects.get(&join(self.prefix, ROOT)).await?;
+        self.memory().was_missing = object.is_none();
+        let Some(object) = object else { return Ok(None) };
         let root = self.open_root(&object.bytes)?;
         if earlier.is_some_and(|earlier| root.incarnation == earlier.incarnation && !root.follows(&earlier)) {
             return Err(Error::WentBack);
@@ -216,10 +230,17 @@ impl Log<'_> {
 
     /// Like [`Self::fetch_root`]. A lost root must not look like a new database, which would start empty.
     async fn find_root(&self) -> Result<Option<Stored>> {
-        if let Some(stored) = self.fetch_root().await? {
+        let was_missing = self.memory().was_missing;
+        let early_listing = OptionFuture::from(was_missing.then(|| self.objects.folders(self.prefix)));
+        let (stored, folders) = future::join(self.fetch_root(), early_listing).await;
+        if let Some(stored) = stored? {
             return Ok(Some(stored));
         }
-        if !self.objects.folders(self.prefix).await?.iter().any(|folder| is_incarnation(folder)) {
+        let folders = match folders {
+            Some(folders) => folders?,
+            None => self.objects.folders(self.prefix).await?,
+        };
+        if !folders.iter().any(|folder| is_incarnation(folder)) {
             return Ok(None);
         }
         // The stream may have been created between the two requests.

@@ -71,9 +71,13 @@ impl Log<'_> {
         slots
     }
 
-    pub(super) async fn scan(&self, known: &Root) -> Result<Tail> {
+    pub(super) async fn list_tail(&self, known: &Root) -> Result<Vec<Listed>> {
         let after = known.packed.checked_sub(1).map(slot_name);
-        let listed = self.list(&known.folder(SLOTS), after.as_deref(), usize::MAX).await?;
+        self.list(&known.folder(SLOTS), after.as_deref(), usize::MAX).await
+    }
+
+    pub(super) async fn scan(&self, known: &Root) -> Result<Tail> {
+        let listed = self.list_tail(known).await?;
         // Invariant 2: slots below `packed` may be missing, or be a paused writer's.
         let root = self.reload(known).await?;
         let slots = self.slot_ranges(&listed, root.packed);
@@ -135,9 +139,10 @@ impl Log<'_> {
             if at < known.retained {
                 return Err(Error::Retained(known.retained));
             }
-            let is_opening = wanted == (0..OPENING_BYTES) && known.epoch > 0;
-            let opening = is_opening.then(|| self.recall(&known, |memory| memory.opening.clone())).flatten();
-            if let Some(bytes) = opening.filter(|bytes| !bytes.is_empty()) {
+            // A database's first bytes, or the last line of a stream without an owner.
+            let is_repeated = if known.epoch > 0 { wanted == (0..OPENING_BYTES) } else { bytes_max <= OPENING_BYTES };
+            let earlier = is_repeated.then(|| self.recall(&known, |memory| memory.repeated_read.clone())?).flatten();
+            if let Some((_, bytes)) = earlier.filter(|(range, bytes)| *range == wanted && !bytes.is_empty()) {
                 return Ok(Piece { root: known, bytes, is_at_end: false });
             }
             let piece = if let Some(run) = known.kept_run(at) {
@@ -151,8 +156,8 @@ impl Log<'_> {
                 known = self.reload(&known).await?;
                 continue;
             };
-            if is_opening {
-                self.recall(&piece.root, |memory| memory.opening.clone_from(&piece.bytes));
+            if is_repeated {
+                self.recall(&piece.root, |memory| memory.repeated_read = Some((wanted, piece.bytes.clone())));
             }
             return Ok(piece);
         }

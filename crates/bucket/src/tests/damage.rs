@@ -249,3 +249,32 @@ fn only_a_stream_without_its_root_is_abandoned_and_its_objects_stay() {
     assert_eq!(run(&provider, async |log| log.head().await).unwrap().1, 0);
     assert_eq!(names(&provider), before);
 }
+
+/// A claim skips two requests if the stream ends where it was last seen to.
+#[test]
+fn claim_does_not_take_the_name_of_a_slot_that_was_lost_since_its_last_read() {
+    let (provider, owner) = filled(None);
+    let successor = Mutex::default();
+    let (root, seen) = finish(provider.run(&successor, async |log| log.head().await)).unwrap();
+    for start in [seen, seen + 4] {
+        finish(provider.run(&owner, async |log| log.append(1, start, b"more").await)).unwrap();
+    }
+    provider.store.contents().remove(&format!("{PREFIX}/{}", root.slot(seen))).unwrap();
+    let claimed = finish(provider.run(&successor, async |log| log.claim(2, b"next").await)).unwrap();
+    assert_eq!(claimed.start, seen + 8);
+    assert!(successor.lock().unwrap().needs_repair());
+}
+
+#[test]
+fn writers_without_an_epoch_get_past_an_outdated_end() {
+    let provider = Provider::new(1, Conditions::Enforced);
+    run(&provider, async |log| log.create("test").await).unwrap();
+    let writers = [Mutex::default(), Mutex::default()];
+    let limits = PackLimits { slots: 9, bytes: 100, packs: 1, extended_bytes: 0, keep: KeepLimits::DEFAULT };
+    for (writer, end) in writers.iter().cycle().zip(1..=8) {
+        assert_eq!(finish(provider.run(writer, async |log| log.append_unowned(b"x").await)), Ok(end));
+        if end % 3 == 0 {
+            run(&provider, async |log| log.pack(0, limits).await).unwrap();
+        }
+    }
+}

@@ -3,7 +3,7 @@
 use crate::exit;
 use anyhow::Result;
 use highwater_client::Nodes;
-use highwater_sqlite::capture::{CaptureError, Options, restore_journal_mode, umask_for_restore};
+use highwater_sqlite::capture::{CaptureError, Options, Original};
 use rustix::fs::{Mode, RawMode};
 use rustix::process::umask;
 use std::path::Path;
@@ -14,6 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Narrows this process's umask until it is dropped, so that unfinished files are private too.
 pub(super) struct Privacy {
     before: Mode,
+    original: Original,
 }
 
 impl Privacy {
@@ -21,29 +22,30 @@ impl Privacy {
     pub fn of_original(url: &str, file: &Path, nodes: Option<Nodes>) -> Result<Self> {
         // Nothing is created then.
         if file.metadata().is_ok_and(|file| file.len() > 0) {
-            return Ok(Self::without(0));
+            return Ok(Self::like(Original::default(), file));
         }
         let options = Options { nodes, timeout: TIMEOUT, ..Options::default() };
-        let bits = umask_for_restore(url, file.parent().unwrap_or(file), &options);
-        bits.map(Self::without).map_err(exit::of(CaptureError::code))
+        let original = Original::fetch(url, &options).map_err(exit::of(CaptureError::code))?;
+        Ok(Self::like(original, file))
     }
 
-    fn without(bits: u32) -> Self {
+    fn like(original: Original, file: &Path) -> Self {
+        let bits = original.umask(file.parent().unwrap_or(file));
         let before = umask(Mode::RWXG | Mode::RWXO);
         umask(before | Mode::from_raw_mode(bits as RawMode));
-        Self { before }
+        Self { before, original }
+    }
+
+    /// Makes a plain copy equal to a file that capture has only watched. The copy is whole without that.
+    pub fn keep_journal_mode(&self, file: &Path) {
+        if let Err(error) = self.original.restore_journal_mode(file) {
+            eprintln!("highwater: warning: {} is in WAL mode, whatever its original had: {error}", file.display());
+        }
     }
 }
 
 impl Drop for Privacy {
     fn drop(&mut self) {
         umask(self.before);
-    }
-}
-
-/// Makes a plain copy equal to a file that capture has only watched. The copy is whole without that.
-pub(super) fn keep_journal_mode(url: &str, file: &Path, nodes: Option<Nodes>) {
-    if let Err(error) = restore_journal_mode(url, file, &Options { nodes, timeout: TIMEOUT, ..Options::default() }) {
-        eprintln!("highwater: warning: {} is in WAL mode, whatever its original had: {error}", file.display());
     }
 }

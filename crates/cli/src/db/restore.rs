@@ -4,7 +4,7 @@ use super::capture::failure;
 use super::files;
 use super::list::{Below, explain_directory};
 use super::local::disk;
-use super::privacy::{Privacy, keep_journal_mode};
+use super::privacy::Privacy;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
@@ -21,18 +21,30 @@ use std::time::Instant;
 
 const RESTORE_ALL: &str = "To restore them all, end the target with a slash";
 
+/// A bucket's head takes two requests, which run beside those for the file's permissions.
+fn read_privacy_and_head(url: &str, file: &Path, nodes: Option<Nodes>) -> Result<Privacy> {
+    std::thread::scope(|scope| {
+        if super::bucket::holding(url).is_some() {
+            // The restore repeats a read that has failed or got no thread.
+            let read_head = || drop(crate::stream_requests::open(url, &Nodes::default()).map(|stream| stream.head()));
+            drop(std::thread::Builder::new().spawn_scoped(scope, read_head));
+        }
+        Privacy::of_original(url, file, nodes)
+    })
+}
+
 /// Restores the database of the stream at `url` to `file`.
 pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, json: bool) -> Result<()> {
     let begun = Instant::now();
     let mut progress = Progress::new("restoring");
     let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
     let nodes = client.nodes.clone();
-    let _privacy = Privacy::of_original(url, file, nodes.clone())?;
-    let restored = restore::restore_as(&disk(), url, file, mode, client, &mut report)
+    let privacy = read_privacy_and_head(url, file, nodes.clone())?;
+    let restored = restore::restore_recent(&disk(), url, file, mode, client, &mut report)
         .map_err(|error| explain_directory(exit::of(StreamError::code)(error), url, nodes.clone(), RESTORE_ALL))?;
     drop(progress);
     if mode != RestoreMode::Bound {
-        keep_journal_mode(url, file, nodes);
+        privacy.keep_journal_mode(file);
     }
     let seconds = begun.elapsed().as_secs_f64();
     if mode != RestoreMode::Bound && file_may_have_outbox(&*disk(), file).unwrap_or(false) {
@@ -104,9 +116,9 @@ pub fn directory(
         let mut progress = Progress::new("restoring");
         let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
         let url = super::names::stream_url(url, name);
-        let _privacy = Privacy::of_original(&url, file, nodes.cloned())?;
-        let restored = restore::restore_as(&disk(), &url, file, mode, client, &mut report)?;
-        keep_journal_mode(&url, file, nodes.cloned());
+        let privacy = read_privacy_and_head(&url, file, nodes.cloned())?;
+        let restored = restore::restore_recent(&disk(), &url, file, mode, client, &mut report)?;
+        privacy.keep_journal_mode(file);
         Ok(restored.lsn)
     };
     let mut results = Vec::new();

@@ -57,6 +57,7 @@ written_at: dict[str, float] = {}
 lock = threading.Lock()
 link = threading.Lock()
 grouping = threading.Condition()
+ever_stored: set[str] = set()
 state: dict[str, Any] = {
     "key": "first",
     "secret": "secret",
@@ -89,6 +90,9 @@ state: dict[str, Any] = {
     "group_size": 0,
     "group": [],
     "group_timeout_s": 8,
+    # Full slots that had arrived before the one ahead of them was stored: all but their last byte, and wholly.
+    "early_slots": 0,
+    "slots_out_of_turn": 0,
     # The requests that broke a rule.
     "violations": [],
 }
@@ -116,6 +120,13 @@ def is_due(fault):
     return state[fault] and state["conditional_puts"] % state[fault] == 0
 
 
+def follows_gap(path: str) -> bool:
+    """Whether no stored slot begins within a full batch before this one."""
+    folder, name = unquote(path).removeprefix("/bucket/").rsplit("/", 1)
+    starts = [int(key[-16:], 16) for key in ever_stored.copy() if key.startswith(folder)]
+    return not any(0 < int(name, 16) - start <= 4 << 20 for start in starts)
+
+
 def await_group(line: str) -> None:
     with grouping:
         if match := state["group_pattern"] and re.search(state["group_pattern"], line):
@@ -138,7 +149,18 @@ class Connection(BaseHTTPRequestHandler):
         self.network = state["network"]
 
     def serve(self):
-        self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        length = int(self.headers.get("Content-Length", 0))
+        self.body = self.rfile.read(max(length - 1, 0))
+        is_full_slot = "/log/" in self.path and length >= 4 << 20
+        if is_full_slot and follows_gap(self.path):
+            state["early_slots"] += 1
+        self.body += self.rfile.read(min(length, 1))
+        # [API] IncompleteBody: nothing is stored.
+        if len(self.body) < length:
+            self.close_connection = True
+            return
+        if is_full_slot and follows_gap(self.path):
+            state["slots_out_of_turn"] += 1
         if self.network != state["network"]:
             state["silenced"] += 1
             threading.Event().wait()
@@ -156,6 +178,8 @@ class Connection(BaseHTTPRequestHandler):
                 if error.is_violation:
                     state["violations"].append(f"{error.code}: {self.command} {self.path}")
                 status, body, headers = error.status, f"<Error><Code>{error.code}</Code></Error>".encode(), {}
+            if self.command == "PUT" and "/log/" in self.path:
+                ever_stored.update(objects)
             if state["requests"] is not None and self.path != "/control":
                 state["requests"].append([line, len(self.body), len(body)])
         self.send_response(status)

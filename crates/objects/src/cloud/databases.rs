@@ -7,13 +7,19 @@ use super::link::{BYTES_PER_SECOND_MIN, RECHECK_INTERVAL};
 use super::provider::{Provider, Versions};
 use super::retry::Retries;
 use super::transport::Observed;
+use super::upload;
 use crate::store::{Condition, Fault, Listed, Object, Objects, Pending, Store};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use highwater_base::Millis;
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt as _, PutMode, PutPayload, UpdateVersion};
+use std::pin::pin;
 use std::time::{Duration, Instant, UNIX_EPOCH};
+use tokio::sync::watch;
+
+/// A proxy that serves few requests at a time may keep the earlier PUT waiting for one that is held back.
+const HOLD_MAX: Duration = Duration::from_secs(3);
 
 impl Store for CloudStore {
     fn objects(&self, patience: Duration) -> Box<dyn Objects + '_> {
@@ -30,6 +36,10 @@ impl Store for CloudStore {
 
     fn provider(&self) -> String {
         self.provider.name.clone()
+    }
+
+    fn is_remote(&self) -> bool {
+        true
     }
 }
 
@@ -66,7 +76,7 @@ impl Requests<'_> {
         upload: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let started = Instant::now();
-        let mut upload = std::pin::pin!(upload);
+        let mut upload = pin!(upload);
         while started.elapsed() < limit {
             if let Ok(result) = tokio::time::timeout(RECHECK_INTERVAL, &mut upload).await {
                 return result;
@@ -96,6 +106,23 @@ impl Requests<'_> {
             Versions::Generation => response.meta.version.clone(),
         };
         Ok(Object { bytes: response.bytes().await?, version: version.unwrap_or_default() })
+    }
+
+    async fn upload(&self, name: &str, payload: PutPayload, condition: Condition) -> Result<bool, Fault> {
+        let path = path(name)?;
+        let limit = self.patience + Duration::from_secs(payload.content_length() as u64 / BYTES_PER_SECOND_MIN);
+        let is_conditional = condition != Condition::None;
+        let mode = self.put_mode(condition);
+        let upload = async || {
+            let client = self.provider.uploader(&payload)?;
+            self.within_share(limit, client.put_opts(&path, payload.clone(), mode.clone().into())).await
+        };
+        let Err(failure) = self.with_retries(upload).await else { return Ok(true) };
+        match failure.kind {
+            FailureKind::Conflict | FailureKind::NoSuchObject if is_conditional => Ok(false),
+            FailureKind::Unsupported if is_conditional => Err(Fault::Unsupported(failure.message)),
+            _ => Err(fault(failure)),
+        }
     }
 
     fn put_mode(&self, condition: Condition) -> PutMode {
@@ -144,22 +171,36 @@ impl Objects for Requests<'_> {
     }
 
     fn put<'a>(&'a self, name: &'a str, bytes: Vec<u8>, condition: Condition) -> Pending<'a, bool> {
+        self.upload(name, bytes.into(), condition).boxed_local()
+    }
+
+    fn put_after<'a>(
+        &'a self,
+        mut turn: Pending<'a, ()>,
+        name: &'a str,
+        bytes: Vec<u8>,
+        condition: Condition,
+    ) -> Pending<'a, bool> {
+        assert!(!bytes.is_empty(), "an empty body has no byte to hold back");
         async move {
-            let path = path(name)?;
-            let limit = self.patience + Duration::from_secs(bytes.len() as u64 / BYTES_PER_SECOND_MIN);
-            let is_conditional = condition != Condition::None;
-            let mode = self.put_mode(condition);
             let payload = PutPayload::from(bytes);
-            let upload = async || {
-                let client = self.provider.uploader(&payload)?;
-                self.within_share(limit, client.put_opts(&path, payload.clone(), mode.clone().into())).await
-            };
-            let Err(failure) = self.with_retries(upload).await else { return Ok(true) };
-            match failure.kind {
-                FailureKind::Conflict | FailureKind::NoSuchObject if is_conditional => Ok(false),
-                FailureKind::Unsupported if is_conditional => Err(Fault::Unsupported(failure.message)),
-                _ => Err(fault(failure)),
+            let (release, is_released) = watch::channel(false);
+            let mut early =
+                upload::held(is_released, self.upload(name, payload.clone(), condition.clone())).boxed_local();
+            tokio::select! {
+                biased;
+                turn = &mut turn => {
+                    turn?;
+                    release.send_replace(true);
+                    return early.await;
+                }
+                // A failure or a rejection now says nothing about the time of its turn.
+                _ = &mut early => {}
+                () = tokio::time::sleep(HOLD_MAX) => {}
             }
+            drop((early, release));
+            turn.await?;
+            self.upload(name, payload, condition).await
         }
         .boxed_local()
     }

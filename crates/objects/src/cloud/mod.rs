@@ -4,7 +4,7 @@
 //!
 //! - `s3`, `google`, `azure`: each turns the `environment` into a `provider`
 //! - `databases`, `files`: the requests of a database, and those of backups and offloaded files
-//! - `transport`: HTTP; `link`, `retry`: when to give up and to repeat; `attempt`, `failure`: typed failures
+//! - `transport`, `upload`: HTTP; `link`, `retry`: when to give up and to repeat; `attempt`, `failure`: typed failures
 
 mod attempt;
 mod azure;
@@ -18,6 +18,7 @@ mod provider;
 mod retry;
 mod s3;
 mod transport;
+mod upload;
 
 pub use failure::{Failure, FailureKind};
 pub use provider::Options;

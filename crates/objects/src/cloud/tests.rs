@@ -14,6 +14,10 @@ fn environment(text: &str) -> Environment {
 }
 
 fn connect(url: &str, variables: &str) -> Result<()> {
+    open(url, variables).map(drop)
+}
+
+pub(super) fn open(url: &str, variables: &str) -> Result<CloudStore> {
     let options = Options {
         variable_prefix: "",
         is_command: true,
@@ -21,7 +25,7 @@ fn connect(url: &str, variables: &str) -> Result<()> {
         read_file: |path| std::fs::read(path),
         warn: |_| WARNINGS.set(WARNINGS.get() + 1),
     };
-    CloudStore::connect(&Location::literal(url)?, environment(variables), options).map(drop)
+    CloudStore::connect(&Location::literal(url)?, environment(variables), options)
 }
 
 #[test]

@@ -4,12 +4,13 @@ use super::attempt::{self, Mode};
 use super::environment::is_true;
 use super::failure::{ErrorBody, Seen};
 use super::link::{BUFFERED_BYTES_MAX, BYTES_PER_SECOND_MIN, Link, RECHECK_INTERVAL};
+use super::upload::Upload;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use highwater_base::Lock as _;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
-use hyper::body::{Body, Frame, SizeHint};
+use hyper::body::{Body, Frame};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
@@ -17,7 +18,6 @@ use object_store::{ClientConfigKey as Key, ClientOptions};
 use reqwest::{Certificate, NoProxy, Proxy};
 use rustls::pki_types::CertificateDer;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::pin::{Pin, pin};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,7 +30,6 @@ use tokio::time::{Instant, Sleep, sleep};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request or a response may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
-const FRAME_BYTES: usize = 32 << 10;
 /// The rest of an error's body is not read.
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
@@ -223,9 +222,10 @@ impl Transport {
         let client = self.client(in_flight.generation).map_err(|error| in_flight.failed(error))?;
         // The request is signed already, so add no header here. The HTTP client adds only `Host`, which the signature
         // covers, and `Accept`, `User-Agent`, `Content-Length` and the default headers, which it need not cover.
-        let request = client.request(head.method, head.uri.to_string());
+        let request = client.request(head.method.clone(), head.uri.to_string());
         let (sent, mut progress) = watch::channel(0);
-        let body = if left == 0 { Bytes::new().into() } else { reqwest::Body::wrap(Upload { chunks, left, sent }) };
+        let body =
+            if left == 0 { Bytes::new().into() } else { reqwest::Body::wrap(Upload::new(&head.method, chunks, sent)) };
         let mut response = pin!(request.headers(head.headers).body(body).send());
         let started = Instant::now();
         let mut progressed = started;
@@ -266,32 +266,6 @@ impl HttpService for Transport {
         Self: 'b,
     {
         Box::pin(self.send(request))
-    }
-}
-
-/// A request's body, which counts the bytes that the connection has taken.
-struct Upload {
-    chunks: VecDeque<Bytes>,
-    left: u64,
-    sent: watch::Sender<u64>,
-}
-
-impl Body for Upload {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let Some(mut chunk) = self.chunks.pop_front() else { return Poll::Ready(None) };
-        if chunk.len() > FRAME_BYTES {
-            self.chunks.push_front(chunk.split_off(FRAME_BYTES));
-        }
-        self.left -= chunk.len() as u64;
-        self.sent.send_modify(|sent| *sent += chunk.len() as u64);
-        Poll::Ready(Some(Ok(Frame::data(chunk))))
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.left)
     }
 }
 

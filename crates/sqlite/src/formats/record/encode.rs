@@ -213,6 +213,24 @@ impl Encoder {
 
     fn end_chunk(&mut self, sink: Sink<'_>) -> io::Result<()> {
         self.pack()?;
+        self.put_chunk(sink)
+    }
+
+    /// Adds a whole chunk of an image, which the caller has compressed.
+    pub(crate) fn compressed_chunk(
+        &mut self,
+        numbers: &[PageNumber],
+        frame: Vec<u8>,
+        sink: Sink<'_>,
+    ) -> io::Result<()> {
+        assert!(self.version != VERSION_RANGES && self.numbers.is_empty());
+        self.numbers.extend_from_slice(numbers);
+        self.pages += numbers.len() as u32;
+        self.packed = frame;
+        self.put_chunk(sink)
+    }
+
+    fn put_chunk(&mut self, sink: Sink<'_>) -> io::Result<()> {
         let mut head = Vec::with_capacity(super::CHUNK_HEAD_BYTES + 4 * self.numbers.len());
         head.extend_from_slice(&(self.numbers.len() as u32).to_le_bytes());
         head.extend_from_slice(&(self.packed.len() as u32).to_le_bytes());
@@ -261,10 +279,7 @@ pub(crate) fn encode_image(
     let lock = lock_page(page_size);
     let mut encoder = Encoder::take()?;
     let mut checksum = 0;
-    encoder.begin_at(
-        Header { lsn, synced: 0, page_size, pages_after: pages, page_count: pages - u32::from(lock <= pages) },
-        time,
-    );
+    encoder.begin_at(Header::of_image(lsn, (page_size, pages)), time);
     for number in (1..=pages).filter(|number| *number != lock) {
         checksum ^= encoder.page(number, &mut |page| read(number, page), sink)?;
     }

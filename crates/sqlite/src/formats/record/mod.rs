@@ -82,6 +82,17 @@ pub struct Header {
 }
 
 impl Header {
+    /// That of a record with every page of a database.
+    pub(crate) fn of_image(lsn: u64, (page_size, pages): (u32, PageNumber)) -> Self {
+        Self {
+            lsn,
+            synced: 0,
+            page_size,
+            pages_after: pages,
+            page_count: pages - u32::from(lock_page(page_size) <= pages),
+        }
+    }
+
     /// The header's bytes.
     #[must_use]
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
@@ -143,7 +154,7 @@ impl Header {
     }
 
     /// Pages that fit into one chunk.
-    fn chunk_pages(&self) -> usize {
+    pub(crate) fn chunk_pages(&self) -> usize {
         (CHUNK_BYTES_MAX / self.page_size as usize).clamp(1, CHUNK_PAGES_MAX)
     }
 }

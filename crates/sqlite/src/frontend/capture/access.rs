@@ -211,10 +211,7 @@ pub(super) fn leave_wal_mode(copy: &fs::File) -> io::Result<()> {
 /// # Errors
 /// The server or the bucket is unavailable, or the copy cannot be written.
 pub fn restore_journal_mode(url: &str, copy: &Path, options: &Options) -> std::result::Result<(), CaptureError> {
-    if fetch(url, options)?.is_some_and(|record| record.file.is_rollback) {
-        leave_wal_mode(&fs::File::options().write(true).open(copy)?)?;
-    }
-    Ok(())
+    Ok(Original::fetch(url, options)?.restore_journal_mode(copy)?)
 }
 
 /// What was recorded for the database at `url`. `None` also if the key may not read it.
@@ -254,12 +251,40 @@ pub(super) fn record_before_upload(context: &Context, url: &str) -> Result<()> {
 /// # Errors
 /// The server or the bucket is unavailable.
 pub fn umask_for_restore(url: &str, directory: &Path, options: &Options) -> std::result::Result<u32, CaptureError> {
-    let Some(access) = fetch(url, options)? else { return Ok(0) };
-    let gives_its_group = |directory: &Metadata| directory.mode() & 0o2000 != 0 || cfg!(target_os = "macos");
-    // SAFETY: the call takes no argument, and cannot fail.
-    let own_gid = unsafe { libc::getegid() };
-    let gid = directory.metadata().ok().filter(gives_its_group).map_or(own_gid, |directory| directory.gid());
-    Ok(!access.file.mode_in_group(gid) & 0o066)
+    Ok(Original::fetch(url, options)?.umask(directory))
+}
+
+/// What was recorded of a database's file, for a restore that needs both its permissions and its journal mode.
+#[derive(Default)]
+pub struct Original(Option<Record>);
+
+impl Original {
+    /// # Errors
+    /// The server or the bucket is unavailable.
+    pub fn fetch(url: &str, options: &Options) -> std::result::Result<Self, CaptureError> {
+        fetch(url, options).map(Self)
+    }
+
+    /// As [`restore_journal_mode`].
+    /// # Errors
+    /// The copy cannot be written.
+    pub fn restore_journal_mode(&self, copy: &Path) -> io::Result<()> {
+        if self.0.as_ref().is_some_and(|record| record.file.is_rollback) {
+            leave_wal_mode(&fs::File::options().write(true).open(copy)?)?;
+        }
+        Ok(())
+    }
+
+    /// As [`umask_for_restore`].
+    #[must_use]
+    pub fn umask(&self, directory: &Path) -> u32 {
+        let Some(access) = &self.0 else { return 0 };
+        let gives_its_group = |directory: &Metadata| directory.mode() & 0o2000 != 0 || cfg!(target_os = "macos");
+        // SAFETY: the call takes no argument, and cannot fail.
+        let own_gid = unsafe { libc::getegid() };
+        let gid = directory.metadata().ok().filter(gives_its_group).map_or(own_gid, |directory| directory.gid());
+        !access.file.mode_in_group(gid) & 0o066
+    }
 }
 
 /// Deletes the record of a deleted database's mode and owner, if there is one.

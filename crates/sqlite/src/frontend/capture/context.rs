@@ -79,6 +79,8 @@ pub(super) struct Context {
     pub setup: Option<Setup>,
     /// The stream, if it holds only the start of a first commit whose writer is gone.
     pub abandoned: Option<crate::local::bind::BoundStream>,
+    /// The commit of the copy that a start has written beside a new mirror, to become the source.
+    pub restored_copy: Arc<Mutex<Option<crate::formats::meta::Checkpoint>>>,
     /// How many reads in a row of a watched source the application's writes have spoiled.
     pub spoiled_reads: Arc<AtomicU32>,
     /// The last line of the stream of its mode and owner, or `null`, if the start has read that beside its claim.
@@ -101,6 +103,7 @@ impl Context {
             options,
             setup: None,
             abandoned: None,
+            restored_copy: Arc::default(),
             spoiled_reads: Arc::default(),
             recorded_access: Arc::default(),
             is_blank: Arc::default(),

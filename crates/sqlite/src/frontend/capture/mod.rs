@@ -54,7 +54,7 @@ mod writer;
 
 pub use crate::remote::handover::copies::host_name;
 pub use crate::remote::replicator::pacer::Pacer;
-pub use access::{copy_access, create_directories, forget_access, restore_journal_mode, umask_for_restore};
+pub use access::{Original, copy_access, create_directories, forget_access, restore_journal_mode, umask_for_restore};
 pub use advice::{describe_stop, key_flag, quoted};
 pub use catalog_stream::CatalogStream;
 pub use context::{CaptureError, Event, Options};

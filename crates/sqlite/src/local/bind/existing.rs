@@ -1,10 +1,11 @@
 //! Binds an existing, non-empty database to a stream, which sets it up for replication. All of its pages become the
 //! first commit.
 
+use super::parallel::encode_image;
 use super::{BindError, BindProgress, Bound, BoundStream, Lineage, install};
 use crate::formats::journal_format;
 use crate::formats::meta::{Checkpoint, Meta};
-use crate::formats::record::{Sink, encode_image, header_page_size, is_page_size};
+use crate::formats::record::{Sink, header_page_size, is_page_size};
 use crate::local::engine::Layout;
 use crate::local::engine::open::{fingerprint, is_hot};
 use highwater_base::Millis;

@@ -8,12 +8,15 @@
 pub(crate) mod existing;
 pub(crate) mod fresh;
 pub(crate) mod install;
+mod parallel;
 mod pipeline;
 mod restored;
+mod second_copy;
 #[cfg(test)]
 mod tests;
 
 pub use restored::Restoring;
+pub(crate) use second_copy::SecondCopy;
 
 use crate::formats::meta::{CLUSTER_ID_BYTES_MAX, MetaFile, URL_BYTES_MAX};
 use crate::local::engine::file_locks::{lock_attach, lock_database, lock_process};

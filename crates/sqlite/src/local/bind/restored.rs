@@ -5,7 +5,7 @@
 //! commits; replaying the records up to the last of those commits makes it consistent.
 
 use super::pipeline::{self, PIPELINED_BYTES_MIN};
-use super::{BindError, BoundStream, Lineage, install};
+use super::{BindError, BoundStream, Lineage, SecondCopy, install};
 use crate::formats::batch::chunks::Chunked;
 use crate::formats::meta::{Checkpoint, Meta};
 use crate::formats::record::{Decoder, Event, Header, PreviousPage, page_hash, pages_of};
@@ -124,6 +124,13 @@ impl Restoring {
     /// Makes a commit that takes the database beyond `bytes` fail with `FileTooLarge`.
     pub(crate) fn limit_to(&mut self, bytes: u64) {
         self.state.database_bytes_max = bytes;
+    }
+
+    /// Repeats every write in `copy`, and returns whether it will. It must precede the first one.
+    pub(crate) fn also_write_to(&mut self, copy: &Arc<SecondCopy>) -> bool {
+        let Some(both) = copy.attach(self.file.clone()) else { return false };
+        self.file = both;
+        true
     }
 
     /// The database file.

@@ -14,7 +14,7 @@ use crate::local::engine::open::{Recovery, open_meta, remove_if_exists};
 use crate::local::engine::{Engine, Layout, LogPosition, OpenError, OpenOptions, Role, StopCode, StopReason};
 use crate::local::log::read_blocks;
 use crate::local::settings;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::{Remote, recent_state_at};
 use crate::remote::replicator::machine::gap::Gap;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::remote::restore::finish_bound;
@@ -82,6 +82,10 @@ pub(super) fn catch_up(
             let is_prompt = Transport::of(&meta.binding.url).is_prompt;
             quick.client.patience = if is_prompt { CHECK_TIMEOUT } else { timeout.max(CHECK_TIMEOUT) };
             let remote = Remote::new(&meta.binding.url, quick)?.until(Some(Instant::now() + timeout));
+            // The next claim notices a writer that has come since.
+            if recent_state_at(&remote.stream, &meta).is_some() {
+                return Ok(CheckOutcome::Unchanged);
+            }
             match has_other_writer(&remote, &meta, &Recovery { disk: &**disk, layout: &layout }) {
                 Ok(true) => StopReason::new(StopCode::Fenced, "another machine has written to the stream"),
                 Ok(false) => return Ok(CheckOutcome::Unchanged),

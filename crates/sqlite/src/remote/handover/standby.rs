@@ -308,7 +308,7 @@ impl Standby {
         Ok(head)
     }
 
-    fn note_contact(&self, has_grown: bool) {
+    pub(super) fn note_contact(&self, has_grown: bool) {
         let shared = &self.engine.shared;
         let now = wall().0;
         shared.set(Word::ContactAt, now);

@@ -12,6 +12,7 @@ use crate::local::engine::{ClaimWon, wall};
 use crate::local::settings;
 use crate::local::shared::{Lock, Word};
 use crate::remote::replicator::StreamError;
+use crate::remote::replicator::connect::{Remote, recent_state_at};
 use crate::remote::replicator::errors::ErrorKind;
 use crate::remote::replicator::machine::Condition;
 use crate::remote::replicator::report::Report as Trouble;
@@ -74,7 +75,14 @@ impl Standby {
         loop {
             let input = match outputs.pop_front().expect(ENDS_WITH_DONE) {
                 Output::ReadHead { retry_ms } => {
-                    match self.remote(Duration::from_millis(retry_ms)).and_then(|remote| self.head(&remote)) {
+                    let read = |remote: Remote| {
+                        // The claim's receipt shows whatever was written since.
+                        let recent = recent_state_at(&remote.stream, &self.engine.meta());
+                        let Some(state) = recent else { return self.head(&remote) };
+                        self.note_contact(false);
+                        Ok(state.head)
+                    };
+                    match self.remote(Duration::from_millis(retry_ms)).and_then(read) {
                         Err(NotFollowing::Stale(_)) => Input::Discontinued,
                         head => self.record(head).map_or(Input::Failed, |head| Input::Head(head.next)),
                     }

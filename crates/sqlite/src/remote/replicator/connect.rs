@@ -4,13 +4,14 @@
 use super::errors::{StreamError, code};
 use super::setup;
 use crate::formats::batch::{CONTENT_TYPE, Opening, opening};
+use crate::formats::meta::Meta;
 use crate::local::bind::BoundStream;
 use crate::local::engine::Engine;
 use crate::remote::replicator::nodes::ConnectOptions;
 use crate::sys::guard::lock;
 use highwater_api::Code;
 use highwater_base::{Backoff, Incarnation, Millis, Offset, Random};
-use highwater_client::backend::Transport;
+use highwater_client::backend::{State, Transport};
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{
     Answer, From, Head, Identity, Outcome, PROTOCOL, Read, ReadResponse, Rejection, Stream, StreamUrl,
@@ -42,6 +43,14 @@ pub(crate) struct Remote {
 pub(crate) struct StreamInfo {
     pub(crate) identity: Identity,
     pub(crate) head: Head,
+}
+
+/// The state that this process has read a moment ago, if it ends where `meta` does. Any other must be read again: it may
+/// be older than `meta`, which another process may have written since.
+pub(crate) fn recent_state_at(stream: &Stream, meta: &Meta) -> Option<State> {
+    stream
+        .recent_state()
+        .filter(|State { head, .. }| head.incarnation == meta.binding.incarnation && head.next == meta.stream_end)
 }
 
 impl Remote {
@@ -110,6 +119,17 @@ impl Remote {
     pub(crate) fn find(&self) -> Result<Option<StreamInfo>, StreamError> {
         let (identity, head) = self.identify()?;
         Ok(head.map(|head| StreamInfo { identity, head }))
+    }
+
+    /// As [`Self::find`], but takes what this process has read a moment ago. The caller has nothing of the stream yet.
+    pub(crate) fn find_recent(&self) -> Result<Option<StreamInfo>, StreamError> {
+        self.recent().map_or_else(|| self.find(), |found| Ok(Some(found)))
+    }
+
+    /// It makes no request.
+    pub(crate) fn recent(&self) -> Option<StreamInfo> {
+        let recent = self.stream.recent_state()?.into_answer();
+        Some(StreamInfo { identity: recent.identity?, head: recent.answer.done()? })
     }
 
     /// As [`Self::find`], with the server's identity even if it has no such stream.

@@ -4,19 +4,21 @@
 //! is idle or faces a long backoff, so a suspended or misconfigured process does not block the others. The next holder
 //! continues the same producer epoch from `meta`, so it need not claim (take ownership of) the stream again.
 
+mod actions;
+
 use super::idle::Idle;
-use super::machine::{Action, Environment, Event, LogView, Machine, Reply, Request, Snapshot, Start, WaiterId};
+use super::machine::{Action, Environment, Event, LogView, Machine, Snapshot, Start, WaiterId};
 use super::pacer::Pacer;
 use super::perform::Performer;
-use super::report::Report;
+use super::staging::Staging;
 use super::threads::{Next, Pool, Schedule, Task};
 use crate::formats::batch::{CLOCK_TOLERANCE_MS, ClaimNote};
 use crate::local::engine::{Engine, LogPosition, Role, StopCode, StopReason, wall};
 use crate::local::settings;
-use crate::local::shared::{Lock, Text, Word};
+use crate::local::shared::{Lock, Word};
 use crate::sys::guard::lock;
 use highwater_base::{Clock, Offset};
-use highwater_client::{Stream, StreamUrl, TokenId};
+use highwater_client::{Stream, StreamUrl};
 use highwater_disk::{SystemClock, SystemRandom};
 use std::collections::VecDeque;
 use std::io;
@@ -85,6 +87,7 @@ pub(super) struct Driver {
 struct DriverState {
     machine: Machine,
     performer: Performer,
+    staging: Staging,
     pending_actions: VecDeque<Action>,
     /// The machine sees the log up to here.
     limit: LogPosition,
@@ -162,6 +165,7 @@ impl Driver {
         let core = DriverState {
             machine,
             performer,
+            staging: Staging::default(),
             pending_actions: VecDeque::new(),
             limit: LogPosition(0),
             requested: 0,
@@ -257,6 +261,7 @@ impl Driver {
     fn round(&self, core: &mut DriverState, now: u64) -> u64 {
         if let Some(reason) = self.engine.stop_reason() {
             self.step(core, Event::Stopped(reason));
+            core.staging.cancel();
             core.pending_actions.clear();
             *lock(&self.last_snapshot) = core.machine.snapshot();
             self.release_lock();
@@ -291,6 +296,7 @@ impl Driver {
             _ if !core.pending_actions.is_empty() => now,
             Some(at) if at < now + POLL_MS => at,
             _ => {
+                core.staging.cancel();
                 core.success_marker = self.success_marker();
                 self.release_lock();
                 // Another process may have added work and found the lock taken.
@@ -421,134 +427,6 @@ impl Driver {
             &mut out,
         );
         core.pending_actions.extend(out);
-    }
-
-    fn may_perform(&self, request: &Request) -> io::Result<()> {
-        match (request, self.engine.before_claim.get()) {
-            (Request::Claim(_), Some(before_claim)) => before_claim(&self.engine).map_err(io::Error::other),
-            _ => Ok(()),
-        }
-    }
-
-    /// Performs actions in order, and stops before a second request.
-    fn perform_actions(&self, core: &mut DriverState) {
-        let mut sent = false;
-        while let Some(action) = core.pending_actions.pop_front_if(|action| !sent || !matches!(action, Action::Send(_)))
-        {
-            let holds_lock = lock(&self.holds_lock);
-            if !*holds_lock || self.engine.stop_reason().is_some() {
-                return;
-            }
-            if !matches!(action, Action::Send(Request::Head | Request::Opening | Request::Tail { .. })) {
-                core.steps = Some(self.engine.shared.increment(Word::ReplicationSteps));
-            }
-            if let Action::Send(request) = &action {
-                if matches!(request, Request::Claim(_)) {
-                    self.engine.shared.set(Word::Claimed, 0);
-                }
-                let prepared = core.performer.prepare(request, &self.engine);
-                drop(holds_lock);
-                let prepared = self.may_perform(request).and(prepared);
-                self.send(core, request, prepared);
-                sent = true;
-            } else if let Err(error) = self.save(core, &action) {
-                core.pending_actions.push_front(action);
-                core.local_retry_at = self.clock.monotonic() + LOCAL_RETRY_MS;
-                drop(holds_lock);
-                return self
-                    .publish_status(Snapshot { last_error: format!("local: {error}"), ..core.machine.snapshot() });
-            }
-        }
-        self.engine.shared.notify();
-    }
-
-    fn send(&self, core: &mut DriverState, request: &Request, prepared: io::Result<super::perform::Body>) {
-        let transport = core.performer.stream.transport();
-        // Calls made during the syncs before an append can still use it as their round trip. Their newer commits would
-        // follow at once, which a bucket's interval forbids.
-        let request_meanwhile = if transport.pacing.is_some() { None } else { self.next_request(core) };
-        if let Some((id, target_lsn)) = request_meanwhile {
-            core.machine.synced_before_send(id, target_lsn);
-        }
-        let sent_at = self.clock.monotonic();
-        core.sent_at = Some(sent_at);
-        if let (Request::Append(_), Some(pacing)) = (request, transport.pacing) {
-            core.pacer.record(pacing, sent_at);
-        }
-        let (token, reply) = match prepared {
-            Ok(body) => core.performer.perform(request, body, &|| self.clock.monotonic()),
-            Err(error) => {
-                if error.kind() == io::ErrorKind::InvalidData {
-                    // A process with another zstd may have built the batch in flight. A new claim shows whether it was
-                    // applied.
-                    self.engine.shared.set(Word::Claimed, 0);
-                    self.engine.shared.increment(Word::ReplicationSteps);
-                }
-                (TokenId::default(), Reply::Local(error.to_string()))
-            }
-        };
-        self.last_status.store(reply.status(), SeqCst);
-        self.step(core, Event::Answered { token, reply: Box::new(reply) });
-        self.is_stream_closed.store(core.machine.is_stream_closed(), SeqCst);
-        let was_quick = self.clock.monotonic() < sent_at + DIRECT_RESPONSE_MS_MAX;
-        // A bucket's requests do not end at a caller's deadline, so only sender threads make them.
-        self.responsive.store(was_quick && transport.is_prompt && core.machine.deadline().is_none(), SeqCst);
-        // A stop is shown only once it is in force.
-        if !core.pending_actions.iter().any(|action| matches!(action, Action::Stop(_))) {
-            self.publish_status(core.machine.snapshot());
-        }
-    }
-
-    fn save(&self, core: &mut DriverState, action: &Action) -> io::Result<()> {
-        match action {
-            Action::SaveClaim(claim) => {
-                self.engine.save_epoch(*claim)?;
-                let server_time = core.performer.stream.client().server_time();
-                self.engine.shared.set(Word::ClaimTime, server_time.map_or(0, |time| time.0));
-                self.engine.shared.set(Word::Claimed, 1);
-            }
-            Action::SaveAcknowledged(acknowledged) => {
-                self.has_sent.store(true, SeqCst);
-                self.engine.save_acknowledged(*acknowledged)?;
-            }
-            Action::Stop(reason) if reason.code == StopCode::Fenced && self.engine.step_down() => {
-                let transport = core.performer.stream.transport();
-                core.machine = Machine::new(start(&self.engine)).without_idle_claims().with_transport(transport);
-                core.pending_actions.clear();
-                *lock(&self.last_snapshot) = core.machine.snapshot();
-            }
-            Action::Stop(reason) => {
-                self.engine.stop(reason.clone());
-                *lock(&self.last_snapshot) = core.machine.snapshot();
-            }
-            Action::RereadToken => core.performer.stream.client().reread_token(),
-            Action::Resolve { id, result: Ok(()) } => {
-                self.engine.shared.raise(Word::SyncResolved, id.0);
-                core.resolved_at = Some(self.clock.monotonic());
-            }
-            Action::Resolve { .. } | Action::Send(_) => {}
-        }
-        Ok(())
-    }
-
-    fn publish_status(&self, snapshot: Snapshot) {
-        let holds_lock = lock(&self.holds_lock);
-        // The next sender must not continue an epoch that this one gave up.
-        if *holds_lock && snapshot.state == "claiming" {
-            self.engine.shared.set(Word::Claimed, 0);
-        }
-        let shared = &self.engine.shared;
-        let stored_version = self.report_version.swap(0, SeqCst);
-        if *holds_lock {
-            let is_stored = stored_version != 0
-                && stored_version == shared.version(Text::Replication)
-                && Report::is_same(&lock(&self.last_snapshot), &snapshot);
-            if !is_stored && Report::store(shared, &snapshot, self.clock.monotonic()) {
-                self.engine.status_changed();
-            }
-            self.report_version.store(shared.version(Text::Replication), SeqCst);
-        }
-        *lock(&self.last_snapshot) = snapshot;
     }
 
     /// Only a sender thread may poll, because the hook can close the database.

@@ -15,6 +15,7 @@ mod perform;
 mod replication;
 pub(crate) mod report;
 pub(crate) mod setup;
+mod staging;
 pub(crate) mod threads;
 
 pub use bind::{bind, bind_with};

@@ -1,7 +1,9 @@
 //! Performs one request of the replicator state machine: builds its body from the commit log and sends it.
 
 use super::machine::{LogView, PreparedBatch, Reply, Request};
-use crate::formats::batch::{CONTENT_TYPE, PRODUCER_ID, encode_claim, encode_compressed_data, encode_data_header};
+use crate::formats::batch::{
+    CONTENT_TYPE, HEADER_BYTES, PRODUCER_ID, encode_claim, encode_compressed_data, encode_data_header,
+};
 use crate::local::engine::{Engine, InFlightBatch, LogPosition};
 use highwater_base::{Digest, Incarnation, Offset};
 use highwater_client::{Append, From, Key, Read, Stream, TokenId};
@@ -50,7 +52,7 @@ pub fn batch_bytes(
     let start = log.record_start(batch.from).ok_or_else(missing)?;
     let lsn = log.lsn_below(batch.from).ok_or_else(missing)? + 1;
     let length = usize::try_from(batch.to.since(batch.from)).map_err(|_| missing())?;
-    let mut payload = Vec::with_capacity(length);
+    let mut payload = Vec::with_capacity(HEADER_BYTES + length);
     read(batch.from, length, &mut payload)?;
     if payload.len() != length || payload.is_empty() {
         return Err(missing());
@@ -100,8 +102,9 @@ impl Performer {
                     // A retry is checked against its saved digest.
                     if batch.digest.is_none() { engine.verify_log(from, into) } else { Ok(()) }
                 };
-                let body = batch_bytes(batch, engine, read)?;
-                self.record_in_flight(batch, body, engine).map(Some)
+                let (body, digest) = batch_bytes(batch, engine, read)?;
+                self.record_in_flight(batch, digest, engine)?;
+                Ok(Some((body, digest)))
             }
             _ => Ok(None),
         }
@@ -128,12 +131,7 @@ impl Performer {
     }
 
     /// Makes a new batch's log bytes durable, and records it as in flight.
-    fn record_in_flight(
-        &self,
-        batch: &PreparedBatch,
-        (body, digest): (Vec<u8>, Digest),
-        engine: &Engine,
-    ) -> io::Result<(Vec<u8>, Digest)> {
+    pub(super) fn record_in_flight(&self, batch: &PreparedBatch, digest: Digest, engine: &Engine) -> io::Result<()> {
         if batch.digest.is_none() {
             let PreparedBatch { epoch, seq, from, to, stream_offset, .. } = *batch;
             engine.save_in_flight(InFlightBatch {
@@ -146,7 +144,7 @@ impl Performer {
                 stream_offset,
             })?;
         }
-        Ok((body, digest))
+        Ok(())
     }
 
     /// `end` is where a batch must land. A claim has none.

@@ -90,12 +90,39 @@ pub fn restore_as(
     let client = client.into();
     let nodes = client.nodes.clone();
     let remote = Remote::new(url, client)?;
+    restore_from(Source::open(&remote)?, disk, path, mode, nodes, progress)
+}
+
+/// Like [`restore_as`], for a caller that has just read the stream's head, and needs no later commit.
+/// # Errors
+/// As [`restore`].
+#[doc(hidden)]
+pub fn restore_recent(
+    disk: &Arc<dyn Disk>,
+    url: &str,
+    path: &Path,
+    mode: RestoreMode,
+    client: ConnectOptions,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<Restored, StreamError> {
+    let nodes = client.nodes.clone();
+    let remote = Remote::new(url, client)?;
+    restore_from(Source::open_found(&remote, remote.find_recent()?, false)?, disk, path, mode, nodes, progress)
+}
+
+pub(crate) fn restore_from(
+    mut source: Source<'_>,
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    mode: RestoreMode,
+    nodes: Option<highwater_client::Nodes>,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<Restored, StreamError> {
     let until = match mode {
         RestoreMode::Commit(commit) => Until::commit(commit.get()),
         RestoreMode::At(time) => Until { time, ..Until::END },
         RestoreMode::Bound | RestoreMode::Detached => Until::END,
     };
-    let mut source = Source::open(&remote)?;
     let mut bytes = 0;
     let Rebuilt { restoring, reader } = source.rebuild(disk, path, until, &mut |at| {
         bytes = at.bytes;
@@ -103,7 +130,7 @@ pub fn restore_as(
     })?;
     let lsn = reader.lsn();
     let epoch = reader.epoch();
-    let url = url.to_owned();
+    let url = source.remote.url();
     let time_fault = crate::remote::catalog::time_fault(&reader);
     let missing = match mode {
         RestoreMode::At(_) if time_fault.is_some() => time_fault.map(|fault| BindError::Option(fault).into()),

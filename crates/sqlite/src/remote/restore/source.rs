@@ -9,7 +9,7 @@ use super::store::{ChunkStore, corrupt_snapshot};
 use super::width::Width;
 use crate::formats::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
 use crate::formats::batch::{Boundary, Sink, StreamFault, StreamReader, Until};
-use crate::local::bind::{BindError, Restoring};
+use crate::local::bind::{BindError, Restoring, SecondCopy};
 use crate::local::engine::Layout;
 use crate::local::engine::open::remove_if_exists;
 use crate::remote::replicator::StreamError;
@@ -89,6 +89,8 @@ pub(crate) struct Source<'a> {
     pub by_arrival: bool,
     /// A rebuild that exceeds this size fails with `FileTooLarge`.
     pub database_bytes_max: u64,
+    /// Gets the same writes as the database, if a rebuild can do that.
+    pub second_copy: Option<Arc<SecondCopy>>,
 }
 
 pub(crate) struct Rebuilt {
@@ -104,20 +106,34 @@ impl<'a> Source<'a> {
     /// With `replacing`, the caller intends to overwrite a corrupt snapshot. A corrupt manifest is then treated as
     /// empty, if the server can replace it.
     pub fn open_with(remote: &'a Remote, replacing: bool) -> Result<Self, StreamError> {
-        match Self::find(remote, replacing) {
+        Self::open_found(remote, remote.find()?, replacing)
+    }
+
+    /// `found` is the stream's head.
+    pub fn open_found(remote: &'a Remote, found: Option<StreamInfo>, replacing: bool) -> Result<Self, StreamError> {
+        match Self::read_manifest(remote, found, replacing) {
             // The snapshot may have been replaced between two requests.
-            Err(StreamError::NotFound { .. }) => Self::find(remote, replacing),
+            Err(StreamError::NotFound { .. }) => Self::read_manifest(remote, remote.find()?, replacing),
             source => source,
         }
     }
 
-    fn find(remote: &'a Remote, replacing: bool) -> Result<Self, StreamError> {
-        let found = remote.find()?.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
-        if !remote.holds_database(&found.head)? {
-            return Err(StreamError::Empty { url: remote.url() });
+    fn read_manifest(remote: &'a Remote, found: Option<StreamInfo>, replacing: bool) -> Result<Self, StreamError> {
+        let found = found.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
+        // A bucket's head describes its snapshot too.
+        let state = remote.stream.recent_state().filter(|state| state.head == found.head);
+        let require_database =
+            || if remote.holds_database(&found.head)? { Ok(()) } else { Err(StreamError::Empty { url: remote.url() }) };
+        // A valid manifest shows what the stream holds, and saves reading its first bytes.
+        let expects_manifest = state.as_ref().is_some_and(|state| state.snapshot.is_some());
+        if !expects_manifest {
+            require_database()?;
         }
         let snapshots = Snapshots::new(&remote.stream, found.head.incarnation);
-        let snapshot = remote.snapshot_request(found.head.incarnation, |snapshots| snapshots.head())?;
+        let snapshot = match state {
+            Some(state) => SnapshotHead::of_bucket(state),
+            None => remote.snapshot_request(found.head.incarnation, |snapshots| snapshots.head())?,
+        };
         let stored = snapshot.offset.map(|offset| {
             if snapshot.takes_chunks {
                 ChunkStore { remote, snapshots, offset }.manifest(snapshot.digest)
@@ -127,7 +143,11 @@ impl<'a> Source<'a> {
         });
         let is_later_version = matches!(&stored, Some(Ok(bytes)) if Manifest::is_later_version(bytes));
         let corrupt = |error| corrupt_snapshot(remote, snapshot.offset.unwrap_or_default(), error);
-        let mut manifest = match stored.map(|bytes| Manifest::decode(&bytes?).map_err(corrupt)) {
+        let decoded = stored.map(|bytes| Manifest::decode(&bytes?).map_err(corrupt));
+        if expects_manifest && !matches!(decoded, Some(Ok(_))) {
+            require_database()?;
+        }
+        let mut manifest = match decoded {
             Some(Ok(manifest)) => manifest,
             Some(Err(StreamError::Damaged { .. })) if replacing && snapshot.takes_chunks && !is_later_version => {
                 Manifest::default()
@@ -140,7 +160,15 @@ impl<'a> Source<'a> {
             return Err(StreamError::Foreign { url: remote.url(), found: found.to_owned() });
         }
         manifest.images.retain(|image| image.boundary.offset >= snapshot.head.retained);
-        Ok(Self { remote, found, snapshot, manifest, by_arrival: false, database_bytes_max: u64::MAX })
+        Ok(Self {
+            remote,
+            found,
+            snapshot,
+            manifest,
+            by_arrival: false,
+            database_bytes_max: u64::MAX,
+            second_copy: None,
+        })
     }
 
     /// Sends a request that changes the snapshot or retention, which only the stream's owner may do.
@@ -184,7 +212,9 @@ impl<'a> Source<'a> {
     ) -> Result<Rebuilt, StreamError> {
         for _ in 0..RESTARTS_MAX {
             match self.attempt(disk, path, until, true, report) {
-                Err(StreamError::NotFound { .. } | StreamError::Retained { .. }) => *self = Self::open(self.remote)?,
+                Err(StreamError::NotFound { .. } | StreamError::Retained { .. }) => {
+                    *self = Self { second_copy: self.second_copy.take(), ..Self::open(self.remote)? };
+                }
                 result => return result,
             }
         }
@@ -222,6 +252,10 @@ impl<'a> Source<'a> {
             let mut restoring =
                 if chunked.is_some() { Restoring::resume(disk, path)? } else { Restoring::begin(disk, path)? };
             restoring.limit_to(self.database_bytes_max);
+            let has_copy = match &self.second_copy {
+                Some(copy) => restoring.also_write_to(copy),
+                None => false,
+            };
             let (start, range) = image.map(|image| (image.boundary, image.bytes.clone())).unwrap_or_default();
             let total = range.end - range.start + self.snapshot.head.next.since(start.offset);
             let mut meter = Meter::new(total, report);
@@ -240,6 +274,11 @@ impl<'a> Source<'a> {
             let mut count = |bytes, lsn| meter.add(bytes, lsn);
             let cache = may_cache.then(|| self.download_cache(&**disk, &layout, start.offset)).flatten();
             let replayed = loaded.and_then(|later| {
+                // A bucket would take two requests to say that nothing follows the image.
+                let is_at_end = start.offset == self.snapshot.head.next && later.is_none() && restoring.is_consistent();
+                if is_at_end && !self.remote.transport().is_prompt {
+                    return Ok(());
+                }
                 later.as_ref().unwrap_or(self).replay_through(
                     cache.as_ref(),
                     &width,
@@ -267,8 +306,9 @@ impl<'a> Source<'a> {
             try_older |= !restoring.is_consistent() && matches!(failure, StreamError::Damaged { .. });
             // The next attempt clears whatever this leaves.
             drop(restoring.abandon());
-            // The cache may have been damaged, or have taken the space that the database needs.
-            if kept_bytes.is_some_and(|kept| kept > 0 || matches!(failure, StreamError::Files(BindError::Io(_)))) {
+            // The cache may have been damaged. It or the second copy may have taken the space that the database needs.
+            let is_local = matches!(failure, StreamError::Files(BindError::Io(_)));
+            if kept_bytes.is_some_and(|kept| kept > 0 || is_local) || (has_copy && is_local) {
                 return self.rebuild_once(disk, path, until, report);
             }
             if !try_older {

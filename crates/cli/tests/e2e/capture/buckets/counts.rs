@@ -60,7 +60,12 @@ fn clean_restart_reads_only_the_source_and_others_compare_once() {
     fs::remove_file(machine.path("app.db")).unwrap();
     // The mirror is verified and copied, and the copy is not compared.
     start(6, 2).stop();
-    assert_eq!(machine.restored(&[]), rows(6));
+    fs::remove_file(machine.path("app.db")).unwrap();
+    fs::remove_dir_all(machine.path("app.db-capture")).unwrap();
+    // The stream is read and the mirror is verified. The file is written beside it.
+    start(7, 2).stop();
+    assert_integrity(&machine.path("app.db"));
+    assert_eq!(machine.restored(&[]), rows(7));
 }
 
 /// Zeroes a page of the blob, and keeps the modification time.
@@ -114,10 +119,11 @@ fn restart_reads_beside_its_probe_and_claims_after_it() {
     let restart = || drop(machine.gated("app.db").capture.stop());
     let independent = r"/probe-|/writer/root|é/\.protect/root|/app/_\d+/log";
     let all = requests(&bucket, || assert_together(&bucket, independent, 4, restart));
-    let probe_end = all.iter().rposition(|(line, ..)| line.contains("/probe-")).unwrap();
+    let probe_end = all.iter().rposition(|(line, ..)| line.contains("/probe-") && !line.starts_with("DELETE")).unwrap();
     let claim = all.iter().position(|(line, ..)| line.starts_with("PUT") && line.ends_with("/app/root")).unwrap();
     assert!(probe_end < claim, "{all:#?}");
-    // The key, the listing, the first bytes, the mirror's position and the replicator's.
+    assert!(!bucket.control(json!({}))["objects"].to_string().contains("/probe-"));
+    // The key, the listing, the first bytes, and on a slow machine the mirror's position and the replicator's.
     let root_reads = all[..claim].iter().filter(|(line, ..)| line.ends_with("/app/root")).count();
     assert!(root_reads <= 7, "{all:#?}");
     assert_together(&bucket, "PUT .*/app/root|/file-access/root", 2, restart);
@@ -172,4 +178,22 @@ fn databases_of_one_response_are_uploaded_together() {
         confirm();
         bucket.control(json!({ "group_pattern": null }))["group"].get(7).map(drop)
     });
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn slots_are_sent_together_and_created_in_order_despite_faults() {
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    machine.sql("app.db", CREATE).ok();
+    bucket.control(json!({ "conflict_every": 11, "lose_response_every": 7, "delay_s": 0.02 }));
+    // Nothing is sent early while a busy machine makes the link look slow.
+    let commits = (2..=20).find(|row| {
+        let large = format!("DROP TABLE IF EXISTS blobs; CREATE TABLE blobs AS SELECT randomblob({})", 30 * MB);
+        machine.sql("app.db", &format!("{large}; {}", insert(*row))).ok();
+        bucket.control(json!({}))["early_slots"] != 0
+    });
+    assert_eq!(machine.restored(&[]), rows(commits.expect("a slot is sent early")));
+    assert_eq!(bucket.control(json!({}))["slots_out_of_turn"], 0);
+    assert_eq!(bucket.violations(), json!([]));
 }

@@ -4,6 +4,7 @@
 //! A file that is mounted alone is overwritten instead, and starts with a marker until it is complete.
 
 use super::decision::Reason;
+use super::download;
 use crate::formats::meta::Meta;
 use crate::frontend::capture::access::{self, Access as FileAccess, Record};
 use crate::frontend::capture::advice;
@@ -21,7 +22,7 @@ use crate::remote::handover;
 use crate::sys::permissions;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, MetadataExt, fchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
 
@@ -64,7 +65,17 @@ pub(in crate::frontend::capture) fn copy(context: &Context, from: &Path, to: &Pa
     remove_if_exists(&*context.disk, to)?;
     let from = fs::File::open(from)?;
     context.require_space(from.metadata()?.len(), "for another copy")?;
-    let target = fs::File::create_new(to)?;
+    let target = create_like_source(context, to)?;
+    if let Err(error) = copy_rest(context, &from, &target) {
+        drop(fs::remove_file(to));
+        return Err(error.into());
+    }
+    Ok(target)
+}
+
+/// Creates a file with the owner and mode of the source.
+pub(super) fn create_like_source(context: &Context, path: &Path) -> io::Result<fs::File> {
+    let target = fs::File::create_new(path)?;
     if let Ok(source) = context.source.database.metadata() {
         permissions::inherit(&target, &source)?;
     } else {
@@ -72,11 +83,12 @@ pub(in crate::frontend::capture) fn copy(context: &Context, from: &Path, to: &Pa
         let parent = context.source.parent().metadata()?;
         drop(fchown(&target, Some(parent.uid()), Some(parent.gid())));
     }
-    if let Err(error) = copy_rest(context, &from, &target) {
-        drop(fs::remove_file(to));
-        return Err(error.into());
-    }
     Ok(target)
+}
+
+/// Where the next source is written.
+pub(super) fn new_source(context: &Context) -> PathBuf {
+    context.folder.join("source.new")
 }
 
 /// Copies from each file's position on, and syncs.
@@ -151,6 +163,7 @@ pub(in crate::frontend::capture) fn replace_source(
     }
     let fresh = match &old {
         Some(old) if is_on_other_mount(&layout.database, &context.folder) => {
+            download::discard_copy(context);
             overwrite(context, meta, old, replacement.keep)?;
             None
         }
@@ -172,8 +185,8 @@ fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option
             // An empty file in its place must not expose a private database.
             Some(placeholder) => context.is_source_empty() && placeholder.is_more_readable_than(*earlier),
         });
-    let new = context.folder.join("source.new");
-    let file = copy(context, &context.mirror.database, &new)?;
+    let new = new_source(context);
+    let file = download::copy_of_mirror(context, meta.checkpoint)?;
     let is_rollback = restore_handling(context, earlier.as_ref(), &file)?;
     if let Some(access) = access {
         access.apply(&file);
@@ -233,7 +246,7 @@ fn overwrite(context: &Context, meta: &Meta, old: &LockFile, keep: Option<Reason
         return Err(in_use(context, meta));
     }
     let earlier = earlier_record(context, meta)?;
-    let kept = context.folder.join("source.new");
+    let kept = new_source(context);
     if keep.is_some() {
         copy(context, &context.source.database, &kept)?;
     }

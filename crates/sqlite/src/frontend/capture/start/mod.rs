@@ -4,6 +4,7 @@
 //! `decision` decides every step. This module and `examine` find its facts, and the other modules carry it out.
 
 mod decision;
+mod download;
 mod examine;
 pub(super) mod install;
 pub(super) mod rebuild;
@@ -70,6 +71,7 @@ pub(super) struct Decided {
 
 impl Decided {
     pub fn abandon(self, context: &Context) {
+        download::discard_copy(context);
         if let Some(retired) = self.retired {
             retired.settle(context, None);
         }
@@ -110,6 +112,9 @@ pub(super) fn resume(
         is_mirror_new: false,
     };
     let result = until_unspoiled(&start.context.clone(), || start.run());
+    if !matches!(result, Ok(Prepared::Declined(_))) {
+        download::discard_copy(start.context);
+    }
     if let Some(retired) = start.retired {
         let checksum = match &result {
             Ok(Prepared::Ready(ready, _)) => Some(ready.0.engine.last_commit().checksum),
@@ -232,7 +237,11 @@ impl Start<'_> {
         if matches!(survey.mirror, MirrorState::Usable | MirrorState::Repairable) {
             return Ok(survey);
         }
-        let found = stream::find(context, self.url, survey.meta.as_ref());
+        let found = if has_mirror {
+            stream::find(context, self.url, survey.meta.as_ref())
+        } else {
+            stream::find_to_restore(context, self.url)
+        };
         survey.stream = match &found {
             Err(_) => Stream::Unreadable,
             Ok(found) if found.written.is_none() || found.written == context.abandoned => Stream::Empty,

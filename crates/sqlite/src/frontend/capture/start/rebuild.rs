@@ -13,8 +13,9 @@ use crate::local::engine::open::{Recovery, open_meta, remove_if_exists};
 use crate::local::engine::{Layout, StopCode, wall};
 use crate::remote::replicator::{StreamError, bind_with};
 use crate::sys::permissions;
-use highwater_disk::{OpenMode, create_directory_durably};
+use highwater_disk::{File, OpenMode, create_directory_durably};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::{fs, io};
 
 /// The size of the first commit is estimated from this many samples.
@@ -37,7 +38,9 @@ fn bind_copy(context: &Context, url: &str, image: Image) -> Result<()> {
     remove_if_exists(&**disk, &layout.database)?;
     context.require_space(upload_bytes(&image)?, "for capture's copy and its first upload")?;
     State::following(context, Some(image.identity)).save(context)?;
-    copy_to_mirror(context, &image)?;
+    // Binding syncs the copy, after it has logged it.
+    let copy = copy_to_mirror(context, &image)?;
+    copy.start_writeback();
     let page_bytes = u64::from(image.page_size);
     // Checkpoints must not wait for the server.
     drop(image);
@@ -73,14 +76,14 @@ fn upload_bytes(image: &Image) -> io::Result<u64> {
     Ok(bytes + bytes / 10 * 9 / sampled.max(1) * compressed)
 }
 
-fn copy_to_mirror(context: &Context, image: &Image) -> io::Result<()> {
+fn copy_to_mirror(context: &Context, image: &Image) -> io::Result<Arc<dyn File>> {
     let path = &context.mirror.database;
     permissions::inherit(&fs::File::create_new(path)?, &context.source.database.metadata()?)?;
     image.sync()?;
     let file = context.disk.open(path, OpenMode::Write)?;
     image.copy_to(context, &*file)?;
     image.require_unchanged()?;
-    file.sync_all()
+    Ok(file)
 }
 
 /// The mirror's last commit, if its log is intact.
@@ -103,7 +106,7 @@ pub(super) fn repair(context: &Context, twin: &Image) -> Result<()> {
     for path in [context.mirror.database.clone(), context.mirror.shared()] {
         remove_if_exists(&*context.disk, &path)?;
     }
-    copy_to_mirror(context, twin)?;
+    copy_to_mirror(context, twin)?.sync_all()?;
     context.notice("capture's private copy was damaged, and is rebuilt from the file");
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! A start's requests to the stream: catching the mirror up, and claiming.
 
+use super::download::restore_mirror;
 use crate::formats::batch::{HEADER_BYTES, Header};
 use crate::formats::meta::Meta;
 use crate::frontend::capture::context::{CaptureError, Context, Options, Result};
@@ -12,6 +13,7 @@ use crate::remote::handover::standby::Standby;
 use crate::remote::handover::{self, CaughtUp, PrepareOptions, Prepared};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::Remote;
+use crate::remote::restore::RestoreProgress;
 use crate::remote::restore::outage::Outage;
 use std::time::{Duration, Instant};
 
@@ -66,6 +68,19 @@ pub(in crate::frontend::capture) fn find(context: &Context, url: &str, mirror: O
     Ok(Found { written, mismatch })
 }
 
+/// Like [`find`], without a mirror. That the stream holds a database may have been read a moment ago, but not that it is
+/// empty.
+pub(super) fn find_to_restore(context: &Context, url: &str) -> Result<Found> {
+    let remote = remote(context, url)?;
+    if context.abandoned.is_none()
+        && let Some(found) = remote.recent()
+        && remote.holds_database(&found.head)?
+    {
+        return Ok(Found { written: Some(remote.bound(&found, found.head.next)), mismatch: None });
+    }
+    find(context, url, None)
+}
+
 /// How catching up ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CatchUp {
@@ -82,10 +97,14 @@ pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> R
     let mut outage = Outage::new(url, context.options.timeout);
     loop {
         let path = &context.mirror.database;
-        let prepared = handover::prepare_with(&context.disk, path, url, options, &|| context.client(), &mut |at| {
+        let mut report = |at: RestoreProgress| {
             outage.record_progress(at);
             context.progress("restoring", at.bytes, at.bytes_total);
-        });
+        };
+        let prepared = match before {
+            Some(_) => handover::prepare_with(&context.disk, path, url, options, &|| context.client(), &mut report),
+            None => restore_mirror(context, url, &mut report).map(Prepared::Restored),
+        };
         match (prepared, before) {
             // Another machine has claimed a new stream, and is sending the database.
             (Err(StreamError::Empty { .. }), _) if started.elapsed() < options.timeout.min(SERVER_TIMEOUT) => {

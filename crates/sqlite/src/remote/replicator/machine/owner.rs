@@ -4,7 +4,7 @@
 //! end of the stream.
 
 use super::types::{Condition, PreparedBatch, Reply, Request};
-use super::{Action, ClaimAttempt, Environment, Machine, State};
+use super::{Action, ClaimAttempt, Environment, LogView, Machine, State};
 use crate::formats::batch::{HEADER_BYTES, Opening, opening};
 use crate::local::engine::{InFlightBatch, LogPosition, StopCode, StopReason};
 use highwater_base::planted::{self, Bug};
@@ -79,6 +79,17 @@ impl Machine {
             stream_offset: self.stream_end,
             digest: None,
         })
+    }
+
+    /// Where the full batches after the one in flight will end, as far as they are worth uploading early. A retry has
+    /// the link to itself.
+    pub(crate) fn next_batch_ends(&self, log: &dyn LogView) -> Vec<LogPosition> {
+        let Some(InFlight { batch: PreparedBatch { to, digest: None, .. }, .. }) = self.in_flight else {
+            return Vec::new();
+        };
+        let payload_bytes = self.batch_sizer.batch_bytes().saturating_sub(HEADER_BYTES as u64);
+        let ends = (1..=self.batch_sizer.staged_max()).map(|count| to.plus(count * payload_bytes));
+        ends.take_while(|end| *end <= log.sendable_end()).collect()
     }
 
     pub(super) fn on_append_reply(

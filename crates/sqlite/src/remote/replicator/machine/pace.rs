@@ -20,6 +20,12 @@ pub(super) const BATCH_BYTES_FLOOR: u64 = 64 << 10;
 pub(super) const REQUEST_BYTES_MIN: u64 = 4 << 10;
 /// The time that a batch is meant to take.
 const BATCH_MS: u64 = 2_000;
+/// Batches that may be uploaded before their turn.
+const STAGED_MAX: u64 = 2;
+/// Batches that go alone after a slow one, which the staged ones may have held up.
+const STAGING_PAUSE: u32 = 64;
+/// A smaller batch may have passed in a burst that a slow link allows.
+const TELLING_BYTES: u64 = 1 << 20;
 
 /// The delay after `attempts` consecutive failures: full jitter below a limit that doubles from 25 ms to 5 s. It is at
 /// least the delay that the response requested, up to a minute.
@@ -46,12 +52,22 @@ pub(super) struct BatchSizer {
     advertised: u64,
     /// The limit after rejections that named no size, and after stalled attempts.
     halved: u64,
+    /// Several full batches that share the link would each still take less than [`BATCH_MS`].
+    is_link_fast: bool,
+    /// What is left of [`STAGING_PAUSE`].
+    paused_batches: u32,
 }
 
 impl Default for BatchSizer {
     fn default() -> Self {
         // The link's speed is unknown, so the first batch is small and measures it.
-        Self { measured: BATCH_BYTES_FLOOR, advertised: u64::MAX, halved: u64::MAX }
+        Self {
+            measured: BATCH_BYTES_FLOOR,
+            advertised: u64::MAX,
+            halved: u64::MAX,
+            is_link_fast: false,
+            paused_batches: 0,
+        }
     }
 }
 
@@ -61,9 +77,22 @@ impl BatchSizer {
         BATCH_BYTES_MAX.min(self.measured).min(self.advertised).min(self.halved)
     }
 
+    /// How many batches to upload before their turn. On a slow link the size changes, and they would be sent in vain.
+    pub(super) fn staged_max(&self) -> u64 {
+        if self.is_link_fast && self.paused_batches == 0 && self.batch_bytes() == BATCH_BYTES_MAX {
+            STAGED_MAX
+        } else {
+            0
+        }
+    }
+
     /// A batch of `bytes` was acknowledged after `took_ms`.
     pub(super) fn record_latency(&mut self, bytes: u64, took_ms: u64) {
-        let rate = (bytes.saturating_mul(BATCH_MS) / took_ms.max(1)).clamp(BATCH_BYTES_FLOOR, BATCH_BYTES_MAX);
+        let rate = bytes.saturating_mul(BATCH_MS) / took_ms.max(1);
+        let was_held_up = self.staged_max() > 0 && took_ms > BATCH_MS;
+        self.paused_batches = if was_held_up { STAGING_PAUSE } else { self.paused_batches.saturating_sub(1) };
+        self.is_link_fast = bytes >= TELLING_BYTES && rate >= (STAGED_MAX + 2) * BATCH_BYTES_MAX;
+        let rate = rate.clamp(BATCH_BYTES_FLOOR, BATCH_BYTES_MAX);
         // A small batch measures the round trip rather than the link, so it can only raise the estimate.
         self.measured = if bytes.saturating_mul(2) >= self.measured { rate } else { self.measured.max(rate) };
     }
@@ -142,6 +171,22 @@ mod tests {
         assert_eq!(batch_sizer.batch_bytes(), 200_000, "100 KB/s");
         batch_sizer.record_latency(200_000, 10_000);
         assert_eq!(batch_sizer.batch_bytes(), BATCH_BYTES_FLOOR, "20 KB/s");
+    }
+
+    #[test]
+    fn batches_are_staged_only_after_a_large_one_was_quick() {
+        let mut batch_sizer = BatchSizer::default();
+        for (bytes, took_ms, staged) in [
+            (BATCH_BYTES_FLOOR, 1, 0),
+            (BATCH_BYTES_MAX, 500, 2),
+            (BATCH_BYTES_MAX, 1_700, 0),
+            (BATCH_BYTES_MAX, 50, 2),
+            (BATCH_BYTES_MAX, 3_000, 0),
+            (BATCH_BYTES_MAX, 50, 0),
+        ] {
+            batch_sizer.record_latency(bytes, took_ms);
+            assert_eq!(batch_sizer.staged_max(), staged, "{bytes} bytes in {took_ms} ms");
+        }
     }
 
     #[test]

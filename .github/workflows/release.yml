@@ -8,8 +8,8 @@ permissions:
   contents: read
 
 jobs:
-  gate:
-    uses: ./.github/workflows/gate.yml
+  ci:
+    uses: ./.github/workflows/ci.yml
 
   compatibility:
     runs-on: ubuntu-24.04
@@ -62,7 +62,7 @@ jobs:
           if-no-files-found: error
 
   draft:
-    needs: [gate, compatibility, packages]
+    needs: [ci, compatibility, packages]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -20,7 +20,7 @@ jobs:
       matrix:
         # `apt` and `conda` name the packages that `--install` does not cover.
         include:
-          # The gate runs the demo on its own build, and so never uses the profile `demo`.
+          # CI runs the demo on its own build, and so never uses the profile `demo`.
           - command: demo --install
           - command: stress sweep --install
           - command: stress model

@@ -17,7 +17,7 @@ pub enum Demo {
 }
 
 impl Demo {
-    /// The gate's step for it, by which `tools` knows what it needs.
+    /// CI's step for it, by which `tools` knows what it needs.
     fn step(self) -> &'static str {
         if self == Self::Short { "demo-short" } else { "demo-full" }
     }
@@ -48,7 +48,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Runs it on the gate's build.
+    /// Runs it on CI's build.
     pub fn test(self) -> Result<()> {
         self.run_on(&target_directory().join("debug"))
     }

@@ -9,7 +9,7 @@ pub fn run(options: &[&str]) -> Result<()> {
     process::run(&dist::python()?, &[&["demo/failover.py", &built], options].concat())
 }
 
-/// The gate's step for HAProxy. The demo covers nginx.
+/// CI's step for HAProxy. The demo covers nginx.
 pub fn haproxy() -> Result<()> {
     run(&["--balancer", "haproxy", "--faults", "1"])
 }

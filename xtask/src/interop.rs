@@ -33,7 +33,7 @@ pub fn clients(words: &[&str]) -> Result<()> {
     run("node", &options.into_iter().chain(programs.iter().map(String::as_str)).collect::<Vec<_>>())
 }
 
-/// Runs the SQS tests that are too slow for the gate.
+/// Runs the SQS tests that are too slow for CI.
 pub fn sqs() -> Result<()> {
     install_all()?;
     install_python(&folder().join("sqs/requirements.txt"), &target().join("sqs-venv"))?;

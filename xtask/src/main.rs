@@ -1,9 +1,10 @@
-//! The project's automation: the demo, the full test run (the *gate*), packages and benchmarks. `cargo xtask` lists the
+//! The project's automation: the demo, the full test run, packages and benchmarks. `cargo xtask` lists the
 //! commands.
 
 mod applications;
 mod bench;
 mod changed;
+mod ci;
 mod commands;
 mod console;
 mod cost;
@@ -13,7 +14,6 @@ mod dist_test;
 mod failover;
 mod first_tier;
 mod fuzz;
-mod gate;
 mod interop;
 mod monitoring;
 mod openapi;
@@ -39,15 +39,15 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let Err(error) = run() else { return ExitCode::SUCCESS };
-    eprintln!("{}{error:#}", gate::ERROR_PREFIX);
+    eprintln!("{}{error:#}", ci::ERROR_PREFIX);
     ExitCode::FAILURE
 }
 
 fn run() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        // Only the gate calls this, so the help leaves it out.
-        ["step", name] => gate::step(name),
+        // Only CI calls this, so the help leaves it out.
+        ["step", name] => ci::step(name),
         words => commands::run(words),
     }
 }

@@ -23,7 +23,7 @@ pub fn files_below(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The seed of the property tests, fixed so that the gate is reproducible. To explore further, set another seed and
+/// The seed of the property tests, fixed so that CI is reproducible. To explore further, set another seed and
 /// `PROPTEST_CASES`.
 const RANDOM_SEED: &str = "PROPTEST_RNG_SEED";
 
@@ -110,7 +110,7 @@ pub fn take_from(arguments: &mut Vec<&str>) -> Result<Option<PathBuf>> {
     Ok(Some(std::fs::canonicalize(directory).context(directory.to_owned())?))
 }
 
-/// Runs the end-to-end history checker for longer than the gate does.
+/// Runs the end-to-end history checker for longer than CI does.
 pub fn chaos(minutes: &str) -> Result<()> {
     let arguments = "test --locked --package highwater --features system-tools --test e2e -- --nocapture chaos::histories_hold_under_faults";
     let status = command("cargo").args(arguments.split(' ')).env("HIGHWATER_CHAOS_MINUTES", minutes).status()?;

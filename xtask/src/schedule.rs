@@ -1,4 +1,4 @@
-//! Runs the steps of `cargo xtask test` (the gate) concurrently. A failure skips only the steps that depend on it.
+//! Runs the steps of `cargo xtask test` concurrently. A failure skips only the steps that depend on it.
 
 use anyhow::Result;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,7 +19,7 @@ pub enum Concurrency {
     Background,
 }
 
-/// One step of the gate.
+/// One step of CI.
 pub struct Step {
     /// Its name on the command line and in the report.
     pub name: &'static str,

@@ -47,7 +47,7 @@ pub fn simulate(filters: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Model-checks the spool protocol within wider bounds than the gate does.
+/// Model-checks the spool protocol within wider bounds than CI does.
 pub fn model(filters: &[&str]) -> Result<()> {
     let mut tests = command("cargo");
     tests.args(["test", "--locked", "--package", "highwater-replica", "--lib", "--", "--nocapture"]).args(filters);

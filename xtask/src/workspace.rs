@@ -31,7 +31,7 @@ const IN_MEMORY: [&str; 3] = [END_TO_END, "http", "xrpc"];
 /// The fuzz targets are behind a feature because they have no `main`. Only clippy checks them.
 const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
 
-/// What the gate builds. Any other selection resolves other features and compiles again.
+/// What CI builds. Any other selection resolves other features and compiles again.
 const WORKSPACE: [&str; 3] = ["--locked", "--workspace", "--features=highwater/s3,highwater/system-tools"];
 
 /// The cluster simulator is slow to compile. It turns on no feature of its own, so leaving it out changes no other crate.

@@ -131,7 +131,7 @@ impl Summary {
             ("protected", "1 while every database is protected", f64::from(self.conditions.is_empty())),
             ("databases", "Databases that are captured", self.databases as f64),
             ("idle_databases", "Those that sleep until one of their files changes", self.asleep as f64),
-            ("pending_commits", "Captured commits that the server lacks", self.pending_commits as f64),
+            ("pending_commits", "Captured commits that the stream lacks", self.pending_commits as f64),
             ("oldest_pending_seconds", "The age of the oldest of them", self.oldest_pending_s),
             ("files", "Other paths that are stored, with --files", self.files as f64),
             ("pending_files", "Paths whose latest contents are not", self.pending_files as f64),

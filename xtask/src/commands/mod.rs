@@ -87,7 +87,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::fs::read_to_string;
 
-    /// Commands that no workflow names: the gate runs the first two as steps, and the others check nothing.
+    /// Commands that no workflow names: CI runs the first two as steps, and the others check nothing.
     const UNSCHEDULED: [&str; 4] = ["clients", "packages", "console-picture", "sizes"];
 
     #[test]

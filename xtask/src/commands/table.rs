@@ -2,7 +2,7 @@
 
 use super::{Command, Group};
 use crate::{
-    applications, bench, changed, console, cost, demo, dist, dist_test, failover, fuzz, gate, interop, monitoring,
+    applications, bench, changed, ci, console, cost, demo, dist, dist_test, failover, fuzz, interop, monitoring,
     openapi, orchestrate, packages, portable, process, semver, sizes, sqlite, sweep, upgrade,
 };
 use anyhow::{Result, bail};
@@ -28,14 +28,14 @@ pub(super) const COMMANDS: &[Command] = &[
         arguments: "",
         summary: "format, and apply the lints' suggestions",
         tools: &[],
-        run: |_| gate::fix(),
+        run: |_| ci::fix(),
     },
     Command {
         name: "test",
         arguments: "[--install] [--all] [STEP...]",
-        summary: "unit tests, a short simulation and the main process tests; --all runs the whole gate, as CI does",
+        summary: "unit tests, a short simulation and the main process tests; --all runs every check, as CI does",
         tools: &[],
-        run: gate::test,
+        run: ci::test,
     },
     Command {
         name: "bench",

@@ -167,7 +167,7 @@ fn consensus_and_storage_are_pinned_exactly() {
     }
 }
 
-/// The gate builds everything once, with the features of the tests, so it never sees the release configuration.
+/// CI builds everything once, with the features of the tests, so it never sees the release configuration.
 #[test]
 fn shipped_binaries_contain_no_planted_bugs() {
     let planted = |selection: &str| {

@@ -47,7 +47,7 @@ pub struct Arguments {
     /// If the database stops because another machine took it over, end the command, catch up, and run it again
     #[arg(long, conflicts_with = "adopt")]
     restart: bool,
-    /// Timeout in seconds for reaching the server before the command, and for sending pending commits and outbox messages after it
+    /// Timeout in seconds for reaching the server or bucket before the command, and for sending pending commits and outbox messages after it
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
     /// Replicate an unchanged program by reading its WAL, as `protect` does; without a command, run until stopped

@@ -31,7 +31,7 @@ pub enum KeyCommand {
         /// Restrict the key to a path prefix, such as app or app/db; repeatable
         #[arg(long)]
         prefix: Vec<String>,
-        /// Restrict the key to this account's buckets and plan
+        /// Restrict the key to this account's stream buckets and plan
         #[arg(long)]
         account: Option<String>,
         /// Expire after this duration, such as 90d, 12h, 30m or 45s
@@ -126,10 +126,10 @@ pub enum AccountCommand {
         /// Plan name
         #[arg(long)]
         plan: Option<String>,
-        /// Replace the account's buckets; repeatable
+        /// Replace the account's stream buckets; repeatable
         #[arg(long)]
         bucket: Vec<String>,
-        /// Remove all buckets from the account, keeping their streams
+        /// Remove all stream buckets from the account, keeping their streams
         #[arg(long, conflicts_with = "bucket")]
         no_buckets: bool,
         /// Disable the account's keys
@@ -142,7 +142,7 @@ pub enum AccountCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Delete an account that has no buckets or valid keys
+    /// Delete an account that has no stream buckets or valid keys
     Delete {
         /// Name
         name: String,

@@ -69,7 +69,7 @@ impl DirectoryStart<'_> {
             Ok(listed) => Some(listed),
             // Without an earlier start here, the program would begin without its databases.
             Err(error) if error.is_outage() && !found.captured.is_empty() => {
-                log!("warning: databases that only the server has are not restored: {error}");
+                log!("warning: databases that only the server or bucket has are not restored: {error}");
                 None
             }
             Err(error) => return Err(error),

@@ -355,7 +355,7 @@ impl Capture {
         }
         let is_first = mirror.engine.progress().acknowledged_lsn == 0;
         self.context.notice(format!(
-            "the gate holds responses until the server has {}: {} KiB left to send{}{hint}",
+            "the gate holds responses until the stream has {}: {} KiB left to send{}{hint}",
             if is_first { "the first copy of the database" } else { "the pending commits" },
             mirror.engine.pending_bytes().div_ceil(1 << 10),
             cause_suffix(&mirror.replication.trouble())

@@ -392,7 +392,7 @@ impl Worker {
         match obstacle {
             Obstacle::BacklogFull => self.context.error(
                 Code::BacklogFull,
-                "has too many unsent commits, so capture pauses. Later ones become one commit when the server has \
+                "has too many unsent commits, so capture pauses. Later ones become one commit when the stream has \
                  caught up",
             ),
             Obstacle::Seen(Evidence::UnlockedWriter | Evidence::AbandonedCommit) => {

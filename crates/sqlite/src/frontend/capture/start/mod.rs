@@ -366,7 +366,7 @@ impl Start<'_> {
             }
             (Refusal::NoServer, _, Some(Err(error))) => {
                 if survey.mirror == MirrorState::Damaged {
-                    context.notice("capture's private copy is damaged, and rebuilding it needs the server");
+                    context.notice("capture's private copy is damaged, and rebuilding it needs the server or bucket");
                 }
                 error
             }

@@ -143,7 +143,7 @@ fn refuse(context: &Context, meta: &Meta, found: Examination, refusal: Refusal) 
         Refusal::Undecided => {
             let is_unread = found.error.as_ref().is_some_and(is_outage);
             let why = found.error.map(|error| format!(" (its history is unreadable: {error})")).unwrap_or_default();
-            let retry = if is_unread { " A start that reaches the server may be able to tell." } else { "" };
+            let retry = if is_unread { " A start that reaches the stream may be able to tell." } else { "" };
             let text =
                 format!("has changed, and nothing shows that it has every commit of {url}{why}.{retry} {choices}");
             context.error(if is_unread { Code::Unreachable } else { Code::Undecided }, text)

@@ -1,4 +1,4 @@
-name: Gate
+name: CI
 
 on:
   push:
@@ -30,7 +30,7 @@ jobs:
   macos:
     runs-on: macos-15
     timeout-minutes: 90
-    # Some tests need Linux. Remove this line when the gate passes on a Mac.
+    # Some tests need Linux. Remove this line when CI passes on a Mac.
     continue-on-error: true
     env:
       HIGHWATER_DEMO_PYTHON: /opt/homebrew/bin/python3

@@ -1,5 +1,5 @@
 //! `cargo xtask test`, which changes no source file. Its first tier is the unit tests, with a short simulation, and the
-//! main process tests. With `--all` it is the *gate*, and also runs the second: all other tests, lints and packages.
+//! main process tests. With `--all`, as in CI, it also runs the second: all other tests, lints and packages.
 //!
 //! Both tiers are one schedule, so that the second uses the cores that are idle while the first one's tests wait.
 
@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Marks the error in a step's output, so that the gate can repeat it at the end.
+/// Marks the error in a step's output, so that CI can repeat it at the end.
 pub const ERROR_PREFIX: &str = "xtask: ";
 
 /// Lines of a step's error that the final report repeats.
@@ -153,7 +153,7 @@ fn run_in_child(xtask: &Path, step: &Step, gate_started: Instant) -> Result<()> 
         drop(sender.send(error.join("\n   ")));
     });
     let status = child.wait()?;
-    // A process that the step left running keeps the pipe open, and must not block the gate.
+    // A process that the step left running keeps the pipe open, and must not block CI.
     let error = errors.recv_timeout(Duration::from_secs(5)).unwrap_or_default();
     let verdict = if status.success() { "passed" } else { "FAILED" };
     let (seconds, total_seconds) = (started.elapsed().as_secs(), gate_started.elapsed().as_secs());

@@ -3,7 +3,7 @@
 use super::CloudStore;
 use super::attempt;
 use super::failure::{Failure, FailureKind};
-use super::link::{BYTES_PER_SECOND_MIN, RECHECK_INTERVAL};
+use super::link::{BYTES_PER_SECOND_MIN, RECHECK_INTERVAL, SILENCE_MIN};
 use super::provider::{Provider, Versions};
 use super::retry::Retries;
 use super::transport::Observed;
@@ -18,8 +18,9 @@ use std::pin::pin;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::sync::watch;
 
-/// A proxy that serves few requests at a time may keep the earlier PUT waiting for one that is held back.
-const HOLD_MAX: Duration = Duration::from_secs(3);
+/// A proxy that serves few requests at a time may keep the earlier PUT waiting for one that is held back. A longer
+/// hold would also pass for a lost request, and be sent again.
+const HOLD_MAX: Duration = SILENCE_MIN;
 
 impl Store for CloudStore {
     fn objects(&self, patience: Duration) -> Box<dyn Objects + '_> {

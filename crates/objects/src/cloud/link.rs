@@ -9,7 +9,7 @@ pub(super) const BUFFERED_BYTES_MAX: u64 = 4 << 20;
 /// How often a waiting request looks at how many others share the link.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than the retransmission of a lost packet, and short enough for a second attempt to end within 3 s.
-const SILENCE_MIN: Duration = Duration::from_secs(2);
+pub(super) const SILENCE_MIN: Duration = Duration::from_secs(2);
 /// How many times slower than expected a response may be.
 const MARGIN: u32 = 3;
 /// A smaller request measures the round trip rather than the rate.

@@ -79,7 +79,7 @@ pub(super) struct Context {
     pub setup: Option<Setup>,
     /// The stream, if it holds only the start of a first commit whose writer is gone.
     pub abandoned: Option<crate::local::bind::BoundStream>,
-    /// The commit of the copy that a start has written beside a new mirror, to become the source.
+    /// The commit of the copy that a start has made of the mirror, to become the source.
     pub restored_copy: Arc<Mutex<Option<crate::formats::meta::Checkpoint>>>,
     /// How many reads in a row of a watched source the application's writes have spoiled.
     pub spoiled_reads: Arc<AtomicU32>,

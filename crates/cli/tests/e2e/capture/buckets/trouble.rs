@@ -150,3 +150,18 @@ fn directory_starts_after_the_loss_of_the_root_of_its_starts() {
     assert_eq!(sql(ROWS).trim(), "1");
     assert!(root.exists());
 }
+
+/// A new machine whose disk had room only for the mirror claimed the stream and then failed, so that none was serving.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn machine_that_cannot_write_the_file_fences_no_other() {
+    let machine = Machine::with_directory();
+    machine.sql("app.db", CREATE).ok();
+    let running = machine.gated("app.db");
+    fs::write(machine.path("empty.db"), "").unwrap();
+    for (file, row) in [("missing.db", 2), ("empty.db", 3)] {
+        fs::create_dir_all(machine.path(&format!("{file}-capture/source.new"))).unwrap();
+        machine.sql(file, ROWS).fails(1, &["Is a directory"]);
+        machine.confirm(&running, "app.db", row);
+    }
+}

@@ -3,6 +3,7 @@
 use super::install::{self, new_source};
 use crate::formats::meta::Checkpoint;
 use crate::frontend::capture::context::{Context, Result};
+use crate::frontend::capture::os::is_on_other_mount;
 use crate::local::bind::{BindError, SecondCopy};
 use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::remote::replicator::StreamError;
@@ -50,6 +51,26 @@ fn create_copy(context: &Context) -> io::Result<Arc<SecondCopy>> {
     remove_if_exists(&*context.disk, &path)?;
     install::create_like_source(context, &path)?;
     Ok(SecondCopy::new(context.disk.open(&path, OpenMode::Write)?))
+}
+
+/// Precedes the claim of a start that will replace the source, so that a machine without the space fences no other.
+pub(super) fn prepare_copy(context: &Context, at: Checkpoint) -> Result<()> {
+    // A file that is mounted alone is overwritten in place.
+    if has_copy(context) || is_on_other_mount(&context.source.database, &context.folder) {
+        return Ok(());
+    }
+    if context.is_source_empty() {
+        install::copy(context, &context.mirror.database, &new_source(context))?;
+        *lock(&context.restored_copy) = Some(at);
+        return Ok(());
+    }
+    // The databases of a directory free their old files one after another, and so need no room for all copies at once.
+    remove_if_exists(&*context.disk, &new_source(context))?;
+    context.require_space(context.mirror.database.metadata()?.len(), "for another copy")
+}
+
+pub(super) fn has_copy(context: &Context) -> bool {
+    lock(&context.restored_copy).is_some()
 }
 
 /// Deletes a copy that the start has not used.

@@ -178,7 +178,14 @@ impl Start<'_> {
             self.is_mirror_new = decided.is_mirror_new;
             return self.claim(&decided.meta, decided.stream, decided.plan);
         }
-        let survey = self.survey()?;
+        let survey = match self.survey() {
+            // Catching up may need the space that the copy takes.
+            Err(CaptureError::Stream(StreamError::Files(_))) if download::has_copy(self.context) => {
+                download::discard_copy(self.context);
+                self.survey()?
+            }
+            survey => survey?,
+        };
         let context = &*self.context;
         if let (MirrorState::Usable, Some(meta)) = (survey.mirror, &survey.meta) {
             return self.take_over(meta, survey.stream);
@@ -291,6 +298,9 @@ impl Start<'_> {
         let reads = if self.is_mirror_new { Reads::OnlyToCompare } else { Reads::UnlessClosed };
         // Before the claim, so that a start that is refused fences no other machine.
         let plan = reconcile::plan(context, meta, stream, reads)?;
+        if matches!(plan, reconcile::Plan::Replace(_)) {
+            download::prepare_copy(context, meta.checkpoint)?;
+        }
         self.claim(meta, stream, plan)
     }
 

@@ -22,6 +22,8 @@ pub(super) const REQUEST_BYTES_MIN: u64 = 4 << 10;
 const BATCH_MS: u64 = 2_000;
 /// Batches that may be uploaded before their turn.
 const STAGED_MAX: u64 = 2;
+/// The longest time that a full batch takes on a fast link.
+const FAST_BATCH_MS: u64 = BATCH_MS / (STAGED_MAX + 2);
 /// Batches that go alone after a slow one, which the staged ones may have held up.
 const STAGING_PAUSE: u32 = 64;
 /// A smaller batch may have passed in a burst that a slow link allows.
@@ -89,9 +91,9 @@ impl BatchSizer {
     /// A batch of `bytes` was acknowledged after `took_ms`.
     pub(super) fn record_latency(&mut self, bytes: u64, took_ms: u64) {
         let rate = bytes.saturating_mul(BATCH_MS) / took_ms.max(1);
-        let was_held_up = self.staged_max() > 0 && took_ms > BATCH_MS;
+        let was_held_up = self.staged_max() > 0 && took_ms > (STAGED_MAX + 1) * FAST_BATCH_MS;
         self.paused_batches = if was_held_up { STAGING_PAUSE } else { self.paused_batches.saturating_sub(1) };
-        self.is_link_fast = bytes >= TELLING_BYTES && rate >= (STAGED_MAX + 2) * BATCH_BYTES_MAX;
+        self.is_link_fast = bytes >= TELLING_BYTES && rate >= BATCH_BYTES_MAX * BATCH_MS / FAST_BATCH_MS;
         let rate = rate.clamp(BATCH_BYTES_FLOOR, BATCH_BYTES_MAX);
         // A small batch measures the round trip rather than the link, so it can only raise the estimate.
         self.measured = if bytes.saturating_mul(2) >= self.measured { rate } else { self.measured.max(rate) };
@@ -179,7 +181,7 @@ mod tests {
         for (bytes, took_ms, staged) in [
             (BATCH_BYTES_FLOOR, 1, 0),
             (BATCH_BYTES_MAX, 500, 2),
-            (BATCH_BYTES_MAX, 1_700, 0),
+            (BATCH_BYTES_MAX, 1_200, 0),
             (BATCH_BYTES_MAX, 50, 2),
             (BATCH_BYTES_MAX, 3_000, 0),
             (BATCH_BYTES_MAX, 50, 0),

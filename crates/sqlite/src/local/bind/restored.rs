@@ -55,6 +55,8 @@ struct State {
     table: PageTable,
     applier: Option<Applier>,
     hashes: Vec<(PageNumber, u64)>,
+    /// Takes the place of `hashes` in the first record, where they would take 10 MB for each GB.
+    image_checksum: u64,
     /// The size of the database in the first record, and the last of its pages that the file has.
     image_pages: PageNumber,
     last_image_page: PageNumber,
@@ -106,6 +108,7 @@ impl Restoring {
             table: PageTable::new(0, 0, 0),
             applier: None,
             hashes: Vec::new(),
+            image_checksum: 0,
             image_pages: 0,
             last_image_page: 0,
             mixed_until: None,
@@ -404,6 +407,7 @@ impl State {
             Event::Begin(header) => {
                 self.check(header)?;
                 self.hashes.clear();
+                self.image_checksum = 0;
                 if self.applier.is_none() {
                     self.page_size = header.page_size;
                     self.image_pages = header.pages_after;
@@ -413,17 +417,24 @@ impl State {
             }
             Event::Pages { numbers, images } => {
                 let pages = numbers.iter().zip(images.chunks_exact(self.page_size as usize));
-                self.hashes.extend(pages.map(|(number, page)| (*number, page_hash(*number, page))));
+                let hashes = pages.map(|(number, page)| (*number, page_hash(*number, page)));
                 if self.first {
+                    self.image_checksum = hashes.fold(self.image_checksum, |checksum, (_, hash)| checksum ^ hash);
                     self.last_image_page = numbers.last().copied().unwrap_or_default();
-                } else if self.mixed_until.is_none() {
-                    self.table.remember(numbers, &**file)?;
+                } else {
+                    self.hashes.extend(hashes);
+                    if self.mixed_until.is_none() {
+                        self.table.remember(numbers, &**file)?;
+                    }
                 }
             }
             Event::Commit { header, checksum, .. } => {
                 let hashes = std::mem::take(&mut self.hashes);
                 let change = match self.mixed_until {
                     Some(_) => Change { pages_after: header.pages_after, checksum: *checksum, hashes },
+                    None if self.first => {
+                        Change { pages_after: header.pages_after, checksum: self.image_checksum, hashes }
+                    }
                     None => self.table.change(header.pages_after, hashes, &**file)?,
                 };
                 if change.checksum != *checksum {
@@ -438,7 +449,11 @@ impl State {
                             .chain(self.table.pages() + 1..=header.pages_after),
                     );
                 }
-                self.table.apply(change);
+                if self.first {
+                    self.table = PageTable::new(self.page_size, change.pages_after, change.checksum);
+                } else {
+                    self.table.apply(change);
+                }
                 self.lsn = header.lsn;
                 self.first = false;
             }

@@ -7,8 +7,8 @@ use crate::remote::replicator::connect::Remote;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// How many times the usual requests a wide restore has in flight: 16 MiB of the log, or 64 chunks.
-const FACTOR: u64 = 4;
+/// How many times the usual requests a wide restore has in flight: 12 MiB of the log, or 48 chunks.
+const FACTOR: u64 = 3;
 /// A slower read has filled the link. A larger one would only show its progress later, and lose more if it fails.
 const QUICK_READ: Duration = Duration::from_secs(4);
 

@@ -7,7 +7,7 @@ use quick_xml::{Reader, escape::unescape, events::Event};
 const PERMANENT: [(&str, &str); 9] = [
     ("NoSuchBucket", "the bucket does not exist"),
     ("ContainerNotFound", "the container does not exist"),
-    ("InvalidAccessKeyId", "wrong credentials: AWS_ACCESS_KEY_ID is unknown"),
+    ("InvalidAccessKeyId", "wrong credentials: the ID in AWS_ACCESS_KEY_ID or the credentials file is unknown"),
     ("SignatureDoesNotMatch", "wrong credentials: AWS_SECRET_ACCESS_KEY does not match"),
     ("AccessDenied", "the credentials lack a permission for this bucket"),
     ("AuthorizationPermissionMismatch", "the credentials lack a permission for this container"),

@@ -339,7 +339,9 @@ impl Publisher {
                 self.patience = RETRY_TIMEOUT;
             }
             Err(error) if !access.is_default() => {
-                context.notice(format!("a restore on another machine will not keep its mode and owner: {error}"));
+                context.notice(format!(
+                    "while this lasts, a restore on another machine may not keep its mode and owner: {error}"
+                ));
                 self.published = Some(access);
             }
             _ => self.published = Some(access),

@@ -62,7 +62,7 @@ pub(super) fn at_exit(seen: &Observation) -> Option<String> {
 }
 
 pub(super) fn cause(seen: &Observation) -> &str {
-    if seen.trouble.is_empty() { "no response from the server" } else { &seen.trouble }
+    if seen.trouble.is_empty() { "no upload was confirmed; see `highwater db status`" } else { &seen.trouble }
 }
 
 #[cfg(test)]

@@ -247,7 +247,7 @@ fn await_all(
     files: Option<&Running>,
 ) -> Option<Member<Arc<Database>>> {
     // All tickets first, so that the databases replicate at the same time.
-    let tickets = Vec::from_iter(members.iter().map(|member| member.handle.capture.ticket()));
+    let tickets = Vec::from_iter(members.iter().map(|member| member.handle.capture.ticket_for_response()));
     Capture::send_together(members.iter().map(|member| &member.handle.capture).zip(tickets.iter().copied()));
     for (member, ticket) in members.into_iter().zip(tickets) {
         let is_replicated = loop {

@@ -21,6 +21,7 @@ use crate::local::bind::bound_to;
 use crate::remote::replicator::errors::cause_suffix;
 use crate::sys::guard::lock;
 use highwater_base::Millis;
+use highwater_client::backend::Transport;
 use highwater_disk::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -264,6 +265,21 @@ impl Capture {
                 capture.request(mirror, lsn, Duration::ZERO);
             }
         }
+    }
+
+    /// Like [`Self::ticket`], and begins an upload to a bucket at once, while the caller logs its other databases.
+    pub fn ticket_for_response(&self) -> u64 {
+        let ticket = self.ticket();
+        // A wait can send to a server from its own thread, which is quicker.
+        let in_bucket =
+            self.shared.mirror.get().filter(|mirror| !Transport::of(&mirror.engine.meta().binding.url).is_prompt);
+        if let Some(mirror) = in_bucket {
+            let decision = Hold::new(ticket, u64::MAX).step(0, self.progress(&lock(&self.shared.queue)));
+            if let Decision::AwaitStream(lsn) = decision {
+                self.request(mirror, lsn, Duration::ZERO);
+            }
+        }
+        ticket
     }
 
     /// Whether the stream has every commit that the application has published. It waits for no sync, no request and

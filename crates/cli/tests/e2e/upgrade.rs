@@ -3,6 +3,7 @@
 use crate::content::{assert_same, stock};
 use crate::fixture::{ProcessOutput, Server, disk_folder, highwater, program, text};
 use crate::pds::{Account, NOTES, answer, base, get};
+use crate::readers::clock_shim;
 use crate::session::Session;
 use serde_json::json;
 use std::fs;
@@ -15,6 +16,9 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 
 /// It had no queues, commit times or default retention.
 const FIRST_RELEASE: &str = "dafe6c1";
+
+/// The server's clock is set to this long after its fixture was written, because producers and messages expire.
+const FIXTURE_AGE_SECONDS: u64 = 2 * 3_600;
 
 /// The commits that have a fixture.
 fn releases() -> Vec<String> {
@@ -42,6 +46,10 @@ impl Fixture {
         lock.lock().expect("locked");
         let mut server = Server::new(folder.path());
         server.port = PORT;
+        let written = folder.path().join("admin.key").metadata().and_then(|key| key.modified()).expect("a time");
+        let excess_seconds = written.elapsed().unwrap_or_default().as_secs().saturating_sub(FIXTURE_AGE_SECONDS);
+        server.preload = Some(clock_shim(folder.path()));
+        server.environment.push(("SHIFT_SECONDS", format!("-{excess_seconds}").leak()));
         Self { has_queues: release != FIRST_RELEASE, server, folder, _port: lock }
     }
 

@@ -149,8 +149,8 @@ fn large_commit_crosses_the_link_once_and_is_restored_in_parallel() {
         gated.capture.stop();
     }));
     let restore = || assert_eq!(machine.restored(&[]), rows(34));
-    // The slots from 4 MiB to 16 MiB.
-    assert_moved_once(requests(&bucket, || assert_together(&bucket, "GET [^?]*/log/0{10}[4-9a-f].*", 3, restore)));
+    // A read of 12 MiB has three full slots, of which the first begins below 4 MiB. This matches the other two.
+    assert_moved_once(requests(&bucket, || assert_together(&bucket, "GET [^?]*/log/0{10}[4-9a-f].*", 2, restore)));
 }
 
 #[test]

@@ -191,7 +191,7 @@ impl Launcher {
         if self.is_stopping || !database.name.is_in_directory() {
             return capture.is_deleted();
         }
-        let is_overwritten = !capture.has_left() && capture.await_overwriting();
+        let is_overwritten = capture.await_overwriting();
         if !is_overwritten && !capture.has_left() {
             return false;
         }

@@ -28,15 +28,12 @@ const EMPTYING: [Emptying; 8] =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Open,
+    /// Or a kill, which leaves the same files under capture's shared lock.
     Close,
-    Kill,
     /// By an operator, or by a driver without locks.
     DeleteWal,
     Locks(wal::Step),
     Empty,
-    DropSharedLock,
-    /// Capture finds its `-wal` gone.
-    Notice,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,20 +41,7 @@ enum Fault {
     LostFrame,
     IndexWithoutFrames,
     LostAtPowerCut,
-    /// The stream's next commit undoes one that it has.
-    RolledBack,
-    /// A commit is no restore point.
-    Merged,
 }
-
-#[derive(Clone, Copy)]
-struct Design<'a> {
-    emptying: &'a [Emptying],
-    /// While a connection lasts, so that its close removes the `-wal`. Capture then goes on with a comparison.
-    drops_shared_lock: bool,
-}
-
-const CURRENT: Design<'_> = Design { emptying: &EMPTYING, drops_shared_lock: false };
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
@@ -73,36 +57,26 @@ struct State {
     has_unsynced_truncation: bool,
     is_open: bool,
     is_index_locked: bool,
-    has_dropped_lock: bool,
-    /// The last commit of a deleted `-wal`, which capture can still read.
-    unlinked: Option<u32>,
+    /// Capture then stops, and logs nothing more.
+    is_wal_deleted: bool,
     emptying_at: usize,
 }
 
 impl State {
     /// Does nothing if the step is blocked.
-    fn step(&mut self, design: Design<'_>, step: Step) -> Result<(), Fault> {
+    fn step(&mut self, emptying: &[Emptying], step: Step) -> Result<(), Fault> {
         match step {
             Step::Open if !self.is_index_locked => self.is_open = true,
-            Step::Close | Step::Kill if self.is_open => {
+            Step::Close if self.is_open => {
                 self.step_locks(wal::Step::KillCheckpoint)?;
                 self.is_open = false;
-                // The last connection ignores reader locks once it has the database's exclusive lock.
-                if step == Step::Close && self.has_dropped_lock {
-                    self.in_file = self.visible;
-                    self.in_synced_file = self.visible;
-                    self.unlinked.get_or_insert(self.visible);
-                }
             }
             Step::DeleteWal if !self.is_open && self.emptying_at == 0 => {
-                self.unlinked.get_or_insert(self.visible);
+                self.is_wal_deleted = true;
                 self.visible = self.in_file;
             }
             Step::Locks(step) => self.step_locks(step)?,
-            Step::Empty if self.unlinked.is_none() && !self.has_dropped_lock => self.empty(design)?,
-            Step::DropSharedLock if design.drops_shared_lock && self.is_open => self.has_dropped_lock = true,
-            // With the shared lock, no close explains that, so capture stops and logs nothing more.
-            Step::Notice if self.has_dropped_lock => self.compare()?,
+            Step::Empty if !self.is_wal_deleted => self.empty(emptying)?,
             _ => {}
         }
         Ok(())
@@ -125,7 +99,7 @@ impl State {
             self.commits += 1;
             self.is_truncated = false;
         }
-        if self.unlinked.is_some() {
+        if self.is_wal_deleted {
             return Ok(());
         }
         self.wal.step(step).map_err(|_| Fault::LostFrame)?;
@@ -140,9 +114,9 @@ impl State {
         Ok(())
     }
 
-    fn empty(&mut self, design: Design<'_>) -> Result<(), Fault> {
+    fn empty(&mut self, emptying: &[Emptying]) -> Result<(), Fault> {
         let mut next = self.emptying_at + 1;
-        match design.emptying[self.emptying_at] {
+        match emptying[self.emptying_at] {
             LockIndex if self.is_open => next = 0,
             LockIndex => self.is_index_locked = true,
             RequireLogged if self.captured < self.visible => next = 0,
@@ -158,7 +132,7 @@ impl State {
             SyncWal => self.has_unsynced_truncation = false,
             TakeReaderLocks => _ = self.wal.attach(),
         }
-        self.emptying_at = next % design.emptying.len();
+        self.emptying_at = next % emptying.len();
         self.is_index_locked &= self.emptying_at > 0;
         // Capture can fail, and the power can be cut, after any step.
         if self.is_truncated && self.wal.frames > 0 {
@@ -170,30 +144,12 @@ impl State {
         }
         Ok(())
     }
-
-    /// Drains the deleted `-wal`, locks again, and logs the file as one commit and any new frames as they are.
-    fn compare(&mut self) -> Result<(), Fault> {
-        let Some(drained) = self.unlinked.take() else { return Ok(()) };
-        if self.visible < self.captured {
-            return Err(Fault::RolledBack);
-        }
-        if self.in_file > drained + 1 {
-            return Err(Fault::Merged);
-        }
-        self.wal = Wal::default();
-        self.wal.frames = self.visible - self.in_file;
-        self.wal.attach();
-        self.captured = self.visible;
-        self.commits = self.visible;
-        self.has_dropped_lock = false;
-        Ok(())
-    }
 }
 
 /// Visits every state. Returns their number, and a shortest way to each fault.
-fn explore(design: Design<'_>) -> (usize, Vec<(Fault, Vec<Step>)>) {
+fn explore(emptying: &[Emptying]) -> (usize, Vec<(Fault, Vec<Step>)>) {
     use Step::*;
-    let steps = [&[Open, Close, Kill, DeleteWal, Empty, DropSharedLock, Notice][..], &STEPS.map(Locks)].concat();
+    let steps = [&[Open, Close, DeleteWal, Empty][..], &STEPS.map(Locks)].concat();
     let mut unvisited = VecDeque::from([(State::default(), Vec::new())]);
     let mut visited = BTreeSet::new();
     let mut faults: Vec<(Fault, Vec<Step>)> = Vec::new();
@@ -201,7 +157,7 @@ fn explore(design: Design<'_>) -> (usize, Vec<(Fault, Vec<Step>)>) {
         for &step in &steps {
             let mut next = state;
             let way = || [&way[..], &[step]].concat();
-            match next.step(design, step) {
+            match next.step(emptying, step) {
                 Ok(()) if next != state && next.commits <= COMMITS_MAX && !visited.contains(&next) => {
                     visited.insert(next);
                     unvisited.push_back((next, way()));
@@ -216,7 +172,7 @@ fn explore(design: Design<'_>) -> (usize, Vec<(Fault, Vec<Step>)>) {
 
 #[test]
 fn emptying_the_wal_loses_no_commit_in_any_interleaving() {
-    let (states, faults) = explore(CURRENT);
+    let (states, faults) = explore(&EMPTYING);
     println!("{states} states");
     assert_eq!(faults, []);
     assert!(states > 1_000, "the model is stuck after {states} states");
@@ -232,23 +188,7 @@ fn emptying_needs_its_lock_its_check_and_its_syncs() {
         (SyncWal, Fault::LostAtPowerCut),
     ] {
         let emptying = Vec::from_iter(EMPTYING.into_iter().filter(|step| *step != omitted));
-        let (_, faults) = explore(Design { emptying: &emptying, ..CURRENT });
+        let (_, faults) = explore(&emptying);
         assert!(faults.iter().any(|(found, _)| *found == fault), "without {omitted:?}: {faults:?}");
-    }
-}
-
-#[test]
-fn dropping_the_shared_lock_rolls_the_stream_back_and_merges_commits() {
-    use Step::*;
-    let (commit, poll) = (Locks(wal::Step::Commit), Locks(wal::Step::Poll));
-    let design = Design { drops_shared_lock: true, ..CURRENT };
-    let (_, faults) = explore(design);
-    for (fault, way) in [
-        (Fault::RolledBack, &[Open, DropSharedLock, commit, poll, Kill, DeleteWal, Notice][..]),
-        (Fault::Merged, &[Open, DropSharedLock, Close, Open, commit, commit, Close, Notice]),
-    ] {
-        let mut state = State::default();
-        assert_eq!(way.iter().try_for_each(|step| state.step(design, *step)), Err(fault));
-        assert!(faults.iter().any(|(found, _)| *found == fault), "{faults:?}");
     }
 }

@@ -2,6 +2,8 @@
 
 mod advice;
 mod buckets;
+#[cfg(target_os = "linux")]
+mod closing;
 mod coverage;
 mod deployments;
 mod differential;

@@ -7,6 +7,7 @@ use super::site::{CREATE, ROWS, insert};
 use crate::content::{assert_integrity, stock, stock_write};
 use crate::fixture::{copy_folder, signal, wait_for};
 use rusqlite::{Connection, OpenFlags};
+use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::process::Signal;
 use std::fs::{self, Permissions};
 use std::io::Write as _;
@@ -265,21 +266,27 @@ fn swapped_tenants_keep_their_own_rows_or_nothing_is_confirmed() {
         let files = ["data/a/x.db", "data/b/x.db"];
         create(&place, files[0], 1);
         create(&place, files[1], 5);
+        // These locks keep the frames of short connections in the `-wal`, however slow the test is.
+        let mut locks = Vec::from(files.map(|file| {
+            stock_write(&place.path(file), "PRAGMA journal_mode = WAL");
+            let lock = fs::File::open(place.path(file)).unwrap();
+            fcntl_lock(&lock, FlockOperation::LockShared).unwrap();
+            lock
+        }));
         let gated = place.gated("URL data/");
-        let mut connections = Vec::from(files.map(|file| Connection::open(place.path(file)).unwrap()));
-        for open in &connections {
-            open.execute_batch("PRAGMA journal_mode = WAL; INSERT INTO t SELECT n + 1 FROM t").unwrap();
+        for file in files {
+            stock_write(&place.path(file), "INSERT INTO t SELECT n + 1 FROM t");
         }
         confirm(&gated);
         if is_idle {
-            connections.clear();
+            locks.clear();
             files.iter().for_each(|file| await_empty_wal(&place, file));
             confirm(&gated);
         }
         let (client, mut response) = gated.connection();
         // The program is faster than capture.
         signal(&gated.capture.process, Signal::STOP);
-        drop(connections);
+        drop(locks);
         let [a, b, spare] = [&format!("data/a{part}"), &format!("data/b{part}"), "data/t"].map(|name| place.path(name));
         fs::rename(&a, &spare).and_then(|()| fs::rename(&b, &a)).and_then(|()| fs::rename(&spare, &b)).unwrap();
         // A write in the same tick of the file system's clock cannot be told from an earlier one, and stops the program.

@@ -1,7 +1,7 @@
 //! Splits published `-wal` frames into transactions.
 
 use super::index::Index;
-use crate::formats::wal_format::{Chain, Checksum, FRAME_HEADER_BYTES, Transaction, frame_offset};
+use crate::formats::wal_format::{Chain, Checksum, FRAME_HEADER_BYTES, Frame, Transaction, frame_offset};
 use crate::local::engine::PageNumber;
 use highwater_disk::File;
 use std::io;
@@ -70,6 +70,12 @@ impl Span {
         Ok(Some(transaction))
     }
 
+    /// A connection with the exclusive lock resets the `-wal` despite the reader locks. It writes the header first.
+    pub fn require_intact(&self, wal: &dyn File) -> io::Result<()> {
+        let is_intact = self.is_copied() || Chain::read(wal, 0)?.is_some_and(|start| start.salt == self.end.salt);
+        if is_intact { Ok(()) } else { Err(unexpected("was reset while it was read")) }
+    }
+
     pub fn read_page(&self, wal: &dyn File, frame: u32, page: &mut [u8]) -> io::Result<()> {
         let offset = frame_offset(frame, self.end.page_size) + FRAME_HEADER_BYTES as u64;
         if self.read(wal, page, offset)? == page.len() { Ok(()) } else { Err(unexpected("was truncated")) }
@@ -85,6 +91,27 @@ pub(super) fn merge_published(end: Option<Chain>, wal: &dyn File) -> io::Result<
         all = Some(next.merged_onto(all));
     }
     Ok(all)
+}
+
+/// Whether at least `wanted` commits end at or before the published position `end`. `false` if in doubt.
+pub(super) fn has_commits(wal: &dyn File, end: Chain, wanted: u32) -> bool {
+    let mut bytes = vec![0; end.frame_bytes()];
+    let mut later_commit = None;
+    let mut found = 0;
+    // Backwards, so that one huge transaction takes one read.
+    for number in (1..=end.frames).rev() {
+        let Ok(()) = wal.read_exact_at(&mut bytes, frame_offset(number, end.page_size)) else { return false };
+        let (header, page) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>().expect("a frame has a header");
+        let frame = Frame::decode(header);
+        let commit = (frame.pages_after != 0).then(|| (frame.page, page.to_vec()));
+        // SQLite can repeat a commit frame to fill a sector.
+        found += u32::from(commit.is_some() && commit != later_commit);
+        later_commit = commit;
+        if found >= wanted {
+            return true;
+        }
+    }
+    false
 }
 
 type Pages = Vec<(PageNumber, Vec<u8>)>;

@@ -2,6 +2,7 @@
 //!
 //! Source: SQLite, "WAL-mode File Format", section 2.1.
 
+use super::closing::Position;
 use crate::formats::record::is_page_size;
 use crate::formats::wal_format::{Chain, Checksum, VERSION};
 use crate::local::shared::wal_index::{HEADER_WORDS, word};
@@ -11,6 +12,9 @@ use std::io;
 /// A read that overlaps two commits can find both copies of the header torn.
 const ATTEMPTS: u32 = 100;
 const UNUSED_MARK: u32 = u32::MAX;
+/// The first of the lock bytes, which SQLite never reads or writes.
+pub(super) const MARK_WORD: usize = 30;
+pub(super) const MARK: [u8; 4] = *b"hwyl";
 
 /// The default is a wal-index that no connection has built yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -20,6 +24,9 @@ pub(super) struct Index {
     pub end: Option<Chain>,
     pub backfilled: u32,
     pub attempted: u32,
+    /// It has [`MARK`].
+    pub is_marked: bool,
+    commits: u32,
     marks: [u32; 5],
 }
 
@@ -61,6 +68,8 @@ impl Index {
             end: (end.frames > 0).then_some(end),
             backfilled: number(words[word::BACKFILLED]),
             attempted: number(words[word::BACKFILL_ATTEMPTED]),
+            is_marked: words[MARK_WORD] == MARK,
+            commits: number(copy[word::CHANGE_COUNTER]),
             marks: std::array::from_fn(|slot| number(words[word::READ_MARKS + slot])),
         })
     }
@@ -75,6 +84,10 @@ impl Index {
         words.copy_within(..word::HEADER, word::HEADER);
         words[word::READ_MARKS..][1..5].fill(UNUSED_MARK.to_ne_bytes());
         words
+    }
+
+    pub fn position(&self) -> Position {
+        Position { salt: self.end.map(|end| end.salt), commits: self.commits, is_marked: self.is_marked }
     }
 
     pub fn frames(&self) -> u32 {

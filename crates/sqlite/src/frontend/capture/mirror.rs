@@ -308,7 +308,11 @@ impl Mirror {
                 pages_after: transaction.pages_after,
                 pages: &pages,
             };
-            self.commit(shape, &mut |at, page| span.read_page(wal, frames[at], page))?;
+            self.commit(shape, &mut |at, page| {
+                span.read_page(wal, frames[at], page)?;
+                // Before the commit is complete, so that overwritten frames never become one.
+                if at + 1 == pages.len() { span.require_intact(wal) } else { Ok(()) }
+            })?;
         }
         self.note_logged();
         Ok(())

@@ -4,13 +4,15 @@
 //! The application's file is the *source*. Each of its transactions becomes a commit of the *mirror*, a private bound
 //! database that replicates like any other.
 //!
-//! `start::decision`, `machine`, `evidence`, `handling`, `locks` and `hold` decide, and do no I/O. The other modules serve them.
+//! `start::decision`, `machine`, `evidence`, `handling`, `locks`, `closing` and `hold` decide, and do no I/O. The other
+//! modules serve them.
 
 mod access;
 mod advice;
 mod catalog_stream;
 mod ceiling;
 mod closed;
+mod closing;
 mod code;
 mod context;
 mod directory;
@@ -50,6 +52,7 @@ mod succession;
 mod tail;
 mod watching;
 mod worker;
+mod write_counter;
 mod writer;
 
 pub use crate::remote::handover::copies::host_name;

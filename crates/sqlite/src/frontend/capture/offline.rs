@@ -150,6 +150,8 @@ pub fn differing_pages(file: &Path, options: Options) -> Result<Vec<u32>> {
         let at = open_meta(&*context.disk, &context.mirror)?.1.checkpoint;
         let difference = image.compare(&context, &*context.disk.open(&context.mirror.database, OpenMode::Read)?, at)?;
         match &image.basis {
+            // A running capture follows the `-wal` even while it holds no lock on the database.
+            Basis::Followed { .. } if context.is_running() => {}
             Basis::Followed { source, .. } => _ = source.close(&context)?,
             Basis::Watched(reading) => reading.require_intact()?,
         }

@@ -11,6 +11,7 @@ use super::source::Source;
 use super::tail::{Polled, Tail};
 use super::watching::Watched;
 use crate::local::engine::AppendFailed;
+use crate::sys::guard::lock;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
@@ -23,8 +24,8 @@ pub(super) struct Shared {
     /// Wakes the gate.
     pub logged: Condvar,
     pub mirror: OnceLock<Mirror>,
-    pub source: OnceLock<Arc<Source>>,
-    /// It counts until there is a source.
+    source: Mutex<Option<Arc<Source>>>,
+    /// It counts while there is no source.
     pub watched: OnceLock<Watched>,
     pub signs: Mutex<Signs>,
     pub gate_open_since: Mutex<Option<highwater_base::Millis>>,
@@ -79,11 +80,20 @@ impl Shared {
             work: Condvar::new(),
             logged: Condvar::new(),
             mirror: OnceLock::new(),
-            source: OnceLock::new(),
+            source: Mutex::default(),
             watched: OnceLock::new(),
             gate_open_since: Mutex::default(),
             signs: Mutex::default(),
         }
+    }
+
+    /// `None` unless the file is followed.
+    pub fn source(&self) -> Option<Arc<Source>> {
+        lock(&self.source).clone()
+    }
+
+    pub fn set_source(&self, source: Option<Arc<Source>>) {
+        *lock(&self.source) = source;
     }
 
     /// Wakes the worker if steps have moved its deadline forward.
@@ -142,7 +152,12 @@ impl Queue {
         let Self { machine, tail, .. } = self;
         let tail = tail.as_mut().filter(|_| machine.is_following())?;
         let before = tail.spans.len();
-        let index = match tail.poll(|bytes| machine.may_copy(bytes)) {
+        let polled = tail.poll(|bytes| machine.may_copy(bytes));
+        if let Some(span) = tail.spans.get(before) {
+            let queued = Input::Queued { bytes: span.bytes(), is_copied: span.is_copied() };
+            self.step(queued);
+        }
+        let index = match polled {
             Ok(Polled::Read(index)) => index,
             Ok(Polled::Interrupted(evidence)) => {
                 self.step(Input::Interrupted(evidence));
@@ -153,10 +168,6 @@ impl Queue {
                 return None;
             }
         };
-        if let Some(span) = tail.spans.get(before) {
-            let queued = Input::Queued { bytes: span.bytes(), is_copied: span.is_copied() };
-            self.step(queued);
-        }
         Some(Observation {
             frames: index.frames(),
             backfilled: index.backfilled,
@@ -176,6 +187,11 @@ impl Queue {
         // After the poll, so that no frame and no ticket belongs to another file.
         if tail.source.replaced().is_some() {
             return Evidence::Failed;
+        }
+        // The poll may have come just before the close.
+        if tail.source.was_closed() {
+            self.poll();
+            return Evidence::DatabaseChanged;
         }
         let spans = tail.spans.len();
         let evidence = match tail.unpublished() {

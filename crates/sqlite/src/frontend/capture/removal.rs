@@ -11,6 +11,7 @@ use super::queue::Queue;
 use super::setup::Predecessor;
 use super::state::State;
 use crate::sys::guard::lock;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ impl Capture {
     /// Whether the file has been a database during this run.
     #[must_use]
     pub fn has_existed(&self) -> bool {
-        self.shared.source.get().is_some() || self.shared.watched.get().is_some()
+        self.shared.source().is_some() || self.shared.watched.get().is_some()
     }
 
     /// Whether the file is gone, and no connection is left that could still commit to it.
@@ -36,17 +37,22 @@ impl Capture {
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.is_missing()
-            || self.shared.source.get().is_some_and(|source| source.has_left())
+            || self.shared.source().is_some_and(|source| source.has_left())
             || self.shared.watched.get().is_some_and(|watched| watched.has_left(&self.context))
     }
 
-    /// Whether another database was copied over the followed file while that was closed. It waits for the worker to
+    /// Whether another database was copied over the file while that was closed. It waits for the worker to
     /// check any change so far.
     #[must_use]
     pub fn await_overwriting(&self) -> bool {
-        let Some(source) = self.shared.source.get().filter(|source| !source.has_left()) else { return false };
+        let Some(source) = self.shared.source().filter(|source| !source.has_left()) else {
+            return self.shared.watched.get().is_some_and(|watched| watched.is_overwritten(&self.context));
+        };
         let is_undecided = |queue: &mut Queue| {
-            !queue.has_closed_source && (queue.machine.is_verifying() || source.replaced().is_some())
+            let has_changed = queue.machine.is_verifying() || source.replaced().is_some();
+            // A released file is compared like any watched one.
+            let is_followed = self.shared.source().is_some_and(|current| Arc::ptr_eq(&current, &source));
+            has_changed && is_followed && !queue.has_closed_source
         };
         let mut queue = lock(&self.shared.queue);
         queue.poll();
@@ -75,7 +81,7 @@ impl Capture {
     #[must_use]
     pub fn is_closed(&self) -> bool {
         let may_be_used = self.first_lsn > 0 || lock(&self.shared.signs).had_journal;
-        let has_connections = match (self.shared.source.get(), self.shared.watched.get()) {
+        let has_connections = match (self.shared.source(), self.shared.watched.get()) {
             (Some(source), _) => source.has_connections(),
             (None, Some(watched)) => watched.has_connections(&self.context, may_be_used),
             (None, None) => Ok(false),
@@ -97,7 +103,7 @@ impl Capture {
         // It reports that the file is gone.
         drop(self.finish());
         self.require_own_wal()?;
-        if let Some(source) = self.shared.source.get() {
+        if let Some(source) = self.shared.source() {
             source.remove_leftovers();
         }
         let mirror = self.shared.mirror.get();
@@ -107,7 +113,7 @@ impl Capture {
         if let Some((mirror, setup)) = mirror.zip(self.context.setup.as_ref().filter(|setup| setup.root.is_some())) {
             let meta = Some(mirror.engine.meta().clone());
             let checksums = self.final_checksums(mirror);
-            let has_moved = self.shared.source.get().is_some_and(|source| source.has_left())
+            let has_moved = self.shared.source().is_some_and(|source| source.has_left())
                 || self.shared.watched.get().is_some_and(|watched| watched.has_moved(&self.context));
             let predecessor = Predecessor { meta, checksums, has_moved, handling: self.context.handling() };
             lock(&setup.predecessors).insert(self.context.source.database.clone(), predecessor);
@@ -148,7 +154,7 @@ impl Capture {
     }
 
     fn require_own_wal(&self) -> Result<()> {
-        let text = match self.shared.source.get() {
+        let text = match self.shared.source() {
             Some(source) if source.has_split.load(Ordering::SeqCst) => {
                 "was renamed and opened at once, while its last commits were still in its -wal. The renamed file lacks \
                  them, so check or remove it. The next start restores this name from its stream. Use --leave-alone or \

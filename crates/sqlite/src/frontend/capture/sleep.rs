@@ -96,7 +96,8 @@ impl Capture {
         if let Some(mirror) = self.shared.mirror.get() {
             mirror.replication.watch(true);
         }
-        self.is_settled(&mut lock(&self.shared.queue))
+        let has_outdated_locks = matches!(&*lock(&self.worker), Thread::Asleep(worker) if worker.has_outdated_locks());
+        !has_outdated_locks && self.is_settled(&mut lock(&self.shared.queue))
     }
 
     /// Starts the threads again, if it sleeps.
@@ -138,7 +139,7 @@ impl Capture {
             && mirror.owner.lasting_failure().is_none()
             && !self.context.flush_request().exists()
             // A commit or a close may have followed the last maintenance, and only the worker empties the `-wal`.
-            && !self.shared.source.get().is_some_and(|source| self.needs_checkpoint(source).unwrap_or(false))
+            && !self.shared.source().is_some_and(|source| self.needs_checkpoint(&source).unwrap_or(false))
     }
 
     fn needs_checkpoint(&self, source: &Source) -> io::Result<bool> {

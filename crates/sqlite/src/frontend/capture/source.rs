@@ -6,6 +6,9 @@
 mod checkpointing;
 mod departure;
 mod overwriting;
+mod yielding;
+
+pub(super) use yielding::Relock;
 
 use super::code::Code;
 use super::context::{CaptureError, Context, Result};
@@ -30,8 +33,8 @@ use highwater_disk::{File, OpenMode};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -60,6 +63,9 @@ pub(super) struct Source {
     /// Keeps a closing connection from deleting the `-wal`.
     database_lock: LockFile,
     shm_lock: LockFile,
+    /// Neither of the two holds its lock, because a connection lasts.
+    has_yielded: AtomicBool,
+    open_since: Mutex<Option<Instant>>,
     /// The database file was written without a checkpoint, so the `-wal` no longer belongs to it.
     pub is_overwritten: AtomicBool,
     /// The database was renamed, and opened under its new name while commits were still in the `-wal` of the old one.
@@ -180,6 +186,8 @@ impl Source {
             identities,
             database_lock,
             shm_lock,
+            has_yielded: false.into(),
+            open_since: Mutex::default(),
             is_overwritten: false.into(),
             has_split: false.into(),
             had_unlocked_writer: false.into(),
@@ -299,12 +307,13 @@ impl Source {
         !self.is_in_place(0) || self.has_left.load(Ordering::SeqCst)
     }
 
-    /// A file that was deleted, renamed or replaced.
+    /// A file that was deleted, renamed or replaced, other than by the application's last close.
     pub fn replaced(&self) -> Option<&Path> {
         if self.is_overwritten.load(Ordering::SeqCst) {
             return Some(&self.paths[0]);
         }
-        (0..self.paths.len()).find(|file| !self.is_in_place(*file)).map(|file| &*self.paths[file])
+        let file = (0..self.paths.len()).find(|file| !self.is_in_place(*file))?;
+        (file == 0 || !self.was_closed()).then(|| &*self.paths[file])
     }
 
     pub fn has_connections(&self) -> io::Result<bool> {
@@ -344,6 +353,7 @@ impl Source {
     /// Unlocks the database. As SQLite's last connection does, it first checkpoints and deletes the `-wal`.
     /// Returns whether it did that.
     pub fn close(&self, context: &Context) -> io::Result<bool> {
+        let Relock::Locked = self.relock()? else { return Ok(false) };
         if context.root().is_some() && !self.is_in_place(0) && !self.is_overwritten.load(Ordering::SeqCst) {
             let is_closed = self.leave_name(context)?;
             if is_closed {

@@ -31,6 +31,8 @@ pub(super) struct Watched {
     first_header: Mutex<[u8; 100]>,
     /// Its name has held another file, or none, or it has stopped being a database.
     has_left: AtomicBool,
+    /// It has stopped being a database while no connection had it locked, as at the start of a copy over it.
+    was_emptied: AtomicBool,
     is_reported_slow: AtomicBool,
 }
 
@@ -51,7 +53,14 @@ impl Watched {
     pub fn open(context: &Context, identity: Identity) -> io::Result<Self> {
         let file = LockFile::open_to_read(&context.source.database)?;
         let first_header = Mutex::new(header(&file));
-        Ok(Self { file, identity, first_header, has_left: false.into(), is_reported_slow: false.into() })
+        Ok(Self {
+            file,
+            identity,
+            first_header,
+            has_left: false.into(),
+            was_emptied: false.into(),
+            is_reported_slow: false.into(),
+        })
     }
 
     pub fn has_moved(&self, context: &Context) -> bool {
@@ -68,6 +77,11 @@ impl Watched {
         self.has_left.fetch_or(is_elsewhere, Ordering::SeqCst) || is_elsewhere
     }
 
+    /// Whether any connection that it has now is to a database that was copied over it.
+    pub fn is_overwritten(&self, context: &Context) -> bool {
+        self.was_emptied.load(Ordering::SeqCst) && !self.has_moved(context)
+    }
+
     /// An idle connection with a rollback journal holds no lock. A file that is only stored may be open for other reasons.
     pub fn has_connections(&self, context: &Context, may_be_used: bool) -> io::Result<bool> {
         let may_be_idle = self.has_moved(context) && (may_be_used || context.leaves_alone());
@@ -78,6 +92,10 @@ impl Watched {
         !matches!(self.file.other_lock(EXCLUSIVE), Ok(Access::Unlocked))
     }
 
+    pub fn is_locked_exclusively(&self) -> bool {
+        matches!(self.file.other_lock(EXCLUSIVE), Ok(Access::Exclusive))
+    }
+
     pub fn has_new_header(&self) -> bool {
         header(&self.file) != *lock(&self.first_header)
     }
@@ -86,20 +104,7 @@ impl Watched {
     pub fn compare(&self, context: &Context, mirror: &Mirror, signs: &Mutex<Signs>) -> Result<Marks> {
         let started = Instant::now();
         let image = self.read(context)?.in_pages_of(context, mirror.engine.page_size())?;
-        let difference = mirror.compare(&image);
-        // First, because a spoiled read can fail in any way.
-        image.require_unchanged()?;
-        let difference = difference?;
-        if !difference.is_only_in_wal {
-            require_structure(context, &image, mirror)?;
-        }
-        let has_changed = !difference.pages.is_empty();
-        let logged = if has_changed && was_overwritten(&image, mirror)? {
-            mirror.log_replacement(&image, difference)
-        } else {
-            mirror.log_difference(&image, &difference)
-        };
-        logged.map_err(|failed| mirror.error(failed))?;
+        let has_changed = log_changes(context, mirror, &image)?;
         let reading = image.reading().expect("a watched file is read");
         let was_blank = context.is_blank.swap(reading.is_blank, Ordering::SeqCst);
         if was_blank {
@@ -112,11 +117,13 @@ impl Watched {
         Ok(reading.marks.clone())
     }
 
-    fn read(&self, context: &Context) -> Result<Image> {
+    pub fn read(&self, context: &Context) -> Result<Image> {
+        let was_locked = self.is_locked();
         match Reading::take(context) {
             Ok(Some(reading)) if reading.marks.database.identity == self.identity => Ok(Image::of(reading)),
             Err(error) if !Code::NotADatabase.is(&error) => Err(error),
             _ => {
+                self.was_emptied.store(!was_locked || !self.is_locked(), Ordering::SeqCst);
                 self.leave();
                 Err(context.error(Code::FileReplaced, "no longer holds the database that was captured"))
             }
@@ -133,6 +140,25 @@ impl Watched {
             context.notice(format!("warning: each change needs a comparison of the whole file, which took {time:.1?}"));
         }
     }
+}
+
+/// Makes the mirror equal to the image of a file that anything may have written. Returns whether they differed.
+pub(super) fn log_changes(context: &Context, mirror: &Mirror, image: &Image) -> Result<bool> {
+    let difference = mirror.compare(image);
+    // First, because a spoiled read can fail in any way.
+    image.require_unchanged()?;
+    let difference = difference?;
+    if !difference.is_only_in_wal {
+        require_structure(context, image, mirror)?;
+    }
+    let has_changed = !difference.pages.is_empty();
+    let logged = if has_changed && was_overwritten(image, mirror)? {
+        mirror.log_replacement(image, difference)
+    } else {
+        mirror.log_difference(image, &difference)
+    };
+    logged.map_err(|failed| mirror.error(failed))?;
+    Ok(has_changed)
 }
 
 /// The mirror's file has all its commits.
@@ -169,6 +195,15 @@ pub(super) fn review(context: &Context, watched: Option<&Watched>, signs: &Mutex
     if context.handling() != Handling::Watched || context.leaves_alone() {
         return Ok(context.handling().is_followed());
     }
+    let handling = observe(context, watched, signs);
+    if handling == Handling::AlwaysWatched {
+        State::set_handling(context, handling)?;
+    }
+    Ok(handling.is_followed() && !is_resized(context, &context.source))
+}
+
+/// Adds what the files show now to the signs, and returns what they call for.
+pub(super) fn observe(context: &Context, watched: Option<&Watched>, signs: &Mutex<Signs>) -> Handling {
     let layout = &context.source;
     let index_lock = LockFile::open_to_read(&layout.sidecar("-shm")).and_then(|shm| shm.other_lock(ATTACHED));
     let mut signs = lock(signs);
@@ -180,10 +215,5 @@ pub(super) fn review(context: &Context, watched: Option<&Watched>, signs: &Mutex
     signs.has_journal = layout.sidecar("-journal").exists();
     signs.is_rollback = context.has_rollback_journal();
     signs.has_new_header = watched.is_some_and(Watched::has_new_header) && !context.is_blank.load(Ordering::SeqCst);
-    let handling = signs.handling();
-    drop(signs);
-    if handling == Handling::AlwaysWatched {
-        State::set_handling(context, handling)?;
-    }
-    Ok(handling.is_followed() && !is_resized(context, &context.source))
+    signs.handling()
 }

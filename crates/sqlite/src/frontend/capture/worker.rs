@@ -1,6 +1,7 @@
 //! The thread that runs the state machine's jobs.
 
 mod opening;
+mod yielding;
 
 use super::access::Publisher;
 use super::closed;
@@ -19,7 +20,7 @@ use super::monitor::Monitor;
 use super::queue::{Shared, Taken};
 use super::source::Source;
 use super::state::State;
-use super::watching::{self, until_unspoiled};
+use super::watching::until_unspoiled;
 use crate::sys::guard::lock;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -59,6 +60,9 @@ pub(super) struct Worker {
     url: String,
     shared: Arc<Shared>,
     source: Option<Arc<Source>>,
+    released: Option<yielding::Released>,
+    /// How long a connection must last before the source yields its locks.
+    lasting_min: Duration,
     created_at: Option<Instant>,
     /// The file as it was found.
     first_version: Option<Version>,
@@ -81,9 +85,7 @@ pub(super) struct Worker {
 
 impl Worker {
     pub fn new(context: Context, url: &str, shared: Arc<Shared>, source: Option<Arc<Source>>) -> Self {
-        if let Some(source) = &source {
-            shared.source.get_or_init(|| source.clone());
-        }
+        shared.set_source(source.clone());
         Self {
             first_version: Version::at(&context.source.database).ok().flatten(),
             access: Publisher::new(url),
@@ -92,6 +94,8 @@ impl Worker {
             url: url.to_owned(),
             shared,
             source,
+            released: None,
+            lasting_min: yielding::LASTING_MIN,
             created_at: None,
             maintained_lsn: 0,
             flush_ticket: None,
@@ -257,7 +261,9 @@ impl Worker {
                 return until_unspoiled(&self.context.clone(), || self.compare_either(comparison, mirror));
             }
             (Job::Exclude, Some(_)) => {
-                self.is_excluded = self.source.as_ref().expect("only a followed file is locked").try_exclude()?;
+                let source = self.source.as_ref().expect("only a followed file is locked");
+                let is_locked = self.end_yield(source)?;
+                self.is_excluded = if is_locked { source.try_exclude()? } else { false };
                 Outcome::Succeeded
             }
             (Job::End, Some(mirror)) => {
@@ -295,8 +301,10 @@ impl Worker {
 
     fn compare_either(&mut self, comparison: Comparison, mirror: &Mirror) -> Result<Done> {
         let is_awaited = lock(&self.shared.queue).machine.is_awaited();
+        self.relock_or_release()?;
         self.follow_if_used(is_awaited)?;
         let done = match (self.source.clone(), self.shared.watched.get()) {
+            _ if self.released.is_some() => self.compare_released(mirror)?,
             (Some(source), _) => self.compare(comparison, mirror, &source)?,
             (None, Some(watched)) => {
                 let marks = watched.compare(&self.context, mirror, &self.shared.signs)?;
@@ -356,7 +364,7 @@ impl Worker {
             drop(mirror.checkpoint());
         }
         let had_commits = std::mem::replace(&mut self.maintained_lsn, progress.last_lsn) < progress.last_lsn;
-        if let Some(source) = &self.source
+        if let Some(source) = self.source.clone()
             && self.context.root().is_some()
         {
             let is_open = source.has_connections()?;
@@ -365,15 +373,17 @@ impl Worker {
             if is_unchanged {
                 source.was_open.store(is_open, Ordering::SeqCst);
             }
-            if self.context.handling() == Handling::Switched {
-                source.checkpoint_passively(|| lock(&self.shared.queue).evidence() == Evidence::Explained)?;
+            if self.context.handling() == Handling::Switched && source.is_checkpoint_due()? {
+                self.checkpoint_switched(&source)?;
             }
+            self.update_locks(&source)?;
         }
         match &self.source {
             Some(source) if had_commits => self.monitor.check_wal_size(&self.context, source),
+            Some(source) if source.has_yielded() => {}
             Some(source) => empty_idle_wal(&self.shared, source)?,
             None => {
-                let is_used = watching::review(&self.context, self.shared.watched.get(), &self.shared.signs)?;
+                let is_used = self.review_use()?;
                 if is_used {
                     lock(&self.shared.queue).step(Input::Interrupted(Evidence::DatabaseChanged));
                 }

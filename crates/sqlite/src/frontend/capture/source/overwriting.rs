@@ -2,7 +2,7 @@
 //!
 //! The file stays the same, so its locks do not show which of the two a connection has opened.
 
-use super::{ATTACHED, EXCLUSIVE, Source};
+use super::{ATTACHED, EXCLUSIVE, Relock, Source};
 use crate::frontend::capture::os::Access;
 use std::cmp::Ordering;
 use std::io;
@@ -29,6 +29,7 @@ impl Source {
         {
             return Ok(false);
         }
+        let (Relock::Locked | Relock::Closed) = self.relock()? else { return Ok(false) };
         let is_overwritten = self.is_overwritten.load(SeqCst);
         let is_apart = if self.is_in_place(1) && self.is_in_place(2) {
             self.drop_old_frames()?

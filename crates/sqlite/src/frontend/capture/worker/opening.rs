@@ -87,10 +87,11 @@ impl Worker {
         if self.source.is_some() {
             return Ok(());
         }
-        let is_used = watching::review(&self.context, self.shared.watched.get(), &self.shared.signs)?;
+        let is_used = self.review_use()?;
         let is_ending = lock(&self.shared.queue).machine.is_finishing();
-        let handling = self.context.handling_when_followed();
-        let source = if self.context.handling().is_followed() {
+        let is_released = self.released.is_some();
+        let handling = if is_released { self.context.handling() } else { self.context.handling_when_followed() };
+        let source = if self.context.handling().is_followed() && !is_released {
             Source::open(&self.context, LOCK_TIMEOUT)?
         } else if is_used && !is_ending && (is_awaited || !self.is_being_created()) {
             self.try_switch()?
@@ -98,9 +99,17 @@ impl Worker {
             None
         };
         let Some(source) = source.map(Arc::new) else { return Ok(()) };
-        self.shared.source.get_or_init(|| source.clone());
+        self.shared.set_source(Some(source.clone()));
         self.source = Some(source);
         State::set_handling(&self.context, handling)
+    }
+
+    /// Whether a file that is not followed now should be.
+    pub(super) fn review_use(&mut self) -> Result<bool> {
+        if self.released.is_some() {
+            return self.review_released();
+        }
+        watching::review(&self.context, self.shared.watched.get(), &self.shared.signs)
     }
 
     fn try_switch(&self) -> Result<Option<Source>> {
@@ -115,7 +124,7 @@ impl Worker {
                 Ok(None)
             }
             // Any other obstacle either passes, or fails the comparison too.
-            opened => Ok(opened.ok().flatten()),
+            opened => self.require_in_place().map(|()| opened.ok().flatten()),
         }
     }
 

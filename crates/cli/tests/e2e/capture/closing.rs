@@ -1,0 +1,226 @@
+//! The last close of a connection that has lasted, and what a program does right after it.
+
+use super::directories::confirm;
+use super::gate::Gated;
+use super::place::{Kind, Place};
+use super::programs::{await_empty_wal, create};
+use super::site::{ROWS, insert};
+use crate::content::{assert_integrity, stock, stock_write};
+use crate::fixture::{program, signal, wait_for};
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+use rustix::process::Signal;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+const FILE: &str = "data/a.db";
+const WAL: &str = "data/a.db-wal";
+
+/// Reads the kernel's list, because closing the file would drop this process's own locks.
+fn is_locked_by_capture(capture: u32, file: &Path) -> bool {
+    let inode = format!(":{} ", file.metadata().expect("a file").ino());
+    let descriptors = fs::read_dir(format!("/proc/{capture}/fdinfo")).expect("a process").flatten();
+    let mut infos = descriptors.filter_map(|entry| fs::read_to_string(entry.path()).ok());
+    infos.any(|info| info.lines().any(|line| line.starts_with("lock:") && line.contains(&inode)))
+}
+
+fn await_yield(place: &Place, gated: &Gated) {
+    let holds = |name| is_locked_by_capture(gated.capture.process.id(), &place.path(name));
+    wait_for("capture to yield", || (holds("data/a.db-shm") && !holds(FILE)).then_some(()));
+}
+
+/// A connection whose `-wal` has the confirmed row 2.
+fn lasting(place: &Place) -> (Gated, Connection) {
+    create(place, FILE, 1);
+    stock_write(&place.path(FILE), "PRAGMA journal_mode = WAL");
+    let gated = place.gated("URL data/");
+    let open = Connection::open(place.path(FILE)).expect("a database");
+    open.execute_batch(&insert(2)).expect("a commit");
+    confirm(&gated);
+    await_yield(place, &gated);
+    (gated, open)
+}
+
+/// The program is faster than capture.
+fn unseen<T>(gated: &Gated, act: impl FnOnce() -> T) -> T {
+    signal(&gated.capture.process, Signal::STOP);
+    let result = act();
+    signal(&gated.capture.process, Signal::CONT);
+    result
+}
+
+/// Leaves the files as a kill would.
+fn abandon(open: Connection) {
+    open.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).expect("a setting");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn file_can_be_copied_and_replaced_right_after_the_close() {
+    for (tool, mode) in [("/bin/mv", "DELETE"), ("/bin/mv", "WAL"), ("/bin/cp", "DELETE"), ("/bin/cp", "WAL")] {
+        let place = Place::new(Kind::Folder);
+        create(&place, "import.db", 7);
+        stock_write(&place.path("import.db"), &format!("PRAGMA journal_mode = {mode}"));
+        let (gated, open) = lasting(&place);
+        let open = unseen(&gated, || {
+            open.execute_batch(&insert(3)).unwrap();
+            drop(open);
+            fs::copy(place.path(FILE), place.path("backup.db")).unwrap();
+            assert!(program(tool).args([place.path("import.db"), place.path(FILE)]).status().unwrap().success());
+            let open = Connection::open(place.path(FILE)).unwrap();
+            open.execute_batch(&insert(8)).unwrap();
+            open
+        });
+        confirm(&gated);
+        open.execute_batch(&insert(9)).unwrap();
+        confirm(&gated);
+        assert_eq!(stock(&place.path("backup.db"), ROWS), "1,2,3\n");
+        assert_eq!(["URL/a.db --commit 2", "URL/a.db"].map(|url| place.restored(url)), ["1,2", "7,8,9"], "{tool}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn each_commit_around_a_close_stays_a_restore_point() {
+    let place = Place::new(Kind::Folder);
+    let (gated, open) = lasting(&place);
+    let open = unseen(&gated, || {
+        open.execute_batch(&[3, 4].map(insert).join(";")).unwrap();
+        drop(open);
+        assert!(!place.path(WAL).exists());
+        let open = Connection::open(place.path(FILE)).unwrap();
+        open.execute_batch(&[5, 6].map(insert).join(";")).unwrap();
+        open
+    });
+    confirm(&gated);
+    await_yield(&place, &gated);
+    drop(open);
+    await_empty_wal(&place, FILE);
+    confirm(&gated);
+    stock_write(&place.path(FILE), &[7, 8].map(insert).join(";"));
+    confirm(&gated);
+    for commit in 3..=8 {
+        assert_eq!(place.restored(&format!("URL/a.db --commit {commit}")), "1,2,3,4,5,6,7,8"[..2 * commit - 1]);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn commits_that_bypass_the_followed_wal_are_replicated() {
+    // The last commit changes other pages, so its frames do not make up for missed ones.
+    let writes = "INSERT INTO t VALUES (3); PRAGMA wal_checkpoint; CREATE TABLE other (n)";
+    for way in ["close", "kill", "PRAGMA locking_mode = EXCLUSIVE", "PRAGMA journal_mode = DELETE"] {
+        let place = Place::new(Kind::Folder);
+        let (gated, open) = lasting(&place);
+        let open = unseen(&gated, || {
+            match way {
+                "close" => drop(open),
+                "kill" => abandon(open),
+                pragma => return open.execute_batch(&format!("{pragma}; {writes}")).map(|()| open),
+            }
+            stock_write(&place.path(FILE), writes);
+            Connection::open(place.path(FILE))
+        });
+        confirm(&gated);
+        assert_eq!(place.restored("URL/a.db"), "1,2,3", "{way}");
+        open.unwrap().execute_batch(&insert(4)).unwrap();
+        gated.capture.stop();
+        assert_eq!(place.restored("URL/a.db"), "1,2,3,4", "{way}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deleted_wal_does_not_pass_for_a_close() {
+    for (is_killed, is_reopened) in [(false, false), (true, false), (true, true)] {
+        let place = Place::new(Kind::Folder);
+        let (gated, open) = lasting(&place);
+        let mut open = Some(open);
+        unseen(&gated, || {
+            if let Some(open) = open.take_if(|_| is_killed) {
+                abandon(open);
+            }
+            fs::remove_file(place.path(WAL)).unwrap();
+            if is_reopened {
+                stock_write(&place.path(FILE), &insert(9));
+            }
+        });
+        gated.capture.ends(1, "file_replaced");
+        assert_eq!(place.restored("URL/a.db"), "1,2");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn power_loss_at_any_step_of_the_close_keeps_every_commit() {
+    let place = Place::new(Kind::Folder);
+    let (gated, open) = lasting(&place);
+    signal(&gated.capture.process, Signal::STOP);
+    let copy = |to| assert!(program("/bin/cp").arg("-r").args([place.path("data"), to]).status().unwrap().success());
+    let folders = ["open", "checkpointed", "closed", "unsynced"];
+    for folder in folders {
+        copy(place.path(folder));
+    }
+    drop((open, gated));
+    for folder in ["checkpointed", "closed"] {
+        fs::copy(place.path(FILE), place.path(folder).join("a.db")).unwrap();
+    }
+    for folder in ["closed", "unsynced"] {
+        fs::remove_file(place.path(folder).join("a.db-wal")).unwrap();
+    }
+    for folder in folders {
+        let file = format!("{folder}/a.db");
+        assert_eq!(place.sql(&format!("URL {folder}/"), &file, ROWS).ok().trim(), "1,2", "{folder}");
+        assert_integrity(&place.path(&file));
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn slow_copy_after_the_close_does_not_stop_the_program() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "import.db", 7);
+    stock_write(&place.path("import.db"), "PRAGMA journal_mode = WAL");
+    let (gated, open) = lasting(&place);
+    unseen(&gated, || {
+        drop(open);
+        fs::write(place.path(FILE), "").unwrap();
+    });
+    let state = place.path("data/a.db-capture/state.json");
+    let has_noticed = || fs::read_to_string(&state).map_or(true, |state| state.contains("no longer"));
+    wait_for("capture to find the empty file", || has_noticed().then_some(()));
+    fs::copy(place.path("import.db"), place.path(FILE)).unwrap();
+    let open = Connection::open(place.path(FILE)).unwrap();
+    open.execute_batch(&insert(8)).unwrap();
+    confirm(&gated);
+    assert_eq!(place.restored("URL/a.db"), "7,8");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn copy_does_not_pass_for_the_checkpoint_of_a_close_that_keeps_the_wal() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "import.db", 7);
+    let (gated, open) = lasting(&place);
+    unseen(&gated, || {
+        open.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN IMMEDIATE; COMMIT; PRAGMA wal_checkpoint").unwrap();
+        abandon(open);
+        fs::copy(place.path("import.db"), place.path(FILE)).unwrap();
+        fs::write(place.path(WAL), "").unwrap();
+    });
+    confirm(&gated);
+    assert_eq!(place.restored("URL/a.db"), "7");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn checkpoint_under_the_exclusive_lock_does_not_pass_for_a_copy() {
+    let place = Place::new(Kind::Folder);
+    let (gated, open) = lasting(&place);
+    open.execute_batch("PRAGMA locking_mode = EXCLUSIVE; CREATE TABLE other (n)").unwrap();
+    confirm(&gated);
+    unseen(&gated, || open.execute_batch(&format!("PRAGMA wal_checkpoint(TRUNCATE); {}", insert(3))).unwrap());
+    confirm(&gated);
+    assert_eq!(place.restored("URL/a.db"), "1,2,3");
+}

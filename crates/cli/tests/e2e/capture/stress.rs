@@ -38,34 +38,61 @@ pub fn setting(name: &str, default: u64) -> u64 {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_restore_point_is_a_committed_state() {
+    check_restore_points(Form::File);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn no_commits_merge_beside_a_lasting_connection() {
+    check_restore_points(Form::Directory);
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    File,
+    /// A connection stays open and capture is not restarted, so it yields its shared lock.
+    Directory,
+}
+
+fn check_restore_points(form: Form) {
     let seed = setting("HIGHWATER_STRESS_SEED", 1);
     let page_bytes = [512, 1_024, 4_096, 65_536][seed as usize % 4];
-    let site = Site::empty();
+    let mut site = Site::empty();
+    fs::create_dir(site.path("data")).expect("a folder");
+    site.file = site.path("data/app.db");
+    let url = if form == Form::File { site.url.clone() } else { format!("{}/app.db", site.url) };
     let pragmas = format!("PRAGMA page_size = {page_bytes}; PRAGMA auto_vacuum = {}", seed % 3);
-    site.connect().execute_batch(&format!("{pragmas}; {SCHEMA}")).unwrap();
-    let (restarts, resets) = inject_faults(&site, &mut SplitMix::new(seed));
-    highwater(["db", "verify", text(&site.file), &site.url]).ok();
+    site.connect().execute_batch(&format!("{pragmas}; {SCHEMA}")).expect("a schema");
+    let (restarts, resets) = inject_faults(&site, form, &mut SplitMix::new(seed));
+    highwater(["db", "verify", text(&site.file), &url]).ok();
 
     let source = site.connect();
-    let mut query = source.prepare("SELECT digest FROM chain ORDER BY n").unwrap();
-    let chain = query.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect();
-    let decoder = Decoder::new().unwrap();
+    let mut query = source.prepare("SELECT digest FROM chain ORDER BY n").expect("a query");
+    let chain = query.query_map([], |row| row.get(0)).and_then(Iterator::collect).expect("the digests");
+    let decoder = Decoder::new().expect("a decoder");
     let scratch = site.path("point.db");
     let mut points = Points { decoder, page_bytes, image: vec![], committed: vec![], scratch, chain, link: 0, gaps: 0 };
     let mut reader = StreamReader::new();
-    reader.push(&highwater(["stream", "read", &site.url]).stdout, &mut points).unwrap();
+    reader.push(&highwater(["stream", "read", &url]).stdout, &mut points).expect("a valid stream");
     println!("{} restore points, {} gaps, {restarts} restarts, at least {resets} resets", reader.lsn(), points.gaps);
     assert_eq!(points.link + 1, points.chain.len(), "the last commits are missing");
     assert!(points.gaps <= restarts, "a running capture merged commits");
 }
 
 /// Returns how often capture was restarted, and how many resets of the `-wal` were seen.
-fn inject_faults(site: &Site, random: &mut SplitMix) -> (u32, usize) {
+fn inject_faults(site: &Site, form: Form, random: &mut SplitMix) -> (u32, usize) {
     let writer = |seed: u64| {
         Running::spawn(program(PYTHON).arg(script("capture_writer.py")).arg(&site.file).arg(seed.to_string()))
     };
     let assert_undisturbed = |log: String| assert!(!log.contains("cannot") && !log.contains("kept in"), "{log}");
-    let mut capture = site.capture(&[]);
+    let lasting = site.connect();
+    let mut capture = match form {
+        Form::File => site.capture(&[]),
+        Form::Directory => {
+            lasting.execute_batch("PRAGMA journal_mode = WAL; SELECT * FROM chain").expect("a connection");
+            Running::ready(&mut site.protect("data/", &[]))
+        }
+    };
     let mut writers = [(); 3].map(|()| writer(random.next_u64()));
     let mut salts = BTreeSet::new();
     let mut restarts = 0;
@@ -80,7 +107,7 @@ fn inject_faults(site: &Site, random: &mut SplitMix) -> (u32, usize) {
         chosen.assert_running();
         capture.assert_running();
         match random.below(8) {
-            0 => {
+            0 if form == Form::File => {
                 assert_undisturbed(capture.log());
                 drop(capture);
                 thread::sleep(pause);
@@ -98,14 +125,15 @@ fn inject_faults(site: &Site, random: &mut SplitMix) -> (u32, usize) {
         }
         thread::sleep(pause);
         let mut header = [0; 24];
-        if fs::File::open(site.path("app.db-wal")).and_then(|mut wal| wal.read_exact(&mut header)).is_ok() {
+        if fs::File::open(site.path("data/app.db-wal")).and_then(|mut wal| wal.read_exact(&mut header)).is_ok() {
             salts.insert(header);
         }
     }
     capture.wait_for("highwater: capturing");
     drop(writers);
     assert_undisturbed(capture.stop());
-    assert!(!site.path("app.db-wal").exists());
+    drop(lasting);
+    assert!(!site.path("data/app.db-wal").exists());
     (restarts, salts.len())
 }
 

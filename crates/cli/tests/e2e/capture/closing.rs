@@ -6,7 +6,8 @@ use super::place::{Kind, Place};
 use super::programs::{await_empty_wal, create};
 use super::site::{ROWS, insert};
 use crate::content::{assert_integrity, stock, stock_write};
-use crate::fixture::{program, signal, wait_for};
+use crate::fixture::{program, signal, text, wait_for};
+use crate::session::Session;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use rustix::process::Signal;
@@ -223,4 +224,25 @@ fn checkpoint_under_the_exclusive_lock_does_not_pass_for_a_copy() {
     unseen(&gated, || open.execute_batch(&format!("PRAGMA wal_checkpoint(TRUNCATE); {}", insert(3))).unwrap());
     confirm(&gated);
     assert_eq!(place.restored("URL/a.db"), "1,2,3");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn capture_locks_again_for_a_program_that_has_read_its_own_file() {
+    let place = Place::new(Kind::Folder);
+    let (gated, open) = lasting(&place);
+    // Its lock hides the loss of the other, and its close would count as the last.
+    let mut other = Session::python();
+    other.open("main", text(&place.path(FILE))).unwrap();
+    assert_eq!(other.value(ROWS), "1,2");
+    await_yield(&place, &gated);
+    fs::read(place.path(FILE)).unwrap();
+    wait_for("the lock", || is_locked_by_capture(gated.capture.process.id(), &place.path(FILE)).then_some(()));
+    // Maintenance must not yield again.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    other.run(&insert(3)).unwrap();
+    other.close("main");
+    open.execute_batch(&insert(4)).unwrap();
+    confirm(&gated);
+    assert_eq!(place.restored("URL/a.db"), "1,2,3,4");
 }

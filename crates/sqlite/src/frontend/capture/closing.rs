@@ -77,8 +77,8 @@ pub(super) struct Continuity {
 }
 
 impl Continuity {
-    pub fn at(position: Position) -> Self {
-        Self { position, polled_writes: 0, explained_writes: 0, reset_writes: 0 }
+    pub fn at(writes: Writes, position: Position) -> Self {
+        Self { position, polled_writes: writes.count, explained_writes: 0, reset_writes: 0 }
     }
 
     /// `None` if frames may have been missed. The position was read between the two counts. `wal_has` reads whether its

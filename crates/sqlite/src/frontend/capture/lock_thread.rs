@@ -106,15 +106,10 @@ impl LockThread {
         let mut last = Observation::default();
         let mut active_at = Instant::now();
         loop {
+            self.source.sample_connections()?;
             // Tested before the poll, which then sees what a writer published before it unlocked.
             let is_quiet = active_at.elapsed() >= ACTIVE && !self.source.is_busy()?;
             let Some(mut seen) = self.poll() else { return Ok(()) };
-            let is_open = self.source.sample_connections()?.is_some();
-            if !is_open && self.source.is_unguarded()? {
-                let mut queue = lock(&self.shared.queue);
-                queue.step(Input::Check);
-                self.shared.wake_worker(&mut queue);
-            }
             seen.is_first_write = seen.frames == 0 && self.source.is_writing()?;
             let action = machine.step(seen);
             if let Some(action) = action

@@ -11,6 +11,8 @@ mod access;
 mod advice;
 mod catalog_stream;
 mod ceiling;
+#[cfg(target_os = "linux")]
+mod close_watch;
 mod closed;
 mod closing;
 mod code;

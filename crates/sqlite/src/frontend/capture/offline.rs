@@ -27,6 +27,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+/// A running capture writes commits to the mirror's file at its second maintenance after them.
+const MIRROR_LAG: Duration = Duration::from_secs(3);
 const FLUSH_POLL: Duration = Duration::from_millis(20);
 
 /// The mirror of `file`, if that is a captured database.
@@ -157,7 +159,9 @@ pub fn differing_pages(file: &Path, options: Options) -> Result<Vec<u32>> {
         }
         Ok(difference)
     })?;
-    let may_be_unlogged = difference.is_only_in_wal || !context.handling().is_followed();
+    let modified = file.metadata().and_then(|file| file.modified());
+    let is_just_checkpointed = modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < MIRROR_LAG));
+    let may_be_unlogged = difference.is_only_in_wal || is_just_checkpointed || !context.handling().is_followed();
     if !difference.pages.is_empty() && may_be_unlogged && context.is_running() {
         return Err(context.error(Code::Busy, "is being written; try again when it has been idle for two seconds"));
     }

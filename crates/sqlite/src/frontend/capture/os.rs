@@ -156,7 +156,7 @@ pub(super) fn file_clock() -> Duration {
     Duration::new(now.tv_sec.max(0) as u64, now.tv_nsec as u32)
 }
 
-/// Waits for files to be written, copied, renamed or deleted.
+/// Waits for files to be written, renamed or deleted.
 pub(super) struct Watch {
     events: Option<File>,
     /// The longest wait.
@@ -200,7 +200,7 @@ fn subscribe(paths: &[PathBuf]) -> Option<File> {
     let events = (descriptor >= 0).then(|| unsafe { File::from_raw_fd(descriptor) })?;
     for path in paths {
         let path = std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).ok()?;
-        let mask = libc::IN_MODIFY | libc::IN_ATTRIB | libc::IN_MOVE_SELF | libc::IN_CLOSE_NOWRITE;
+        let mask = libc::IN_MODIFY | libc::IN_ATTRIB | libc::IN_MOVE_SELF;
         // SAFETY: the path is terminated and outlives the call.
         if unsafe { libc::inotify_add_watch(descriptor, path.as_ptr(), mask) } == -1 {
             return None;

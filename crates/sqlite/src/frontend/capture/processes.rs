@@ -95,3 +95,16 @@ pub(super) fn open_databases(processes: &[u32]) -> BTreeSet<PathBuf> {
     let processes = if processes.is_empty() { others() } else { processes.to_vec() };
     processes.into_iter().flat_map(descriptors).filter(Descriptor::is_database).map(|open| open.path).collect()
 }
+
+/// The visible processes that hold a POSIX lock on each of these inodes. Source: `proc_locks(5)`.
+pub(super) fn lock_holders<const N: usize>(inodes: [u64; N]) -> [BTreeSet<u32>; N] {
+    let list = fs::read_to_string("/proc/locks").unwrap_or_default();
+    inodes.map(|inode| {
+        let suffix = format!(":{inode}");
+        let holder = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
+            [_, "POSIX", _, _, pid, file, ..] if file.ends_with(&suffix) => pid.parse().ok(),
+            _ => None,
+        };
+        list.lines().filter_map(holder).collect()
+    })
+}

@@ -65,7 +65,7 @@ pub(super) struct Source {
     shm_lock: LockFile,
     /// Neither of the two holds its lock, because a connection lasts.
     has_yielded: AtomicBool,
-    open_since: Mutex<Option<Instant>>,
+    connections: Mutex<yielding::Connections>,
     /// The database file was written without a checkpoint, so the `-wal` no longer belongs to it.
     pub is_overwritten: AtomicBool,
     /// The database was renamed, and opened under its new name while commits were still in the `-wal` of the old one.
@@ -187,7 +187,7 @@ impl Source {
             database_lock,
             shm_lock,
             has_yielded: false.into(),
-            open_since: Mutex::default(),
+            connections: Mutex::default(),
             is_overwritten: false.into(),
             has_split: false.into(),
             had_unlocked_writer: false.into(),

@@ -1,6 +1,6 @@
 //! Follows the `-wal` after a comparison, and gathers the evidence that nothing else has changed.
 
-use super::closing::{Continuity, Position};
+use super::closing::{Continuity, Position, Writes};
 use super::evidence::{Evidence, Unpublished};
 use super::frames::{Span, has_commits};
 use super::image::{Basis, Image};
@@ -50,8 +50,8 @@ pub(super) struct Yield {
 }
 
 impl Yield {
-    pub fn new(counter: WriteCounter, position: Position) -> Self {
-        Self { counter, continuity: Some(Continuity::at(position)), is_drained: false }
+    pub fn new(counter: WriteCounter, writes: Writes, position: Position) -> Self {
+        Self { counter, continuity: Some(Continuity::at(writes, position)), is_drained: false }
     }
 
     pub fn has_gap(&self) -> bool {

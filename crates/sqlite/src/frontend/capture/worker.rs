@@ -38,6 +38,8 @@ const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's checkpoints, so n
     holds responses. The likely cause is a program that writes into the file, or a disk fault. Stop the application and \
     start capture again. Behind a gate, that restores the stream's database and sets the file aside, unless --adopt is \
     given. Without one, it replicates the file if its structure is intact";
+const WAL_DELETED: &str = ", as a driver without POSIX locks does without --leave-alone. A program also loses those \
+    locks by copying its own open database file";
 
 /// The result of a job that succeeded.
 enum Done {
@@ -364,7 +366,7 @@ impl Worker {
             drop(mirror.checkpoint());
         }
         let had_commits = std::mem::replace(&mut self.maintained_lsn, progress.last_lsn) < progress.last_lsn;
-        if let Some(source) = self.source.clone()
+        if let Some(source) = &self.source
             && self.context.root().is_some()
         {
             let is_open = source.has_connections()?;
@@ -373,10 +375,10 @@ impl Worker {
             if is_unchanged {
                 source.was_open.store(is_open, Ordering::SeqCst);
             }
-            if self.context.handling() == Handling::Switched && source.is_checkpoint_due()? {
-                self.checkpoint_switched(&source)?;
+            if self.context.handling() == Handling::Switched {
+                source.checkpoint_passively(|| lock(&self.shared.queue).evidence() == Evidence::Explained)?;
             }
-            self.update_locks(&source)?;
+            self.update_locks(source)?;
         }
         match &self.source {
             Some(source) if had_commits => self.monitor.check_wal_size(&self.context, source),
@@ -439,7 +441,7 @@ impl Worker {
             "is no longer captured, because {} was deleted or replaced{}. The next start restores the stream's \
              database if necessary; with --adopt, the new file replaces that database",
             path.display(),
-            if is_wal { ", as a driver without POSIX locks does without --leave-alone" } else { "" }
+            if is_wal { WAL_DELETED } else { "" }
         );
         Err(self.context.error(Code::FileReplaced, text))
     }

@@ -7,15 +7,16 @@ pub(super) use unsupported::WriteCounter;
 
 #[cfg(target_os = "linux")]
 mod linux {
+    use crate::frontend::capture::close_watch::CloseWatch;
     use crate::frontend::capture::closing::{FileEvent, Writes};
+    use crate::frontend::capture::source::Source;
     use crate::sys::guard::lock;
     use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
     use rustix::io::Errno;
     use std::collections::BTreeMap;
     use std::mem::MaybeUninit;
     use std::os::fd::OwnedFd;
-    use std::path::Path;
-    use std::sync::{LazyLock, Mutex};
+    use std::sync::{Arc, LazyLock, Mutex};
 
     /// A program that ends closes them all at once, and each of them then needs its threads.
     const DATABASES_MAX: usize = 64;
@@ -31,6 +32,8 @@ mod linux {
     pub(in crate::frontend::capture) struct WriteCounter {
         events: &'static OwnedFd,
         watches: Watches,
+        /// A yield needs both, for the same time.
+        _closes: CloseWatch,
     }
 
     impl WriteCounter {
@@ -39,7 +42,9 @@ mod linux {
         }
 
         /// `None` if the files cannot be watched.
-        pub fn start(database: &Path, shm: &Path) -> Option<Self> {
+        pub fn start(source: &Arc<Source>) -> Option<Self> {
+            let [database, _, shm] = &source.paths;
+            let closes = CloseWatch::start(source)?;
             let events = EVENTS.as_ref()?;
             let mut counts = lock(&COUNTS);
             // A second name of a file would share its watch, and end it for both.
@@ -50,7 +55,7 @@ mod linux {
                 return None;
             };
             counts.insert([database, shm], Writes::default());
-            Some(Self { events, watches: [database, shm] })
+            Some(Self { events, watches: [database, shm], _closes: closes })
         }
 
         /// It has every write whose call has returned.
@@ -111,7 +116,8 @@ mod linux {
 #[cfg(not(target_os = "linux"))]
 mod unsupported {
     use crate::frontend::capture::closing::Writes;
-    use std::path::Path;
+    use crate::frontend::capture::source::Source;
+    use std::sync::Arc;
 
     /// Without one, capture keeps its locks.
     pub(in crate::frontend::capture) enum WriteCounter {}
@@ -121,7 +127,7 @@ mod unsupported {
             false
         }
 
-        pub fn start(_database: &Path, _shm: &Path) -> Option<Self> {
+        pub fn start(_source: &Arc<Source>) -> Option<Self> {
             None
         }
 

@@ -192,7 +192,12 @@ impl State {
 fn yielded() -> State {
     let position = Position { is_marked: true, ..Position::default() };
     let shms = [Shm { position, ..Shm::default() }, Shm::default()];
-    State { shms, connection: Some((0, 0)), continuity: Some(Continuity::at(position)), ..State::default() }
+    State {
+        shms,
+        connection: Some((0, 0)),
+        continuity: Some(Continuity::at(Writes::default(), position)),
+        ..State::default()
+    }
 }
 
 fn explore(hidden: Option<Fact>) -> BTreeSet<End> {

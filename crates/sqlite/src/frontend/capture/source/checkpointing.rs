@@ -37,6 +37,9 @@ impl Source {
 
     /// Waits for no lock. `is_own_file` must rule out that the file was overwritten, which a checkpoint would hide.
     pub fn checkpoint_passively(&self, is_own_file: impl FnOnce() -> bool) -> io::Result<()> {
+        if !self.is_checkpoint_due()? {
+            return Ok(());
+        }
         // Dropping it unlocks. Neither lock blocks a transaction.
         let shm = LockFile::open(&self.paths[2])?;
         let is_locked = shm.try_lock(Access::Exclusive, CHECKPOINT)? && shm.try_lock(Access::Exclusive, reader(0))?;

@@ -5,6 +5,7 @@ use crate::formats::wal_format::{Chain, committed};
 use crate::frontend::capture::closing::Remains;
 use crate::frontend::capture::index::{MARK, MARK_WORD};
 use crate::frontend::capture::os::Access;
+use crate::frontend::capture::processes;
 use crate::sys::guard::lock;
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -21,13 +22,58 @@ pub(in crate::frontend::capture) enum Relock {
     Closed,
 }
 
+/// What is known of the application's connections.
+#[derive(Default)]
+pub(super) struct Connections {
+    /// Since when every sample has found one.
+    open_since: Option<Instant>,
+    /// Capture keeps its locks until they are all gone.
+    is_declined: bool,
+    /// One may have lost its lock, so capture has the database's even if it has yielded.
+    is_shielded: bool,
+}
+
 impl Source {
-    /// For how long every call has found a connection. `None` if this one finds none.
+    /// For how long every call has found a connection. `None` if there is none to yield to.
     pub fn sample_connections(&self) -> io::Result<Option<Duration>> {
         let is_open = self.has_connections()? && self.is_attached()?;
-        let mut since = lock(&self.open_since);
-        *since = is_open.then(|| since.unwrap_or_else(Instant::now));
-        Ok(since.map(|since| since.elapsed()))
+        let mut known = lock(&self.connections);
+        known.open_since = is_open.then(|| known.open_since.unwrap_or_else(Instant::now));
+        known.is_declined &= is_open;
+        Ok(known.open_since.filter(|_| !known.is_declined).map(|since| since.elapsed()))
+    }
+
+    pub fn decline_to_yield(&self) {
+        lock(&self.connections).is_declined = true;
+    }
+
+    /// Whether each process that uses the wal-index is known to have its lock on the database.
+    pub fn are_connections_locked(&self) -> bool {
+        let check = || {
+            let [database, _, shm] = processes::lock_holders(self.identities.map(|file| file.inode));
+            !shm.is_empty() && shm.is_subset(&database)
+        };
+        // The list can change while it is read.
+        check() || check()
+    }
+
+    /// A process loses its lock when it closes any descriptor of the database, as after a copy. Without capture's lock,
+    /// another process's close would then delete the `-wal` under it.
+    #[cfg(target_os = "linux")]
+    pub fn shield(&self, was_only_read: bool) -> io::Result<()> {
+        let mut known = lock(&self.connections);
+        if (was_only_read || !self.has_connections()?) && self.is_attached()? {
+            known.is_shielded = self.database_lock.try_lock(Access::Shared, SHARED)?;
+        }
+        Ok(())
+    }
+
+    pub fn is_shielded(&self) -> bool {
+        lock(&self.connections).is_shielded
+    }
+
+    pub fn forget_shield(&self) {
+        lock(&self.connections).is_shielded = false;
     }
 
     pub fn has_yielded(&self) -> bool {
@@ -42,7 +88,8 @@ impl Source {
     pub fn yield_locks(&self) -> io::Result<()> {
         self.has_yielded.store(true, SeqCst);
         self.shm_lock.lock(Access::Unlocked, ATTACHED)?;
-        self.database_lock.lock(Access::Unlocked, SHARED)
+        let known = lock(&self.connections);
+        if known.is_shielded { Ok(()) } else { self.database_lock.lock(Access::Unlocked, SHARED) }
     }
 
     /// Takes both locks or neither. Capture writes none of the files without them.
@@ -74,12 +121,6 @@ impl Source {
         }
         let is_attached = self.shm_lock.try_lock(Access::Shared, ATTACHED)?;
         Ok(if is_attached { Relock::Locked } else { Relock::Busy })
-    }
-
-    /// Whether a connection has lost its lock on the database, as all of a process's do when it closes any descriptor of
-    /// that file. Only capture's lock then keeps another process from deleting the `-wal` under it.
-    pub fn is_unguarded(&self) -> io::Result<bool> {
-        Ok(self.has_yielded() && !self.has_connections()? && self.is_attached()?)
     }
 
     /// Whether the application's last close has deleted the `-wal` or the `-shm`. `false` if in doubt.

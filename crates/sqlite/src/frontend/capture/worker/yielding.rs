@@ -18,6 +18,7 @@ use crate::frontend::capture::watching::{self, Watched};
 use crate::frontend::capture::write_counter::WriteCounter;
 use crate::sys::guard::lock;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -38,47 +39,61 @@ pub(super) struct Released {
 }
 
 impl Worker {
+    fn has_lasting_connection(&self, source: &Source) -> bool {
+        source.sample_connections().is_ok_and(|lasted| lasted >= Some(self.lasting_min))
+    }
+
     fn may_yield(&self, source: &Source) -> bool {
-        // A file that the command line names cannot be replaced anyway.
+        // A file that the command line names cannot be replaced anyway. The program of a switched one expects a
+        // rollback journal, and so need not keep the lock that guards a `-wal`.
         self.context.root().is_some()
+            && self.context.handling() == Handling::Followed
             && !source.had_unlocked_writer.load(Ordering::SeqCst)
-            && source.sample_connections().is_ok_and(|lasted| lasted >= Some(self.lasting_min))
+            && self.has_lasting_connection(source)
             && WriteCounter::is_available()
     }
 
     /// Whether maintenance would drop or retake the locks. No event shows that a connection has opened, or was killed.
     pub fn has_outdated_locks(&self) -> bool {
         match &self.source {
-            Some(source) if source.has_yielded() => matches!(source.sample_connections(), Ok(None)),
+            Some(source) if source.has_yielded() => source.is_shielded() || !self.has_lasting_connection(source),
             Some(source) => self.may_yield(source),
             None => false,
         }
     }
 
-    pub(super) fn update_locks(&mut self, source: &Source) -> io::Result<()> {
-        let is_outdated = self.has_outdated_locks();
-        match (is_outdated, source.has_yielded()) {
-            (false, _) => Ok(()),
-            (true, true) => self.end_yield(source).map(drop),
-            (true, false) => self.begin_yield(source),
+    pub(super) fn update_locks(&self, source: &Arc<Source>) -> io::Result<()> {
+        // Without a tail, nothing stands in for the locks.
+        let is_following = lock(&self.shared.queue).machine.is_following();
+        if source.has_yielded() && (!is_following || self.has_outdated_locks()) {
+            self.end_yield(source)?;
         }
+        if is_following && !source.has_yielded() && self.may_yield(source) { self.begin_yield(source) } else { Ok(()) }
     }
 
-    fn begin_yield(&mut self, source: &Source) -> io::Result<()> {
-        let mut queue = lock(&self.shared.queue);
-        let counter = WriteCounter::start(&source.paths[0], &source.paths[2]);
-        let Some((counter, watched)) = counter.zip(Watched::open(&self.context, source.identities[0]).ok()) else {
-            // Watches or descriptors have run out.
-            self.lasting_min = self.lasting_min.saturating_mul(2);
+    fn begin_yield(&self, source: &Arc<Source>) -> io::Result<()> {
+        // The release needs it, and the name may hold another file by then.
+        if let Ok(watched) = Watched::open(&self.context, source.identities[0])
+            && !source.has_left()
+        {
+            self.shared.watched.get_or_init(|| watched);
+        }
+        source.forget_shield();
+        // The watch comes first, so that no lock is lost unseen after the check.
+        let counter = WriteCounter::start(source);
+        let Some(counter) = counter.filter(|_| self.shared.watched.get().is_some() && source.are_connections_locked())
+        else {
+            source.decline_to_yield();
             return Ok(());
         };
+        let mut queue = lock(&self.shared.queue);
+        let writes = counter.read();
         source.mark_index()?;
         let position = source.index()?.position();
         // It queues the frames up to that position, and shows that the paths above led to the source's files.
         let is_ready = queue.evidence() == Evidence::Explained && position.is_marked;
         let Some(tail) = queue.tail.as_mut().filter(|_| is_ready) else { return Ok(()) };
-        self.shared.watched.get_or_init(|| watched);
-        tail.yielded = Some(Yield::new(counter, position));
+        tail.yielded = Some(Yield::new(counter, writes, position));
         source.yield_locks()
     }
 
@@ -100,17 +115,6 @@ impl Worker {
             tail.yielded = None;
         }
         Ok(true)
-    }
-
-    /// It needs the locks, because a last close would checkpoint beside it.
-    pub(super) fn checkpoint_switched(&self, source: &Source) -> io::Result<()> {
-        // A close under the locks keeps its `-wal`, so the slow sync precedes them.
-        source.wal.sync_data()?;
-        let is_locked = self.end_yield(source)?;
-        if !is_locked {
-            return Ok(());
-        }
-        source.checkpoint_passively(|| lock(&self.shared.queue).evidence() == Evidence::Explained)
     }
 
     /// Precedes a comparison, so every queued frame is logged.

@@ -207,9 +207,11 @@ impl Source {
     }
 
     pub fn stamp(&self) -> io::Result<Stamp> {
+        // First, because a copy between the two reads must not look like a write that has kept the header.
+        let modified_ns = self.database.modified_ns()?;
         let mut header = [0; 100];
         self.database.read_at(&mut header, 0)?;
-        Ok(Stamp { header, modified_ns: self.database.modified_ns()? })
+        Ok(Stamp { header, modified_ns })
     }
 
     /// The position of the frame after `cursor`, or of the first one after a reset, if one was written there.

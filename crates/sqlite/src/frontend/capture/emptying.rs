@@ -3,6 +3,7 @@
 
 use super::image::Image;
 use super::lock_thread;
+use super::processes;
 use super::queue::Shared;
 use super::source::Source;
 use crate::sys::guard::lock;
@@ -20,7 +21,8 @@ pub(super) fn is_due(source: &Source) -> io::Result<bool> {
     let index = source.index()?;
     let frames = if index.is_built { u64::from(index.frames().saturating_sub(index.backfilled)) } else { u64::MAX };
     let bytes = frames.saturating_mul(source.page_size.into()).min(source.wal.length()?);
-    Ok(bytes <= BYTES_MAX && source.may_delete_wal()?)
+    // A process that has read its own files, as for an archive, has lost its locks and still uses the `-wal`.
+    Ok(bytes <= BYTES_MAX && source.may_delete_wal()? && !processes::is_open(&source.paths[1]))
 }
 
 /// The worker calls this during maintenance, so no frame is being logged.

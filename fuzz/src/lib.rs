@@ -296,6 +296,7 @@ pub fn sqlite_wal(data: &[u8]) {
         Some(disk.files())
     };
     assert_eq!(apply(), apply());
+    assert!(highwater_sqlite::journal_format::free_leaves(data, 1 << 16).iter().all(|leaf| *leaf <= 1 << 16));
 }
 
 /// The root, a snapshot object, the names of objects, and the URL of a database in a bucket.

@@ -5,7 +5,6 @@ use crate::error::{Error, Result};
 use crate::machine::{Decision, Input, Machine, Origin, Output};
 use crate::tree::Tree;
 use crate::tree::files::Files;
-use highwater_sqlite::capture::Sidecar;
 use std::path::Path;
 
 /// Runs the captures and the program.
@@ -15,7 +14,6 @@ pub(crate) trait Host {
     /// Captures a database that the program has created. It waits for no request. `None` if the file is gone, or
     /// may be a member that has just moved.
     fn start(&mut self, file: &Path) -> Result<Option<Self::Handle>>;
-    fn note(&mut self, member: &Self::Handle, sidecar: Sidecar);
     fn wake(&mut self, member: &Self::Handle) -> Result<()>;
     /// Returns whether the stream has all its commits, and it now sleeps.
     fn try_sleep(&mut self, member: &Self::Handle) -> bool;
@@ -95,12 +93,6 @@ impl<F: Files, H: Host> Driver<F, H> {
                 Some(Input::Examined(purpose, changes))
             }
             (Output::Wake(member), _) => host.wake(&member.handle).map(|()| None)?,
-            (Output::Note(file, sidecar), _) => {
-                if let Some(member) = machine.members().get(&file) {
-                    host.note(&member.handle, sidecar);
-                }
-                None
-            }
             (Output::RemoveIfDeleted(member), Some(tree)) => {
                 let is_removed = host.remove_if_deleted(&member.handle)?;
                 // Another file may have its name, and no further event would show that.

@@ -9,7 +9,6 @@
 use crate::config::DATABASES_MAX;
 use crate::error::Error;
 use highwater_base::planted::{Bug, active};
-use highwater_sqlite::capture::Sidecar;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -47,8 +46,6 @@ pub(crate) struct Changes {
     pub touched: BTreeSet<PathBuf>,
     /// The databases that are not members.
     pub created: BTreeSet<PathBuf>,
-    /// The files beside which SQLite has worked.
-    pub sidecars: BTreeSet<(PathBuf, Sidecar)>,
     /// A member may be gone.
     pub has_removal: bool,
 }
@@ -112,8 +109,6 @@ pub(crate) enum Output<H> {
     RemoveIfDeleted(Member<H>),
     /// Results in `Joined` or `Vanished`.
     Start(PathBuf),
-    /// Tells the member with this file, if there is one, how it is used.
-    Note(PathBuf, Sidecar),
     /// Results in `Settled`.
     Settle(Purpose),
     /// Results in `Slept` if it is watched, and the stream has all its commits.
@@ -276,12 +271,11 @@ impl<H: Clone> Machine<H> {
         }
         // No event shows the close of a database that was deleted while it was open.
         let may_have_closed = !self.stopped.is_empty() || matches!(purpose, Purpose::Retry { .. } | Purpose::Close);
-        // Before the starts, because a removal moves the `-wal` of a renamed database into its file.
+        // Before the starts, because a capture folder may have moved with its database.
         if changes.has_removal || may_have_closed || !changes.created.is_empty() {
             outputs.extend(self.awake().cloned().map(Output::RemoveIfDeleted));
         }
         outputs.extend(changes.created.into_iter().map(Output::Start));
-        outputs.extend(changes.sidecars.into_iter().map(|(file, sidecar)| Output::Note(file, sidecar)));
         outputs.push(Output::Settle(purpose));
         outputs
     }

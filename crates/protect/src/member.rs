@@ -11,7 +11,7 @@ use crate::tree::classify::{has_stream, is_database};
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Capture, Event, FileGuard, Options, Setup, Sidecar, key_flag, quoted};
+use highwater_sqlite::capture::{Capture, Event, FileGuard, Options, Setup, key_flag, quoted};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -236,10 +236,6 @@ impl Host for Launcher {
         log!("capturing {} to {}", file.display(), database.name.url);
         self.registry.databases.locked().push(database.clone());
         Ok(Some(database))
-    }
-
-    fn note(&mut self, database: &Arc<Database>, sidecar: Sidecar) {
-        database.capture.note(sidecar);
     }
 
     fn wake(&mut self, database: &Arc<Database>) -> Result<()> {

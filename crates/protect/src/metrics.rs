@@ -133,6 +133,11 @@ impl Summary {
             ("idle_databases", "Those that sleep until one of their files changes", self.asleep as f64),
             ("pending_commits", "Captured commits that the stream lacks", self.pending_commits as f64),
             ("oldest_pending_seconds", "The age of the oldest of them", self.oldest_pending_s),
+            (
+                "full_comparisons_total",
+                "Reads of a whole database, because no log named its changes",
+                highwater_sqlite::capture::full_comparisons() as f64,
+            ),
             ("files", "Other paths that are stored, with --files", self.files as f64),
             ("pending_files", "Paths whose latest contents are not", self.pending_files as f64),
             ("gate_held", "Responses that the gate holds now", count(&waits.running)),

@@ -36,7 +36,7 @@ impl Privacy {
         Self { before, original }
     }
 
-    /// Makes a plain copy equal to a file that capture has only watched. The copy is whole without that.
+    /// Gives a plain copy the journal mode of the captured file. The copy is whole without that.
     pub fn keep_journal_mode(&self, file: &Path) {
         if let Err(error) = self.original.restore_journal_mode(file) {
             eprintln!("highwater: warning: {} is in WAL mode, whatever its original had: {error}", file.display());

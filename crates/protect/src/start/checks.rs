@@ -63,7 +63,6 @@ pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<C
         checked.directory = Some(Directory { root: tree.root.clone(), excluded: excluded.clone(), ownership, is_new });
         checked.tree = Some(tree);
     }
-    // The mistake would switch the file to WAL mode.
     if excluded.is_none()
         && !config.left_alone.is_empty()
         && !checked.named.iter().any(|it| it.matches(&config.left_alone))

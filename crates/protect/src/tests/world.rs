@@ -68,8 +68,6 @@ impl Host for SimulatedHost {
         Ok(Some(Rc::new(RefCell::new(Capture::new(&self.store, &disk, file, self.program.random.next_u64())))))
     }
 
-    fn note(&mut self, _: &Handle, _: highwater_sqlite::capture::Sidecar) {}
-
     fn wake(&mut self, capture: &Handle) -> Result<()> {
         self.trace.push("wake");
         capture.borrow_mut().is_asleep = false;

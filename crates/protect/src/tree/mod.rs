@@ -14,7 +14,6 @@ use crate::platform::Watch;
 use classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES, WAL_SUFFIXES, with_suffix, without_suffix};
 use files::{Files, Kind};
 use highwater_base::planted::{Bug, active};
-use highwater_sqlite::capture::Sidecar;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -24,9 +23,6 @@ use walk::{Found, Walk};
 const NAMES_MAX: usize = 8;
 /// Paths that one call of [`Tree::recheck`] examines.
 const RECHECKS_MAX: usize = 8;
-
-const SIDECARS: [(&str, Sidecar); 3] =
-    [("-journal", Sidecar::Journal), ("-shm", Sidecar::WalIndex), (".lock", Sidecar::DotLock)];
 
 pub(crate) struct Tree<F> {
     files: F,
@@ -139,8 +135,7 @@ impl<F: Files> Tree<F> {
         let journaled = BTreeSet::from_iter(journaled.flatten().filter(is_file));
         changed.extend(journaled.iter().cloned());
 
-        let sidecars = changed.iter().flat_map(|path| self.sidecar_at(path));
-        let mut changes = Changes { sidecars: sidecars.collect(), ..Changes::default() };
+        let mut changes = Changes::default();
         for path in &changed {
             let held = Vec::from_iter(at_or_below(members, path).cloned());
             changes.has_removal |= !held.is_empty() && !self.files.kind(path).is_ok_and(|kind| kind == Kind::File);
@@ -179,14 +174,6 @@ impl<F: Files> Tree<F> {
             let is_stored = !self.is_foreign(&file) && self.stored.admit(&self.files, &file, may_be_upload(&file));
             found.databases.extend((!is_stored).then_some(file));
         }
-    }
-
-    /// The database beside which SQLite would create this path. Many programs have a `.lock` file of their own.
-    fn sidecar_at(&self, path: &Path) -> Option<(PathBuf, Sidecar)> {
-        let found = SIDECARS.iter().find_map(|(suffix, sidecar)| Some((without_suffix(path, suffix)?, *sidecar)));
-        found.filter(|(_, sidecar)| {
-            *sidecar != Sidecar::DotLock || !self.files.kind(path).is_ok_and(|it| it == Kind::File)
-        })
     }
 
     /// A database that cannot be captured is harmless while it is only stored. The gate must confirm no commit to it.

@@ -1,7 +1,6 @@
 //! Runs the deterministic simulator: saved seeds (the corpus), each scenario's ordinary seeds, the same seed in
 //! two processes, and deliberately planted bugs that it must find.
 
-mod capture_closing;
 mod cluster;
 mod crash_points;
 mod databases;

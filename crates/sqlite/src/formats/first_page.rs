@@ -1,17 +1,37 @@
-//! What page 1 shows of a database that has taken another's place in a stream.
+//! What page 1 shows of a database, and whether that has taken another's place in a stream.
 //!
 //! Source: SQLite, "Database File Format", section 1.3.
 
+use super::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
 use super::record::{header_page_size, is_page_size};
 use highwater_disk::File;
 use std::io;
 use std::ops::Range;
 
 const MAGIC: &[u8] = b"SQLite format 3\0";
-const HEADER_BYTES: usize = 100;
+pub(crate) const HEADER_BYTES: usize = 100;
 const RESERVED_BYTES: usize = 20;
 const CHANGE_COUNTER: Range<usize> = 24..28;
+const FIRST_TRUNK: Range<usize> = 32..36;
 const SCHEMA_COOKIE: Range<usize> = 40..44;
+
+fn field(page: &[u8], bytes: Range<usize>) -> u32 {
+    u32::from_be_bytes(page[bytes].as_chunks().0[0])
+}
+
+/// Each commit in rollback mode adds one, unless its connection has kept the exclusive lock since its last commit.
+pub(crate) fn change_counter(page: &[u8]) -> u32 {
+    field(page, CHANGE_COUNTER)
+}
+
+/// The first page of the free list, or 0.
+pub(crate) fn first_trunk(page: &[u8]) -> u32 {
+    field(page, FIRST_TRUNK)
+}
+
+pub(crate) fn is_in_wal_mode(page: &[u8]) -> bool {
+    page[JOURNAL_MODE as usize..].starts_with(&WRITE_AHEAD_LOG)
+}
 
 /// The size of SQLite's pages, if that is not `stream_page_size`.
 pub(crate) fn other_page_size(page: &[u8], stream_page_size: u32) -> Option<u32> {
@@ -39,8 +59,12 @@ pub(crate) fn hides_new_schema(before: &[u8], after: &[u8]) -> bool {
     is_plain(before) && has_schema && has_same_cookie && before[table.clone()] != after[table]
 }
 
-/// Whether no commits of SQLite lead from one page to the other. It only raises its big-endian counters.
+/// SQLite only raises these big-endian counters.
+pub(crate) fn has_gone_back(before: &[u8], after: &[u8]) -> bool {
+    is_plain(before) && (after[CHANGE_COUNTER] < before[CHANGE_COUNTER] || after[SCHEMA_COOKIE] < before[SCHEMA_COOKIE])
+}
+
+/// Whether no commits of SQLite lead from one page to the other.
 pub(crate) fn is_other_database(before: &[u8], after: &[u8]) -> bool {
-    let has_gone_back = after[CHANGE_COUNTER] < before[CHANGE_COUNTER] || after[SCHEMA_COOKIE] < before[SCHEMA_COOKIE];
-    (is_plain(before) && has_gone_back) || hides_new_schema(before, after)
+    has_gone_back(before, after) || hides_new_schema(before, after)
 }

@@ -105,6 +105,33 @@ impl Undo {
     }
 }
 
+/// The random number of the transaction that has begun to write the journal. Unlike the header's magic number, it is
+/// there before the first sync.
+pub(crate) fn transaction_nonce(journal: &dyn File) -> io::Result<Option<u32>> {
+    let mut bytes = [0; HEADER_BYTES];
+    journal.read_at(&mut bytes, 0)?;
+    Ok(is_page_size(number(&bytes[24..])).then(|| number(&bytes[12..])))
+}
+
+/// SQLite writes the database file only under a journal with a valid header.
+pub(crate) fn has_header(journal: &dyn File) -> io::Result<bool> {
+    Ok(Header::read(journal, 0)?.is_some())
+}
+
+/// The free pages that `page` lists, if it can be a trunk of the free list in a database of `pages` pages.
+///
+/// Source: SQLite, "Database File Format", section 1.5. Public for its fuzz target.
+#[must_use]
+pub fn free_leaves(page: &[u8], pages: u32) -> Vec<u32> {
+    let mut words = page.as_chunks().0.iter().copied().map(u32::from_be_bytes);
+    match (words.next(), words.next()) {
+        (Some(next_trunk), Some(count)) if next_trunk <= pages && count as usize <= words.len() => {
+            words.take(count as usize).filter(|leaf| (2..=pages).contains(leaf)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
 fn has_super_journal(journal: &dyn File) -> io::Result<bool> {
     let mut trailer = [0; MAGIC.len()];
     journal.read_at(&mut trailer, journal.length()?.saturating_sub(MAGIC.len() as u64))?;

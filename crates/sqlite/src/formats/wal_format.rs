@@ -166,12 +166,13 @@ impl Chain {
     }
 }
 
-type Accept = fn(&mut Chain, &[u8; FRAME_HEADER_BYTES], &[u8]) -> bool;
+pub(crate) type Accept = fn(&mut Chain, &[u8; FRAME_HEADER_BYTES], &[u8]) -> bool;
 
 /// Reads from a `-wal`, or from a copy of some of its frames.
-type ReadAt<'a> = &'a dyn Fn(&mut [u8], u64) -> io::Result<usize>;
+pub(crate) type ReadAt<'a> = &'a dyn Fn(&mut [u8], u64) -> io::Result<usize>;
 
 /// Valid frames that end with a commit.
+#[derive(Clone)]
 pub(crate) struct Transaction {
     /// The last frame of each page. A page beyond `pages_after` is not part of the database.
     pub frames: BTreeMap<u32, u32>,

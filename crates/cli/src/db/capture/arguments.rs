@@ -52,7 +52,7 @@ pub struct Arguments {
     /// Bytes of unsent commits at which capture pauses; what the program commits meanwhile becomes one commit
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = clap::value_parser!(u64).range(1..))]
     pub max_pending_bytes: u64,
-    /// Only read the databases that match, by name or path, and compare them after each change. Their journal mode and locking stay the program's; can be repeated
+    /// Let the program overwrite the databases that match, by name or path, at any time, and do not checkpoint them after it ends; can be repeated
     #[arg(long, value_name = "GLOB")]
     leave_alone: Vec<String>,
     /// How far back every database can be restored, such as 30d or "forever" [default: its stream's window, or 1d for a new one]

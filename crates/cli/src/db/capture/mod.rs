@@ -18,12 +18,6 @@ use std::path::Path;
 
 /// The exit status of `protect` after another machine has taken over. Few programs use it for a crash.
 const FENCED: i32 = 100;
-/// Statuses from here on say that the command could not be run, or was killed.
-const CANNOT_EXECUTE: i32 = 126;
-
-/// SQLite leaves no trace of a lock that it failed to take, so capture cannot detect this itself.
-const LOCKED_HINT: &str = "the command failed before its first commit. If it reports \"database is locked\", check that it \
-    sets neither PRAGMA locking_mode=EXCLUSIVE nor a journal_mode other than WAL, which need --leave-alone";
 
 /// Exits with the command's status, unless capture fails or commits stay unsent.
 pub fn run(
@@ -75,7 +69,6 @@ fn end(ending: Ending, is_protect: bool) -> Result<()> {
     match first {
         first if status == 0 => return first.map_or(Ok(()), Err),
         Some(error) => eprintln!("highwater: {error:#}"),
-        None if ending.is_unwritten && status < CANNOT_EXECUTE => eprintln!("highwater: {LOCKED_HINT}"),
         None => {}
     }
     if is_fenced && is_protect {

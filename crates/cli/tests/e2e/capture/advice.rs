@@ -142,14 +142,3 @@ fn restored_server() {
     fs::rename(site.private(""), site.path("moved.db-capture")).unwrap();
     assert_rows(&site, "4");
 }
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn switch_to_wal_mode_is_announced_and_can_be_undone() {
-    let site = Site::empty();
-    stock_write(&site.file, CREATE);
-    let message = site.sql(&site.file, &[], ROWS).fails(0, &["switched to WAL mode", "next start"]).to_owned();
-    assert_eq!(follow(&message, "journal_mode").ok(), "delete\n");
-    stock_write(&site.file, &insert(2));
-    assert_rows(&site, "1,2");
-}

@@ -16,6 +16,9 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// What stays of a deleted database in rollback mode.
+const ROOTS: [&str; 3] = ["a b+é/app/.protect/writer/root", "a b+é/app/file-access/root", "a b+é/app/root"];
+
 /// A machine's directory, and the settings of its commands.
 struct Machine {
     folder: tempfile::TempDir,
@@ -86,7 +89,7 @@ impl Machine {
     fn objects(&self, kind: &str) -> Vec<PathBuf> {
         let mut files = files_below(&self.path("replica"));
         files.retain(|file| file.parent().is_some_and(|folder| folder.ends_with(kind)));
-        files.retain(|file| !text(file).contains(".protect/"));
+        files.retain(|file| !text(file).contains(".protect/") && !text(file).contains("/file-access/"));
         files
     }
 }
@@ -130,7 +133,7 @@ fn confirmed_writes_in_s3_survive_faults_an_outage_and_the_loss_of_the_machine()
     let listed = machine.run(&["db", "list", "s3://bucket", "--json"]).json();
     assert!(listed["databases"][0]["snapshot"]["commit"].is_u64() && listed["databases"][1].is_null(), "{listed}");
     machine.run(&["db", "delete", "URL", "--yes"]).ok();
-    assert_eq!(bucket.control(json!({}))["objects"], json!(["a b+é/app/.protect/writer/root", "a b+é/app/root"]));
+    assert_eq!(bucket.control(json!({}))["objects"], json!(ROOTS));
     assert_eq!(bucket.violations(), json!([]));
 }
 

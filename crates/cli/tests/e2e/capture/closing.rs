@@ -1,35 +1,20 @@
 //! The last close of a connection that has lasted, and what a program does right after it.
 
 use super::directories::confirm;
-use super::gate::Gated;
+use super::gate::{Gated, line};
 use super::place::{Kind, Place};
-use super::programs::{await_empty_wal, create};
-use super::site::{ROWS, insert};
+use super::programs::create;
+use super::site::{ROWS, insert, write_unclosed};
 use crate::content::{assert_integrity, stock, stock_write};
-use crate::fixture::{program, signal, text, wait_for};
-use crate::session::Session;
+use crate::fixture::{program, signal, wait_for};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use rustix::process::Signal;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::io::Write as _;
 
 const FILE: &str = "data/a.db";
 const WAL: &str = "data/a.db-wal";
-
-/// Reads the kernel's list, because closing the file would drop this process's own locks.
-fn is_locked_by_capture(capture: u32, file: &Path) -> bool {
-    let inode = format!(":{} ", file.metadata().expect("a file").ino());
-    let descriptors = fs::read_dir(format!("/proc/{capture}/fdinfo")).expect("a process").flatten();
-    let mut infos = descriptors.filter_map(|entry| fs::read_to_string(entry.path()).ok());
-    infos.any(|info| info.lines().any(|line| line.starts_with("lock:") && line.contains(&inode)))
-}
-
-fn await_yield(place: &Place, gated: &Gated) {
-    let holds = |name| is_locked_by_capture(gated.capture.process.id(), &place.path(name));
-    wait_for("capture to yield", || (holds("data/a.db-shm") && !holds(FILE)).then_some(()));
-}
 
 /// A connection whose `-wal` has the confirmed row 2.
 fn lasting(place: &Place) -> (Gated, Connection) {
@@ -39,7 +24,6 @@ fn lasting(place: &Place) -> (Gated, Connection) {
     let open = Connection::open(place.path(FILE)).expect("a database");
     open.execute_batch(&insert(2)).expect("a commit");
     confirm(&gated);
-    await_yield(place, &gated);
     (gated, open)
 }
 
@@ -95,11 +79,9 @@ fn each_commit_around_a_close_stays_a_restore_point() {
         open
     });
     confirm(&gated);
-    await_yield(&place, &gated);
     drop(open);
-    await_empty_wal(&place, FILE);
     confirm(&gated);
-    stock_write(&place.path(FILE), &[7, 8].map(insert).join(";"));
+    write_unclosed(&place.path(FILE), &[7, 8].map(insert).join(";"));
     confirm(&gated);
     for commit in 3..=8 {
         assert_eq!(place.restored(&format!("URL/a.db --commit {commit}")), "1,2,3,4,5,6,7,8"[..2 * commit - 1]);
@@ -226,23 +208,57 @@ fn checkpoint_under_the_exclusive_lock_does_not_pass_for_a_copy() {
     assert_eq!(place.restored("URL/a.db"), "1,2,3");
 }
 
+/// The read drops the program's lock, so SQLite takes the other process's close for the last.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn capture_locks_again_for_a_program_that_has_read_its_own_file() {
+fn commit_to_a_wal_that_sqlite_has_deleted_is_not_confirmed() {
     let place = Place::new(Kind::Folder);
     let (gated, open) = lasting(&place);
-    // Its lock hides the loss of the other, and its close would count as the last.
-    let mut other = Session::python();
-    other.open("main", text(&place.path(FILE))).unwrap();
-    assert_eq!(other.value(ROWS), "1,2");
-    await_yield(&place, &gated);
     fs::read(place.path(FILE)).unwrap();
-    wait_for("the lock", || is_locked_by_capture(gated.capture.process.id(), &place.path(FILE)).then_some(()));
-    // Maintenance must not yield again.
-    std::thread::sleep(std::time::Duration::from_secs(2));
-    other.run(&insert(3)).unwrap();
-    other.close("main");
-    open.execute_batch(&insert(4)).unwrap();
+    stock_write(&place.path(FILE), &insert(3));
+    assert!(!place.path(WAL).exists());
     confirm(&gated);
+    let (client, mut response) = gated.connection();
+    open.execute_batch(&insert(4)).unwrap();
+    drop(response.write_all(b"saved\n"));
+    assert_ne!(line(&client), Ok("saved\n".to_owned()));
+    gated.capture.ends(1, "file_replaced");
+    assert_eq!(place.restored("URL/a.db"), "1,2,3");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn program_that_has_archived_its_folder_keeps_its_wal_when_capture_ends() {
+    let place = Place::new(Kind::Folder);
+    let (gated, open) = lasting(&place);
+    for name in [FILE, WAL, "data/a.db-shm"] {
+        fs::read(place.path(name)).unwrap();
+    }
+    open.execute_batch(&insert(3)).unwrap();
+    gated.capture.stop();
+    open.execute_batch(&insert(4)).unwrap();
+    confirm(&place.gated("URL data/"));
     assert_eq!(place.restored("URL/a.db"), "1,2,3,4");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn closed_database_can_be_renamed_and_opened_at_once() {
+    for names in [&[FILE, "data/b.db"][..], &[FILE, "away.db", FILE]] {
+        let place = Place::new(Kind::Folder);
+        let (gated, open) = lasting(&place);
+        let last = names[names.len() - 1];
+        let open = unseen(&gated, || {
+            drop(open);
+            for pair in names.windows(2) {
+                fs::rename(place.path(pair[0]), place.path(pair[1])).unwrap();
+            }
+            let open = Connection::open(place.path(last)).unwrap();
+            open.execute_batch(&insert(3)).map(|()| open).unwrap()
+        });
+        confirm(&gated);
+        open.execute_batch(&insert(4)).unwrap();
+        gated.capture.stop();
+        assert_eq!(place.restored(&last.replace("data", "URL")), "1,2,3,4");
+    }
 }

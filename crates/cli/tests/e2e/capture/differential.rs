@@ -2,18 +2,19 @@
 
 use super::directories::confirm;
 use super::place::{Kind, Place};
-use crate::fixture::wait_for;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
 use rusqlite::Connection;
 use std::fs;
+use std::io::Write as _;
 use std::path::Path;
 
 const NAMES: [&str; 3] = ["a.db", "b.db", "c.db"];
-const STEPS: u64 = 30;
+const STEPS: u64 = 40;
+const COPY_PAUSE: std::time::Duration = std::time::Duration::from_millis(30);
 const CONTENTS: &str = "SELECT count(*) || ' ' || total(n) || (SELECT * FROM pragma_integrity_check) FROM t";
-/// A followed file refuses the later ones, as the manual says.
-const PRAGMAS: [&str; 6] = [
+const PRAGMAS: [&str; 7] = [
+    "journal_mode = PERSIST",
     "synchronous = OFF",
     "journal_mode = WAL",
     "journal_mode = DELETE",
@@ -29,21 +30,33 @@ enum Step {
     Copy(&'static str),
     Rename(&'static str),
     Delete,
+    /// Copies over the other file itself, with pauses.
+    SlowCopy(&'static str),
+    Swap(&'static str),
+    /// One transaction writes both.
+    Attach(&'static str),
+    /// Reads every file of the folder between the commits of two open connections.
+    Archive(String),
 }
 
-fn choose(random: &mut SplitMix, pragmas: &[&str], n: u64) -> (&'static str, Step) {
+fn choose(random: &mut SplitMix, n: u64) -> (&'static str, Step) {
     let first = random.below(3) as usize;
     let other = NAMES[(first + 1 + random.below(2) as usize) % NAMES.len()];
-    let pragma = pragmas[random.below(pragmas.len() as u64) as usize];
+    let pragma = PRAGMAS[random.below(PRAGMAS.len() as u64) as usize];
     let insert = format!("INSERT INTO t VALUES ({n}, zeroblob({}))", random.below(20_000));
     let sql = |sql: &str| Step::Sql(format!("PRAGMA {pragma}; CREATE TABLE IF NOT EXISTS t (n, b); {sql}"));
-    let step = match random.below(12) {
+    let step = match random.below(18) {
         0 => Step::Backup(other),
         1 => Step::Copy(other),
         2 => Step::Rename(other),
         3 => Step::Delete,
         4 => sql("DELETE FROM t WHERE n % 2; VACUUM"),
         5 => sql(&format!("BEGIN; {insert}; ROLLBACK")),
+        6 => Step::SlowCopy(other),
+        7 => Step::Swap(other),
+        8 => Step::Attach(other),
+        9 => Step::Archive(insert),
+        10 => sql(&format!("PRAGMA page_size = {}; VACUUM", 512 << random.below(6))),
         _ => sql(&insert),
     };
     (NAMES[first], step)
@@ -51,8 +64,10 @@ fn choose(random: &mut SplitMix, pragmas: &[&str], n: u64) -> (&'static str, Ste
 
 fn query(file: &Path, sql: &str) -> anyhow::Result<String> {
     let open = Connection::open(file)?;
+    open.busy_timeout(std::time::Duration::ZERO)?;
     open.execute_batch(sql)?;
-    Ok(open.query_row(CONTENTS, [], |row| row.get(0))?)
+    let read = |sql| open.query_row(sql, [], |row| row.get::<_, String>(0));
+    Ok(read(CONTENTS)? + &read("PRAGMA journal_mode")?)
 }
 
 fn perform(folder: &Path, name: &str, step: &Step) -> anyhow::Result<String> {
@@ -67,23 +82,49 @@ fn perform(folder: &Path, name: &str, step: &Step) -> anyhow::Result<String> {
         Step::Copy(to) => fs::copy(file, &outside).and_then(|_| fs::rename(&outside, folder.join(to)))?,
         Step::Rename(to) => fs::rename(file, folder.join(to))?,
         Step::Delete => fs::remove_file(file)?,
+        Step::SlowCopy(to) => {
+            let bytes = fs::read(file)?;
+            let mut copy = fs::File::create(folder.join(to))?;
+            for part in bytes.chunks(bytes.len() / 3 + 1) {
+                std::thread::sleep(COPY_PAUSE);
+                copy.write_all(part)?;
+            }
+        }
+        Step::Swap(other) => {
+            let other = folder.join(other);
+            other.metadata()?;
+            for (from, to) in [(&file, &outside), (&other, &file), (&outside, &other)] {
+                fs::rename(from, to)?;
+            }
+        }
+        Step::Attach(other) => {
+            file.metadata().and(folder.join(other).metadata())?;
+            let transfer = "BEGIN; UPDATE main.t SET n = n + 1; UPDATE other.t SET n = n - 1; COMMIT";
+            return query(&file, &format!("ATTACH '{}' AS other; {transfer}", folder.join(other).display()));
+        }
+        Step::Archive(insert) => {
+            file.metadata()?;
+            let pool = [Connection::open(&file)?, Connection::open(&file)?];
+            let mut archived = Vec::new();
+            for open in pool.iter().chain(&pool) {
+                open.execute_batch(insert)?;
+                let names = fs::read_dir(folder)?.flatten().map(|entry| entry.file_name());
+                archived.extend(names.filter_map(|name| Some((fs::read(folder.join(&name)).ok()?.len(), name))));
+            }
+            archived.sort();
+            return Ok(format!("{archived:?}"));
+        }
     }
     Ok(String::new())
 }
 
-fn compare(seed: u64, leaves_alone: bool) {
+fn compare(seed: u64, flag: &str) {
     let place = Place::new(Kind::Folder);
-    let (flag, pragmas) = if leaves_alone { ("--leave-alone '*'", &PRAGMAS[..]) } else { ("", &PRAGMAS[..2]) };
     fs::create_dir(place.path("plain")).expect("a folder");
     let gated = place.gated(&format!("URL data/ {flag}"));
     let mut random = SplitMix::new(seed);
     for n in 0..STEPS {
-        let (name, step) = choose(&mut random, pragmas, n);
-        // The other documented difference: a followed file is whole by itself only once it has been idle.
-        if !leaves_alone && !matches!(step, Step::Sql(_)) {
-            let has_frames = |name| place.path(&format!("data/{name}-wal")).metadata().is_ok_and(|wal| wal.len() > 0);
-            wait_for("idle files", || (!NAMES.into_iter().any(has_frames)).then_some(()));
-        }
+        let (name, step) = choose(&mut random, n);
         let result = |folder| perform(&place.path(folder), name, &step).map_err(|error| error.to_string());
         assert_eq!(result("data"), result("plain"), "seed {seed}, step {n}: {name} {step:?}");
         if random.below(4) > 0 {
@@ -99,19 +140,22 @@ fn compare(seed: u64, leaves_alone: bool) {
         // A deleted name returns at a start.
         for file in [data, restored].iter().filter(|_| plain.exists()) {
             assert_eq!(query(file, "").expect("rows"), query(&plain, "").expect("rows"), "seed {seed}: {file:?}");
-            assert!(!leaves_alone || fs::read(file).ok() == fs::read(&plain).ok(), "seed {seed}: {file:?}");
+            let [found, expected] = [file, &plain].map(|file| fs::read(file).expect("a file"));
+            // A restore fills its stream's last page with zeros, if the file has had a larger page size.
+            let is_padding = |rest: &[u8]| rest.iter().all(|byte| *byte == 0 && !file.starts_with(place.path("data")));
+            assert!(found.strip_prefix(&expected[..]).is_some_and(is_padding), "seed {seed}: {file:?}");
         }
     }
 }
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn files_that_are_left_alone_are_equal_byte_for_byte() {
-    (0..4).for_each(|seed| compare(seed, true));
+fn results_and_files_are_equal_byte_for_byte() {
+    (0..4 * super::stress::setting("HIGHWATER_SEEDS", 1)).for_each(|seed| compare(seed, ""));
 }
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn followed_files_differ_only_as_documented() {
-    (4..6).for_each(|seed| compare(seed, false));
+fn leave_alone_makes_no_difference() {
+    compare(0, "--leave-alone '*'");
 }

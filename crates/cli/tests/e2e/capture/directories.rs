@@ -3,10 +3,9 @@
 use super::gate::{Gated, assert_silent, line, respond};
 use super::site::{CREATE, ROWS, Running, Site, insert};
 use crate::content::{SHELL, stock, stock_write};
-use crate::fixture::{ProcessOutput, highwater, program, signal, text, wait_for};
+use crate::fixture::{ProcessOutput, highwater, program, text, wait_for};
 use crate::tcp_proxy::{self, Verdict};
 use rusqlite::Connection;
-use rustix::process::Signal;
 use std::fs;
 use std::sync::Once;
 use std::thread::sleep;
@@ -382,38 +381,6 @@ fn server_expects_a_directory_as_often_as_one_database_also_after_a_restart() {
     wait_for("one report", || (count(true) > 0).then_some(()));
     assert_eq!((count(true), count(false)), (1, 0));
     capture.stop();
-}
-
-// Row 2 vanished from the renamed file, and the gate confirmed that.
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn nothing_is_confirmed_if_a_renamed_database_goes_on_without_its_wal() {
-    // Only Linux tells where an open file has gone.
-    for stays_open in [true, false].into_iter().filter(|stays_open| *stays_open || cfg!(target_os = "linux")) {
-        let site = Site::empty();
-        create(&site, "data/a.tmp");
-        let gated = gated(&site, "data");
-        let builder = Connection::open(site.path("data/a.tmp")).unwrap();
-        builder.execute_batch(&format!("PRAGMA journal_mode = WAL; {}", insert(2))).unwrap();
-        confirm(&gated);
-        let (client, mut response) = gated.connection();
-
-        // The program is faster than capture.
-        signal(&gated.capture.process, Signal::STOP);
-        drop(builder);
-        fs::rename(site.path("data/a.tmp"), site.path("data/a.db")).unwrap();
-        let renamed = Connection::open(site.path("data/a.db")).unwrap();
-        renamed.execute_batch(&insert(3)).unwrap();
-        let renamed = Some(renamed).filter(|_| stays_open);
-        signal(&gated.capture.process, Signal::CONT);
-
-        drop(std::io::Write::write_all(&mut response, b"saved\n"));
-        assert_ne!(line(&client), Ok("saved\n".to_owned()));
-        gated.capture.ends(1, "file_replaced");
-        drop(renamed);
-        prepare(&site, "elsewhere/", &[]).ok();
-        assert_eq!(rows(&site, "elsewhere/a.tmp"), "1,2");
-    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Changes that capture cannot see in the wal-index, and databases that the application does not use.
 
 use super::gate::{Gated, assert_silent, line, respond};
-use super::site::{CREATE, ROWS, Site, insert};
+use super::site::{CREATE, ROWS, Site, insert, write_unclosed};
 use crate::content::{SHELL, stock_write};
 use crate::fixture::{ProcessOutput, highwater, program, signal, text, wait_for};
 use rusqlite::{Connection, OpenFlags};
@@ -19,12 +19,12 @@ fn wait_for_condition(site: &Site, words: &str) {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn writer_without_locks_gets_nothing_confirmed_and_keeps_its_commits() {
+fn writer_without_locks_is_replicated_and_keeps_its_wal() {
     let site = Site::start();
     for (n, history) in (2..).zip(["alone", "after a connection", "with a checkpoint"]) {
-        let mut gated = Gated::start(&site, &[]);
+        let gated = Gated::start(&site, &[]);
         if history != "alone" {
-            stock_write(&site.file, ROWS);
+            write_unclosed(&site.file, ROWS);
         }
         let application =
             Connection::open_with_flags_and_vfs(&site.file, OpenFlags::default(), "unix-dotfile").unwrap();
@@ -32,12 +32,9 @@ fn writer_without_locks_gets_nothing_confirmed_and_keeps_its_commits() {
         if history == "with a checkpoint" {
             application.execute_batch("CREATE TABLE u (n); PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
         }
-        let client = respond(&gated);
-        gated.capture.wait_for("without POSIX locks");
-        wait_for_condition(&site, "unlocked_writer");
-        assert_silent(&client);
-        signal(&gated.capture.process, Signal::TERM);
-        gated.capture.ends(1, "unlocked_writer");
+        assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+        assert_eq!(site.restored(ROWS), n.to_string(), "{history}");
+        gated.capture.stop();
         assert!(site.path("app.db-wal").exists(), "{history}: the -wal is still in use");
         drop(application);
         assert_eq!(site.sql(&site.file, &[], ROWS).ok(), format!("{n}\n"), "{history}");
@@ -78,10 +75,11 @@ fn commit_whose_sync_failed_does_not_hold_the_gate() {
     fail(3);
     assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
     assert_eq!(site.restored(ROWS), "1,2", "while a connection remains, SQLite ignores it");
+    application.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).unwrap();
     drop(application);
     assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
     assert_eq!(site.restored(ROWS), "1,2,3", "SQLite's next first connection would recover it");
-    assert!(!gated.capture.stop().contains("unlocked_writer"));
+    gated.capture.stop();
 }
 
 #[test]

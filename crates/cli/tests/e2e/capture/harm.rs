@@ -1,6 +1,6 @@
 //! Capture leaves a file that it cannot handle as it was, and restores one as it was.
 
-use super::site::{CREATE, ROWS, Site, insert};
+use super::site::{CREATE, ROWS, Site, insert, write_unclosed};
 use crate::content::{SHELL, stock, stock_write};
 use crate::fixture::{ProcessOutput, highwater, program, text};
 use std::fs;
@@ -62,9 +62,13 @@ fn header_under_a_checksum_or_a_cipher_is_never_changed() {
         site.file = site.path(&format!("{name}-rollback.db"));
         create_with_reserved_bytes(&site.file, reserved_bytes, "DELETE");
         let bytes = protect(&site.file);
-        start(&site, &[]).fails(1, &["journal_mode", "nothing was changed"]);
-        assert!(fs::read(&site.file).unwrap() == bytes && !site.private("").exists(), "{name}");
+        for file in [site.file.clone(), site.path(&format!("restored-{name}-rollback.db"))] {
+            site.file = file;
+            start(&site, &[]).ok();
+            assert!(fs::read(&site.file).unwrap() == bytes, "{name}");
+        }
 
+        site.url = site.server.url(&format!("{name}-wal"));
         for (file, options) in [("first.db", &[][..]), ("second.db", &["--adopt"])] {
             site.file = site.path(&format!("{name}-{file}"));
             create_with_reserved_bytes(&site.file, reserved_bytes, "WAL");
@@ -152,7 +156,7 @@ fn restore_after_a_wipe_keeps_the_mode_and_owner() {
 fn file_that_is_mounted_alone_is_restored_in_place() {
     let site = Site::start();
     let capture = site.capture(&[]);
-    stock_write(&site.file, &insert(2));
+    write_unclosed(&site.file, &insert(2));
     site.wait_for_rows("1,2");
     drop(capture);
     fs::remove_file(site.path("app.db-wal")).unwrap();
@@ -184,7 +188,7 @@ fn backup_is_not_mixed_with_the_wal_of_the_file_that_it_replaces() {
         let backup = site.path("backup.db");
         stock_write(&backup, &format!("{LARGE}; {CREATE}; {}; PRAGMA journal_mode = {journal_mode}", insert(7)));
         let capture = site.capture(&[]);
-        stock_write(&site.file, &format!("{}; CREATE TABLE u (n)", insert(2)));
+        write_unclosed(&site.file, &format!("{}; CREATE TABLE u (n)", insert(2)));
         site.wait_for_rows("1,2");
         drop(capture);
         fs::rename(&backup, &site.file).unwrap();

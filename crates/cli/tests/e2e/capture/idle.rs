@@ -60,7 +60,7 @@ fn sleeping_database_has_no_threads_and_its_next_commit_is_held() {
     let site = Site::empty();
     let sleepy = Sleepy::start(&site, &["a.db", "b.db", "deep/c.db"]);
     wait_for("the threads to end", || {
-        (sleepy.count_threads("highwater-capt") + sleepy.count_threads("highwater-locks") == 0).then_some(())
+        (sleepy.count_threads("highwater-capt") + sleepy.count_threads("highwater-logs") == 0).then_some(())
     });
     confirm(&sleepy.gated);
 
@@ -167,7 +167,7 @@ fn many_databases_start_without_threads_and_their_commits_are_confirmed() {
     }
     let sleepy = Sleepy { gated: place.gated("URL data/"), metrics: 0 };
     // One stays awake to warn if the program opens no database.
-    assert!(sleepy.count_threads("highwater-capt") <= 1 && sleepy.count_threads("highwater-locks") <= 1);
+    assert!(sleepy.count_threads("highwater-capt") <= 1 && sleepy.count_threads("highwater-logs") <= 1);
     for connection in &connections[20..22] {
         connection.execute_batch("INSERT INTO t VALUES (2)").unwrap();
     }

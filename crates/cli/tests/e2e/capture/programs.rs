@@ -3,11 +3,10 @@
 use super::directories::confirm;
 use super::gate::line;
 use super::place::{Kind, Place};
-use super::site::{CREATE, ROWS, insert};
+use super::site::{CREATE, ROWS, WAL_MODE, insert};
 use crate::content::{assert_integrity, stock, stock_write};
 use crate::fixture::{copy_folder, signal, wait_for};
 use rusqlite::{Connection, OpenFlags};
-use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::process::Signal;
 use std::fs::{self, Permissions};
 use std::io::Write as _;
@@ -19,10 +18,6 @@ const FILL: &str = "WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FRO
 pub fn create(place: &Place, name: &str, row: u32) {
     fs::create_dir_all(place.path(name).parent().expect("a parent")).expect("a folder");
     stock_write(&place.path(name), &format!("CREATE TABLE t AS SELECT {row} AS n"));
-}
-
-pub fn await_empty_wal(place: &Place, name: &str) {
-    wait_for("an empty -wal", || place.path(&format!("{name}-wal")).metadata().ok().filter(|wal| wal.len() == 0));
 }
 
 #[test]
@@ -72,13 +67,14 @@ fn commit_to_a_database_that_cannot_be_captured_is_not_confirmed() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn only_committed_rows_of_a_watched_file_are_replicated_and_it_comes_back_usable() {
+fn only_committed_rows_are_replicated_in_any_mode_and_the_file_comes_back_usable() {
     for (target, vfs, pragmas) in [
         ("data/", "unix", "locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL"),
-        ("data/ --leave-alone '*.db'", "unix", "locking_mode = EXCLUSIVE"),
-        ("data/ --leave-alone '*.db'", "unix", "journal_mode = WAL"),
-        ("data/ --leave-alone '*.db'", "unix-dotfile", "journal_mode = PERSIST"),
+        ("data/", "unix", "locking_mode = EXCLUSIVE"),
+        ("data/", "unix", "journal_mode = WAL"),
+        ("data/", "unix-dotfile", "journal_mode = PERSIST"),
         ("data/a.db --leave-alone a.db", "unix", "journal_mode = DELETE"),
+        ("data/a.db", "unix", "journal_mode = TRUNCATE"),
     ] {
         let place = Place::new(Kind::Folder);
         for (row, earlier) in [(2, "1"), (3, "1,2"), (4, "1,2,3")] {
@@ -100,10 +96,10 @@ fn only_committed_rows_of_a_watched_file_are_replicated_and_it_comes_back_usable
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn damage_to_a_watched_file_is_not_replicated() {
+fn damage_to_a_closed_file_is_not_replicated() {
     let place = Place::new(Kind::Folder);
     create(&place, "data/a.db", 1);
-    let mut gated = place.gated("URL data/ --leave-alone a.db");
+    let mut gated = place.gated("URL data/");
     confirm(&gated);
     fs::File::options().write(true).open(place.path("data/a.db")).unwrap().write_all_at(&[0xff; 64], 4_096).unwrap();
     gated.capture.wait_for("is damaged");
@@ -195,28 +191,24 @@ fn reused_name_does_not_replace_another_machines_database() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn idle_file_is_whole_by_itself_and_each_commit_stays_a_restore_point() {
+fn checkpoint_beside_an_idle_connection_makes_the_file_whole() {
     let place = Place::new(Kind::Folder);
     create(&place, "a.db", 1);
+    let open = Connection::open(place.path("a.db")).unwrap();
+    open.execute_batch(&format!("{WAL_MODE}; {}", insert(2))).unwrap();
     let gated = place.gated("URL a.db");
-    for (row, rows) in [(2, "1,2,2"), (3, "1,2,2,3,3")] {
-        stock_write(&place.path("a.db"), &format!("{0}; {0}", insert(row)));
-        await_empty_wal(&place, "a.db");
-        let reader = Connection::open(format!("file:{}?mode=ro&readonly_shm=1", place.path("a.db").display())).unwrap();
-        assert_eq!(reader.query_row(ROWS, [], |row| row.get::<_, String>(0)).unwrap(), rows);
-        drop(reader);
-        fs::copy(place.path("a.db"), place.path("backup.db")).unwrap();
-        assert_eq!(stock(&place.path("backup.db"), ROWS).trim(), rows);
-    }
+    stock_write(&place.path("a.db"), &format!("{}; PRAGMA wal_checkpoint(TRUNCATE)", insert(3)));
+    assert_eq!(stock(&place.path("a.db"), ROWS), "1,2,3\n");
     confirm(&gated);
-    assert_eq!(place.restored("URL --commit 4"), "1,2,2,3");
+    assert_eq!(place.restored("URL"), "1,2,3");
 }
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn power_loss_at_any_step_of_emptying_the_wal_keeps_every_commit() {
+fn power_loss_at_any_step_of_a_checkpoint_keeps_every_commit() {
     let place = Place::new(Kind::Folder);
     create(&place, "data/a.db", 1);
+    stock_write(&place.path("data/a.db"), WAL_MODE);
     let gated = place.gated("URL data/a.db");
     let before = fs::read(place.path("data/a.db")).unwrap();
     let open = Connection::open(place.path("data/a.db")).unwrap();
@@ -224,7 +216,6 @@ fn power_loss_at_any_step_of_emptying_the_wal_keeps_every_commit() {
     confirm(&gated);
     let wal = fs::read(place.path("data/a.db-wal")).unwrap();
     drop(open);
-    await_empty_wal(&place, "data/a.db");
     drop(gated);
     let after = fs::read(place.path("data/a.db")).unwrap();
     let first_half = after[..after.len() / 2].to_vec();
@@ -260,75 +251,46 @@ fn directories_come_back_with_their_modes() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn swapped_tenants_keep_their_own_rows_or_nothing_is_confirmed() {
-    for (part, is_idle) in [("", false), ("/x.db", true), ("/x.db", false)] {
+fn swapped_tenants_keep_their_own_rows() {
+    for part in ["", "/x.db"] {
         let place = Place::new(Kind::Folder);
         let files = ["data/a/x.db", "data/b/x.db"];
         create(&place, files[0], 1);
         create(&place, files[1], 5);
-        // These locks keep the frames of short connections in the `-wal`, however slow the test is.
-        let mut locks = Vec::from(files.map(|file| {
-            stock_write(&place.path(file), "PRAGMA journal_mode = WAL");
-            let lock = fs::File::open(place.path(file)).unwrap();
-            fcntl_lock(&lock, FlockOperation::LockShared).unwrap();
-            lock
-        }));
+        files.iter().for_each(|file| stock_write(&place.path(file), WAL_MODE));
         let gated = place.gated("URL data/");
         for file in files {
             stock_write(&place.path(file), "INSERT INTO t SELECT n + 1 FROM t");
         }
         confirm(&gated);
-        if is_idle {
-            locks.clear();
-            files.iter().for_each(|file| await_empty_wal(&place, file));
-            confirm(&gated);
-        }
         let (client, mut response) = gated.connection();
         // The program is faster than capture.
         signal(&gated.capture.process, Signal::STOP);
-        drop(locks);
         let [a, b, spare] = [&format!("data/a{part}"), &format!("data/b{part}"), "data/t"].map(|name| place.path(name));
         fs::rename(&a, &spare).and_then(|()| fs::rename(&b, &a)).and_then(|()| fs::rename(&spare, &b)).unwrap();
-        // A write in the same tick of the file system's clock cannot be told from an earlier one, and stops the program.
-        std::thread::sleep(std::time::Duration::from_millis(20));
         stock_write(&place.path(files[0]), &insert(7));
         stock_write(&place.path(files[1]), &insert(3));
         signal(&gated.capture.process, Signal::CONT);
         drop(response.write_all(b"saved\n"));
-        let is_whole = is_idle || part.is_empty();
-        assert_eq!(line(&client) == Ok("saved\n".to_owned()), is_whole, "{part} {is_idle}");
-        let rows = if is_whole { ["5,6,7", "1,2,3"] } else { ["1,2", "5,6"] };
-        assert_eq!(["URL/a/x.db", "URL/b/x.db"].map(|url| place.restored(url)), rows);
+        assert_eq!(line(&client), Ok("saved\n".to_owned()), "{part}");
+        assert_eq!(["URL/a/x.db", "URL/b/x.db"].map(|url| place.restored(url)), ["5,6,7", "1,2,3"]);
     }
 }
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn switched_file_gets_its_commits_beside_open_connections_but_not_under_a_transaction() {
+fn file_that_an_earlier_release_switched_stays_in_wal_mode_and_is_named_once() {
     let place = Place::new(Kind::Folder);
     create(&place, "data/a.db", 1);
+    place.sql("URL data/", "data/a.db", WAL_MODE).ok();
+    let state = place.path("data/a.db-capture/state.json");
+    fs::write(&state, fs::read_to_string(&state).unwrap().replacen('{', r#"{"handling":"switched","#, 1)).unwrap();
+    let [first, second] = [(); 2].map(|()| place.sql("URL data/", "data/a.db", "PRAGMA journal_mode"));
+    assert!(!second.stderr.contains("switch back"));
+    assert_eq!(second.ok(), "wal\n");
     let gated = place.gated("URL data/");
-    stock_write(&place.path("data/a.db"), &insert(2));
+    super::site::follow(&first.stderr, "journal_mode").ok();
     confirm(&gated);
     drop(gated);
-    // The next machine gets the file in WAL mode.
-    let gated = place.gated("URL restored/");
-    let file = place.path("restored/a.db");
-    let [writer, other] = [(); 2].map(|()| Connection::open(&file).unwrap());
-    let rows_in_file = || stock(&file, ROWS);
-    let maintenance = std::time::Duration::from_millis(1_300);
-    writer.execute_batch("CREATE TABLE filler (b)").unwrap();
-    other.execute_batch("BEGIN; SELECT * FROM filler").unwrap();
-    writer.execute_batch(&insert(3)).unwrap();
-    std::thread::sleep(maintenance);
-    assert_eq!(other.query_row(ROWS, [], |row| row.get::<_, String>(0)).unwrap(), "1,2");
-    writer.execute_batch("BEGIN IMMEDIATE").unwrap();
-    other.execute_batch("COMMIT").unwrap();
-    std::thread::sleep(maintenance);
-    assert_eq!(rows_in_file(), "1,2\n");
-    writer.execute_batch("COMMIT").unwrap();
-    wait_for("a checkpoint", || (rows_in_file() == "1,2,3\n").then_some(()));
-    writer.execute_batch(&insert(4)).unwrap();
-    confirm(&gated);
-    assert_eq!(place.restored("URL/a.db"), "1,2,3,4");
+    assert_eq!(place.sql("URL restored/", "restored/a.db", "PRAGMA journal_mode").ok(), "delete\n");
 }

@@ -3,19 +3,17 @@
 use super::directories::confirm;
 use super::gate::Gated;
 use super::place::{Kind, Place};
-use super::programs::{await_empty_wal, create};
+use super::programs::create;
 use super::site::{ROWS, Running, insert};
 use crate::content::{assert_integrity, stock, stock_write};
 use crate::fixture::{signal, text, wait_for};
 use crate::session::{Session, uri};
 use rusqlite::Connection;
+use rusqlite::config::DbConfig;
 use rustix::process::Signal;
 use std::fs;
-use std::time::Duration;
 
 const FILE: &str = "data/a.db";
-/// Capture orders writes by the file system's clock.
-const CLOCK_TICK: Duration = Duration::from_millis(20);
 
 /// A followed database with rows 1 and 2, and `backup.db` with row 1 and the same header.
 fn followed(place: &Place) -> (Gated, Connection) {
@@ -40,16 +38,15 @@ fn backup_is_copied_over_an_idle_database_and_written_at_once() {
     for deleted in [&[][..], &["data/a.db-wal", "data/a.db-shm"]] {
         let place = Place::new(Kind::Folder);
         let (gated, open) = followed(&place);
+        // Only a program that ends without closing its database leaves those files.
+        open.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, !deleted.is_empty()).unwrap();
         drop(open);
-        await_empty_wal(&place, FILE);
         confirm(&gated);
         signal(&gated.capture.process, Signal::STOP);
-        std::thread::sleep(CLOCK_TICK);
         for name in deleted {
             fs::remove_file(place.path(name)).unwrap();
         }
         fs::copy(place.path("backup.db"), place.path(FILE)).unwrap();
-        std::thread::sleep(CLOCK_TICK);
         let open = Connection::open(place.path(FILE)).unwrap();
         open.execute_batch("CREATE TABLE later (n)").unwrap();
         signal(&gated.capture.process, Signal::CONT);
@@ -68,7 +65,6 @@ fn copy_gets_none_of_the_old_frames_and_stops_the_program_only_if_the_database_i
         create(&place, "import.db", 7);
         let (gated, open) = followed(&place);
         signal(&gated.capture.process, Signal::STOP);
-        std::thread::sleep(CLOCK_TICK);
         let _open = is_open.then_some(open);
         // In another process, since closing the file would drop this one's locks.
         assert!(
@@ -97,7 +93,6 @@ fn copy_is_replicated_when_the_command_ends_with_it() {
     let (gated, open) = followed(&place);
     drop(open);
     gated.capture.stop();
-    std::thread::sleep(CLOCK_TICK);
     place.run("protect URL data/ -- cp backup.db data/a.db").ok();
     assert_eq!(place.restored("URL/a.db"), "1");
 }

@@ -1,6 +1,6 @@
 //! Trouble while a database is being captured.
 
-use super::site::{CREATE, ROWS, Running, Site, insert};
+use super::site::{CREATE, ROWS, Running, Site, insert, write_unclosed};
 use crate::content::{assert_integrity, stock, stock_write};
 use crate::fixture::{highwater, signal, text, wait_for};
 use rusqlite::Connection;
@@ -76,7 +76,9 @@ fn replaced_file_stops_the_command_and_is_not_damaged() {
     let other = site.path("other.db");
     for (n, how) in (10..).zip(["rename", "overwrite", "app.db-wal", "app.db-shm"]) {
         let capture = site.capture(&["--", "sleep", "600"]);
-        stock_write(&site.file, &format!("UPDATE t SET n = {n}"));
+        let application = site.connect();
+        application.execute_batch(&format!("UPDATE t SET n = {n}")).unwrap();
+        let application = how.starts_with("app").then_some(application);
         site.wait_for_rows(&n.to_string());
         stock_write(&other, "CREATE TABLE IF NOT EXISTS u AS SELECT 'other'");
         match how {
@@ -84,7 +86,12 @@ fn replaced_file_stops_the_command_and_is_not_damaged() {
             "overwrite" => drop(fs::copy(&other, &site.file).unwrap()),
             name => fs::remove_file(site.path(name)).unwrap(),
         }
+        if how == "app.db-shm" {
+            // This connection gets a wal-index of its own.
+            stock_write(&site.file, ROWS);
+        }
         capture.ends(1, "file_replaced");
+        drop(application);
         if !how.starts_with("app") {
             let found: String = site.connect().query_row("SELECT * FROM u", [], |row| row.get(0)).unwrap();
             assert_eq!(found, "other", "{how}");
@@ -96,13 +103,14 @@ fn replaced_file_stops_the_command_and_is_not_damaged() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn exclusive_locking_is_reported_by_name() {
+fn exclusive_locking_works_unless_it_hides_which_writes_are_committed() {
     let site = Site::start();
     let exclusive = "PRAGMA busy_timeout = 0; PRAGMA locking_mode = EXCLUSIVE; INSERT INTO t VALUES (2)";
-    site.sql(&site.file, &[], exclusive).fails(5, &["locking_mode=EXCLUSIVE"]);
-    site.sql(&site.file, &[], "PRAGMA busy_timeout = 0; PRAGMA journal_mode = DELETE").fails(5, &["other than WAL"]);
+    site.sql(&site.file, &[], exclusive).ok();
+    site.sql(&site.file, &[], "PRAGMA busy_timeout = 0; PRAGMA journal_mode = DELETE").ok();
+    assert_eq!(site.restored(ROWS), "1,2");
     let application = site.connect();
-    application.execute_batch(exclusive).unwrap();
+    application.execute_batch(&format!("PRAGMA journal_mode = MEMORY; {exclusive}")).unwrap();
     site.sql(&site.file, &["--timeout-s", "0"], ROWS).fails(5, &["exclusive_lock"]);
 }
 
@@ -171,7 +179,7 @@ fn nothing_is_logged_until_the_wal_is_synced() {
         Running::ready(site.command(&site.file, &[]).env("LD_PRELOAD", site.faults()).env("SYNC_FLAG", &flag));
     let before = site.status()["commits"]["logged"].clone();
     fs::write(&flag, "").unwrap();
-    stock_write(&site.file, &insert(2));
+    write_unclosed(&site.file, &insert(2));
     capture.wait_for("Input/output error");
     assert_eq!(site.status()["commits"]["logged"], before);
     fs::remove_file(flag).unwrap();
@@ -193,7 +201,7 @@ fn rollback_to_a_savepoint_after_a_spill_loses_no_commit() {
     let capture = site.capture(&[]);
     stock_write(&site.file, &spilled(2));
     site.wait_for_rows("1,2");
-    stock_write(&site.file, &[insert(3), spilled(4), insert(5), spilled(6)].join(";"));
+    write_unclosed(&site.file, &[insert(3), spilled(4), insert(5), spilled(6)].join(";"));
     assert!(!capture.stop().contains("cannot"));
     assert_eq!(stock(&site.file, ROWS), "1,2,3,4,5,6\n");
     assert_eq!(site.restored(ROWS), "1,2,3,4,5,6");

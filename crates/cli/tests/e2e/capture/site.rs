@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 pub const CREATE: &str = "CREATE TABLE t (n); INSERT INTO t VALUES (1)";
+pub const WAL_MODE: &str = "PRAGMA journal_mode = WAL";
 pub const ROWS: &str = "SELECT group_concat(n) FROM t";
 
 pub struct Site {
@@ -28,10 +29,10 @@ impl Site {
         Self { url: server.url("apps/site"), file: folder.path().join("app.db"), server, folder }
     }
 
-    /// With a captured database that has row 1.
+    /// With a captured database in WAL mode that has row 1.
     pub fn start() -> Self {
         let site = Self::empty();
-        site.sql(&site.file, &[], CREATE).ok();
+        site.sql(&site.file, &[], &format!("{WAL_MODE}; {CREATE}")).ok();
         site
     }
 
@@ -153,6 +154,12 @@ pub fn follow(message: &str, word: &str) -> ProcessOutput {
     let mut command = program(if words[0] == "highwater" { env!("CARGO_BIN_EXE_highwater") } else { &words[0] });
     // Without a terminal, a rollback cannot ask for confirmation.
     ProcessOutput::of(command.args(&words[1..]).args(words.contains(&"rollback".to_owned()).then_some("--yes")), b"")
+}
+
+/// Leaves the commits in the `-wal`, as a program does that ends without closing its database.
+#[track_caller]
+pub fn write_unclosed(file: &Path, sql: &str) {
+    ProcessOutput::of(program(SHELL).args(["-bail", text(file), ".dbconfig no_ckpt_on_close on", sql]), b"").ok();
 }
 
 pub fn insert(n: u64) -> String {

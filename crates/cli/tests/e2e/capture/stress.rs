@@ -4,7 +4,7 @@
 //! `HIGHWATER_STRESS_SECONDS` the length. `xtask` runs this on each pinned SQLite too.
 
 use super::site::{Running, Site};
-use crate::fixture::{highwater, program, script, signal, text};
+use crate::fixture::{free_port, highwater, program, script, signal, text};
 use crate::session::PYTHON;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::io::{self, Read as _};
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -38,23 +38,29 @@ pub fn setting(name: &str, default: u64) -> u64 {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_restore_point_is_a_committed_state() {
-    check_restore_points(Form::File);
+    check_restore_points(Form::File, "WAL");
 }
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn no_commits_merge_beside_a_lasting_connection() {
-    check_restore_points(Form::Directory);
+fn every_restore_point_in_rollback_mode_is_a_committed_state() {
+    check_restore_points(Form::File, "DELETE");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn only_a_comparison_merges_commits() {
+    check_restore_points(Form::Directory, "WAL");
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     File,
-    /// A connection stays open and capture is not restarted, so it yields its shared lock.
+    /// A connection stays open and capture is not restarted, so its metrics count every comparison.
     Directory,
 }
 
-fn check_restore_points(form: Form) {
+fn check_restore_points(form: Form, journal_mode: &str) {
     let seed = setting("HIGHWATER_STRESS_SEED", 1);
     let page_bytes = [512, 1_024, 4_096, 65_536][seed as usize % 4];
     let mut site = Site::empty();
@@ -62,8 +68,11 @@ fn check_restore_points(form: Form) {
     site.file = site.path("data/app.db");
     let url = if form == Form::File { site.url.clone() } else { format!("{}/app.db", site.url) };
     let pragmas = format!("PRAGMA page_size = {page_bytes}; PRAGMA auto_vacuum = {}", seed % 3);
-    site.connect().execute_batch(&format!("{pragmas}; {SCHEMA}")).expect("a schema");
-    let (restarts, resets) = inject_faults(&site, form, &mut SplitMix::new(seed));
+    site.connect()
+        .execute_batch(&format!("{pragmas}; PRAGMA journal_mode = {journal_mode}; {SCHEMA}"))
+        .expect("a schema");
+    let log = site.path(if journal_mode == "WAL" { "data/app.db-wal" } else { "data/app.db-journal" });
+    let (comparisons, resets) = inject_faults(&site, form, &log, &mut SplitMix::new(seed));
     highwater(["db", "verify", text(&site.file), &url]).ok();
 
     let source = site.connect();
@@ -74,28 +83,32 @@ fn check_restore_points(form: Form) {
     let mut points = Points { decoder, page_bytes, image: vec![], committed: vec![], scratch, chain, link: 0, gaps: 0 };
     let mut reader = StreamReader::new();
     reader.push(&highwater(["stream", "read", &url]).stdout, &mut points).expect("a valid stream");
-    println!("{} restore points, {} gaps, {restarts} restarts, at least {resets} resets", reader.lsn(), points.gaps);
+    println!(
+        "{} restore points, {} gaps, {comparisons:?} comparisons, at least {resets} resets",
+        reader.lsn(),
+        points.gaps
+    );
     assert_eq!(points.link + 1, points.chain.len(), "the last commits are missing");
-    assert!(points.gaps <= restarts, "a running capture merged commits");
+    assert!(comparisons.is_none_or(|count| points.gaps <= count), "capture merged commits without a miss");
 }
 
-/// Returns how often capture was restarted, and how many resets of the `-wal` were seen.
-fn inject_faults(site: &Site, form: Form, random: &mut SplitMix) -> (u32, usize) {
+/// Returns how many comparisons a capture that was not restarted has made, and how many headers of `log` were seen.
+fn inject_faults(site: &Site, form: Form, log: &Path, random: &mut SplitMix) -> (Option<u32>, usize) {
     let writer = |seed: u64| {
         Running::spawn(program(PYTHON).arg(script("capture_writer.py")).arg(&site.file).arg(seed.to_string()))
     };
     let assert_undisturbed = |log: String| assert!(!log.contains("cannot") && !log.contains("kept in"), "{log}");
+    let metrics = free_port();
     let lasting = site.connect();
     let mut capture = match form {
         Form::File => site.capture(&[]),
         Form::Directory => {
             lasting.execute_batch("PRAGMA journal_mode = WAL; SELECT * FROM chain").expect("a connection");
-            Running::ready(&mut site.protect("data/", &[]))
+            Running::ready(&mut site.protect("data/", &[&format!("--metrics={metrics}")]))
         }
     };
     let mut writers = [(); 3].map(|()| writer(random.next_u64()));
     let mut salts = BTreeSet::new();
-    let mut restarts = 0;
     let end = Instant::now() + Duration::from_secs(setting("HIGHWATER_STRESS_SECONDS", 0));
     for fault in 0.. {
         if fault >= FAULTS_MIN && salts.len() >= RESETS_MIN && Instant::now() >= end {
@@ -113,7 +126,6 @@ fn inject_faults(site: &Site, form: Form, random: &mut SplitMix) -> (u32, usize)
                 thread::sleep(pause);
                 // Not waited for, so that the next fault can hit its start.
                 capture = Running::spawn(&mut site.command(&site.file, &[]));
-                restarts += 1;
             }
             1 | 2 => *chosen = writer(random.next_u64()),
             kind => {
@@ -125,16 +137,21 @@ fn inject_faults(site: &Site, form: Form, random: &mut SplitMix) -> (u32, usize)
         }
         thread::sleep(pause);
         let mut header = [0; 24];
-        if fs::File::open(site.path("data/app.db-wal")).and_then(|mut wal| wal.read_exact(&mut header)).is_ok() {
+        if fs::File::open(log).and_then(|mut wal| wal.read_exact(&mut header)).is_ok() {
             salts.insert(header);
         }
     }
     capture.wait_for("highwater: capturing");
     drop(writers);
+    let mut comparisons = None;
+    if form == Form::Directory {
+        highwater(["db", "push", text(&site.file)]).ok();
+        comparisons = Some(super::protect::metric(metrics, "full_comparisons_total") as u32);
+    }
     assert_undisturbed(capture.stop());
     drop(lasting);
     assert!(!site.path("data/app.db-wal").exists());
-    (restarts, salts.len())
+    (comparisons, salts.len())
 }
 
 /// Rebuilds the database commit by commit.

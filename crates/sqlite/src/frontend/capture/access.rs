@@ -5,7 +5,6 @@
 
 use super::code::is_outage;
 use super::context::{CaptureError, Context, Options, Result};
-use super::handling::Handling;
 use super::lines::LineStream;
 use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::formats::layout::CAPTURE_SUFFIX;
@@ -29,6 +28,31 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(60);
 /// Later attempts wait longer, or a slow bucket would never get the record.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How an earlier release treated a file. This one records only the default.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Handling {
+    #[default]
+    Followed,
+    /// That release switched the file to WAL mode.
+    Switched,
+    Watched,
+    AlwaysWatched,
+}
+
+impl Handling {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn report_switch(self, context: &Context) {
+        if self == Self::Switched && !context.has_rollback_journal() {
+            let command = super::advice::leave_wal(context);
+            context.notice(format!("an earlier release switched it to WAL mode. To switch back, run {command}"));
+        }
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Access {
@@ -99,13 +123,12 @@ impl Access {
 
     /// That of the source.
     pub fn of(context: &Context) -> Option<Self> {
-        let is_rollback =
-            !context.handling().is_followed() && (context.has_rollback_journal() || context.is_source_empty());
-        Some(Self::at(&context.source.database)?.handled(context.handling(), is_rollback))
+        let is_rollback = context.has_rollback_journal() || context.is_source_empty();
+        Some(Self::at(&context.source.database)?.with_rollback(is_rollback))
     }
 
-    pub fn handled(self, handling: Handling, is_rollback: bool) -> Self {
-        Self { handling, is_rollback, ..self }
+    pub fn with_rollback(self, is_rollback: bool) -> Self {
+        Self { is_rollback, ..self }
     }
 
     fn own(mode: u32) -> Self {

@@ -30,7 +30,6 @@ pub(super) enum Code {
     SyncedTimeout,
     Undecided,
     UnexplainedChange,
-    UnlockedWriter,
     Unreachable,
 }
 
@@ -59,7 +58,6 @@ impl Code {
             Self::SyncedTimeout => "synced_timeout",
             Self::Undecided => "undecided",
             Self::UnexplainedChange => "unexplained_change",
-            Self::UnlockedWriter => "unlocked_writer",
             Self::Unreachable => "unreachable",
         }
     }
@@ -81,7 +79,7 @@ pub(super) fn is_refusal(error: &RepairError) -> bool {
 
 /// Whether a running capture waits and tries again.
 pub(super) fn is_temporary(error: &RepairError) -> bool {
-    let local = [Code::BacklogFull, Code::DiskFull, Code::ExclusiveLock, Code::Io, Code::UnlockedWriter];
+    let local = [Code::BacklogFull, Code::DiskFull, Code::ExclusiveLock, Code::Io];
     is_outage(error) || local.iter().any(|code| code.is(error))
 }
 

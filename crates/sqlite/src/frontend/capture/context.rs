@@ -1,11 +1,14 @@
 //! What every part of capture shares: the options, the paths and the reporting of events.
 
 use super::code::Code;
-use super::handling::Handling;
+use super::platform::OsFiles;
 use super::setup::{ClaimGuard, FileGuard, Predecessor, Setup};
+use super::source::{ReadError, Snapshot, Source, Target};
+use super::stray::Overwriting;
 use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::formats::layout::{CAPTURE_SUFFIX, MIRROR};
 use crate::local::bind::BindError;
+use crate::local::bind::install::require_regular_file;
 use crate::local::engine::{Layout, OpenError};
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::sys::guard::lock;
@@ -15,7 +18,7 @@ use highwater_disk::{Disk, File, OpenMode};
 use std::fmt::Display;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -81,13 +84,10 @@ pub(super) struct Context {
     pub abandoned: Option<crate::local::bind::BoundStream>,
     /// The commit of the copy that a start has made of the mirror, to become the source.
     pub restored_copy: Arc<Mutex<Option<crate::formats::meta::Checkpoint>>>,
-    /// How many reads in a row of a watched source the application's writes have spoiled.
-    pub spoiled_reads: Arc<AtomicU32>,
     /// The last line of the stream of its mode and owner, or `null`, if the start has read that beside its claim.
     pub recorded_access: Arc<Mutex<Option<serde_json::Value>>>,
     /// The source has taken a database's name while empty, and counts as one without tables until its first commit.
     pub is_blank: Arc<AtomicBool>,
-    handling: Arc<Mutex<Handling>>,
 }
 
 impl Context {
@@ -104,10 +104,8 @@ impl Context {
             setup: None,
             abandoned: None,
             restored_copy: Arc::default(),
-            spoiled_reads: Arc::default(),
             recorded_access: Arc::default(),
             is_blank: Arc::default(),
-            handling: Arc::default(),
         }
     }
 
@@ -115,41 +113,48 @@ impl Context {
         Self { setup: Some(setup), ..self }
     }
 
-    pub fn handling(&self) -> Handling {
-        *lock(&self.handling)
-    }
-
-    /// The command line overrules what was recorded or observed.
-    pub fn set_handling(&self, handling: Handling) {
-        let is_named = self.setup.as_ref().is_some_and(|setup| setup.is_required && setup.root.is_none());
-        *lock(&self.handling) = match handling {
-            Handling::Followed | Handling::Switched if self.leaves_alone() => Handling::Watched,
-            _ if is_named && !self.leaves_alone() => Handling::Followed,
-            handling => handling,
-        };
-    }
-
-    /// What a source becomes if it is followed from now on. A backup of a switched file is in WAL mode already.
-    pub fn handling_when_followed(&self) -> Handling {
-        let was_switched = self.predecessor().is_some_and(|it| it.handling == Handling::Switched);
-        if self.root().is_some() && (was_switched || self.has_rollback_journal()) {
-            Handling::Switched
-        } else {
-            Handling::Followed
+    /// `None` if the source is missing or empty.
+    pub fn open_source(&self) -> Result<Option<Arc<Source>>> {
+        require_regular_file(&self.source)?;
+        if self.is_source_empty() && !self.is_blank.load(Ordering::SeqCst) {
+            return Ok(None);
         }
+        Ok(Source::open(Arc::new(OsFiles::watch(&self.source.database)))?.map(Arc::new))
     }
 
-    /// For a file that cannot be followed, whatever the command line says.
-    pub fn watch_for_now(&self) {
-        *lock(&self.handling) = Handling::Watched;
+    /// Fails if the file is neither empty nor a database.
+    pub fn compare(&self, source: &Source, target: &mut dyn Target) -> Result<Snapshot> {
+        let mut snapshot = source.compare(target).map_err(|error| self.unreadable(error))?;
+        snapshot.view.defect.take().map_or(Ok(snapshot), |why| Err(self.not_a_database(why)))
+    }
+
+    pub fn not_a_database(&self, why: String) -> CaptureError {
+        BindError::NotADatabase { path: self.name().to_string(), why }.into()
+    }
+
+    pub fn unreadable(&self, error: ReadError) -> CaptureError {
+        let code = match error {
+            ReadError::Io(error) => return self.naming_file(error.into()),
+            ReadError::Ended => Code::FileReplaced,
+            ReadError::Locked => Code::ExclusiveLock,
+            ReadError::TooBusy | ReadError::NoChecksums => Code::Io,
+        };
+        self.error(code, format!("cannot be captured: {error}"))
+    }
+
+    pub fn overwriting(&self) -> Overwriting {
+        match self.root() {
+            _ if self.leaves_alone() => Overwriting::Always,
+            Some(_) => Overwriting::WhileClosed,
+            None => Overwriting::Never,
+        }
     }
 
     /// The database that had the source's name before it.
     pub fn predecessor(&self) -> Option<Predecessor> {
         let file = &self.source.database;
         let of_this_run = lock(&self.setup.as_ref()?.predecessors).get(file).cloned();
-        let of_earlier_run =
-            Predecessor { meta: None, checksums: Vec::new(), has_moved: false, handling: Handling::Watched };
+        let of_earlier_run = Predecessor { meta: None, checksums: Vec::new(), has_moved: false };
         of_this_run.or_else(|| self.file_guard()?.was_deleted(file).then_some(of_earlier_run))
     }
 

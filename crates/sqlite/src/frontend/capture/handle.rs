@@ -2,27 +2,25 @@
 
 use super::code::Code;
 use super::context::{Context, Options, Result};
-use super::handling::{Handling, Sidecar};
 use super::health::{Condition, Health};
 use super::hold::{Decision, Hold, Progress};
 use super::image::Image;
 use super::machine::{Input, Machine, Outcome};
 use super::mirror::Mirror;
 use super::queue::{Queue, Shared};
-use super::reading::awaits_first_commit;
 use super::retention::Retention;
 use super::setup::Setup;
 use super::sleep::Thread;
 use super::start::Started;
-use super::watching::Watched;
 use super::worker::{Exit, Worker};
-use super::{advice, closed, lock_thread, succession};
+use super::{advice, closed, follower, succession};
+use crate::formats::journal_format::Undo;
 use crate::local::bind::bound_to;
 use crate::remote::replicator::errors::cause_suffix;
 use crate::sys::guard::lock;
 use highwater_base::Millis;
 use highwater_client::backend::Transport;
-use highwater_disk::File;
+use highwater_disk::{File, OpenMode};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,6 +48,18 @@ pub struct Capture {
     requested_lsn: AtomicU64,
     hold_reported_at: Mutex<Option<Instant>>,
     pub(super) folder_lock: Mutex<Option<Arc<dyn File>>>,
+}
+
+/// A file that SQLite has put beside a database, perhaps only for a moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Sidecar {
+    /// `-journal`.
+    Journal,
+    /// `-shm`.
+    WalIndex,
+    /// `.lock`, of a driver without POSIX locks.
+    DotLock,
 }
 
 /// What a capture did.
@@ -94,18 +104,11 @@ impl Capture {
         // Otherwise a start would take it for a missing file, and bring the old rows back.
         let is_blank = predecessor.as_ref().is_some_and(|it| it.has_moved) && context.is_source_empty();
         context.is_blank.store(is_blank, Ordering::SeqCst);
-        context.set_handling(match predecessor.map(|predecessor| predecessor.handling) {
-            Some(Handling::AlwaysWatched) => Handling::AlwaysWatched,
-            _ if context.root().is_some() => Handling::Watched,
-            _ => Handling::Followed,
-        });
         Self::run(context, url, folder_lock, None)
     }
 
-    /// Tells a watched database how it is used.
-    pub fn note(&self, sidecar: Sidecar) {
-        lock(&self.shared.signs).note(sidecar);
-    }
+    /// Has no effect, because capture watches those files itself.
+    pub fn note(&self, _sidecar: Sidecar) {}
 
     pub(super) fn run(
         context: Context,
@@ -113,31 +116,25 @@ impl Capture {
         folder_lock: Arc<dyn File>,
         ready: Option<(Mirror, Image)>,
     ) -> Result<Self> {
-        let unchecked = ready.as_ref().map_or(Ok(None), |(_, image)| image.to_check())?;
-        let (shared, source, first_lsn) = match ready {
+        let (shared, unchecked, first_lsn) = match ready {
             None => (Arc::new(Shared::new(Machine::unopened())), None, 0),
             Some((mirror, image)) => {
                 let first_lsn = mirror.engine.last_lsn();
-                let source = image.source().cloned();
-                let machine = match source {
-                    Some(_) if image.is_unchecked => Machine::checking,
-                    Some(_) => Machine::following,
-                    None => Machine::watching,
-                };
+                let machine = if image.is_unchecked { Machine::checking } else { Machine::following };
                 let shared = Arc::new(Shared::new(machine(first_lsn)));
                 shared.mirror.get_or_init(|| mirror);
-                lock(&shared.queue).is_asleep = context.setup.as_ref().is_some_and(|setup| setup.starts_asleep);
-                if let Some(reading) = image.reading() {
-                    let watched = Watched::open(&context, image.identity)?;
-                    shared.watched.get_or_init(|| watched);
-                    lock(&shared.queue).marks = Some(reading.marks.clone());
-                } else {
-                    lock_thread::follow(&shared, image, None)?;
+                let mut queue = lock(&shared.queue);
+                queue.source = Some(image.source.clone());
+                queue.page_size = image.page_size;
+                queue.is_asleep = context.setup.as_ref().is_some_and(|setup| setup.starts_asleep);
+                if !queue.is_asleep {
+                    follower::start(&shared, &queue)?;
                 }
-                (shared, source, first_lsn)
+                drop(queue);
+                (shared, image.is_unchecked.then_some(image), first_lsn)
             }
         };
-        let mut worker = Box::new(Worker::new(context.clone(), url, shared.clone(), source));
+        let mut worker = Box::new(Worker::new(context.clone(), url, shared.clone(), shared.source()));
         super::open_gate::remove_mark(&context);
         worker.unchecked = unchecked;
         worker.publish_access();
@@ -302,9 +299,14 @@ impl Capture {
         let context = &self.context;
         // A file that was found and is gone may have been renamed, with its commits.
         let has_vanished = context.root().is_some() && !context.source.database.exists();
+        let awaits_first_commit = || {
+            let journal = context.source.sidecar("-journal");
+            let is_first = || Undo::empties_database(&*context.disk.open(&journal, OpenMode::Read)?);
+            journal.is_file() && is_first().unwrap_or(false)
+        };
         !has_vanished
             && !context.is_blank.load(Ordering::SeqCst)
-            && (context.is_source_empty() || awaits_first_commit(context))
+            && (context.is_source_empty() || awaits_first_commit())
     }
 
     /// Waits until the stream has the ticket's commits. Returns `false` after `timeout` without progress, or if
@@ -383,7 +385,9 @@ impl Capture {
         let context = &self.context;
         let name = context.source.database.strip_prefix(context.root()?).ok()?;
         let pattern = advice::quoted(format!("/{}", name.display()));
-        let is_stored = self.first_lsn == 0 && context.handling() == Handling::Watched && !context.leaves_alone();
+        let is_stored = self.first_lsn == 0
+            && !self.shared.source().is_some_and(|source| source.reader().was_used)
+            && !context.leaves_alone();
         is_stored.then(|| format!(". If it is only a copy, --exclude {pattern} avoids that"))
     }
 

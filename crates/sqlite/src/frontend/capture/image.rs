@@ -1,58 +1,34 @@
-//! The source as of one commit, and its comparison with the mirror.
+//! The source as of one commit: the mirror, and the pages that differ from it.
 
 use super::code::Code;
 use super::context::{Context, Result};
-use super::frames::Span;
-use super::handling::Handling;
-use super::os::Identity;
-use super::reading::{Reading, UNLOCKED_READS_MAX};
-use super::resized::{self, is_resized, stream_page_size};
-use super::source::{ReadLocks, Source, Stamp};
+use super::platform::os::Identity;
+use super::source::{Changes, Snapshot, Source, Span, Target as _};
+use super::stage::{Base, Stage, StagedPages};
 use crate::formats::btree::{self, CheckError, ReadPage, Uses};
 use crate::formats::first_page::other_page_size;
-use crate::formats::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
-use crate::formats::meta::Checkpoint;
 use crate::formats::record::{is_zero, lock_page, page_hash};
 use crate::formats::wal_format::{Chain, read_page};
+use crate::local::bind::fresh::empty_page;
 use crate::local::engine::PageNumber;
-use highwater_disk::File;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// How long a busy file may take to pause for its switch to WAL mode.
-pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// What keeps an image valid while the application writes.
-pub(super) enum Basis {
-    /// The locks keep it unchanged. The stamp is the database file's when it was taken.
-    Followed {
-        source: Arc<Source>,
-        locks: ReadLocks,
-        stamp: Stamp,
-    },
-    Watched(Arc<Reading>),
-}
-
+/// The program's later writes do not change it.
 pub(super) struct Image {
-    pub basis: Basis,
-    pub identity: Identity,
+    pub source: Arc<Source>,
+    pub snapshot: Snapshot,
+    /// That of the stream, unless the file does not fit it.
     pub page_size: u32,
-    database: Arc<dyn File>,
-    wal: Option<Arc<dyn File>>,
-    /// The position after its last frame.
-    pub end: Option<Chain>,
     pub pages: PageNumber,
-    /// The last frame of each page that is in the `-wal`.
-    frames: BTreeMap<PageNumber, u32>,
     /// It is taken to equal the mirror, but was not read. No later commit may be logged until it has been.
     pub is_unchecked: bool,
-    /// The same file in its own pages, if these are its stream's.
-    original: Option<Box<Self>>,
+    pub base: Base,
+    staged: StagedPages,
 }
 
 /// How an image differs from the mirror.
@@ -63,218 +39,91 @@ pub(super) struct Difference {
     pub hashes: Vec<u64>,
     /// The image's database checksum.
     pub checksum: u64,
-    /// Valid frames account for every page of the mirror that differs.
-    pub is_only_in_wal: bool,
-}
-
-impl Difference {
-    /// That of an image that equals the mirror at this commit.
-    pub fn none(at: Checkpoint) -> Self {
-        Self { pages: Vec::new(), hashes: Vec::new(), checksum: at.checksum, is_only_in_wal: true }
-    }
+    /// The pages that differ and that no frame of the `-wal` accounts for.
+    pub overwritten: Vec<PageNumber>,
 }
 
 impl Image {
-    /// Opens the source as its handling says. `None` if it holds no commit.
-    pub fn open(context: &Context) -> Result<Option<Self>> {
-        if context.handling().is_followed() && is_resized(context, &context.mirror) {
-            context.watch_for_now();
-        }
-        if context.handling().is_followed() {
-            let source = Source::open(context, context.options.timeout)?;
-            return Ok(source.map(|source| Self::take(&Arc::new(source))).transpose()?);
-        }
-        // A sidecar's program is committing to it, and a reader's lock would hold that up for the whole start.
-        let is_busy = context.spoiled_reads.load(Ordering::SeqCst) >= UNLOCKED_READS_MAX;
-        let may_follow = context.handling() == Handling::Watched && context.root().is_some() && !context.leaves_alone();
-        let handling = context.handling_when_followed();
-        if is_busy
-            && may_follow
-            && !is_resized(context, &context.source)
-            && let Ok(Some(source)) = Source::open(context, SWITCH_TIMEOUT)
-        {
-            context.set_handling(handling);
-            return Ok(Some(Self::take(&Arc::new(source))?));
-        }
-        let Some(image) = Reading::take(context)?.map(Self::of) else { return Ok(None) };
-        let page_size = stream_page_size(context).filter(|size| image.fits(*size)).unwrap_or(image.page_size);
-        image.in_pages_of(context, page_size).map(Some)
-    }
-
-    fn count_pages_of(&self, page_size: u32) -> u64 {
-        (u64::from(self.pages) * u64::from(self.page_size)).div_ceil(page_size.into())
-    }
-
-    /// A stream leaves out its lock-byte page, which must not cover smaller pages that hold data.
-    fn fits(&self, page_size: u32) -> bool {
-        let pages_max = if page_size > self.page_size { lock_page(page_size) } else { PageNumber::MAX };
-        self.count_pages_of(page_size) < pages_max.into()
-    }
-
-    /// The same bytes in the pages of its stream.
-    pub fn in_pages_of(self, context: &Context, page_size: u32) -> Result<Self> {
-        let reading = match &self.basis {
-            _ if page_size == self.page_size => return Ok(self),
-            Basis::Watched(reading) if self.fits(page_size) => reading.clone(),
-            _ => {
-                self.require_unchanged()?;
-                let text =
-                    format!("does not fit its stream. VACUUM it with PRAGMA page_size={page_size}, or rename it");
-                return Err(context.error(Code::PageSize, text));
+    /// `None` if the source holds no commit.
+    pub fn take(source: &Arc<Source>, mut stage: Stage<'_>) -> Result<Option<Self>> {
+        let context = stage.context;
+        let snapshot = context.compare(source, &mut stage)?;
+        if snapshot.view.pages == 0 {
+            if !context.is_blank.load(Ordering::SeqCst) {
+                return Ok(None);
             }
-        };
-        Ok(Self {
-            basis: Basis::Watched(reading),
-            identity: self.identity,
-            page_size,
-            database: self.database.clone(),
-            wal: self.wal.clone(),
-            end: None,
-            pages: self.count_pages_of(page_size) as PageNumber,
-            frames: BTreeMap::new(),
-            original: Some(Box::new(self)),
-            is_unchecked: false,
-        })
+            let page_size = stage.begin(&snapshot.view, true)?;
+            stage.put(0, &mut empty_page(page_size, 0))?;
+        }
+        Ok(Some(Self { staged: stage.pages, ..Self::equal_to(stage.base, source, snapshot) }))
     }
 
+    pub fn equal_to(base: Base, source: &Arc<Source>, snapshot: Snapshot) -> Self {
+        let (page_size, pages) = match base.count_pages(&snapshot.view) {
+            Some(pages) => (base.page_size, pages.max(1)),
+            None => (snapshot.view.page_size, snapshot.view.pages),
+        };
+        let staged = StagedPages::default();
+        Self { source: source.clone(), snapshot, page_size, pages, is_unchecked: false, base, staged }
+    }
+
+    pub fn identity(&self) -> Identity {
+        self.source.database.id()
+    }
+
+    /// Whether its pages are its stream's, and not SQLite's.
     pub fn is_resized(&self) -> bool {
-        self.original.is_some()
-    }
-
-    pub fn of(reading: Reading) -> Self {
-        Self {
-            identity: reading.marks.database.identity,
-            page_size: reading.page_size,
-            database: reading.database.clone(),
-            wal: reading.wal.clone(),
-            end: reading.marks.end,
-            pages: reading.pages,
-            frames: reading.commits.as_ref().map(|commits| commits.frames.clone()).unwrap_or_default(),
-            basis: Basis::Watched(Arc::new(reading)),
-            original: None,
-            is_unchecked: false,
-        }
-    }
-
-    pub fn take(source: &Arc<Source>) -> io::Result<Self> {
-        let locks = ReadLocks::both(&source.paths[2])?;
-        let stamp = source.stamp()?;
-        let (end, pages, frames) = match source.published()? {
-            Some(all) if all.end.page_size != source.page_size => {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the -wal file belongs to another database"));
-            }
-            Some(all) => (Some(all.end), all.pages_after, all.frames),
-            None => (None, pages_in_file(source)?, BTreeMap::new()),
-        };
-        source.has_frames.fetch_or(end.is_some(), Ordering::SeqCst);
-        Ok(Self {
-            basis: Basis::Followed { source: source.clone(), locks, stamp },
-            identity: source.identities[0],
-            page_size: source.page_size,
-            database: source.database.clone(),
-            wal: Some(source.wal.clone()),
-            end,
-            pages,
-            frames,
-            is_unchecked: false,
-            original: None,
-        })
-    }
-
-    /// If it is unchecked, the same image with locks of its own, which keep it readable while the application writes.
-    pub fn to_check(&self) -> io::Result<Option<Self>> {
-        let Some(source) = self.source().filter(|_| self.is_unchecked) else { return Ok(None) };
-        Ok(Some(Self { end: self.end, pages: self.pages, frames: self.frames.clone(), ..Self::take(source)? }))
-    }
-
-    pub fn source(&self) -> Option<&Arc<Source>> {
-        match &self.basis {
-            Basis::Followed { source, .. } => Some(source),
-            Basis::Watched(_) => None,
-        }
-    }
-
-    pub fn reading(&self) -> Option<&Reading> {
-        match &self.basis {
-            Basis::Followed { .. } => None,
-            Basis::Watched(reading) => Some(reading),
-        }
-    }
-
-    pub fn has_connections(&self) -> io::Result<bool> {
-        match &self.basis {
-            Basis::Followed { source, .. } => source.has_connections(),
-            Basis::Watched(reading) => reading.has_connections(),
-        }
-    }
-
-    /// Fails if a writer that ignores the locks has changed the image, so that what was read of it may be torn.
-    pub fn require_unchanged(&self) -> io::Result<()> {
-        let (source, stamp) = match &self.basis {
-            Basis::Followed { source, stamp, .. } => (source, stamp),
-            Basis::Watched(reading) => return reading.require_intact(),
-        };
-        let salt = Chain::read(&*source.wal, 0)?.map(|start| start.salt);
-        if source.stamp()? == *stamp && self.end.is_none_or(|end| Some(end.salt) == salt) {
-            return Ok(());
-        }
-        Err(io::Error::other("it was changed while it was read, by a writer that ignores SQLite's locks"))
+        self.page_size != self.snapshot.view.page_size
     }
 
     pub fn is_in_wal(&self, number: PageNumber) -> bool {
-        self.frames.contains_key(&number)
+        !self.is_resized() && self.snapshot.view.is_in_wal(number)
+    }
+
+    /// Whether a log has named any part of the page.
+    pub fn is_named(&self, changes: &Changes, number: PageNumber) -> bool {
+        let own_page = |offset| (offset / u64::from(self.snapshot.view.page_size.max(1))) as PageNumber + 1;
+        (own_page(self.offset(number))..=own_page(self.offset(number + 1) - 1)).any(|page| changes.names(page))
     }
 
     /// The hashes of what the database file holds in place of the pages in the `-wal`.
     pub fn hidden_hashes(&self) -> io::Result<Vec<u64>> {
+        let frames = self.snapshot.view.wal.iter().flat_map(|(_, commits)| commits.frames.keys());
+        frames.filter(|number| self.is_in_wal(**number)).map(|number| self.hash_in_file(*number)).collect()
+    }
+
+    fn hash_in_file(&self, number: PageNumber) -> io::Result<u64> {
         let mut page = vec![0; self.page_size as usize];
-        let mut hashes = Vec::new();
-        for &number in self.frames.keys() {
-            if self.database.read_at(&mut page, self.offset(number))? == page.len() {
-                hashes.push(page_hash(number, &page));
-            }
-        }
-        Ok(hashes)
+        let is_in_file = self.source.database.read_at(&mut page, self.offset(number))? == page.len();
+        Ok(if is_in_file { page_hash(number, &page) } else { 0 })
     }
 
     /// Whether the `-wal` leads through a state with the checksum `wanted`. `own` is the image's checksum.
     pub fn has_passed(&self, wanted: u64, own: u64) -> io::Result<bool> {
-        let Some((end, wal)) = self.end.zip(self.wal.as_deref()) else { return Ok(false) };
+        let (Some((wal, commits)), false) = (&self.snapshot.view.wal, self.is_resized()) else { return Ok(false) };
+        let Some(start) = Chain::read(&**wal, 0)? else { return Ok(false) };
+        let Some(span) = Span::read(wal.clone(), start, commits.end, 0)? else { return Ok(false) };
         let mut page = vec![0; self.page_size as usize];
         let mut checksum = own;
         let mut hashes = BTreeMap::new();
         // Back to the database file alone.
-        for (&number, &frame) in self.frames.range(..=self.pages) {
-            read_page(wal, frame, &mut page)?;
-            checksum ^= page_hash(number, &page);
-            let is_in_file = self.database.read_at(&mut page, self.offset(number))? == page.len();
-            let hash = if is_in_file { page_hash(number, &page) } else { 0 };
-            checksum ^= hash;
+        for (&number, _) in commits.frames.range(..=self.pages) {
+            self.read(number, &mut page)?;
+            let hash = self.hash_in_file(number)?;
+            checksum ^= page_hash(number, &page) ^ hash;
             hashes.insert(number, hash);
         }
-        let mut span = Span::after(None, end, wal)?;
-        while checksum != wanted {
-            let Some(transaction) = span.next_transaction(wal)? else { return Ok(false) };
+        for transaction in &span.transactions {
+            if checksum == wanted {
+                break;
+            }
             for (&number, &frame) in transaction.frames.range(..=self.pages) {
-                read_page(wal, frame, &mut page)?;
+                read_page(&**wal, frame, &mut page)?;
                 let hash = page_hash(number, &page);
                 checksum ^= hash ^ hashes.insert(number, hash).unwrap_or(0);
             }
         }
-        Ok(true)
-    }
-
-    /// The database checksum.
-    pub fn checksum(&self, context: &Context) -> io::Result<u64> {
-        let page_size = self.page_size;
-        let mut checksum = 0;
-        self.scan(context, "checking", self.pages, |first, block| {
-            for (page, number) in block.chunks(page_size as usize).zip(first..) {
-                checksum ^= if number == lock_page(page_size) { 0 } else { page_hash(number, page) };
-            }
-            Ok(())
-        })?;
-        Ok(checksum)
+        Ok(checksum == wanted)
     }
 
     /// `None` if it is broken.
@@ -282,129 +131,74 @@ impl Image {
         check_structure(context, self.page_size, self.pages, &mut |number, page| self.read(number, page))
     }
 
-    /// The stream must not get a state that a power loss could take from the source.
-    pub fn sync(&self) -> io::Result<()> {
-        if let Some(wal) = &self.wal {
-            wal.sync_data()?;
-        }
-        // Deleting or clearing a journal is what commits.
-        if let Some(reading) = self.reading() {
-            reading.marks.sync_journal()?;
-        }
-        self.database.sync_data()
+    /// Whether the mirror's structure cannot be checked either, as that of an encrypted database.
+    pub fn is_opaque(&self, context: &Context) -> io::Result<bool> {
+        let Base { page_size, at, .. } = self.base;
+        Ok(check_structure(context, page_size, at.pages, &mut |number, page| self.base.read(number, page))?.is_none())
     }
 
-    /// Closes the source. Returns whether it has no connection, and no commit after this image.
-    pub fn close(&self, context: &Context) -> io::Result<bool> {
-        let source = match &self.basis {
-            Basis::Followed { source, .. } => source,
-            Basis::Watched(reading) => return Ok(!reading.has_connections()? && reading.marks.is_current()),
-        };
-        let is_current = source.try_exclude()? && source.index()?.end.is_none_or(|end| Some(end) == self.end);
-        Ok(source.close(context)? && is_current)
+    /// Without a log, only the structure keeps damage from replacing an intact database.
+    pub fn require_structure(&self, context: &Context, is_intact: bool) -> Result<()> {
+        if is_intact || self.is_opaque(context)? {
+            return Ok(());
+        }
+        let text = "is damaged, so it is not replicated and the gate holds responses. Replace or delete it, or start \
+            again to restore it";
+        Err(context.error(Code::Io, text))
     }
 
     fn offset(&self, number: PageNumber) -> u64 {
         u64::from(number - 1) * u64::from(self.page_size)
     }
 
-    /// Fills `buffer` with whole pages from `first` on. Pages beyond the end are zero.
-    pub fn read(&self, first: PageNumber, buffer: &mut [u8]) -> io::Result<()> {
-        if let Some(original) = &self.original {
-            let mut read = |number, page: &mut [u8]| original.read(number, page);
-            return resized::read_bytes(original.page_size, &mut read, self.offset(first), buffer);
+    /// A page other than a [changed](Self::changed_pages) one needs a mirror that is checkpointed, as after a scan.
+    pub fn read(&self, number: PageNumber, page: &mut [u8]) -> io::Result<()> {
+        if self.page_size != self.base.page_size {
+            return self.snapshot.view.read(number, page);
         }
-        let page_size = self.page_size;
-        let read = self.database.read_at(buffer, self.offset(first))?;
-        buffer[read..].fill(0);
-        for (page, number) in buffer.chunks_exact_mut(page_size as usize).zip(first..) {
-            if number > self.pages {
-                page.fill(0);
-            } else if let Some((frame, wal)) = self.frames.get(&number).zip(self.wal.as_deref()) {
-                read_page(wal, *frame, page)?;
-            } else if let Some((journal, undo)) = self.reading().and_then(|reading| reading.undo.as_ref())
-                && let Some(offset) = undo.offsets.get(&number)
-            {
-                journal.read_exact_at(page, *offset)?;
+        if self.staged.read(number, page)? { Ok(()) } else { self.base.read(number, page) }
+    }
+
+    /// That of the mirror, and its own.
+    pub fn first_pages(&self) -> io::Result<[Vec<u8>; 2]> {
+        let [mut before, mut after] = [self.base.page_size, self.page_size].map(|bytes| vec![0; bytes as usize]);
+        self.base.read(1, &mut before)?;
+        self.read(1, &mut after)?;
+        Ok([before, after])
+    }
+
+    /// Ascending. Empty only if it equals the mirror.
+    pub fn changed_pages(&self) -> Vec<PageNumber> {
+        let pages = Vec::from_iter(self.staged.offsets.range(..=self.pages).map(|(number, _)| *number));
+        if pages.is_empty() && self.pages != self.base.at.pages { vec![1] } else { pages }
+    }
+
+    /// The mirror must be checkpointed.
+    pub fn difference(&self) -> io::Result<Difference> {
+        let (at, pages) = (self.base.at, self.changed_pages());
+        let mut difference = Difference { pages, hashes: Vec::new(), checksum: at.checksum, overwritten: Vec::new() };
+        let mut page = vec![0; self.page_size as usize];
+        for (&number, _) in self.staged.offsets.range(..=self.pages) {
+            self.read(number, &mut page)?;
+            let hash = page_hash(number, &page);
+            difference.hashes.push(hash);
+            self.base.read(number, &mut page)?;
+            difference.checksum ^= hash ^ page_hash(number, &page);
+            // SQLite can add a free page without writing it. The mirror then has zeros, and the file anything.
+            if !self.is_in_wal(number) && (number > at.pages || !is_zero(&page)) {
+                difference.overwritten.push(number);
             }
         }
-        // A stream holds only databases in WAL mode. A restore undoes this.
-        if first == 1 && self.reading().is_some() {
-            buffer[JOURNAL_MODE as usize..][..WRITE_AHEAD_LOG.len()].copy_from_slice(&WRITE_AHEAD_LOG);
-        }
-        Ok(())
-    }
-
-    /// Passes the first `pages` pages to `each`, in blocks.
-    fn scan(
-        &self,
-        context: &Context,
-        step: &'static str,
-        pages: PageNumber,
-        mut each: impl FnMut(PageNumber, &[u8]) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let total = u64::from(pages) * u64::from(self.page_size);
-        let mut block = vec![0; BLOCK_BYTES];
-        for first in (1..=pages).step_by(BLOCK_BYTES / self.page_size as usize) {
-            block.truncate((total - self.offset(first)).min(BLOCK_BYTES as u64) as usize);
-            self.read(first, &mut block)?;
-            each(first, &block)?;
-            context.progress(step, self.offset(first) + block.len() as u64, total);
-        }
-        Ok(())
-    }
-
-    pub fn copy_to(&self, context: &Context, target: &dyn File) -> io::Result<()> {
-        self.scan(context, "copying", self.pages, |first, block| target.write_at(block, self.offset(first)))
-    }
-
-    /// Compares with the mirror's file, which is at commit `at` and has the same page size.
-    pub fn compare(&self, context: &Context, mirror: &dyn File, at: Checkpoint) -> io::Result<Difference> {
-        self.compare_and_visit(context, mirror, at, &mut |_| ())
-    }
-
-    /// Like [`Self::compare`], and passes each page that the mirror's file has to `visit`.
-    pub fn compare_and_visit(
-        &self,
-        context: &Context,
-        mirror: &dyn File,
-        at: Checkpoint,
-        visit: &mut dyn FnMut(&[u8]),
-    ) -> io::Result<Difference> {
-        let page_bytes = self.page_size as usize;
-        let mut difference = Difference::none(at);
-        let mut mirrored = vec![0; BLOCK_BYTES];
-        self.scan(context, "comparing", self.pages.max(at.pages), |first, block| {
-            let read = mirror.read_at(&mut mirrored[..block.len()], self.offset(first))?;
-            mirrored[read..block.len()].fill(0);
-            for (page, _) in mirrored[..read].chunks_exact(page_bytes).zip(first..=at.pages) {
-                visit(page);
-            }
-            for ((new, old), number) in block.chunks(page_bytes).zip(mirrored.chunks(page_bytes)).zip(first..) {
-                if new == old || number == lock_page(self.page_size) {
-                    continue;
-                }
-                let hash = page_hash(number, new);
-                difference.checksum ^= hash ^ page_hash(number, old);
-                if number <= self.pages {
-                    difference.pages.push(number);
-                    difference.hashes.push(hash);
-                    // SQLite can add a free page without writing it. The mirror then has zeros, and the file anything.
-                    difference.is_only_in_wal &=
-                        self.frames.contains_key(&number) || (number <= at.pages && is_zero(old));
-                }
-            }
-            Ok(())
-        })?;
-        if difference.pages.is_empty() && self.pages != at.pages {
-            difference.pages.push(1);
+        for number in (self.pages + 1..=at.pages).filter(|number| *number != lock_page(self.page_size)) {
+            self.base.read(number, &mut page)?;
+            difference.checksum ^= page_hash(number, &page);
         }
         Ok(difference)
     }
 }
 
 /// `None` if the database is broken.
-pub(super) fn check_structure(
+fn check_structure(
     context: &Context,
     page_size: u32,
     pages: PageNumber,
@@ -423,7 +217,7 @@ pub(super) fn check_structure(
         if own_size == page_size {
             return read(number, page);
         }
-        resized::read_bytes(page_size, read, u64::from(number - 1) * u64::from(own_size), page)
+        read_bytes(page_size, read, u64::from(number - 1) * u64::from(own_size), page)
     });
     context.progress("checking", total, total);
     match checked {
@@ -432,9 +226,17 @@ pub(super) fn check_structure(
     }
 }
 
-/// The file can be longer than the database, as with `SQLITE_FCNTL_CHUNK_SIZE`.
-fn pages_in_file(source: &Source) -> io::Result<PageNumber> {
-    let layout = crate::local::engine::Layout::of(&source.paths[0]);
-    let geometry = crate::local::bind::existing::FileGeometry::of(&*source.database, &layout);
-    Ok(geometry.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?.pages)
+/// Fills `buffer` with the bytes at `offset` of a file that `read` yields in pages of `page_size`.
+fn read_bytes(page_size: u32, read: ReadPage<'_>, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+    let mut page = vec![0; page_size as usize];
+    let mut done = 0;
+    while done < buffer.len() {
+        let at = offset + done as u64;
+        read((at / u64::from(page_size) + 1) as PageNumber, &mut page)?;
+        let rest = &page[(at % u64::from(page_size)) as usize..];
+        let bytes = rest.len().min(buffer.len() - done);
+        buffer[done..][..bytes].copy_from_slice(&rest[..bytes]);
+        done += bytes;
+    }
+    Ok(())
 }

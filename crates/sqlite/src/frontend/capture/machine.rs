@@ -1,6 +1,6 @@
 //! Decides what a running capture does next, and which tickets that completes. It does no I/O.
 //!
-//! The lock thread, the worker and the gate's connections step it under one lock, and so does the simulator.
+//! The follower, the worker and the gate's connections step it under one lock, and so does the simulator.
 //!
 //! A *ticket* stands for every commit that the application had made when it was issued. It is *covered* once those
 //! commits are known to be queued or logged, and *logged* once the mirror has them. Only [`Evidence::Explained`] covers
@@ -9,7 +9,7 @@
 use super::evidence::Evidence;
 use super::hold::Progress;
 
-/// Memory for copied frames. Further ones stay in the `-wal`, which cannot be reset until they are logged.
+/// Memory for copied frames. Further ones are read from the `-wal` when they are logged.
 const COPIED_BYTES_MAX: u64 = 32 << 20;
 /// The most that is copied at once, since the gate waits meanwhile.
 const SPAN_BYTES_MAX: u64 = 8 << 20;
@@ -40,7 +40,7 @@ pub enum Input {
         /// They are in memory, which [`Machine::may_copy`] has allowed.
         is_copied: bool,
     },
-    /// The lock thread cannot go on.
+    /// The follower cannot go on.
     Interrupted(Evidence),
     /// A response needs a ticket. The evidence was gathered after it was read.
     Response(Evidence),
@@ -74,7 +74,7 @@ pub enum Output {
     Ticket(u64),
     /// Run the job, and report [`Input::Done`]. Only one runs at a time.
     Run(Job),
-    /// Drop the queue and release the reader locks, so that the application's checkpoints go on.
+    /// Drop the queue, so that the application's checkpoints go on.
     Detach,
 }
 
@@ -95,7 +95,7 @@ pub enum Job {
     Report(Obstacle),
     /// Check replication, and checkpoint the mirror if that is due.
     Maintain,
-    /// Keep new connections out, unless there is one.
+    /// Precedes the last look for commits.
     Exclude,
     /// Sync the mirror's log.
     End,
@@ -131,7 +131,7 @@ pub enum Outcome {
     Succeeded,
     /// [`Job::Open`] found no database to open yet.
     NoDatabase,
-    /// [`Job::Log`] succeeded, or the comparison of a file that stays watched.
+    /// [`Job::Log`] succeeded, or a comparison that has logged every commit before its start.
     Logged {
         /// The mirror's last commit.
         lsn: u64,
@@ -158,18 +158,14 @@ pub enum Outcome {
 enum Phase {
     /// There is no database or no mirror yet.
     Unopened,
-    /// No reader lock is held. Only this comparison finds the commits of that time.
+    /// The queue was dropped. Only this comparison finds the commits since.
     Detached(Comparison),
     /// Frames are queued as they are published.
     Following,
-    /// The locks are still held, but no further frame is queued.
+    /// The queued frames are sound, but no further one is queued.
     Interrupted(Evidence),
     /// The file has a change that must not be replicated, and later commits depend on it. Only a start decides.
     Blocked,
-    /// No lock is held, and each change needs a comparison.
-    Watching {
-        has_changed: bool,
-    },
     Stopped,
 }
 
@@ -225,7 +221,7 @@ pub struct Machine {
 
     open_at_ms: u64,
     retry_at_ms: u64,
-    /// When a watched file is compared again, unless a response waits for that.
+    /// When the file may be compared again, unless a response waits for that.
     compare_at_ms: u64,
     maintain_at_ms: u64,
 
@@ -260,7 +256,7 @@ impl Machine {
         }
     }
 
-    /// For a database that equals its mirror at this commit, and whose reader locks are held.
+    /// For a database that equals its mirror at this commit.
     #[must_use]
     pub fn following(lsn: u64) -> Self {
         Self { phase: Phase::Following, logged_lsn: lsn, ..Self::unopened() }
@@ -272,11 +268,6 @@ impl Machine {
         let mut machine = Self::following(lsn);
         machine.run(0, Job::Maintain);
         machine
-    }
-
-    /// For a database that equals its mirror at this commit, and is only watched.
-    pub(super) fn watching(lsn: u64) -> Self {
-        Self { phase: Phase::Watching { has_changed: false }, logged_lsn: lsn, ..Self::unopened() }
     }
 
     /// Takes one input. The clock is monotonic, and starts at 0.
@@ -336,11 +327,6 @@ impl Machine {
         self.phase == Phase::Following
     }
 
-    /// Whether a comparison has yet to check a write to the database file.
-    pub(super) fn is_verifying(&self) -> bool {
-        self.phase == Phase::Interrupted(Evidence::DatabaseChanged)
-    }
-
     /// Whether capture has ended, in order or not.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
@@ -355,21 +341,18 @@ impl Machine {
 
     /// Whether every commit that was seen is logged, and no job but maintenance is running or due.
     pub(super) fn is_at_rest(&self) -> bool {
-        self.has_logged_everything() && self.running.is_none()
+        let has_logged_everything = self.is_following() && self.logged_ticket == self.issued_ticket;
+        has_logged_everything && self.ending.is_none() && self.running.is_none()
     }
 
-    pub(super) fn has_logged_everything(&self) -> bool {
-        self.sees_every_commit() && self.ending.is_none() && self.logged_ticket == self.issued_ticket
-    }
-
-    fn sees_every_commit(&self) -> bool {
-        matches!(self.phase, Phase::Following | Phase::Watching { has_changed: false })
+    pub(super) fn copy_bytes_left(&self) -> u64 {
+        COPIED_BYTES_MAX - self.queued.copied_bytes - self.taken().copied_bytes
     }
 
     /// Whether frames of this size may be copied into memory.
     #[must_use]
     pub fn may_copy(&self, bytes: u64) -> bool {
-        bytes <= SPAN_BYTES_MAX && self.queued.copied_bytes + self.taken().copied_bytes + bytes <= COPIED_BYTES_MAX
+        bytes <= SPAN_BYTES_MAX.min(self.copy_bytes_left())
     }
 
     /// Whether no queued frame needs to stay in the `-wal`.
@@ -395,12 +378,12 @@ impl Machine {
         self.running.map(|running| running.frames).unwrap_or_default()
     }
 
-    pub(super) fn is_awaited(&self) -> bool {
+    fn is_awaited(&self) -> bool {
         self.awaited_ticket > self.logged_ticket
     }
 
     fn queue(&mut self, now_ms: u64, bytes: u64, is_copied: bool) {
-        assert!(self.is_following(), "frames are queued only under the locks of a comparison");
+        assert!(self.is_following(), "queued frames continue the mirror");
         if self.queued.is_empty() {
             self.queued_at_ms = now_ms;
         }
@@ -414,14 +397,6 @@ impl Machine {
     }
 
     fn observe(&mut self, evidence: Evidence) {
-        if let Phase::Watching { has_changed } = &mut self.phase {
-            *has_changed |= evidence != Evidence::Explained;
-            // Nothing has changed since the last comparison, which therefore stands for later tickets too.
-            if !*has_changed {
-                self.covered_ticket = self.issued_ticket;
-                self.logged_ticket = self.issued_ticket;
-            }
-        }
         match evidence {
             _ if !self.is_following() => {}
             Evidence::Explained => self.covered_ticket = self.issued_ticket,
@@ -431,7 +406,7 @@ impl Machine {
 
     fn issue(&mut self, now_ms: u64, evidence: Evidence) -> u64 {
         self.observe(evidence);
-        if !self.sees_every_commit() {
+        if !self.is_following() {
             // The last ticket may be covered already, and must not stand for commits that were not seen.
             self.issued_ticket += 1;
             self.open_at_ms = now_ms;
@@ -443,12 +418,13 @@ impl Machine {
     fn work_at_ms(&self) -> u64 {
         let due_ms = match self.phase {
             Phase::Unopened => self.open_at_ms,
+            Phase::Interrupted(Evidence::DatabaseChanged) if !self.is_awaited() && self.queued.is_empty() => {
+                self.compare_at_ms
+            }
             Phase::Detached(_) | Phase::Interrupted(_) => 0,
             Phase::Following if self.is_awaited() || self.queued.has_uncopied => 0,
             Phase::Following if self.issued_ticket > self.logged_ticket => self.queued_at_ms + LINGER_MS,
-            Phase::Watching { .. } if self.is_awaited() => 0,
-            Phase::Watching { has_changed: true } => self.compare_at_ms,
-            Phase::Watching { .. } | Phase::Following | Phase::Blocked | Phase::Stopped => u64::MAX,
+            Phase::Following | Phase::Blocked | Phase::Stopped => u64::MAX,
         };
         due_ms.max(self.retry_at_ms)
     }
@@ -465,8 +441,7 @@ impl Machine {
             Some(ending) => self.last_job(ending),
             None if now_ms >= self.maintain_at_ms => Job::Maintain,
             None if now_ms < self.work_at_ms() => return None,
-            // An interruption is cleared up while the locks are still held.
-            None if has_room || matches!(self.phase, Phase::Interrupted(_)) => self.next_job(),
+            None if has_room => self.next_job(),
             // Frames in memory can wait without holding the application back.
             None if self.is_following() && self.is_copied() => {
                 self.retry_at_ms = now_ms + LINGER_MS;
@@ -481,7 +456,6 @@ impl Machine {
         match self.phase {
             Phase::Unopened => Job::Open { is_awaited: self.is_awaited() || self.is_finishing() },
             Phase::Detached(comparison) => Job::Compare(comparison),
-            Phase::Watching { .. } => Job::Compare(Comparison::Resume),
             Phase::Following => Job::Log,
             Phase::Interrupted(Evidence::Failed) => Job::Report(Obstacle::Seen(Evidence::Failed)),
             // These frames were queued before the interruption, so they are sound.
@@ -498,7 +472,7 @@ impl Machine {
     /// The end ignores the backlog limit and every pause.
     fn last_job(&self, ending: Ending) -> Job {
         match (ending, self.phase) {
-            (Ending::Syncing, _) | (_, Phase::Watching { has_changed: false }) => Job::End,
+            (Ending::Syncing, _) => Job::End,
             (Ending::Excluding, Phase::Following) => Job::Exclude,
             (_, Phase::Interrupted(evidence)) if self.last_comparisons >= LAST_COMPARISONS_MAX => {
                 Job::Report(Obstacle::Seen(evidence))
@@ -531,7 +505,7 @@ impl Machine {
         let running = self.running.take().expect("a job was running");
         match (running.job, outcome) {
             (_, Outcome::Failed { is_temporary }) => return Some(self.fail(now_ms, running, is_temporary)),
-            (Job::Compare(Comparison::Verify), Outcome::Unexplained) => return Some(self.detach(Phase::Blocked)),
+            (Job::Compare(_), Outcome::Unexplained) => return Some(self.detach(Phase::Blocked)),
             (Job::End, Outcome::Succeeded) => return Some(self.detach(Phase::Stopped)),
             (Job::Open { is_awaited: true }, Outcome::NoDatabase) if self.is_finishing() => {
                 self.ending = Some(Ending::Syncing);
@@ -543,8 +517,11 @@ impl Machine {
                 // The comparison may have logged a commit, which the next response must wait for.
                 self.issued_ticket += 1;
             }
-            (Job::Compare(_), Outcome::Logged { lsn, .. }) => {
-                self.phase = Phase::Watching { has_changed: false };
+            (Job::Compare(_), Outcome::Logged { lsn, needs_checkpoint }) => {
+                if needs_checkpoint {
+                    self.maintain_at_ms = now_ms;
+                }
+                self.phase = Phase::Following;
                 // Later tickets may stand for commits that the comparison has missed.
                 self.covered_ticket = running.issued_ticket;
                 self.logged(running.issued_ticket, lsn);
@@ -607,7 +584,7 @@ impl Machine {
             Phase::Interrupted(Evidence::UnlockedWriter | Evidence::AbandonedCommit) => {
                 Phase::Detached(Comparison::Recover)
             }
-            Phase::Following | Phase::Interrupted(_) | Phase::Watching { .. } => Phase::Detached(Comparison::Resume),
+            Phase::Following | Phase::Interrupted(_) => Phase::Detached(Comparison::Resume),
             unchanged => unchanged,
         };
         self.detach(phase)

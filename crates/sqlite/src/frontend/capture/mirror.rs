@@ -2,11 +2,12 @@
 
 use super::code::Code;
 use super::context::{CaptureError, Context, Result};
-use super::frames::Span;
 use super::health::{Ages, Condition};
 use super::history::{Entry, History, Past};
 use super::image::{Difference, Image};
 use super::setup::Setup;
+use super::source::{Source, Span};
+use super::stage::{Base, OpenMirror, Stage, mark_as_wal};
 use super::state::State;
 use super::{access, advice};
 use crate::formats::meta::Meta;
@@ -14,7 +15,7 @@ use crate::formats::record::{Event, lock_page, page_hash};
 use crate::local::engine::open::{Observer, open_meta, recover_closed, remove_if_exists};
 use crate::local::engine::pages::PageTable;
 use crate::local::engine::{
-    AppendFailed, Ceiling, CommitShape, Engine, Layout, OpenError, OpenOptions, StopCode, StopReason,
+    AppendFailed, Ceiling, CommitShape, Engine, Layout, OpenError, OpenOptions, PageNumber, StopCode, StopReason,
 };
 use crate::local::shared::Word;
 use crate::remote::handover::watch::OwnerWatch;
@@ -23,7 +24,7 @@ use crate::remote::replicator::{ConnectOptions, Replication};
 use crate::remote::snapshot::Scheduler;
 use crate::sys::guard::lock;
 use highwater_client::Options as ClientOptions;
-use highwater_disk::{File, OpenMode};
+use highwater_disk::OpenMode;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -92,6 +93,12 @@ pub(super) fn recover(context: &Context) -> Result<Meta> {
     })?;
     history.write()?;
     Ok(recovered)
+}
+
+/// The file of a mirror that this process has not opened.
+pub(super) fn closed_base(context: &Context, meta: &Meta) -> io::Result<Base> {
+    let file = context.disk.open(&context.mirror.database, OpenMode::Read)?;
+    Ok(Base { file, page_size: meta.binding.page_size, at: meta.checkpoint })
 }
 
 /// Checks every page of the recovered mirror. Opening it trusts a file whose size and time are unchanged.
@@ -208,7 +215,6 @@ impl Mirror {
         match failed {
             AppendFailed::Stopped(reason) => stopped(context, &self.engine.binding().url, reason),
             AppendFailed::Full => context.error(Code::DiskFull, "cannot be captured until its disk has more space"),
-            AppendFailed::LeavesWal => context.error(Code::JournalMode, "has left WAL mode, and cannot be captured"),
             AppendFailed::PageSize { .. } => {
                 context.error(Code::PageSize, "has a new page size; capture it to a new URL")
             }
@@ -239,27 +245,44 @@ impl Mirror {
         self.engine.replay_log()
     }
 
-    pub fn compare(&self, image: &Image) -> io::Result<Difference> {
-        self.checkpoint()?;
-        image.compare(&self.context, &*self.engine.database(), self.engine.last_commit())
+    pub fn base(&self) -> Base {
+        Base { file: self.engine.database(), page_size: self.engine.page_size(), at: self.engine.last_commit() }
     }
 
-    /// Makes the mirror equal to the image.
-    pub fn log_difference(&self, image: &Image, difference: &Difference) -> Logged {
-        image.sync()?;
-        let pages = &difference.pages;
-        if !pages.is_empty() {
-            let shape = CommitShape { page_size: image.page_size, pages_after: image.pages, pages };
-            self.commit(shape, &mut |at, page| {
-                image.read(pages[at], page)?;
-                // Before the commit is complete, so that a torn image never becomes one.
-                if at + 1 == pages.len() { image.require_unchanged() } else { Ok(()) }
-            })?;
+    /// `None` if the source holds no commit.
+    pub fn compare(&self, source: &Arc<Source>) -> Result<Option<Image>> {
+        let mut stage = Stage::new(&self.context, self.base());
+        stage.open_mirror = Some(self);
+        let (image, page_size) = (Image::take(source, stage)?, self.engine.page_size());
+        if image.as_ref().is_some_and(|image| image.page_size != page_size) {
+            let text = format!("does not fit its stream. VACUUM it with PRAGMA page_size={page_size}, or rename it");
+            return Err(self.context.error(Code::PageSize, text));
         }
+        Ok(image)
+    }
+
+    /// Makes the mirror equal to an image that differs in at most these pages.
+    pub fn log_pages(&self, image: &Image, pages: &[PageNumber]) -> Logged {
+        assert_eq!(self.engine.last_commit().checksum, image.base.at.checksum, "an image is logged onto its own base");
+        if !pages.is_empty() {
+            // The stream must not get a state that a power loss could take from the source.
+            image.source.sync_all()?;
+            let shape = CommitShape { page_size: image.page_size, pages_after: image.pages, pages };
+            self.commit(shape, &mut |at, page| image.read(pages[at], page))?;
+            self.note_logged();
+        }
+        image.source.mark_logged();
+        Ok(())
+    }
+
+    /// The same after a comparison of the whole file.
+    pub fn log_difference(&self, image: &Image, difference: &Difference) -> Logged {
+        // A lost checkpoint would uncover these pages, which may never have been logged.
+        let hidden = image.hidden_hashes()?;
+        self.log_pages(image, &difference.pages)?;
         let last = self.engine.last_commit();
         assert_eq!(last.checksum, difference.checksum, "the mirror equals the image that it was compared with");
-        // A lost checkpoint would uncover these pages, which may never have been logged.
-        self.record(image.hidden_hashes()?);
+        self.record(hidden);
         self.note_logged();
         Ok(())
     }
@@ -287,7 +310,8 @@ impl Mirror {
         Ok(())
     }
 
-    fn record(&self, replaced: Vec<u64>) {
+    /// Adds to the history that the source has had the last commit, and has left these pages behind.
+    pub fn record(&self, replaced: Vec<u64>) {
         let last = self.engine.last_commit();
         lock(&self.history).push(Entry { lsn: last.lsn, checksum: last.checksum, replaced });
     }
@@ -299,23 +323,41 @@ impl Mirror {
         drop(lock(&self.history).write());
     }
 
-    /// Logs each transaction as one commit. The caller has synced the `-wal`.
-    pub fn log_span(&self, span: &mut Span, wal: &dyn File) -> Logged {
-        while let Some(transaction) = span.next_transaction(wal)? {
-            let (pages, frames): (Vec<_>, Vec<_>) = transaction.frames.into_iter().unzip();
+    /// Logs each transaction as one commit. The caller has synced the source.
+    pub fn log_span(&self, span: &Span) -> Logged {
+        for transaction in &span.transactions {
+            let (pages, frames): (Vec<PageNumber>, Vec<u32>) =
+                transaction.frames.range(..=transaction.pages_after).unzip();
             let shape = CommitShape {
                 page_size: transaction.end.page_size,
                 pages_after: transaction.pages_after,
                 pages: &pages,
             };
             self.commit(shape, &mut |at, page| {
-                span.read_page(wal, frames[at], page)?;
+                span.read_page(frames[at], page)?;
+                if pages[at] == 1 {
+                    mark_as_wal(page);
+                }
                 // Before the commit is complete, so that overwritten frames never become one.
-                if at + 1 == pages.len() { span.require_intact(wal) } else { Ok(()) }
+                if at + 1 < pages.len() || span.is_intact() {
+                    Ok(())
+                } else {
+                    Err(io::Error::other("its -wal was reset"))
+                }
             })?;
         }
         self.note_logged();
         Ok(())
+    }
+}
+
+impl OpenMirror for Mirror {
+    fn checkpoint(&self) -> io::Result<()> {
+        Self::checkpoint(self)
+    }
+
+    fn page_hash(&self, number: PageNumber) -> io::Result<u64> {
+        Ok(self.engine.page_hashes(&[number])?[0])
     }
 }
 

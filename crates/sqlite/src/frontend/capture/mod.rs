@@ -1,60 +1,49 @@
-//! Replicates a database that stock SQLite writes, by reading its `-wal` from another process
+//! Replicates a database that stock SQLite writes, by reading its files from another process
 //! (`docs/internals/capture.md`).
 //!
 //! The application's file is the *source*. Each of its transactions becomes a commit of the *mirror*, a private bound
 //! database that replicates like any other.
 //!
-//! `start::decision`, `machine`, `evidence`, `handling`, `locks`, `closing` and `hold` decide, and do no I/O. The other
+//! `start::decision`, `machine`, `evidence`, `locks`, `stray` and `hold` decide, and do no I/O. The other
 //! modules serve them.
 
 mod access;
 mod advice;
 mod catalog_stream;
 mod ceiling;
-#[cfg(target_os = "linux")]
-mod close_watch;
 mod closed;
-mod closing;
 mod code;
 mod context;
 mod directory;
-mod emptying;
 pub mod evidence;
-mod frames;
+mod follower;
 mod handle;
-mod handling;
 mod health;
 mod history;
 pub mod hold;
 mod image;
-mod index;
 mod lines;
-mod lock_thread;
 pub mod locks;
 pub mod machine;
-mod marks;
 mod mirror;
 mod monitor;
 mod offline;
 mod open_gate;
-mod os;
 mod pending;
-mod processes;
+mod platform;
 mod queue;
-mod reading;
+mod recovery;
 mod removal;
-mod resized;
 mod retention;
 mod setup;
 mod sleep;
 mod source;
+mod stage;
 mod start;
 mod state;
+mod stray;
 mod succession;
-mod tail;
-mod watching;
 mod worker;
-mod write_counter;
 mod writer;
 
 pub use crate::remote::handover::copies::host_name;
@@ -64,9 +53,7 @@ pub use advice::{describe_stop, key_flag, quoted};
 pub use catalog_stream::CatalogStream;
 pub use context::{CaptureError, Event, Options};
 pub use directory::DirectoryStream;
-pub use frames::read_published;
-pub use handle::{Capture, Finished};
-pub use handling::Sidecar;
+pub use handle::{Capture, Finished, Sidecar};
 pub use health::{Condition, Health};
 pub use history::recode_history;
 pub use offline::{
@@ -75,6 +62,8 @@ pub use offline::{
 pub use pending::PendingStart;
 pub use retention::Retention;
 pub use setup::{ClaimGuard, FileGuard, Setup, Usage};
+pub use source::read_published;
 pub use start::Started;
 pub use start::stream::holds_database;
+pub use worker::full_comparisons;
 pub use writer::{WriterRecord, WriterStream};

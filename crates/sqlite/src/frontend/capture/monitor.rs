@@ -4,7 +4,7 @@
 use super::context::{Context, Options};
 use super::health::Condition;
 use super::mirror::Mirror;
-use super::processes;
+use super::platform::processes;
 use super::setup::Usage;
 use super::source::Source;
 use crate::formats::layout::captured_by;
@@ -12,7 +12,6 @@ use crate::frontend::vfs::notices::{NoticeTracker, Observation};
 use crate::local::engine::LogPosition;
 use crate::remote::replicator::report::Report;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How long after its first response an application may take to open an existing database.
@@ -64,7 +63,7 @@ impl Monitor {
     /// A mistyped path looks like a database that is idle, or that the application has yet to create.
     pub fn check_use(&mut self, context: &Context, source: Option<&Source>, responded_at: Option<Instant>) {
         let is_missing = source.is_none() && context.is_source_empty();
-        if !self.usage.is_used() && source.map_or(!is_missing, was_opened) {
+        if !self.usage.is_used() && source.map_or(!is_missing, |source| was_opened(context, source)) {
             self.usage.mark_used();
         }
         if self.usage.is_used() || !self.is_reporter {
@@ -81,7 +80,9 @@ impl Monitor {
             return;
         }
         self.use_checked_at = Some(Instant::now());
-        if !is_missing && processes::is_open(&context.source.database) {
+        if !is_missing
+            && (source.is_some_and(|it| it.database.has_writer()) || processes::is_open(&context.source.database))
+        {
             self.usage.mark_used();
             return;
         }
@@ -113,7 +114,11 @@ impl Monitor {
 
     /// A short command ends before any warning is due.
     pub fn check_use_at_end(&self, context: &Context, source: &Source) {
-        if self.warning.is_none() && !self.usage.is_used() && !was_opened(source) {
+        if self.warning.is_none()
+            && !self.usage.is_used()
+            && !was_opened(context, source)
+            && !source.database.has_writer()
+        {
             context.notice("no program has opened it during this run. If one should have, check the path");
         }
     }
@@ -161,8 +166,9 @@ impl Monitor {
             return;
         }
         self.wal_checked_at = Instant::now();
-        let lag_frames = source.index().map_or(0, |index| index.frames().saturating_sub(index.backfilled));
-        let is_large = u64::from(lag_frames) * u64::from(source.page_size) >= LARGE_WAL_BYTES;
+        let index = source.index().map(|(index, _)| index).unwrap_or_default();
+        let lag_frames = index.frames().saturating_sub(index.backfilled);
+        let is_large = index.end.is_some_and(|end| u64::from(lag_frames) * u64::from(end.page_size) >= LARGE_WAL_BYTES);
         self.large_wal_ticks = if is_large { self.large_wal_ticks.saturating_add(1) } else { 0 };
         if self.large_wal_ticks == LARGE_WAL_TICKS {
             context.notice(
@@ -173,9 +179,10 @@ impl Monitor {
     }
 }
 
-/// Capture clears a wal-index that no connection uses, and the first connection builds it again.
-fn was_opened(source: &Source) -> bool {
-    source.index().is_ok_and(|index| index.is_built) || source.had_unlocked_writer.load(Ordering::SeqCst)
+/// A file of a directory may only be stored there, and a read in rollback mode can leave no trace.
+fn was_opened(context: &Context, source: &Source) -> bool {
+    let may_be_stored = context.leaves_alone() || (context.root().is_some() && context.has_rollback_journal());
+    may_be_stored || source.is_locked().unwrap_or(false) || source.reader().was_used
 }
 
 /// The open databases that no capture is running for.

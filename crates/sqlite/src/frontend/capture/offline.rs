@@ -6,22 +6,24 @@
 use super::advice;
 use super::code::Code;
 use super::context::{Context, Options, Result};
-use super::image::{Basis, Image};
+use super::image::Image;
 use super::mirror::{self, Mirror};
-use super::os::Identity;
-use super::resized::is_resized;
+use super::platform::os::Identity;
+use super::recovery;
+use super::stage::Stage;
 use super::start::install::{self, Replacement};
 use super::start::reconcile::{self, Plan};
 use super::state::State;
-use super::watching::until_unspoiled;
+use crate::formats::first_page::has_other_page_size;
+use crate::formats::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
 use crate::formats::layout::captured_by;
+use crate::formats::reserved::protects_header;
 use crate::local::bind::{BindError, bound_to};
 use crate::local::engine::file_locks::{lock_attach, lock_database, lock_process};
 use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::local::engine::{Layout, OpenError, Role};
 use crate::remote::replicator::StreamError;
 use highwater_client::StreamUrl;
-use highwater_disk::OpenMode;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -91,7 +93,6 @@ pub fn log_changes(file: &Path, options: Options) -> Result<()> {
         return Ok(());
     }
     let _lock = context.lock()?;
-    State::load_handling(&context)?;
     // Another command may be using the mirror, and has then recovered it.
     drop(mirror::recover(&context));
     let mirror = Mirror::open(&context)?;
@@ -107,7 +108,7 @@ pub fn log_changes(file: &Path, options: Options) -> Result<()> {
             );
             return Err(context.error(Code::StaleFile, text));
         }
-        plan => drop(close(&context, &reconcile::apply(&context, &mirror, plan)?)?),
+        plan => recovery::close(&context, &reconcile::apply(&context, &mirror, plan)?.source)?,
     }
     Ok(())
 }
@@ -133,11 +134,18 @@ fn flush(context: &Context) -> Result<bool> {
     Ok(false)
 }
 
-/// Returns whether the source is closed, and has no commit after `image`.
-fn close(context: &Context, image: &Image) -> Result<bool> {
-    let is_closed = image.close(context)?;
-    State::mark_ended(context, is_closed)?;
-    Ok(is_closed)
+/// Gives the source the WAL mode that the extension needs. Returns `false` if it is open, or has a commit after `image`.
+fn close_for_extension(context: &Context, image: &Image) -> Result<bool> {
+    if context.has_rollback_journal() && protects_header(&*image.source.database)? {
+        let text = "has page checksums or encryption, which a switch to WAL mode from outside would break; nothing was \
+                    changed. Run PRAGMA journal_mode=WAL in the program itself, and start again";
+        return Err(context.error(Code::JournalMode, text));
+    }
+    // An idle connection in rollback mode holds no lock.
+    if context.has_rollback_journal() && image.source.database.has_writer() {
+        return Ok(false);
+    }
+    recovery::recover_and_edit(context, &image.source, |file| file.write_at(&WRITE_AHEAD_LOG, JOURNAL_MODE))
 }
 
 /// The pages in which a captured database differs from its mirror's file.
@@ -145,23 +153,17 @@ fn close(context: &Context, image: &Image) -> Result<bool> {
 /// `busy` if a running capture has not written every commit to that file yet.
 pub fn differing_pages(file: &Path, options: Options) -> Result<Vec<u32>> {
     let context = Context::new(file, options);
-    State::load_handling(&context)?;
-    let difference = until_unspoiled(&context, || {
-        let image =
-            Image::open(&context)?.ok_or_else(|| context.error(Code::DatabaseMissing, "is missing or empty"))?;
-        let at = open_meta(&*context.disk, &context.mirror)?.1.checkpoint;
-        let difference = image.compare(&context, &*context.disk.open(&context.mirror.database, OpenMode::Read)?, at)?;
-        match &image.basis {
-            // A running capture follows the `-wal` even while it holds no lock on the database.
-            Basis::Followed { .. } if context.is_running() => {}
-            Basis::Followed { source, .. } => _ = source.close(&context)?,
-            Basis::Watched(reading) => reading.require_intact()?,
-        }
-        Ok(difference)
-    })?;
+    let missing = || context.error(Code::DatabaseMissing, "is missing or empty");
+    let base = mirror::closed_base(&context, &open_meta(&*context.disk, &context.mirror)?.1)?;
+    let source = context.open_source()?.ok_or_else(missing)?;
+    let image = Image::take(&source, Stage::new(&context, base))?.ok_or_else(missing)?;
+    if image.page_size != image.base.page_size {
+        return Ok(vec![1]);
+    }
+    let difference = image.difference()?;
     let modified = file.metadata().and_then(|file| file.modified());
-    let is_just_checkpointed = modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < MIRROR_LAG));
-    let may_be_unlogged = difference.is_only_in_wal || is_just_checkpointed || !context.handling().is_followed();
+    let is_just_written = modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < MIRROR_LAG));
+    let may_be_unlogged = difference.overwritten.is_empty() || is_just_written;
     if !difference.pages.is_empty() && may_be_unlogged && context.is_running() {
         return Err(context.error(Code::Busy, "is being written; try again when it has been idle for two seconds"));
     }
@@ -236,16 +238,16 @@ pub fn move_to_extension(file: &Path, url: &str, options: Options) -> Result<()>
     let _lock = lock?;
     require_url(context, &context.mirror, url)?;
     let meta = mirror::recover(context)?;
-    if is_resized(context, &context.mirror) {
+    if has_other_page_size(&*mirror::closed_base(context, &meta)?.file, meta.binding.page_size)? {
         return Err(context.error(Code::PageSize, "has another page size than its stream; bind a copy to a new URL"));
     }
     let is_closed = match reconcile::plan_offline(context, &meta)? {
         Plan::Replace(replacement) => install::replace_source(context, &meta, &replacement).map(|_| true)?,
-        Plan::Continue(image, difference) if difference.pages.is_empty() => close(context, &image)?,
+        Plan::Continue(image, difference) if difference.pages.is_empty() => close_for_extension(context, &image)?,
         plan => {
             let mirror = Mirror::open(context)?;
             mirror.replication.stop();
-            close(context, &reconcile::apply(context, &mirror, plan)?)?
+            close_for_extension(context, &reconcile::apply(context, &mirror, plan)?)?
         }
     };
     if !is_closed {

@@ -5,7 +5,6 @@ use super::handle::Capture;
 use super::setup::Setup;
 use super::start::undo::Undo;
 use super::start::{Prepared, Started};
-use super::state::State;
 use super::{access, offline, start};
 use crate::local::bind::BindError;
 use crate::local::engine::Layout;
@@ -35,7 +34,6 @@ impl PendingStart {
         }
         let mut context = Context::new(file, options).with_setup(setup);
         let folder_lock = context.lock()?;
-        State::load_handling(&context)?;
         let undo = Undo::before_start(&context);
         let prepared = offline::move_from_extension(&context, url).and_then(|()| start::prepare(&mut context, url));
         let prepared = or_undo(prepared, &undo, &context)?;

@@ -1,19 +1,11 @@
-//! What the lock thread, the worker and the gate share: the state machine, and the frames that wait for the mirror.
+//! What the follower, the worker and the gate share: the state machine, and the frames that wait for the mirror.
 
 use super::evidence::Evidence;
-use super::frames::Span;
-use super::handling::Signs;
-use super::locks::Observation;
 use super::machine::{Input, Job, Machine, Outcome, Output};
-use super::marks::Marks;
 use super::mirror::Mirror;
-use super::source::Source;
-use super::tail::{Polled, Tail};
-use super::watching::Watched;
+use super::source::{Changes, Depth, Source, Span};
 use crate::local::engine::AppendFailed;
 use crate::sys::guard::lock;
-use std::collections::VecDeque;
-use std::io;
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Instant;
 
@@ -24,20 +16,17 @@ pub(super) struct Shared {
     /// Wakes the gate.
     pub logged: Condvar,
     pub mirror: OnceLock<Mirror>,
-    source: Mutex<Option<Arc<Source>>>,
-    /// It counts while there is no source.
-    pub watched: OnceLock<Watched>,
-    pub signs: Mutex<Signs>,
     pub gate_open_since: Mutex<Option<highwater_base::Millis>>,
 }
 
 pub(super) struct Queue {
     pub machine: Machine,
-    /// `None` while no reader lock is held.
-    pub tail: Option<Tail>,
-    /// In its place for a watched file: those of the last comparison.
-    pub marks: Option<Marks>,
-    /// Counts the lock threads, so that an earlier one ends.
+    /// `None` until the file has been a database.
+    pub source: Option<Arc<Source>>,
+    /// The mirror's. Frames of another size are compared instead.
+    pub page_size: u32,
+    spans: Vec<Span>,
+    /// Counts the followers, so that an earlier one ends.
     pub generation: u64,
     /// When the gate first relayed a response.
     pub responded_at: Option<Instant>,
@@ -47,32 +36,30 @@ pub(super) struct Queue {
     pub worker_wakes_at_ms: u64,
     /// How many maintenance jobs in a row have found nothing to do or to wait for.
     pub idle_rounds: u32,
-    /// The worker and the lock thread have ended, or must end, until the capture is woken.
+    /// The worker and the follower have ended, or must end, until the capture is woken.
     pub is_asleep: bool,
-    /// The worker has failed, and has dealt with the `-wal`.
-    pub has_closed_source: bool,
     started: Instant,
 }
 
 /// The frames of a [`Job::Log`].
 pub(super) struct Taken {
     source: Arc<Source>,
-    spans: VecDeque<Span>,
+    spans: Vec<Span>,
 }
 
 impl Shared {
     pub fn new(machine: Machine) -> Self {
         let queue = Queue {
             machine,
-            tail: None,
-            marks: None,
+            source: None,
+            page_size: 0,
+            spans: Vec::new(),
             generation: 0,
             responded_at: None,
             condition: None,
             worker_wakes_at_ms: 0,
             idle_rounds: 0,
             is_asleep: false,
-            has_closed_source: false,
             started: Instant::now(),
         };
         Self {
@@ -80,20 +67,12 @@ impl Shared {
             work: Condvar::new(),
             logged: Condvar::new(),
             mirror: OnceLock::new(),
-            source: Mutex::default(),
-            watched: OnceLock::new(),
             gate_open_since: Mutex::default(),
-            signs: Mutex::default(),
         }
     }
 
-    /// `None` unless the file is followed.
     pub fn source(&self) -> Option<Arc<Source>> {
-        lock(&self.source).clone()
-    }
-
-    pub fn set_source(&self, source: Option<Arc<Source>>) {
-        *lock(&self.source) = source;
+        lock(&self.queue).source.clone()
     }
 
     /// Wakes the worker if steps have moved its deadline forward.
@@ -114,16 +93,21 @@ impl Queue {
     /// Steps the machine, and performs [`Output::Detach`].
     pub fn step(&mut self, input: Input) -> Option<Output> {
         let output = self.machine.step(self.now_ms(), input);
-        if output == Some(Output::Detach) {
-            self.tail = None;
-            self.marks = None;
+        if output == Some(Output::Detach)
+            && let Some(source) = &self.source
+        {
+            let spans = std::mem::take(&mut self.spans);
+            // An orderly end has nothing to give back, and leaves the source current.
+            if !spans.is_empty() || !self.machine.is_stopped() {
+                source.give_back(&spans);
+            }
         }
         output
     }
 
     /// A ticket for every commit so far.
     pub fn ticket(&mut self) -> u64 {
-        let evidence = self.evidence();
+        let evidence = self.poll(Depth::Thorough);
         let Some(Output::Ticket(ticket)) = self.step(Input::Response(evidence)) else {
             unreachable!("every response gets a ticket")
         };
@@ -136,115 +120,83 @@ impl Queue {
         if job != Job::Log {
             return Some((job, None));
         }
-        let tail = self.tail.as_mut().expect("frames are logged only while the locks are held");
-        Some((job, Some(Taken { source: tail.source.clone(), spans: std::mem::take(&mut tail.spans) })))
+        let source = self.source.clone().expect("frames come from a source");
+        Some((job, Some(Taken { source, spans: std::mem::take(&mut self.spans) })))
     }
 
-    pub fn fail(&mut self, error: io::Error) {
-        if let Some(tail) = &mut self.tail {
-            tail.error.get_or_insert(error);
+    /// Queues the transactions since the last call, unless a comparison must come first.
+    pub fn poll(&mut self, depth: Depth) -> Evidence {
+        let Some(source) = self.source.clone() else { return Evidence::Failed };
+        let mut reader = source.reader();
+        reader.copy_bytes_max = self.machine.copy_bytes_left();
+        // The comparison that follows a failure reports it.
+        drop(reader.poll(depth));
+        if reader.state.ending().is_some() {
+            self.machine.step(self.now_ms(), Input::Check);
         }
-        self.step(Input::Interrupted(Evidence::Failed));
-    }
-
-    /// Queues every published frame. `None` if that needs a comparison.
-    pub fn poll(&mut self) -> Option<Observation> {
-        let Self { machine, tail, .. } = self;
-        let tail = tail.as_mut().filter(|_| machine.is_following())?;
-        let before = tail.spans.len();
-        let polled = tail.poll(|bytes| machine.may_copy(bytes));
-        if let Some(span) = tail.spans.get(before) {
-            let queued = Input::Queued { bytes: span.bytes(), is_copied: span.is_copied() };
-            self.step(queued);
-        }
-        let index = match polled {
-            Ok(Polled::Read(index)) => index,
-            Ok(Polled::Interrupted(evidence)) => {
-                self.step(Input::Interrupted(evidence));
-                return None;
-            }
-            Err(error) => {
-                self.fail(error);
-                return None;
-            }
-        };
-        Some(Observation {
-            frames: index.frames(),
-            backfilled: index.backfilled,
-            attempted: index.attempted,
-            is_copied: self.machine.is_copied(),
-            is_first_write: false,
-        })
-    }
-
-    /// Queues every published frame, and looks for any other change.
-    pub fn evidence(&mut self) -> Evidence {
-        if let Some(marks) = &self.marks {
-            return if marks.is_current() { Evidence::Explained } else { Evidence::DatabaseChanged };
-        }
-        let Some(before) = self.poll() else { return Evidence::Failed };
-        let Some(tail) = &mut self.tail else { return Evidence::Failed };
-        // After the poll, so that no frame and no ticket belongs to another file.
-        if tail.source.replaced().is_some() {
-            return Evidence::Failed;
-        }
-        // The poll may have come just before the close.
-        if tail.source.was_closed() {
-            self.poll();
+        if !self.machine.is_following() {
             return Evidence::DatabaseChanged;
         }
-        let spans = tail.spans.len();
-        let evidence = match tail.unpublished() {
-            Ok(Some(unpublished)) => unpublished.evidence(),
-            // Unless the poll below finds those commits.
-            Ok(None) => Evidence::Failed,
-            Err(error) => {
-                self.fail(error);
-                return Evidence::Failed;
-            }
-        };
-        if evidence == Evidence::Explained {
-            return evidence;
+        if reader.state.spans().iter().any(|span| span.end.page_size != self.page_size) {
+            reader.state.change(&Changes::default());
         }
-        // A writer may have published those commits, or reset the `-wal`, since the first poll.
-        let Some(after) = self.poll() else { return Evidence::Failed };
-        let has_moved =
-            after.frames != before.frames || self.tail.as_ref().is_some_and(|tail| tail.spans.len() > spans);
-        if has_moved { Evidence::Explained } else { evidence }
+        let spans = reader.take_spans();
+        drop(reader);
+        let Some(spans) = spans else {
+            self.step(Input::Interrupted(Evidence::DatabaseChanged));
+            return Evidence::DatabaseChanged;
+        };
+        for span in spans {
+            let is_copied = span.is_copied() && self.machine.may_copy(span.bytes());
+            self.step(Input::Queued { bytes: span.bytes(), is_copied });
+            self.spans.push(span);
+        }
+        Evidence::Explained
+    }
+
+    /// Every page that the program may have written since the last job.
+    pub fn written_pages(&self, source: &Source) -> Changes {
+        let mut changes = source.written_pages();
+        changes.add(&Changes::of_spans(&self.spans));
+        changes
     }
 
     /// Whether every commit is logged, and no other can appear without a further write to the application's files.
     pub fn is_complete(&mut self) -> bool {
-        self.has_logged_everything() && self.machine.is_at_rest()
-    }
-
-    /// The same, even during a job.
-    pub fn has_logged_everything(&mut self) -> bool {
-        if let Some(marks) = &self.marks {
-            return marks.is_current() && self.machine.has_logged_everything();
-        }
-        // A running transaction may have written its commit already, and publishes it without a write. Tested before
-        // the evidence, which then sees what a writer published before it unlocked.
-        let is_quiet = self.tail.as_ref().is_some_and(|tail| tail.source.is_busy().is_ok_and(|is_busy| !is_busy));
-        // A commit that its writer has abandoned comes to count when the last connection closes.
-        let has_no_leftover = |tail: &mut Tail| matches!(tail.unpublished(), Ok(Some(found)) if found.commits == 0);
-        is_quiet
-            && self.evidence() == Evidence::Explained
-            && self.tail.as_mut().is_some_and(has_no_leftover)
-            && self.machine.has_logged_everything()
+        let Some(source) = self.source.clone() else { return false };
+        let is_quiet = || source.reader().is_busy().is_ok_and(|is_busy| !is_busy);
+        // A running transaction may have written its commit already, and publishes it without a write. So the poll
+        // between the two tests sees what a writer published before it unlocked.
+        self.poll(Depth::Quick);
+        let was_quiet = is_quiet();
+        let evidence = self.poll(Depth::Thorough);
+        was_quiet && is_quiet() && evidence == Evidence::Explained && self.machine.is_at_rest()
     }
 }
 
 impl Taken {
     /// Logs each transaction as one commit.
-    pub fn log(self, mirror: &Mirror) -> Result<Outcome, AppendFailed> {
+    pub fn log(mut self, mirror: &Mirror) -> Result<Outcome, AppendFailed> {
         if !self.spans.is_empty() {
-            // Otherwise a power loss could leave the source behind its stream.
-            self.source.wal.sync_data()?;
+            self.source.sync_frames()?;
         }
-        for mut span in self.spans {
-            mirror.log_span(&mut span, &*self.source.wal)?;
+        for span in &self.spans {
+            match mirror.log_span(span) {
+                // A reset is no fault. The next comparison reads those pages.
+                Err(_) if !span.is_intact() => return Ok(Outcome::Failed { is_temporary: true }),
+                logged => logged?,
+            }
         }
+        self.spans.clear();
         Ok(Outcome::Logged { lsn: mirror.engine.last_lsn(), needs_checkpoint: mirror.needs_checkpoint() })
+    }
+}
+
+impl Drop for Taken {
+    /// However the job has failed, the next comparison must know of its pages.
+    fn drop(&mut self) {
+        if !self.spans.is_empty() {
+            self.source.give_back(&self.spans);
+        }
     }
 }

@@ -1,22 +1,16 @@
 //! Ends the capture of a database that the application has deleted, renamed or replaced.
 
-use super::code::Code;
 use super::context::Result;
 use super::handle::Capture;
 use super::history;
-use super::machine::Input;
 use super::mirror::Mirror;
-use super::os::Identity;
-use super::queue::Queue;
+use super::platform::os::Identity;
 use super::setup::Predecessor;
+use super::source::Ending;
 use super::state::State;
 use crate::sys::guard::lock;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-/// How long the comparison of a file that may have been overwritten can hold up its directory.
-const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Unsent commits that a request in flight is taken to hold at most.
 const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
 
@@ -24,7 +18,7 @@ impl Capture {
     /// Whether the file has been a database during this run.
     #[must_use]
     pub fn has_existed(&self) -> bool {
-        self.shared.source().is_some() || self.shared.watched.get().is_some()
+        self.shared.source().is_some()
     }
 
     /// Whether the file is gone, and no connection is left that could still commit to it.
@@ -36,38 +30,28 @@ impl Capture {
     /// Whether its name holds another file now, or none.
     #[must_use]
     pub fn has_left(&self) -> bool {
-        self.is_missing()
-            || self.shared.source().is_some_and(|source| source.has_left())
-            || self.shared.watched.get().is_some_and(|watched| watched.has_left(&self.context))
+        self.is_missing() || matches!(self.ending(), Some(Ending::Left { .. } | Ending::Overwritten { .. }))
     }
 
-    /// Whether another database was copied over the file while that was closed. It waits for the worker to
-    /// check any change so far.
+    fn ending(&self) -> Option<Ending> {
+        self.shared.source()?.ending()
+    }
+
+    /// Whether the file is in place, but has been emptied while it was closed, or has been away. Any connection is
+    /// then to what its next capture will find.
     #[must_use]
     pub fn await_overwriting(&self) -> bool {
-        let Some(source) = self.shared.source().filter(|source| !source.has_left()) else {
-            return self.shared.watched.get().is_some_and(|watched| watched.is_overwritten(&self.context));
-        };
-        let is_undecided = |queue: &mut Queue| {
-            let has_changed = queue.machine.is_verifying() || source.replaced().is_some();
-            // A released file is compared like any watched one.
-            let is_followed = self.shared.source().is_some_and(|current| Arc::ptr_eq(&current, &source));
-            has_changed && is_followed && !queue.has_closed_source
-        };
-        let mut queue = lock(&self.shared.queue);
-        queue.poll();
-        let needs_worker = is_undecided(&mut queue);
-        if needs_worker {
-            queue.step(Input::Check);
+        let Some(source) = self.shared.source() else { return false };
+        let is_emptied = self.context.is_source_empty() && !self.context.is_blank.load(Ordering::SeqCst);
+        if is_emptied && source.ending().is_none() {
+            source.note_emptied();
         }
-        self.shared.wake_worker(&mut queue);
-        drop(queue);
-        if needs_worker {
-            // The end of the capture reports a failure.
-            drop(self.wake());
-            drop(self.shared.logged.wait_timeout_while(lock(&self.shared.queue), VERDICT_TIMEOUT, is_undecided));
-        }
-        source.is_handed_on.load(Ordering::SeqCst)
+        let has_ended = matches!(source.ending(), Some(Ending::Left { .. } | Ending::Overwritten { was_open: false }));
+        has_ended && !self.has_moved()
+    }
+
+    fn has_moved(&self) -> bool {
+        self.shared.source().is_some_and(|it| Identity::at(&self.context.source.database) != Some(it.database.id()))
     }
 
     /// After [`Self::finish_deleted`], whether even an empty file under its name would be a new database. One that was
@@ -77,16 +61,17 @@ impl Capture {
         self.context.predecessor().is_some_and(|predecessor| predecessor.has_moved)
     }
 
-    /// Whether no connection has the file open, wherever that is now.
+    /// Whether no connection is left that opened the file under this name.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        let may_be_used = self.first_lsn > 0 || lock(&self.shared.signs).had_journal;
-        let has_connections = match (self.shared.source(), self.shared.watched.get()) {
-            (Some(source), _) => source.has_connections(),
-            (None, Some(watched)) => watched.has_connections(&self.context, may_be_used),
-            (None, None) => Ok(false),
-        };
-        has_connections.is_ok_and(|has| !has)
+        let Some(source) = self.shared.source() else { return true };
+        // A connection to a file that was renamed while it was closed has opened the new name.
+        if source.ending() == Some(Ending::Left { was_open: false }) && !source.database.is_deleted() {
+            return true;
+        }
+        // A file that is only stored may be open for other reasons.
+        let may_be_used = self.first_lsn > 0 || source.reader().was_used || self.context.leaves_alone();
+        !source.is_locked().unwrap_or(true) && !(may_be_used && source.database.has_writer())
     }
 
     fn is_missing(&self) -> bool {
@@ -96,16 +81,12 @@ impl Capture {
     /// Ends the capture of a closed file that [has left](Self::has_left). The stream stays. Capture's directory is
     /// removed, unless it holds something that the stream lacks.
     /// # Errors
-    /// The application has gone on with a file that lacks its `-wal`, or has another's.
+    /// None at present.
     pub fn finish_deleted(&self) -> Result<()> {
         // No cut can run before this returns, and the old rows must reach their stream's history.
         self.release(u64::MAX);
         // It reports that the file is gone.
         drop(self.finish());
-        self.require_own_wal()?;
-        if let Some(source) = self.shared.source() {
-            source.remove_leftovers();
-        }
         let mirror = self.shared.mirror.get();
         if let Some(mirror) = mirror {
             mirror.owner.close();
@@ -113,9 +94,7 @@ impl Capture {
         if let Some((mirror, setup)) = mirror.zip(self.context.setup.as_ref().filter(|setup| setup.root.is_some())) {
             let meta = Some(mirror.engine.meta().clone());
             let checksums = self.final_checksums(mirror);
-            let has_moved = self.shared.source().is_some_and(|source| source.has_left())
-                || self.shared.watched.get().is_some_and(|watched| watched.has_moved(&self.context));
-            let predecessor = Predecessor { meta, checksums, has_moved, handling: self.context.handling() };
+            let predecessor = Predecessor { meta, checksums, has_moved: self.has_moved() };
             lock(&setup.predecessors).insert(self.context.source.database.clone(), predecessor);
         }
         // The folder may have moved with the file, whose next capture needs it.
@@ -151,22 +130,5 @@ impl Capture {
             checksums.extend(history::checksums_from(&self.context, acknowledged).take(IN_FLIGHT_COMMITS_MAX));
         }
         checksums
-    }
-
-    fn require_own_wal(&self) -> Result<()> {
-        let text = match self.shared.source() {
-            Some(source) if source.has_split.load(Ordering::SeqCst) => {
-                "was renamed and opened at once, while its last commits were still in its -wal. The renamed file lacks \
-                 them, so check or remove it. The next start restores this name from its stream. Use --leave-alone or \
-                 --exclude for the names under which the program builds a database"
-            }
-            Some(source) if source.has_leaked.load(Ordering::SeqCst) => {
-                "was replaced and opened at once, while its last commits were still in its -wal, which may have damaged \
-                 the new file. The next start sets that aside, and restores the stream's database. Such a program needs \
-                 --leave-alone"
-            }
-            _ => return Ok(()),
-        };
-        Err(self.context.error(Code::FileReplaced, text))
     }
 }

@@ -1,6 +1,5 @@
 //! How a capture is used, besides its options.
 
-use super::handling::Handling;
 use crate::formats::meta::Meta;
 use crate::local::bind::BoundStream;
 use highwater_api::copies::{CAPTURED_SUFFIX, PROTECTED_SUFFIX};
@@ -36,9 +35,9 @@ pub struct Setup {
     /// The streams that a start has skipped, by file, if they hold only the start of a first commit. All clones share
     /// them, so that the application can create such a database later.
     pub(super) abandoned: Arc<Mutex<BTreeMap<PathBuf, BoundStream>>>,
-    /// The protected directory in which the file was found. Such a file is only watched until SQLite uses it.
+    /// The protected directory in which the file was found.
     pub root: Option<PathBuf>,
-    /// The file is always only watched.
+    /// The program may overwrite the file at any time, and capture does not checkpoint it at the end.
     pub leaves_alone: bool,
     /// The capture starts without threads, and counts as idle. The caller must wake it, or try to put it to sleep.
     pub starts_asleep: bool,
@@ -55,7 +54,6 @@ pub(super) struct Predecessor {
     pub meta: Option<Meta>,
     /// Those of the commits at which its stream may end.
     pub checksums: Vec<u64>,
-    pub handling: Handling,
     /// Its file has left the name, rather than being truncated or overwritten.
     pub has_moved: bool,
 }

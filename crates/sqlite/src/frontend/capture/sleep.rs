@@ -4,15 +4,11 @@
 //! stream lacks from then on follows a write to one of those paths, which must make the caller wake the capture.
 
 use super::context::Result;
-use super::emptying;
+use super::follower;
 use super::handle::Capture;
-use super::handling::Handling;
-use super::lock_thread;
 use super::queue::Queue;
-use super::source::Source;
 use super::worker::{Exit, Worker};
 use crate::sys::guard::lock;
-use std::io;
 use std::path::PathBuf;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -80,7 +76,7 @@ impl Capture {
             return false;
         }
         queue.is_asleep = true;
-        lock_thread::suspend(&mut queue);
+        follower::stop(&mut queue);
         drop(queue);
         self.shared.work.notify_one();
         let Some(Exit::Asleep(worker)) = thread.join() else { unreachable!("a waiting worker falls asleep") };
@@ -96,8 +92,7 @@ impl Capture {
         if let Some(mirror) = self.shared.mirror.get() {
             mirror.replication.watch(true);
         }
-        let has_outdated_locks = matches!(&*lock(&self.worker), Thread::Asleep(worker) if worker.has_outdated_locks());
-        !has_outdated_locks && self.is_settled(&mut lock(&self.shared.queue))
+        self.is_settled(&mut lock(&self.shared.queue))
     }
 
     /// Starts the threads again, if it sleeps.
@@ -119,10 +114,8 @@ impl Capture {
         queue.is_asleep = false;
         queue.idle_rounds = 0;
         *thread = Thread::Running(worker.spawn().map_err(|error| self.context.naming_file(error.into()))?);
-        // The worker reports this, and compares later.
-        if let Err(error) = lock_thread::resume(&self.shared, &mut queue) {
-            queue.fail(error);
-        }
+        // Without a follower, the worker's own polls miss more logs.
+        drop(follower::start(&self.shared, &queue));
         Ok(())
     }
 
@@ -138,13 +131,6 @@ impl Capture {
             && mirror.replication.trouble().is_empty()
             && mirror.owner.lasting_failure().is_none()
             && !self.context.flush_request().exists()
-            // A commit or a close may have followed the last maintenance, and only the worker empties the `-wal`.
-            && !self.shared.source().is_some_and(|source| self.needs_checkpoint(&source).unwrap_or(false))
-    }
-
-    fn needs_checkpoint(&self, source: &Source) -> io::Result<bool> {
-        Ok(emptying::is_due(source)?
-            || (self.context.handling() == Handling::Switched && source.is_checkpoint_due()?))
     }
 }
 

@@ -1,12 +1,10 @@
 //! What capture stores beside the mirror, to decide at the next start whether the source continues it
 //! (`docs/formats/capture.md`).
 
-use super::access::Access;
+use super::access::{Access, Handling};
 use super::code::Code;
 use super::context::{Context, Result};
-use super::handling::Handling;
-use super::marks::Version;
-use super::os::Identity;
+use super::platform::os::{Identity, Version};
 use crate::formats::meta::Meta;
 use crate::local::bind::{Lineage, bound_to};
 use crate::local::engine::open::bytes_of;
@@ -105,24 +103,8 @@ impl State {
             open_in_boot: Some(boot()),
             lineage: binding.map(|binding| binding.lineage),
             access: Access::of(context),
-            handling: context.handling(),
             ..Self::default()
         }
-    }
-
-    /// Handles the source as the last run did. One that is new in a directory is watched, unless it has a wal-index.
-    pub fn load_handling(context: &Context) -> Result<()> {
-        let state = Self::load(context)?;
-        let is_known = state.source.is_some() || context.source.meta.exists();
-        let has_index = context.source.sidecar("-shm").metadata().is_ok_and(|shm| shm.len() > 0);
-        let is_stored = context.root().is_some() && !is_known && !has_index;
-        context.set_handling(if is_stored { Handling::Watched } else { state.handling });
-        Ok(())
-    }
-
-    pub fn set_handling(context: &Context, handling: Handling) -> Result<()> {
-        context.set_handling(handling);
-        Self::update(context, |state| state.handling = context.handling())
     }
 
     /// Records where the mirror is before it catches up, unless an earlier attempt has.
@@ -142,11 +124,11 @@ impl State {
         self.base_checksum == Some(NO_BASE)
     }
 
-    /// Records an orderly end. `is_closed` says that the source is synced, has no `-wal`, and equals the mirror.
-    pub fn mark_ended(context: &Context, is_closed: bool) -> Result<()> {
+    /// Records an orderly end. With `closed_ns`, the source is synced and equalled the mirror at that modification time.
+    pub fn mark_ended(context: &Context, closed_ns: Option<u64>) -> Result<()> {
         Self::update(context, |state| {
             state.open_in_boot = None;
-            state.closed_ns = modified_ns(context).filter(|_| is_closed);
+            state.closed_ns = closed_ns;
             state.condition = None;
         })
     }

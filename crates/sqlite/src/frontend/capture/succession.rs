@@ -7,9 +7,9 @@ use super::context::{CaptureError, Context, Result};
 use super::image::Image;
 use super::mirror::Mirror;
 use super::setup::Predecessor;
+use super::source::Source;
 use super::start::{rebuild, stream};
 use super::state::State;
-use super::watching::require_structure;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::remote::replicator::StreamError;
@@ -25,8 +25,8 @@ pub(super) fn discard_mirror(context: &Context) -> Result<()> {
 }
 
 /// Records that the file has replaced its predecessor, so that a start after a crash does not bring the old rows back.
-pub(super) fn record(context: &Context, predecessor: &Predecessor, image: &Image) -> Result<()> {
-    let mut state = State::following(context, Some(image.identity));
+pub(super) fn record(context: &Context, predecessor: &Predecessor, source: &Source) -> Result<()> {
+    let mut state = State::following(context, Some(source.database.id()));
     state.replaces.clone_from(&predecessor.checksums);
     state.forget_mirror();
     Ok(state.save(context)?)
@@ -35,10 +35,10 @@ pub(super) fn record(context: &Context, predecessor: &Predecessor, image: &Image
 /// Continues a replacement that an earlier run has recorded, and could not log.
 pub(super) fn resume(context: &Context) {
     let state = State::load(context).unwrap_or_default();
-    let is_same_file = state.source.is_some() && state.source == super::os::Identity::at(&context.source.database);
+    let is_same_file =
+        state.source.is_some() && state.source == super::platform::os::Identity::at(&context.source.database);
     if let Some(setup) = context.setup.as_ref().filter(|_| is_same_file && !state.replaces.is_empty()) {
-        let predecessor =
-            Predecessor { meta: None, checksums: state.replaces, has_moved: false, handling: state.handling };
+        let predecessor = Predecessor { meta: None, checksums: state.replaces, has_moved: false };
         crate::sys::guard::lock(&setup.predecessors).entry(context.source.database.clone()).or_insert(predecessor);
     }
 }
@@ -88,12 +88,11 @@ fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool
 }
 
 /// Logs the image as the next commit of the downloaded mirror.
-pub(super) fn replace(context: &Context, mirror: &Mirror, image: Image) -> Result<()> {
-    let image = image.in_pages_of(context, mirror.engine.page_size())?;
-    let difference = mirror.compare(&image)?;
-    require_structure(context, &image, mirror)?;
+pub(super) fn replace(context: &Context, mirror: &Mirror, image: &Image) -> Result<()> {
+    let difference = image.difference()?;
+    image.require_structure(context, image.structure(context)?.is_some())?;
     mirror.engine.leave_standby();
-    mirror.log_replacement(&image, difference).map_err(|failed| mirror.error(failed))?;
+    mirror.log_replacement(image, difference).map_err(|failed| mirror.error(failed))?;
     mirror.engine.sync_log()?;
-    Ok(State::following(context, Some(image.identity)).save(context)?)
+    Ok(State::following(context, Some(image.identity())).save(context)?)
 }

@@ -1,29 +1,26 @@
 //! The thread that runs the state machine's jobs.
 
+mod comparing;
 mod opening;
-mod yielding;
+
+pub use comparing::full_comparisons;
 
 use super::access::Publisher;
 use super::closed;
 use super::code::{Code, is_refusal, is_temporary};
 use super::context::{CaptureError, Context, Event, Result};
-use super::emptying::empty_idle_wal;
-use super::evidence::Evidence;
-use super::handling::Handling;
 use super::health::Condition;
 use super::image::Image;
-use super::lock_thread;
-use super::machine::{Comparison, Input, Job, Obstacle, Outcome};
-use super::marks::{Marks, Version};
+use super::machine::{Input, Job, Obstacle, Outcome};
 use super::mirror::Mirror;
 use super::monitor::Monitor;
+use super::platform::os::Version;
 use super::queue::{Shared, Taken};
-use super::source::Source;
+use super::source::{Depth, Ending, Source};
 use super::state::State;
-use super::watching::until_unspoiled;
+use super::{follower, recovery};
 use crate::sys::guard::lock;
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -31,24 +28,12 @@ use std::time::{Duration, Instant};
 /// The longest sleep, which also keeps a deadline of "never" within the clock's range.
 const SLEEP_MS_MAX: u64 = 60_000;
 
-const UNLOCKED_WRITER: &str = "is written without SQLite's shared wal-index, so capture cannot follow it and the gate \
-    holds responses. The likely cause is a driver without POSIX locks, such as a WebAssembly build or the VFS \
-    unix-dotfile, or a volume that does not share locks. Use --leave-alone, or a native driver on a local disk";
-const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's checkpoints, so nothing more is replicated and the gate \
+const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's commits, so nothing more is replicated and the gate \
     holds responses. The likely cause is a program that writes into the file, or a disk fault. Stop the application and \
     start capture again. Behind a gate, that restores the stream's database and sets the file aside, unless --adopt is \
     given. Without one, it replicates the file if its structure is intact";
-const WAL_DELETED: &str = ", as a driver without POSIX locks does without --leave-alone. A program also loses those \
-    locks by copying its own open database file";
-
-/// The result of a job that succeeded.
-enum Done {
-    Plain(Outcome),
-    /// Frames are followed from this image on.
-    Compared(Box<Image>),
-    /// The file stays watched. The mirror has this commit, which is current while the marks are.
-    Watched(Box<Marks>, u64),
-}
+const WAL_DELETED: &str = ", while it was still needed. SQLite itself does that to a program that has lost its locks by \
+    copying its own open database file";
 
 /// Why the worker's thread has ended.
 pub(super) enum Exit {
@@ -62,12 +47,11 @@ pub(super) struct Worker {
     url: String,
     shared: Arc<Shared>,
     source: Option<Arc<Source>>,
-    released: Option<yielding::Released>,
-    /// How long a connection must last before the source yields its locks.
-    lasting_min: Duration,
+    /// The time that slow comparisons have taken, until the warning.
+    slow_comparisons: Duration,
     created_at: Option<Instant>,
-    /// The file as it was found.
-    first_version: Option<Version>,
+    /// The file as it was last seen before it became the source.
+    last_version: Option<Version>,
     monitor: Monitor,
     access: Publisher,
     maintained_lsn: u64,
@@ -79,32 +63,27 @@ pub(super) struct Worker {
     saved_condition: Option<Condition>,
     /// The next start has been told to distrust the source.
     saved_overwritten: bool,
-    /// No connection is left, so the mirror gets the last commit.
-    is_excluded: bool,
     /// The source as the start found it, if that did not read it.
     pub unchecked: Option<Image>,
 }
 
 impl Worker {
     pub fn new(context: Context, url: &str, shared: Arc<Shared>, source: Option<Arc<Source>>) -> Self {
-        shared.set_source(source.clone());
         Self {
-            first_version: Version::at(&context.source.database).ok().flatten(),
+            last_version: Version::at(&context.source.database).ok().flatten(),
             access: Publisher::new(url),
             monitor: Monitor::new(context.setup.as_ref().and_then(|setup| setup.usage.clone()).unwrap_or_default()),
             context,
             url: url.to_owned(),
             shared,
             source,
-            released: None,
-            lasting_min: yielding::LASTING_MIN,
+            slow_comparisons: Duration::ZERO,
             created_at: None,
             maintained_lsn: 0,
             flush_ticket: None,
             pause: None,
             saved_condition: None,
             saved_overwritten: false,
-            is_excluded: false,
             unchecked: None,
         }
     }
@@ -136,23 +115,20 @@ impl Worker {
     }
 
     fn end(&self, result: Result<()>) -> Result<()> {
-        lock(&self.shared.queue).step(Input::Stop);
+        let mut queue = lock(&self.shared.queue);
+        queue.step(Input::Stop);
+        follower::stop(&mut queue);
+        drop(queue);
         self.shared.logged.notify_all();
-        let close = || self.source.as_ref().map_or(Ok(true), |source| source.close(&self.context));
-        let Err(error) = result else { return State::mark_ended(&self.context, close()? && self.is_excluded) };
-        // At once, so that the old `-wal` is not applied to a file that has replaced the database. If this fails, the
-        // `-wal` stays for the next connection.
-        let in_directory = self.source.as_ref().filter(|_| self.context.root().is_some());
-        let is_handed_on = in_directory.is_some_and(|source| source.hand_on().unwrap_or(false));
-        let close = || if is_handed_on { Ok(false) } else { close() };
-        drop(close());
-        lock(&self.shared.queue).has_closed_source = true;
-        self.shared.logged.notify_all();
+        let error = match (result, &self.source) {
+            (Ok(()), Some(source)) => return recovery::close(&self.context, source),
+            (Ok(()), None) => return State::mark_ended(&self.context, None),
+            (Err(error), _) => error,
+        };
         self.show_condition(Some(Condition::of(&error)));
         (self.context.options.report)(Event::Stopped);
         // The program may be deleting the whole folder, and a new file there would fail that.
-        let has_lost_sidecar = in_directory.is_some_and(|source| source.paths.iter().any(|path| !path.exists()));
-        let may_be_deleted = !self.context.source.database.exists() || (has_lost_sidecar && !self.is_overwritten());
+        let may_be_deleted = !self.context.source.database.exists() || self.ending() == Some(Ending::WalLost);
         if self.context.root().is_none() || !may_be_deleted {
             drop(State::update(&self.context, |state| {
                 state.condition = Some(error.to_string());
@@ -160,32 +136,27 @@ impl Worker {
             }));
         }
         drop(self.shared.work.wait_while(lock(&self.shared.queue), |queue| !queue.machine.is_finishing()));
-        drop(close());
         Err(error)
     }
 
     /// The job with which `Machine::checking` begins. A failure stops capture, because a comparison would log the damage.
     fn check_source(&mut self) -> Result<()> {
         let Some((image, mirror)) = self.unchecked.take().zip(self.shared.mirror.get()) else { return Ok(()) };
-        if let Err(error) = closed::check(&self.context, image, mirror.engine.last_commit()) {
-            // A file that was overwritten meanwhile is the better explanation, and must not get the old `-wal`.
-            lock(&self.shared.queue).poll();
-            return self.require_running().and(Err(error));
-        }
+        let checked = closed::check(&self.context, &image, &mirror.engine, || {
+            lock(&self.shared.queue).written_pages(&image.source)
+        });
+        self.require_running().and(checked)?;
         let progress = mirror.engine.progress();
-        self.complete(Done::Plain(Outcome::Maintained {
-            epoch: progress.epoch,
-            acknowledged_lsn: progress.acknowledged_lsn,
-        }))
+        self.complete(Outcome::Maintained { epoch: progress.epoch, acknowledged_lsn: progress.acknowledged_lsn })
     }
 
     fn capture(&mut self) -> Result<()> {
         self.check_source()?;
         while self.await_deadline() {
             let Some((job, taken)) = self.next_job()? else { continue };
-            match self.perform(job, taken).and_then(|done| self.complete(done)) {
-                Ok(()) if job == Job::End => return Ok(()),
-                Ok(()) => {}
+            match self.perform(job, taken) {
+                Ok(outcome) if job == Job::End => return self.complete(outcome),
+                Ok(outcome) => self.complete(outcome)?,
                 Err(error) => self.fail(error)?,
             }
             self.save_condition();
@@ -196,6 +167,7 @@ impl Worker {
     /// Ends the running job. Returns the error if the machine does not try again.
     fn fail(&mut self, error: CaptureError) -> Result<()> {
         // A replaced file or a stopped mirror is the better explanation.
+        lock(&self.shared.queue).poll(Depth::Thorough);
         self.require_running()?;
         let mut queue = lock(&self.shared.queue);
         let outlasts_refusals = self.context.setup.as_ref().is_some_and(|setup| setup.outlasts_refusals);
@@ -238,120 +210,50 @@ impl Worker {
         if is_flush {
             self.flush_ticket = Some(queue.ticket());
         }
-        let evidence = queue.evidence();
-        let job = queue.start_job(Input::Ready { evidence, has_room });
-        // The evidence alone can complete the tickets of a watched file.
-        if queue.marks.is_some() {
-            shared.logged.notify_all();
-        }
-        Ok(job)
+        let evidence = queue.poll(Depth::Thorough);
+        Ok(queue.start_job(Input::Ready { evidence, has_room }))
     }
 
-    fn perform(&mut self, job: Job, taken: Option<Taken>) -> Result<Done> {
+    fn perform(&mut self, job: Job, taken: Option<Taken>) -> Result<Outcome> {
         let shared = self.shared.clone();
-        let outcome = match (job, shared.mirror.get()) {
-            (Job::Open { is_awaited }, _) => self.open(is_awaited)?,
-            (Job::Report(obstacle), _) => return Err(self.describe(obstacle)),
-            (Job::Maintain, mirror) => self.maintain(mirror)?,
-            (Job::End, None) => Outcome::Succeeded,
+        match (job, shared.mirror.get().zip(self.source.clone())) {
+            (Job::Open { is_awaited }, _) => self.open(is_awaited),
+            (Job::Report(obstacle), _) => Err(self.describe(obstacle)),
+            (Job::Maintain, _) => self.maintain(shared.mirror.get()),
+            (Job::Exclude, _) | (Job::End, None) => Ok(Outcome::Succeeded),
             (_, None) => unreachable!("{job:?} follows a successful open"),
-            (Job::Log, Some(mirror)) => {
+            (Job::Log, Some((mirror, _))) => {
                 self.require_in_place()?;
-                taken.expect("the job has frames").log(mirror).map_err(|failed| mirror.error(failed))?
+                taken.expect("the job has frames").log(mirror).map_err(|failed| mirror.error(failed))
             }
-            (Job::Compare(comparison), Some(mirror)) => {
-                return until_unspoiled(&self.context.clone(), || self.compare_either(comparison, mirror));
-            }
-            (Job::Exclude, Some(_)) => {
-                let source = self.source.as_ref().expect("only a followed file is locked");
-                let is_locked = self.end_yield(source)?;
-                self.is_excluded = if is_locked { source.try_exclude()? } else { false };
-                Outcome::Succeeded
-            }
-            (Job::End, Some(mirror)) => {
+            (Job::Compare(_), Some((mirror, source))) => self.compare(mirror, &source),
+            (Job::End, Some((mirror, source))) => {
                 // Of several databases, a short command may well need none.
-                if let Some(source) = &self.source
-                    && self.context.setup.as_ref().is_some_and(|setup| setup.usage.is_none())
-                {
-                    self.monitor.check_use_at_end(&self.context, source);
+                if self.context.setup.as_ref().is_some_and(|setup| setup.usage.is_none()) {
+                    self.monitor.check_use_at_end(&self.context, &source);
                 }
+                // A last close with `synchronous=OFF` leaves its checkpoint unsynced.
+                source.sync_frames()?;
                 mirror.engine.sync_log()?;
                 self.publish_access();
-                self.is_excluded |= lock(&shared.queue).marks.as_ref().is_some_and(Marks::is_current);
-                Outcome::Succeeded
+                Ok(Outcome::Succeeded)
             }
-        };
-        Ok(Done::Plain(outcome))
+        }
     }
 
-    fn complete(&mut self, done: Done) -> Result<()> {
-        if !matches!(done, Done::Plain(_)) && self.pause.take().is_some() {
-            self.context.notice("capture has resumed");
+    fn complete(&self, outcome: Outcome) -> Result<()> {
+        let mut queue = lock(&self.shared.queue);
+        let was_following = queue.machine.is_following();
+        queue.step(Input::Done(outcome));
+        if queue.machine.is_stopped() && matches!(outcome, Outcome::Failed { .. }) {
+            return Err(self.context.error(Code::Io, "is written faster than its last commits can be captured"));
         }
-        match done {
-            Done::Plain(outcome) => _ = lock(&self.shared.queue).step(Input::Done(outcome)),
-            Done::Compared(image) => lock_thread::follow(&self.shared, *image, Some(Outcome::Succeeded))?,
-            Done::Watched(marks, lsn) => {
-                let mut queue = lock(&self.shared.queue);
-                queue.marks = Some(*marks);
-                queue.step(Input::Done(Outcome::Logged { lsn, needs_checkpoint: false }));
-            }
+        // No further event announces what the program has committed during a comparison.
+        if !was_following {
+            queue.poll(Depth::Quick);
         }
         self.shared.logged.notify_all();
         Ok(())
-    }
-
-    fn compare_either(&mut self, comparison: Comparison, mirror: &Mirror) -> Result<Done> {
-        let is_awaited = lock(&self.shared.queue).machine.is_awaited();
-        self.relock_or_release()?;
-        self.follow_if_used(is_awaited)?;
-        let done = match (self.source.clone(), self.shared.watched.get()) {
-            _ if self.released.is_some() => self.compare_released(mirror)?,
-            (Some(source), _) => self.compare(comparison, mirror, &source)?,
-            (None, Some(watched)) => {
-                let marks = watched.compare(&self.context, mirror, &self.shared.signs)?;
-                Done::Watched(Box::new(marks), mirror.engine.last_lsn())
-            }
-            (None, None) => unreachable!("an opened file is followed or watched"),
-        };
-        // The journal mode may have changed.
-        self.publish_access();
-        Ok(done)
-    }
-
-    fn compare(&mut self, comparison: Comparison, mirror: &Mirror, source: &Arc<Source>) -> Result<Done> {
-        let context = &self.context;
-        if comparison == Comparison::Recover {
-            if source.has_unlocked_user() {
-                return Err(self.describe(Obstacle::Seen(Evidence::UnlockedWriter)));
-            }
-            source.clear_index()?;
-        }
-        // A backup can have the header of its original. With commits in the `-wal`, a stray write must not pass for one.
-        let may_be_copy =
-            comparison == Comparison::Verify && context.root().is_some() && source.was_whole_and_closed()?;
-        let compared = Image::take(source).and_then(|image| Ok((mirror.compare(&image)?, image)));
-        let is_other_file = match &compared {
-            Ok((difference, _)) => !difference.is_only_in_wal,
-            Err(error) => error.kind() == io::ErrorKind::InvalidData,
-        };
-        if may_be_copy && is_other_file {
-            // Any frames that the image has found are not known to be the old file's.
-            source.has_frames.store(false, Ordering::SeqCst);
-            source.is_overwritten.store(true, Ordering::SeqCst);
-        }
-        let (difference, image) = compared?;
-        self.require_in_place()?;
-        // A writer without locks may have been stopped in the middle of a checkpoint.
-        if !difference.is_only_in_wal && comparison == Comparison::Recover && image.structure(context)?.is_none() {
-            return Err(self.describe(Obstacle::Seen(Evidence::UnlockedWriter)));
-        }
-        if !difference.is_only_in_wal && comparison == Comparison::Verify {
-            self.report_pause(self.describe(Obstacle::Seen(Evidence::DatabaseChanged)));
-            return Ok(Done::Plain(Outcome::Unexplained));
-        }
-        mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
-        Ok(Done::Compared(Box::new(image)))
     }
 
     fn maintain(&mut self, mirror: Option<&Mirror>) -> Result<Outcome> {
@@ -366,30 +268,8 @@ impl Worker {
             drop(mirror.checkpoint());
         }
         let had_commits = std::mem::replace(&mut self.maintained_lsn, progress.last_lsn) < progress.last_lsn;
-        if let Some(source) = &self.source
-            && self.context.root().is_some()
-        {
-            let is_open = source.has_connections()?;
-            // After a change, the connection may be to the next database.
-            let is_unchanged = lock(&self.shared.queue).poll().is_some();
-            if is_unchanged {
-                source.was_open.store(is_open, Ordering::SeqCst);
-            }
-            if self.context.handling() == Handling::Switched {
-                source.checkpoint_passively(|| lock(&self.shared.queue).evidence() == Evidence::Explained)?;
-            }
-            self.update_locks(source)?;
-        }
-        match &self.source {
-            Some(source) if had_commits => self.monitor.check_wal_size(&self.context, source),
-            Some(source) if source.has_yielded() => {}
-            Some(source) => empty_idle_wal(&self.shared, source)?,
-            None => {
-                let is_used = self.review_use()?;
-                if is_used {
-                    lock(&self.shared.queue).step(Input::Interrupted(Evidence::DatabaseChanged));
-                }
-            }
+        if had_commits && let Some(source) = &self.source {
+            self.monitor.check_wal_size(&self.context, source);
         }
         mirror.forget_sent();
         self.monitor.check_replication(&self.context, mirror);
@@ -407,21 +287,13 @@ impl Worker {
                 "has too many unsent commits, so capture pauses. Later ones become one commit when the stream has \
                  caught up",
             ),
-            Obstacle::Seen(Evidence::UnlockedWriter | Evidence::AbandonedCommit) => {
-                if let Some(source) = &self.source {
-                    source.had_unlocked_writer.store(true, Ordering::SeqCst);
-                }
-                self.context.error(Code::UnlockedWriter, UNLOCKED_WRITER)
-            }
-            Obstacle::Seen(Evidence::DatabaseChanged) => {
-                self.context.error(Code::UnexplainedChange, UNEXPLAINED_CHANGE)
-            }
-            Obstacle::Seen(_) => {
-                let error = lock(&self.shared.queue).tail.as_mut().and_then(|tail| tail.error.take());
-                let error = error.unwrap_or_else(|| io::Error::other("one of its files was replaced"));
-                self.context.error(Code::Io, format!("cannot be captured: {error}"))
-            }
+            Obstacle::Seen(_) => self.context.error(Code::UnexplainedChange, UNEXPLAINED_CHANGE),
         }
+    }
+
+    /// As of the last poll.
+    fn ending(&self) -> Option<Ending> {
+        self.source.as_ref()?.reader().state.ending()
     }
 
     /// Fails if capture cannot continue.
@@ -431,12 +303,9 @@ impl Worker {
     }
 
     fn require_in_place(&self) -> Result<()> {
-        let replaced = match (&self.source, self.shared.watched.get()) {
-            (_, Some(watched)) if watched.has_left(&self.context) => Some(&*self.context.source.database),
-            (source, _) => source.as_ref().and_then(|source| source.replaced()),
-        };
-        let Some(path) = replaced else { return Ok(()) };
-        let is_wal = path == self.context.source.sidecar("-wal");
+        let Some(ending) = self.ending() else { return Ok(()) };
+        let is_wal = ending == Ending::WalLost;
+        let path = self.context.source.sidecar(if is_wal { "-wal" } else { "" });
         let text = format!(
             "is no longer captured, because {} was deleted or replaced{}. The next start restores the stream's \
              database if necessary; with --adopt, the new file replaces that database",
@@ -483,7 +352,7 @@ impl Worker {
         let is_unexplained = self.pause.as_ref().is_some_and(|pause| Code::UnexplainedChange.is(pause));
         let has_gate = self.context.setup.as_ref().is_some_and(|setup| setup.has_gate);
         let is_gated = || has_gate || lock(&self.shared.queue).responded_at.is_some();
-        self.source.as_ref().is_some_and(|source| source.is_overwritten.load(Ordering::SeqCst))
+        matches!(self.ending(), Some(Ending::Overwritten { was_open }) if was_open || self.context.root().is_none())
             || (is_unexplained && is_gated())
             || self.saved_overwritten
     }

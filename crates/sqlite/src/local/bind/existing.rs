@@ -120,7 +120,7 @@ impl FileGeometry {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum InvalidHeader {
+pub(crate) enum InvalidHeader {
     #[error("it does not begin with SQLite's header; an encrypted database cannot be bound")]
     Magic,
     #[error("its page size is {0}")]
@@ -136,7 +136,7 @@ enum InvalidHeader {
 /// Reads the header of a database file.
 ///
 /// Source: SQLite, "Database File Format", section 1.3.
-fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<FileGeometry, InvalidHeader> {
+pub(crate) fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<FileGeometry, InvalidHeader> {
     if read < 100 || header[..16] != *b"SQLite format 3\0" {
         return Err(InvalidHeader::Magic);
     }

@@ -93,6 +93,11 @@ impl Engine {
         Ok(())
     }
 
+    /// Whether `page` has the checksum of the database file's page, which is not read.
+    pub(crate) fn matches_stored_page(&self, number: u32, page: &[u8]) -> io::Result<bool> {
+        Ok(self.database.checksum(number as usize - 1)? == checksum(page))
+    }
+
     /// Why writes are rejected, if a page was found corrupt. The engine does not stop: its logged commits are intact and
     /// must still reach the stream.
     pub(crate) fn corruption(&self) -> Option<StopReason> {

@@ -1,6 +1,7 @@
 //! What starts, uploads and restores cost: requests, bytes moved and bytes read.
 
 use super::*;
+use crate::capture::site::write_unclosed;
 use serde_json::Value;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
@@ -47,7 +48,9 @@ fn clean_restart_reads_only_the_source_and_others_compare_once() {
     upload(&machine, BYTES);
     let start = |row, passes| {
         let gated = machine.gated("app.db");
-        machine.confirm(&gated, "app.db", row);
+        // In memory, the `-wal` of a short connection can be missed, which costs a comparison.
+        write_unclosed(&machine.path("app.db"), &insert(row));
+        assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
         let read = bytes_read(&gated.capture);
         assert_eq!(read / BYTES, passes, "row {row}: {read} bytes");
         gated.capture
@@ -95,7 +98,9 @@ fn damage_after_an_orderly_end_never_reaches_the_stream() {
     machine.sql("app.db", ROWS).fails(0, &["rebuilt from the file"]);
 
     damage_silently(&machine, "app.db", "source");
-    machine.sql("app.db", &insert(99)).fails(1, &["differs from the file that was closed"]);
+    machine
+        .run(&["protect", "URL", "app.db", "--", SHELL, "app.db", ".dbconfig no_ckpt_on_close on", &insert(99)])
+        .fails(1, &["differs from the file that was closed"]);
     // A sidecar's application goes on, and its connection would otherwise vouch for the file.
     let application = rusqlite::Connection::open(machine.path("app.db")).unwrap();
     application.execute_batch(&insert(98)).unwrap();

@@ -15,7 +15,7 @@ fn conforms(dialect: &str, scheme: &str, key: &'static str) {
     let mut test = program("/usr/bin/python3");
     test.arg(script("bucket_conformance.py")).args([env!("CARGO_BIN_EXE_highwater"), &machine.url]);
     ProcessOutput::of(test.envs(machine.environment.clone()), b"").ok();
-    assert_eq!(bucket.control(json!({}))["objects"], json!(["a b+é/app/.protect/writer/root", "a b+é/app/root"]));
+    assert_eq!(bucket.control(json!({}))["objects"], json!(ROOTS));
     assert_eq!(bucket.violations(), json!([]));
 }
 

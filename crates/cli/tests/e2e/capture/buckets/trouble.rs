@@ -11,7 +11,7 @@ fn write_in_turn(file: &Path, sql: &str) {
 
 fn keys(bucket: &StrictBucket, folder: &str) -> Vec<String> {
     let all: Vec<String> = serde_json::from_value(bucket.control(json!({}))["objects"].take()).expect("a list");
-    all.into_iter().filter(|key| key.contains(folder)).collect()
+    all.into_iter().filter(|key| key.contains(folder) && !key.contains("/file-access/")).collect()
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::install::{self, new_source};
 use crate::formats::meta::Checkpoint;
 use crate::frontend::capture::context::{Context, Result};
-use crate::frontend::capture::os::is_on_other_mount;
+use crate::frontend::capture::platform::os::is_on_other_mount;
 use crate::local::bind::{BindError, SecondCopy};
 use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::remote::replicator::StreamError;

@@ -5,21 +5,21 @@ use super::install::is_being_overwritten;
 use super::replay;
 use crate::formats::btree::Uses;
 use crate::formats::meta::Meta;
-use crate::formats::record::pages_of;
 use crate::formats::reserved::is_encrypted;
-use crate::frontend::capture::closed;
+use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::history::Past;
-use crate::frontend::capture::image::{Difference, Image, check_structure};
-use crate::frontend::capture::os::Identity;
+use crate::frontend::capture::image::{Difference, Image};
+use crate::frontend::capture::platform::os::Identity;
+use crate::frontend::capture::stage::Stage;
 use crate::frontend::capture::state::State;
+use crate::frontend::capture::{closed, mirror, recovery};
 use crate::local::bind::BindError;
 use crate::local::bind::existing::FileGeometry;
 use crate::local::engine::integrity::PageScan;
 use crate::remote::repair::SCHEMA_COOKIE;
 use highwater_disk::OpenMode;
 use std::io;
-use std::sync::atomic::Ordering;
 
 const CHANGE_COUNTER: usize = 24;
 
@@ -117,51 +117,62 @@ impl Examination {
 
     /// Whether the last run saw this intact file replace the stream's database, and ended before it was logged.
     fn is_successor(&self, context: &Context, meta: &Meta) -> Result<bool> {
-        let Some(image) = self.image.as_ref().filter(|image| self.state.source == Some(image.identity)) else {
+        let Some(image) = self.image.as_ref().filter(|image| self.state.source == Some(image.identity())) else {
             return Ok(false);
         };
         Ok(self.state.replaces.contains(&meta.checkpoint.checksum) && image.structure(context)?.is_some())
     }
 
+    fn take_image(&mut self, context: &Context, meta: &Meta, reads: Reads) -> Result<Option<Image>> {
+        let Some(source) = recovery::open_at_start(context)? else { return Ok(None) };
+        let base = mirror::closed_base(context, meta)?;
+        if reads == Reads::UnlessClosed {
+            let closed = source.assume_logged(|view| {
+                view.page_size == base.page_size && closed::is_untouched(context, &self.state, view, meta.checkpoint)
+            });
+            if let Some(snapshot) = closed.map_err(|error| context.unreadable(error))? {
+                let mut image = Image::equal_to(base, &source, snapshot);
+                image.is_unchecked = true;
+                return Ok(Some(image));
+            }
+        }
+        let mut scan = PageScan::default();
+        let mut stage = Stage::new(context, base);
+        // After an orderly end, the two are most likely equal and the mirror's checksums are cached.
+        if !self.state.is_source_unchanged(context) {
+            stage.scan = Some(&mut scan);
+        }
+        let image = Image::take(&source, stage)?;
+        self.is_mirror_verified = scan.finish(&*context.disk, &context.mirror, meta.checkpoint);
+        Ok(image)
+    }
+
     fn compare(&mut self, context: &Context, meta: &Meta, reads: Reads) -> Result<File> {
-        let had_left_wal = self.state.handling.is_followed() && context.has_rollback_journal();
-        let spoiled_reads = context.spoiled_reads.load(Ordering::SeqCst);
-        let image = match Image::open(context) {
+        let image = match self.take_image(context, meta, reads) {
             Ok(Some(image)) => self.image.insert(image),
             Ok(None) => return Ok(File::Missing),
-            Err(error) if context.spoiled_reads.load(Ordering::SeqCst) > spoiled_reads => return Err(error),
+            Err(error) if !Code::NotADatabase.is(&error) => return Err(error),
             Err(error) => {
                 let Some(file) = unreadable(context) else { return Err(error) };
                 self.error = Some(error);
                 return Ok(file);
             }
         };
-        self.facts.is_open = image.has_connections()?;
-        self.facts.has_wal = image.end.is_some();
+        self.facts.has_wal = image.snapshot.view.wal.is_some();
+        // A sidecar's program may hold no lock between its transactions.
+        self.facts.is_open = image.source.is_locked()? || image.source.database.has_writer();
         if image.page_size != meta.binding.page_size {
             self.facts.has_read_history = true;
             return Ok(File::OtherPageSize);
         }
-        if reads == Reads::UnlessClosed && closed::is_untouched(context, &self.state, image, meta.checkpoint) {
-            image.is_unchecked = true;
-            self.difference = Some(Difference::none(meta.checkpoint));
-            return Ok(File::Equal);
-        }
-        let mirror = context.disk.open(&context.mirror.database, OpenMode::Read)?;
-        let mut scan = PageScan::default();
-        // After an orderly end, the two are most likely equal and the mirror's checksums are cached.
-        let difference = if self.state.is_source_unchanged(context) {
-            image.compare(context, &*mirror, meta.checkpoint)?
-        } else {
-            image.compare_and_visit(context, &*mirror, meta.checkpoint, &mut |page| scan.push(page))?
-        };
-        self.is_mirror_verified = scan.finish(&*context.disk, &context.mirror, meta.checkpoint);
-        let difference = self.difference.insert(difference);
+        let had_left_wal =
+            !self.state.access.is_some_and(|access| access.is_rollback) && context.has_rollback_journal();
+        let difference = self.difference.insert(image.difference()?);
         Ok(if difference.pages.is_empty() {
             File::Equal
         } else if self.state.base_checksum == Some(difference.checksum) {
             File::Behind
-        } else if has_older_header(context, image, had_left_wal)? {
+        } else if has_older_header(image, had_left_wal)? {
             File::OlderHeader
         } else {
             File::Changed
@@ -219,7 +230,7 @@ impl Examination {
                 && facts.has_read_history
                 && has_nothing_later
                 && past.is_complete);
-        facts.is_only_in_wal = difference.is_only_in_wal && is_wal_later && !has_inherited_damage;
+        facts.is_only_in_wal = difference.overwritten.is_empty() && is_wal_later && !has_inherited_damage;
         facts.pages = if pages().any(is_lost_write) {
             Pages::SomeEarlier
         } else if past.is_complete {
@@ -230,14 +241,12 @@ impl Examination {
     }
 
     pub fn check_structure(&mut self, context: &Context, meta: &Meta) -> Result<()> {
-        self.uses = self.image.as_ref().expect("a readable source is checked").structure(context)?;
-        self.facts.structure = if self.uses.is_some() {
-            Structure::Intact
-        } else {
-            let mirror = context.disk.open(&context.mirror.database, OpenMode::Read)?;
-            let uses =
-                check_structure(context, meta.binding.page_size, meta.checkpoint.pages, &mut pages_of(&*mirror))?;
-            if uses.is_some() { Structure::Broken } else { Structure::Opaque }
+        let image = self.image.as_ref().expect("a readable source is checked");
+        self.uses = image.structure(context)?;
+        self.facts.structure = match self.uses {
+            Some(_) => Structure::Intact,
+            None if image.is_opaque(context)? => Structure::Opaque,
+            None => Structure::Broken,
         };
         self.date_pages(meta);
         Ok(())
@@ -278,23 +287,18 @@ fn unreadable(context: &Context) -> Option<File> {
 }
 
 /// A field of the database header in the source and in the mirror. `None` if one of them is encrypted there.
-pub(super) fn header_fields(context: &Context, image: &Image, at: usize) -> io::Result<Option<(u32, u32)>> {
-    let mut source = vec![0; image.page_size as usize];
-    image.read(1, &mut source)?;
-    let mut mirror = [0; 100];
-    context.disk.open(&context.mirror.database, OpenMode::Read)?.read_at(&mut mirror, 0)?;
+pub(super) fn header_fields(image: &Image, at: usize) -> io::Result<Option<(u32, u32)>> {
+    let [mirror, source] = image.first_pages()?;
     let field = |header: &[u8]| u32::from_be_bytes(header.as_chunks().0[at / 4]);
     Ok((!is_encrypted(&source) && !is_encrypted(&mirror)).then(|| (field(&source), field(&mirror))))
 }
 
 /// SQLite only raises these two counters.
-fn has_older_header(context: &Context, image: &Image, had_left_wal: bool) -> io::Result<bool> {
-    // Leaving WAL mode and switching back are one change each. A copy from `VACUUM INTO` starts counting again.
-    let changes_min = if had_left_wal { 1 + u32::from(image.source().is_some()) } else { 0 };
+fn has_older_header(image: &Image, had_left_wal: bool) -> io::Result<bool> {
+    // Leaving WAL mode is a change. A copy from `VACUUM INTO` starts counting again.
+    let changes_min = u32::from(had_left_wal);
     let is_lower = |at, steps| {
-        io::Result::Ok(
-            header_fields(context, image, at)?.is_some_and(|(source, mirror)| source < mirror.saturating_add(steps)),
-        )
+        io::Result::Ok(header_fields(image, at)?.is_some_and(|(source, mirror)| source < mirror.saturating_add(steps)))
     };
     Ok(is_lower(CHANGE_COUNTER, changes_min)? || is_lower(SCHEMA_COOKIE, 0)?)
 }

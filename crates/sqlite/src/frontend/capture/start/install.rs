@@ -10,10 +10,9 @@ use crate::frontend::capture::access::{self, Access as FileAccess, Record};
 use crate::frontend::capture::advice;
 use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
-use crate::frontend::capture::image::Image;
-use crate::frontend::capture::marks::Version;
-use crate::frontend::capture::os::{Access, Identity, LockFile, is_on_other_mount};
-use crate::frontend::capture::source::{self, EXCLUSIVE};
+use crate::frontend::capture::platform::os::{Access, EXCLUSIVE, Identity, LockFile, Version, is_on_other_mount};
+use crate::frontend::capture::recovery::set_wal_aside;
+use crate::frontend::capture::source::View;
 use crate::frontend::capture::state::{State, modified_ns};
 use crate::local::engine::lost::SetAside;
 use crate::local::engine::open::{is_hot, remove_if_exists};
@@ -133,12 +132,10 @@ impl FreshCopy {
         Some(Self { identity: Identity::of(&file), modified: file.modified().ok()? })
     }
 
-    /// Whether the image is of this copy, and nothing was committed to it.
-    pub fn is_all_of(&self, context: &Context, image: &Image) -> bool {
+    /// Whether the file is this copy, and was not written.
+    pub fn is_all_of(&self, context: &Context, view: &View) -> bool {
         let modified = context.source.database.metadata().and_then(|file| file.modified());
-        // A resized image does not show its frames.
-        let has_no_frames = image.end.is_none() && !image.is_resized();
-        image.identity == self.identity && has_no_frames && modified.is_ok_and(|time| time == self.modified)
+        view.database.id() == self.identity && modified.is_ok_and(|time| time == self.modified)
     }
 }
 
@@ -187,7 +184,7 @@ fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option
         });
     let new = new_source(context);
     let file = download::copy_of_mirror(context, meta.checkpoint)?;
-    let is_rollback = restore_handling(context, earlier.as_ref(), &file)?;
+    let is_rollback = restore_journal_mode(context, earlier.as_ref(), &file)?;
     if let Some(access) = access {
         access.apply(&file);
         file.sync_all()?;
@@ -201,7 +198,7 @@ fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option
         disk.remove(&new)?;
         return Err(in_use(context, meta));
     }
-    let access = FileAccess::at(&new).map(|access| access.handled(context.handling(), is_rollback));
+    let access = FileAccess::at(&new).map(|access| access.with_rollback(is_rollback));
     vacate(context, meta, keep, &layout.database)?;
     let mut state = State::following(context, Identity::at(&new));
     state.access = access;
@@ -228,12 +225,12 @@ fn earlier_record(context: &Context, meta: &Meta) -> Result<Option<Record>> {
     Ok(record.map(|record| Record { file: record.file.adapted_to(&directory), ..record }))
 }
 
-/// A watched file comes back watched, and in its journal mode. Returns whether that is a rollback journal.
-fn restore_handling(context: &Context, earlier: Option<&Record>, copy: &fs::File) -> io::Result<bool> {
+/// Returns whether the file had a rollback journal.
+fn restore_journal_mode(context: &Context, earlier: Option<&Record>, copy: &fs::File) -> io::Result<bool> {
     // Without a setup, the file goes to the extension, which needs WAL mode.
     let earlier = earlier.filter(|_| context.setup.is_some()).map(|earlier| earlier.file);
-    context.set_handling(earlier.map(|earlier| earlier.handling).unwrap_or_default());
-    let is_rollback = earlier.is_some_and(|earlier| earlier.is_rollback) && !context.handling().is_followed();
+    earlier.map(|earlier| earlier.handling).unwrap_or_default().report_switch(context);
+    let is_rollback = earlier.is_some_and(|earlier| earlier.is_rollback);
     if is_rollback {
         access::leave_wal_mode(copy)?;
     }
@@ -262,7 +259,7 @@ fn overwrite(context: &Context, meta: &Meta, old: &LockFile, keep: Option<Reason
     copy_rest(context, &mirror, file)?;
     file.write_all_at(&header, 0)?;
     file.sync_all()?;
-    restore_handling(context, earlier.as_ref(), file)?;
+    restore_journal_mode(context, earlier.as_ref(), file)?;
     Ok(State::following(context, Identity::at(&context.source.database)).save(context)?)
 }
 
@@ -272,7 +269,7 @@ fn vacate(context: &Context, meta: &Meta, keep: Option<Reason>, old: &Path) -> i
     // Sorts after a mirror that was set aside at the same commit, which has less.
     let path = context.mirror.lost().join(format!("{:020}-source-{}.db", meta.acknowledged_lsn, wall().0));
     if is_hot(&**disk, &layout.sidecar("-wal"))? {
-        source::set_wal_aside(context)?;
+        set_wal_aside(context)?;
     }
     if let Some((code, text)) = keep.map(Reason::code_and_text) {
         // Whatever the file has beyond the stream counts as one commit.

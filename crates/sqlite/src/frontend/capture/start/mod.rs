@@ -19,8 +19,7 @@ use super::context::{CaptureError, Context, Result};
 use super::image::Image;
 use super::mirror::{self, Mirror};
 use super::state::State;
-use super::watching::until_unspoiled;
-use super::{access, advice};
+use super::{access, advice, recovery};
 use crate::formats::meta::Meta;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
@@ -111,7 +110,7 @@ pub(super) fn resume(
         retention: None,
         is_mirror_new: false,
     };
-    let result = until_unspoiled(&start.context.clone(), || start.run());
+    let result = start.run();
     if !matches!(result, Ok(Prepared::Declined(_))) {
         download::discard_copy(start.context);
     }
@@ -152,8 +151,6 @@ struct Survey {
     mirror: MirrorState,
     stream: Stream,
     meta: Option<Meta>,
-    /// The source, if the mirror is repairable.
-    twin: Option<Image>,
     found: Option<Result<stream::Found>>,
 }
 
@@ -167,6 +164,8 @@ impl Start<'_> {
                 Err(error) if is_damage(&error) && self.damage.is_none() && !self.is_mirror_new => {
                     self.damage = Some(error);
                 }
+                Err(error)
+                    if Code::ExclusiveLock.is(&error) && self.started.elapsed() < self.context.options.timeout => {}
                 Err(error) => return Err(error),
             }
         }
@@ -194,16 +193,17 @@ impl Start<'_> {
             Decision::Create => return Ok(Next::Done(Prepared::Absent)),
             Decision::Refuse(refusal) => return Err(self.refuse(survey, refusal)),
             Decision::Upload => {
-                let Some(image) = Image::open(context)? else {
+                let source = recovery::open_at_start(context)?;
+                let has_commit = source.map_or(Ok(false), |source| rebuild::upload(context, self.url, &source))?;
+                if !has_commit {
                     return Ok(Next::Done(Prepared::Absent));
-                };
-                rebuild::upload(context, self.url, image)?;
+                }
                 self.retention.map_or(Ok(()), |retention| retention.store(context))?;
                 self.is_mirror_new = true;
             }
             Decision::Download => self.download(survey.found.and_then(|found| found.ok()?.written))?,
             Decision::Repair => {
-                rebuild::repair(context, &survey.twin.expect("a repairable mirror has a twin"))?;
+                rebuild::repair(context)?;
                 self.has_repaired = true;
                 self.damage = None;
             }
@@ -228,13 +228,12 @@ impl Start<'_> {
         let context = &*self.context;
         let has_mirror = context.has_mirror()?;
         let meta = has_mirror.then(|| open_meta(&*context.disk, &context.mirror).ok()).flatten().map(|(_, meta)| meta);
-        let mut survey =
-            Survey { mirror: MirrorState::Missing, stream: Stream::Database, meta, twin: None, found: None };
+        let mut survey = Survey { mirror: MirrorState::Missing, stream: Stream::Database, meta, found: None };
         if survey.meta.as_ref().is_some_and(|meta| meta.binding.url != self.url) {
             survey.mirror = MirrorState::Orphaned;
         } else if self.damage.is_some() {
-            survey.twin = if self.has_repaired { None } else { rebuild::twin_of_mirror(context) };
-            survey.mirror = if survey.twin.is_some() { MirrorState::Repairable } else { MirrorState::Damaged };
+            let has_twin = if self.has_repaired { false } else { rebuild::copy_twin(context) };
+            survey.mirror = if has_twin { MirrorState::Repairable } else { MirrorState::Damaged };
         } else if has_mirror {
             self.catch_up(&mut survey)?;
         } else if context.mirror.database.exists() && context.is_source_empty() {

@@ -6,44 +6,57 @@ use crate::formats::record::COMPRESSION_LEVEL;
 use crate::frontend::capture::advice;
 use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{Context, Result};
-use crate::frontend::capture::image::Image;
+use crate::frontend::capture::source::{Source, Target, View};
+use crate::frontend::capture::stage::mark_as_wal;
 use crate::frontend::capture::state::State;
+use crate::local::bind::fresh::empty_page;
 use crate::local::bind::{self, BindOptions};
 use crate::local::engine::open::{Recovery, open_meta, remove_if_exists};
+use crate::local::engine::pages::PageTable;
 use crate::local::engine::{Layout, StopCode, wall};
 use crate::remote::replicator::{StreamError, bind_with};
 use crate::sys::permissions;
 use highwater_disk::{File, OpenMode, create_directory_durably};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::{fs, io};
 
 /// The size of the first commit is estimated from this many samples.
 const SAMPLES: u32 = 32;
 const SAMPLE_BYTES: usize = 64 << 10;
+/// SQLite's default, for a file that is still empty.
+const BLANK_PAGE_SIZE: u32 = 4_096;
 
-/// Binds a copy of the source to an empty stream. A failure leaves nothing behind, since the disk may be full.
-pub(in crate::frontend::capture) fn upload(context: &Context, url: &str, image: Image) -> Result<()> {
+/// Binds a copy of the source to an empty stream. Returns `false` if the source has no commit.
+///
+/// A failure leaves nothing behind, since the disk may be full.
+pub(in crate::frontend::capture) fn upload(context: &Context, url: &str, source: &Source) -> Result<bool> {
     assert!(!context.has_mirror()?, "a mirror is retired before another takes its place");
-    let bound = bind_copy(context, url, image);
-    if bound.is_err() && !context.has_mirror()? {
+    let bound = bind_copy(context, url, source);
+    if !context.has_mirror()? {
         drop(fs::remove_file(&context.mirror.database));
         drop(fs::remove_dir_all(&context.mirror.log));
     }
     bound
 }
 
-fn bind_copy(context: &Context, url: &str, image: Image) -> Result<()> {
+fn bind_copy(context: &Context, url: &str, source: &Source) -> Result<bool> {
     let Context { disk, mirror: layout, .. } = context;
     remove_if_exists(&**disk, &layout.database)?;
-    context.require_space(upload_bytes(&image)?, "for capture's copy and its first upload")?;
-    State::following(context, Some(image.identity)).save(context)?;
+    let view = source.view().map_err(|error| context.unreadable(error))?;
+    context.require_space(upload_bytes(&view)?, "for capture's copy and its first upload")?;
     // Binding syncs the copy, after it has logged it.
-    let copy = copy_to_mirror(context, &image)?;
+    let (copy, view) = copy_source(context, source, &layout.database)?;
+    if view.pages == 0 {
+        if !context.is_blank.load(Ordering::SeqCst) {
+            return Ok(false);
+        }
+        copy.write_at(&empty_page(BLANK_PAGE_SIZE, 0), 0)?;
+    }
     copy.start_writeback();
-    let page_bytes = u64::from(image.page_size);
-    // Checkpoints must not wait for the server.
-    drop(image);
+    State::following(context, Some(source.database.id())).save(context)?;
+    let page_bytes = u64::from(view.page_size);
     let mut progress = |done, total| context.progress("logging", done * page_bytes, total * page_bytes);
     if let Some(stream) = &context.abandoned {
         bind::bind(disk, &layout.database, BindOptions::default(), stream, &mut progress)?;
@@ -58,32 +71,61 @@ fn bind_copy(context: &Context, url: &str, image: Image) -> Result<()> {
             let text = "is not replicated: another machine created the database first";
             Err(context.error(Code::Stopped(StopCode::Fenced), text))
         }
-        bound => Ok(bound.map(drop)?),
+        bound => {
+            bound?;
+            source.mark_logged();
+            Ok(true)
+        }
     }
 }
 
 /// The mirror and its compressed first commit. The estimate is a tenth low, so that it refuses no start that fits.
-fn upload_bytes(image: &Image) -> io::Result<u64> {
-    let sample_pages = SAMPLE_BYTES as u32 / image.page_size;
+fn upload_bytes(view: &View) -> io::Result<u64> {
+    let Some(sample_pages) = (SAMPLE_BYTES as u32).checked_div(view.page_size) else { return Ok(0) };
     let mut sample = vec![0; SAMPLE_BYTES];
     let (mut sampled, mut compressed) = (0, 0);
-    for first in (1..=image.pages).step_by((image.pages / SAMPLES).max(sample_pages) as usize) {
-        image.read(first, &mut sample)?;
+    for first in (1..=view.pages).step_by((view.pages / SAMPLES).max(sample_pages) as usize) {
+        view.read(first, &mut sample)?;
         sampled += SAMPLE_BYTES as u64;
         compressed += zstd::bulk::compress(&sample, COMPRESSION_LEVEL)?.len() as u64;
     }
-    let bytes = u64::from(image.pages) * u64::from(image.page_size);
+    let bytes = u64::from(view.pages) * u64::from(view.page_size);
     Ok(bytes + bytes / 10 * 9 / sampled.max(1) * compressed)
 }
 
-fn copy_to_mirror(context: &Context, image: &Image) -> io::Result<Arc<dyn File>> {
-    let path = &context.mirror.database;
+struct Copy<'a> {
+    context: &'a Context,
+    file: Arc<dyn File>,
+    /// The size of a scan, which shows its progress.
+    scan_bytes: Option<u64>,
+}
+
+impl Target for Copy<'_> {
+    fn begin(&mut self, view: &View, is_scan: bool) -> io::Result<u32> {
+        self.scan_bytes = is_scan.then(|| u64::from(view.pages) * u64::from(view.page_size));
+        Ok(view.page_size)
+    }
+
+    fn put(&mut self, offset: u64, block: &mut [u8]) -> io::Result<()> {
+        if offset == 0 {
+            mark_as_wal(block);
+        }
+        if let Some(total) = self.scan_bytes {
+            self.context.progress("copying", offset + block.len() as u64, total);
+        }
+        self.file.write_at(block, offset)
+    }
+}
+
+/// Writes a committed state of a source that was never logged to a new file.
+fn copy_source(context: &Context, source: &Source, path: &Path) -> Result<(Arc<dyn File>, View)> {
     permissions::inherit(&fs::File::create_new(path)?, &context.source.database.metadata()?)?;
-    image.sync()?;
-    let file = context.disk.open(path, OpenMode::Write)?;
-    image.copy_to(context, &*file)?;
-    image.require_unchanged()?;
-    Ok(file)
+    let mut copy = Copy { context, file: context.disk.open(path, OpenMode::Write)?, scan_bytes: None };
+    let snapshot = context.compare(source, &mut copy)?;
+    assert!(snapshot.changes.needs_scan(), "a copy gets every page");
+    copy.file.set_length(u64::from(snapshot.view.pages) * u64::from(snapshot.view.page_size))?;
+    source.sync_all()?;
+    Ok((copy.file, snapshot.view))
 }
 
 /// The mirror's last commit, if its log is intact.
@@ -93,20 +135,37 @@ fn last_commit(context: &Context) -> Option<Checkpoint> {
     index.checkpoint_at(index.end())
 }
 
-/// The source, if it has exactly the last commit of the mirror's log.
-pub(super) fn twin_of_mirror(context: &Context) -> Option<Image> {
-    let last = last_commit(context)?;
-    let image = Image::open(context).ok()??;
-    (image.pages == last.pages && image.checksum(context).ok()? == last.checksum).then_some(image)
+fn twin(context: &Context) -> PathBuf {
+    context.folder.join("mirror.new")
+}
+
+/// Copies the source for [`repair`]. Returns whether it has exactly the last commit of the mirror's log.
+pub(super) fn copy_twin(context: &Context) -> bool {
+    let copy = || {
+        let last = last_commit(context)?;
+        let page_size = open_meta(&*context.disk, &context.mirror).ok()?.1.binding.page_size;
+        remove_if_exists(&*context.disk, &twin(context)).ok()?;
+        let (file, _) = copy_source(context, &*context.open_source().ok()??, &twin(context)).ok()?;
+        let pages = file.length().ok()?.div_ceil(page_size.into());
+        file.set_length(pages * u64::from(page_size)).and_then(|()| file.sync_all()).ok()?;
+        let checksum = PageTable::new(page_size, last.pages, 0).scan(&*file, &mut |_| ()).ok()?;
+        Some(pages == u64::from(last.pages) && checksum == last.checksum)
+    };
+    let is_twin = copy() == Some(true);
+    if !is_twin {
+        drop(fs::remove_file(twin(context)));
+    }
+    is_twin
 }
 
 /// Replaces the mirror's file with its twin. This needs no server, and keeps unsent commits.
-pub(super) fn repair(context: &Context, twin: &Image) -> Result<()> {
+pub(super) fn repair(context: &Context) -> Result<()> {
     // The shared memory describes the old file.
     for path in [context.mirror.database.clone(), context.mirror.shared()] {
         remove_if_exists(&*context.disk, &path)?;
     }
-    copy_to_mirror(context, twin)?.sync_all()?;
+    context.disk.rename(&twin(context), &context.mirror.database)?;
+    context.disk.sync_directory(&context.folder)?;
     context.notice("capture's private copy was damaged, and is rebuilt from the file");
     Ok(())
 }

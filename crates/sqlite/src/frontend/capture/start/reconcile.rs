@@ -10,10 +10,9 @@ use crate::frontend::capture::code::{Code, is_outage};
 use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::image::{Difference, Image};
 use crate::frontend::capture::mirror::{self, Mirror};
-use crate::frontend::capture::source::set_wal_aside;
+use crate::frontend::capture::recovery;
 use crate::frontend::capture::state::{State, modified_ns};
 use crate::remote::repair::{SCHEMA_COOKIE, raise_schema_cookie};
-use std::sync::atomic::Ordering;
 
 pub(in crate::frontend::capture) enum Plan {
     /// Log the difference, if there is one.
@@ -36,25 +35,15 @@ pub(super) fn plan(context: &Context, meta: &Meta, stream: Stream, reads: Reads)
         mirror::verify(context, meta)?;
     }
     loop {
-        // No decision may rest on a torn read.
-        if let Some(reading) = found.image.as_ref().and_then(Image::reading) {
-            reading.require_intact()?;
-        }
         match decide(&found.facts) {
             Decision::CheckStructure => found.check_structure(context, meta)?,
             Decision::ReadHistory => found.read_history(context, meta),
             Decision::SetWalAside => {
                 let image = found.image.as_ref().expect("a source with a -wal is readable");
-                if let Some(source) = image.source() {
-                    source.is_overwritten.store(true, Ordering::SeqCst);
-                }
-                let is_closed = image.source().map_or_else(|| image.close(context), |source| source.close(context))?;
-                if !is_closed {
+                if recovery::is_in_use(context, &image.source)? || !image.source.is_current() {
                     return Err(install::in_use(context, meta));
                 }
-                if image.reading().is_some() {
-                    set_wal_aside(context)?;
-                }
+                recovery::set_wal_aside(context)?;
                 drop(found);
                 return plan(context, meta, stream, Reads::OnlyToCompare);
             }
@@ -96,11 +85,7 @@ fn warn_of_earlier_pages(context: &Context, found: &Examination) {
 fn replace(context: &Context, meta: &Meta, found: &Examination, keep: Option<Reason>) -> Result<Plan> {
     let holds_nothing_else = matches!(found.facts.file, File::Missing | File::Behind);
     assert!(keep.is_some() || holds_nothing_else, "a file is dropped only if the stream has it: {:?}", found.facts);
-    let is_closed = match (&found.image, found.image.as_ref().and_then(Image::reading)) {
-        (_, Some(reading)) => reading.recover(context)?,
-        (Some(image), None) => image.close(context)?,
-        (None, None) => true,
-    };
+    let is_closed = found.image.as_ref().map_or(Ok(true), |image| recovery::recover(context, &image.source))?;
     if !is_closed {
         return Err(install::in_use(context, meta));
     }
@@ -120,10 +105,6 @@ fn replace(context: &Context, meta: &Meta, found: &Examination, keep: Option<Rea
 }
 
 fn refuse(context: &Context, meta: &Meta, found: Examination, refusal: Refusal) -> CaptureError {
-    if let Some(image) = &found.image {
-        // If this fails, the `-wal` stays for the next connection.
-        drop(image.close(context));
-    }
     let url = &meta.binding.url;
     let choices = advice::both_choices(context, url);
     match refusal {
@@ -154,19 +135,21 @@ fn refuse(context: &Context, meta: &Meta, found: Examination, refusal: Refusal) 
 
 /// Makes connections on replicas read the schema of an adopted file. Returns whether it changed and closed the source.
 fn raise_cookie(context: &Context, image: &Image) -> Result<bool> {
-    // A watched file keeps its bytes.
-    let Some(source) = image.source() else { return Ok(false) };
-    let Some((cookie, earlier)) = header_fields(context, image, SCHEMA_COOKIE)? else { return Ok(false) };
-    if cookie > earlier || earlier == u32::MAX || protects_header(&*source.database)? {
+    // A file that the program itself has put there, or that may only be stored, keeps its bytes.
+    let may_be_stored = context.leaves_alone() || (context.root().is_some() && context.has_rollback_journal());
+    if may_be_stored || !context.options.adopt {
         return Ok(false);
     }
-    if !source.try_exclude()? || source.has_unlocked_user() {
-        return Err(context.error(Code::InUse, "cannot be adopted while another program has it open"));
+    let Some((cookie, earlier)) = header_fields(image, SCHEMA_COOKIE)? else { return Ok(false) };
+    if cookie > earlier || earlier == u32::MAX || protects_header(&*image.source.database)? {
+        return Ok(false);
     }
-    source.checkpoint(context)?;
-    raise_schema_cookie(&*source.database, earlier)?;
-    source.close(context)?;
-    Ok(true)
+    let is_raised = recovery::recover_and_edit(context, &image.source, |file| raise_schema_cookie(file, earlier))?;
+    if is_raised {
+        Ok(true)
+    } else {
+        Err(context.error(Code::InUse, "cannot be adopted while another program has it open"))
+    }
 }
 
 /// Carries out the plan, and returns the source as of the mirror's last commit.
@@ -177,18 +160,25 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
             let meta = mirror.engine.meta().clone();
             let copy = install::replace_source(context, &meta, &replacement)?;
             // A sidecar's application may have opened it already.
-            let image = Image::open(context)?;
-            let image = image.ok_or_else(|| context.error(Code::FileReplaced, "was deleted while it was restored"))?;
-            let at = mirror.engine.last_commit();
-            let is_untouched = copy.is_some_and(|copy| copy.is_all_of(context, &image))
-                && image.pages == at.pages
-                && meta.checkpoint == at;
-            let difference = if is_untouched { Difference::none(at) } else { mirror.compare(&image)? };
+            let deleted = || context.error(Code::FileReplaced, "was deleted while it was restored");
+            let source = context.open_source()?.ok_or_else(deleted)?;
+            let base = mirror.base();
+            let untouched = source.assume_logged(|view| {
+                copy.is_some_and(|copy| copy.is_all_of(context, view))
+                    && base.count_pages(view) == Some(base.at.pages)
+                    && meta.checkpoint == base.at
+            });
+            let image = match untouched.map_err(|error| context.unreadable(error))? {
+                Some(snapshot) => Image::equal_to(base, &source, snapshot),
+                None => mirror.compare(&source)?.ok_or_else(deleted)?,
+            };
+            let difference = image.difference()?;
             (image, difference)
         }
     };
+    State::load(context)?.handling.report_switch(context);
     // First, or a crash would make this commit look like another machine's.
-    let mut state = State::following(context, Some(image.identity));
+    let mut state = State::following(context, Some(image.identity()));
     state.unchecked = image.is_unchecked;
     state.save(context)?;
     let before = mirror.engine.last_lsn();

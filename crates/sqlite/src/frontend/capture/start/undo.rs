@@ -2,13 +2,10 @@
 
 use crate::frontend::capture::code::{Code, is_outage};
 use crate::frontend::capture::context::{CaptureError, Context};
-use crate::frontend::capture::source::{Source, switch_back};
 use crate::frontend::capture::state::State;
-use std::time::Duration;
 
 pub(in crate::frontend::capture) struct Undo {
     is_first_start: bool,
-    had_rollback_journal: bool,
 }
 
 impl Undo {
@@ -17,27 +14,17 @@ impl Undo {
             || context.mirror.database.exists()
             || context.source.meta.exists()
             || State::load(context).map_or(true, |state| state.source.is_some());
-        Self { is_first_start: !is_known, had_rollback_journal: context.has_rollback_journal() }
+        Self { is_first_start: !is_known }
     }
 
-    /// Each step may fail, since the start's own error is the one to report.
     pub fn after_failure(&self, context: &Context, error: &CaptureError) {
         if !self.is_first_start {
             return;
-        }
-        if context.handling().is_followed()
-            && context.source.sidecar("-shm").exists()
-            && let Ok(Some(source)) = Source::open(context, Duration::ZERO)
-        {
-            drop(source.close(context));
         }
         // What was downloaded or logged is kept if the same start can succeed later.
         let may_succeed_later = is_outage(error) || [Code::InUse, Code::Busy].iter().any(|code| code.is(error));
         if may_succeed_later && context.mirror.folder.exists() {
             return;
-        }
-        if context.handling().is_followed() && self.had_rollback_journal && !context.has_rollback_journal() {
-            drop(switch_back(context));
         }
         // The next attempt may name another stream.
         self.remove_folder(context);

@@ -1,28 +1,27 @@
-//! The system calls that capture needs on the application's files.
+//! The identities, times and locks of files.
 
+use crate::local::engine::file_locks::PENDING_BYTE;
 use serde::{Deserialize, Serialize};
 use std::ffi::{c_int, c_short};
 use std::fs::{File, Metadata};
-use std::io::{self, PipeReader, Read as _};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// How often files are checked where the system cannot report writes.
-const UNWATCHED_POLL: Duration = Duration::from_millis(20);
-/// Linux gives a user 128 inotify instances by default, and the application needs some of them.
-const SUBSCRIPTIONS_MAX: usize = 64;
-/// How often the files of further databases are checked while they are idle. A response does not wait for that.
-const SURPLUS_POLL: Duration = Duration::from_millis(500);
+// SQLite's lock bytes in the database file.
+pub(crate) const SHARED: Range<u64> = PENDING_BYTE + 2..PENDING_BYTE + 512;
+pub(crate) const EXCLUSIVE: Range<u64> = PENDING_BYTE..SHARED.end;
 
-static WATCHES: AtomicUsize = AtomicUsize::new(0);
+/// The coarsest times that a file system keeps.
+const COARSE_TIME: Duration = Duration::from_secs(2);
+const CLOCK_POLL: Duration = Duration::from_millis(1);
 
 /// Distinguishes a file from one that took its name. Device numbers change at a reboot, and inodes are reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Identity {
+pub(crate) struct Identity {
     pub inode: u64,
     pub created_ns: Option<u64>,
 }
@@ -38,15 +37,54 @@ impl Identity {
     }
 }
 
+/// What any write to a file changes, once the clock has moved on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Version {
+    pub identity: Identity,
+    pub bytes: u64,
+    /// Unlike the modification time, no program can set it back.
+    pub changed_at: Duration,
+}
+
+impl Version {
+    pub fn at(path: &Path) -> io::Result<Option<Self>> {
+        Ok(if_found(path.symlink_metadata())?.filter(|file| file.is_file()).map(|file| Self {
+            identity: Identity::of(&file),
+            bytes: file.len(),
+            changed_at: Duration::new(file.ctime().max(0) as u64, file.ctime_nsec() as u32),
+        }))
+    }
+
+    /// Whether a write at this time of the [`file_clock`] would get another time.
+    pub fn is_settled(self, clock: Duration) -> bool {
+        let precision = if self.changed_at.subsec_nanos() == 0 { COARSE_TIME } else { Duration::ZERO };
+        // A time far ahead means that the clock was set back.
+        !(self.changed_at.saturating_sub(COARSE_TIME)..=self.changed_at + precision).contains(&clock)
+    }
+
+    pub fn await_next_tick(self) {
+        while !self.is_settled(file_clock()) {
+            std::thread::sleep(CLOCK_POLL);
+        }
+    }
+}
+
+pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
+pub(crate) enum Access {
     Unlocked = libc::F_UNLCK as isize,
     Shared = libc::F_RDLCK as isize,
     Exclusive = libc::F_WRLCK as isize,
 }
 
 /// A handle with its own open-file-description locks, which conflict with SQLite's.
-pub(super) struct LockFile(pub File);
+pub(crate) struct LockFile(pub File);
 
 impl LockFile {
     pub fn open(path: &Path) -> io::Result<Self> {
@@ -57,11 +95,6 @@ impl LockFile {
     /// It can test locks, and take shared ones.
     pub fn open_to_read(path: &Path) -> io::Result<Self> {
         File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).map(Self)
-    }
-
-    /// Where the file is now, if the system can tell.
-    pub fn path(&self) -> Option<PathBuf> {
-        std::fs::read_link(format!("/proc/self/fd/{}", self.0.as_raw_fd())).ok()
     }
 
     /// A failure keeps the lock that the handle had.
@@ -93,7 +126,7 @@ impl LockFile {
         // SAFETY: the descriptor is open and `lock` outlives the call.
         while unsafe { libc::fcntl(self.0.as_raw_fd(), command, &raw mut lock) } == -1 {
             let error = io::Error::last_os_error();
-            if error.kind() != io::ErrorKind::Interrupted {
+            if error.kind() != ErrorKind::Interrupted {
                 return Err(error);
             }
         }
@@ -102,16 +135,21 @@ impl LockFile {
 
     /// Whether another handle is known to be open. A connection that has not read yet holds no lock.
     pub fn is_open_elsewhere(&self) -> bool {
-        self.is_lease_refused(Access::Exclusive)
+        self.lease_error(Access::Exclusive) == Some(libc::EAGAIN)
     }
 
-    /// The same for handles that can write. This one must not be among them.
-    pub fn has_writer(&self) -> bool {
-        self.is_lease_refused(Access::Shared)
+    /// The same for handles that can write. This one must not be among them. `None` if the system does not tell.
+    pub fn is_open_for_writing(&self) -> Option<bool> {
+        self.lease_error(Access::Shared).map_or(Some(false), |error| (error == libc::EAGAIN).then_some(true))
+    }
+
+    /// Also `true` if the file is another user's, so that nothing can be known.
+    pub fn may_have_writer(&self) -> bool {
+        matches!(self.lease_error(Access::Shared), Some(libc::EAGAIN | libc::EACCES))
     }
 
     #[cfg(target_os = "linux")]
-    fn is_lease_refused(&self, access: Access) -> bool {
+    fn lease_error(&self, access: Access) -> Option<c_int> {
         const F_SETSIG: c_int = 10;
         let descriptor = self.0.as_raw_fd();
         // SAFETY: the descriptor is open, and the calls touch no memory.
@@ -119,30 +157,30 @@ impl LockFile {
             // An open during the lease sends a signal. Unlike the default, this one is ignored.
             libc::fcntl(descriptor, F_SETSIG, libc::SIGURG);
             if libc::fcntl(descriptor, libc::F_SETLEASE, access as c_int) == -1 {
-                return io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN);
+                return io::Error::last_os_error().raw_os_error();
             }
             libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_UNLCK);
         }
-        false
+        None
     }
 
     #[cfg(not(target_os = "linux"))]
-    fn is_lease_refused(&self, _access: Access) -> bool {
-        false
+    fn lease_error(&self, _access: Access) -> Option<c_int> {
+        Some(libc::EINVAL)
     }
 }
 
 /// Whether `file` is on another mount than `folder`, as a file that is mounted alone is. It cannot be replaced then.
-pub(super) fn is_on_other_mount(file: &Path, folder: &Path) -> bool {
+pub(crate) fn is_on_other_mount(file: &Path, folder: &Path) -> bool {
     let link = folder.join("probe.new");
     drop(std::fs::remove_file(&link));
     let linked = std::fs::hard_link(file, &link);
     drop(std::fs::remove_file(&link));
-    linked.is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
+    linked.is_err_and(|error| error.kind() == ErrorKind::CrossesDevices)
 }
 
 /// No later write gives a file an earlier time than this.
-pub(super) fn file_clock() -> Duration {
+pub(crate) fn file_clock() -> Duration {
     #[cfg(target_os = "linux")]
     const CLOCK: libc::clockid_t = libc::CLOCK_REALTIME_COARSE;
     #[cfg(not(target_os = "linux"))]
@@ -154,62 +192,4 @@ pub(super) fn file_clock() -> Duration {
         now
     };
     Duration::new(now.tv_sec.max(0) as u64, now.tv_nsec as u32)
-}
-
-/// Waits for files to be written, renamed or deleted.
-pub(super) struct Watch {
-    events: Option<File>,
-    /// The longest wait.
-    poll: Duration,
-    /// Ends every wait once its writer is closed.
-    cancel: PipeReader,
-}
-
-impl Watch {
-    pub fn new(paths: &[PathBuf], cancel: PipeReader) -> Self {
-        if WATCHES.fetch_add(1, Ordering::Relaxed) >= SUBSCRIPTIONS_MAX {
-            return Self { events: None, poll: SURPLUS_POLL, cancel };
-        }
-        let events = subscribe(paths);
-        Self { poll: if events.is_some() { Duration::MAX } else { UNWATCHED_POLL }, events, cancel }
-    }
-
-    /// Returns whether a file has changed since the last call.
-    pub fn wait(&self, timeout: Duration) -> bool {
-        let timeout = timeout.min(self.poll);
-        let descriptors = [self.cancel.as_raw_fd(), self.events.as_ref().map_or(-1, File::as_raw_fd)];
-        let mut polled = descriptors.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
-        // SAFETY: the array has two entries and outlives the call.
-        unsafe { libc::poll(polled.as_mut_ptr(), 2, timeout.as_millis() as c_int) };
-        self.events.as_ref().is_some_and(|mut events| events.read(&mut [0; 16 << 10]).is_ok_and(|read| read > 0))
-    }
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        WATCHES.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-#[cfg(target_os = "linux")]
-fn subscribe(paths: &[PathBuf]) -> Option<File> {
-    use std::os::fd::FromRawFd;
-    // SAFETY: the call takes no pointer.
-    let descriptor = unsafe { libc::inotify_init1(libc::IN_NONBLOCK | libc::IN_CLOEXEC) };
-    // SAFETY: the descriptor is new, and nothing else owns it.
-    let events = (descriptor >= 0).then(|| unsafe { File::from_raw_fd(descriptor) })?;
-    for path in paths {
-        let path = std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).ok()?;
-        let mask = libc::IN_MODIFY | libc::IN_ATTRIB | libc::IN_MOVE_SELF;
-        // SAFETY: the path is terminated and outlives the call.
-        if unsafe { libc::inotify_add_watch(descriptor, path.as_ptr(), mask) } == -1 {
-            return None;
-        }
-    }
-    Some(events)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn subscribe(_paths: &[PathBuf]) -> Option<File> {
-    None
 }

@@ -2,31 +2,36 @@
 //!
 //! Source: SQLite, "WAL-mode File Format", section 2.1.
 
-use super::closing::Position;
 use crate::formats::record::is_page_size;
 use crate::formats::wal_format::{Chain, Checksum, VERSION};
 use crate::local::shared::wal_index::{HEADER_WORDS, word};
 use highwater_disk::File;
 use std::io;
+use std::ops::Range;
 
 /// A read that overlaps two commits can find both copies of the header torn.
 const ATTEMPTS: u32 = 100;
 const UNUSED_MARK: u32 = u32::MAX;
-/// The first of the lock bytes, which SQLite never reads or writes.
-pub(super) const MARK_WORD: usize = 30;
-pub(super) const MARK: [u8; 4] = *b"hwyl";
+
+// SQLite's lock bytes.
+pub(super) const WRITE: Range<u64> = 120..121;
+pub(super) const CHECKPOINT: Range<u64> = 121..122;
+pub(super) const READERS: Range<u64> = 123..128;
+/// Held by every process that uses the wal-index.
+pub(super) const ATTACHED: Range<u64> = 128..129;
 
 /// The default is a wal-index that no connection has built yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Index {
+pub(crate) struct Index {
     pub is_built: bool,
     /// The position after the last published frame. `None` if there is no frame.
     pub end: Option<Chain>,
     pub backfilled: u32,
     pub attempted: u32,
-    /// It has [`MARK`].
-    pub is_marked: bool,
-    commits: u32,
+    /// Each reset of the `-wal` adds one to the first half.
+    pub salt: [u8; 8],
+    /// Commits since the wal-index was built (`iChange`).
+    pub commits: u32,
     marks: [u32; 5],
 }
 
@@ -41,7 +46,8 @@ impl Index {
             }
             std::thread::yield_now();
         }
-        Err(io::Error::new(io::ErrorKind::InvalidData, "the -shm file has no valid header"))
+        // SQLite builds a damaged wal-index again.
+        Ok(Self::default())
     }
 
     fn decode(words: &[[u8; 4]; HEADER_WORDS]) -> Option<Self> {
@@ -68,35 +74,20 @@ impl Index {
             end: (end.frames > 0).then_some(end),
             backfilled: number(words[word::BACKFILLED]),
             attempted: number(words[word::BACKFILL_ATTEMPTED]),
-            is_marked: words[MARK_WORD] == MARK,
+            salt: end.salt,
             commits: number(copy[word::CHANGE_COUNTER]),
             marks: std::array::from_fn(|slot| number(words[word::READ_MARKS + slot])),
         })
     }
 
-    /// The header that SQLite's recovery of an empty `-wal` leaves.
-    pub fn empty_header() -> [[u8; 4]; HEADER_WORDS] {
-        let mut words = [[0; 4]; HEADER_WORDS];
-        words[0] = VERSION.to_ne_bytes();
-        words[word::INITIALISED][0] = 1;
-        let sum = Checksum::default().update(words[..word::CHECKSUM].as_flattened(), cfg!(target_endian = "big"));
-        words[word::CHECKSUM..word::HEADER].copy_from_slice(&sum.0.map(u32::to_ne_bytes));
-        words.copy_within(..word::HEADER, word::HEADER);
-        words[word::READ_MARKS..][1..5].fill(UNUSED_MARK.to_ne_bytes());
-        words
-    }
-
-    pub fn position(&self) -> Position {
-        Position { salt: self.end.map(|end| end.salt), commits: self.commits, is_marked: self.is_marked }
+    /// Whether the `-wal` was reset exactly once since `earlier`.
+    pub fn follows(&self, earlier: Chain) -> bool {
+        let resets = |salt| (u64::from_be_bytes(salt) >> 32) as u32;
+        self.is_built && resets(self.salt) == resets(earlier.salt).wrapping_add(1)
     }
 
     pub fn frames(&self) -> u32 {
         self.end.map_or(0, |end| end.frames)
-    }
-
-    /// Whether a reader in this slot would see an earlier commit than the last.
-    pub fn is_behind(&self, slot: u8) -> bool {
-        self.marks[usize::from(slot)] < self.frames()
     }
 
     pub fn is_unused(&self, slot: u8) -> bool {

@@ -61,14 +61,14 @@ fn find_user(path: &Path, without: Option<&Path>) -> Option<u32> {
 }
 
 /// A process that has the `-wal` open without the wal-index.
-pub(super) fn unlocked_user(wal: &Path, shm: &Path) -> Option<u32> {
+pub(crate) fn unlocked_user(wal: &Path, shm: &Path) -> Option<u32> {
     // SQLite opens and closes the two one after the other, so one sighting is not enough.
     let process = find_user(wal, Some(shm))?;
     std::thread::sleep(std::time::Duration::from_millis(5));
     find_user(wal, Some(shm)).filter(|again| *again == process)
 }
 
-pub(super) fn is_open(path: &Path) -> bool {
+pub(crate) fn is_open(path: &Path) -> bool {
     find_user(path, None).is_some()
 }
 
@@ -78,7 +78,7 @@ fn parent_of(process: u32) -> Option<u32> {
 }
 
 /// The processes that this one has started, directly or not.
-pub(super) fn descendants() -> Vec<u32> {
+pub(crate) fn descendants() -> Vec<u32> {
     let mut parents: BTreeMap<_, _> = others().into_iter().filter_map(|id| Some((id, parent_of(id)?))).collect();
     let mut found = Vec::new();
     let mut unvisited = vec![std::process::id()];
@@ -91,20 +91,7 @@ pub(super) fn descendants() -> Vec<u32> {
 }
 
 /// The SQLite databases that these processes have open, or else any other process.
-pub(super) fn open_databases(processes: &[u32]) -> BTreeSet<PathBuf> {
+pub(crate) fn open_databases(processes: &[u32]) -> BTreeSet<PathBuf> {
     let processes = if processes.is_empty() { others() } else { processes.to_vec() };
     processes.into_iter().flat_map(descriptors).filter(Descriptor::is_database).map(|open| open.path).collect()
-}
-
-/// The visible processes that hold a POSIX lock on each of these inodes. Source: `proc_locks(5)`.
-pub(super) fn lock_holders<const N: usize>(inodes: [u64; N]) -> [BTreeSet<u32>; N] {
-    let list = fs::read_to_string("/proc/locks").unwrap_or_default();
-    inodes.map(|inode| {
-        let suffix = format!(":{inode}");
-        let holder = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
-            [_, "POSIX", _, _, pid, file, ..] if file.ends_with(&suffix) => pid.parse().ok(),
-            _ => None,
-        };
-        list.lines().filter_map(holder).collect()
-    })
 }

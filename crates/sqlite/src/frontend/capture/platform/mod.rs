@@ -1,0 +1,16 @@
+//! Every system call that a running capture makes on the program's files. None of them writes.
+//!
+//! Production uses [`OsFiles`]. The simulation in `source/tests` has files in memory.
+
+pub(super) mod catcher;
+mod files;
+#[cfg(target_os = "linux")]
+mod inotify;
+mod interface;
+pub(super) mod os;
+pub(super) mod processes;
+
+pub(super) use files::OsFiles;
+#[cfg(test)]
+pub(super) use interface::Signal;
+pub(super) use interface::{Event, Files, Handle, Logs, Part};

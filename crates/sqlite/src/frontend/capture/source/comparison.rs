@@ -1,0 +1,264 @@
+//! Reads one committed state of the source while the program goes on.
+//!
+//! A *round* reads the pages that may have changed. If the program has written some of them meanwhile, its logs name
+//! them, and the next round reads only those. So the first round may take as long as it needs.
+
+use super::reader::Depth;
+use super::slots::Slots;
+use super::state::{Changes, State};
+use super::view::View;
+use super::{ReadError, Source};
+use crate::formats::first_page::{change_counter, is_in_wal_mode};
+use crate::frontend::capture::platform::os::{Access, Identity, SHARED};
+use crate::local::engine::PageNumber;
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+const BLOCK_BYTES: u32 = 1 << 20;
+/// A reader's lock fails a statement that has no busy timeout. So it takes this many rounds without progress, over
+/// this much time, before a comparison holds writers back.
+const UNLOCKED_ROUNDS: u32 = 2;
+const UNLOCKED_TIME: Duration = Duration::from_millis(500);
+/// A writer that keeps the exclusive lock, or takes none, is not held back. The caller tries again later.
+const ROUNDS_MAX: u32 = 5;
+const TIME_MAX: Duration = Duration::from_secs(3);
+/// How long the holder of the exclusive lock is given to finish a write or a close that no event has shown yet.
+const CALL_TIME_MAX: Duration = Duration::from_millis(200);
+const RETRY: Duration = Duration::from_millis(1);
+
+/// Gets the pages of a comparison. A page can come several times, and the last one counts.
+pub(crate) trait Target {
+    /// Begins a round. Returns the number of bytes to whose multiples each block must be aligned.
+    fn begin(&mut self, view: &View, is_scan: bool) -> io::Result<u32>;
+    fn put(&mut self, offset: u64, block: &mut [u8]) -> io::Result<()>;
+}
+
+/// A committed state that is no older than the start of its comparison.
+pub(crate) struct Snapshot {
+    pub view: View,
+    /// What the reader had seen since the last state that was logged.
+    pub changes: Changes,
+}
+
+struct Comparison<'a> {
+    source: &'a Source,
+    target: &'a mut dyn Target,
+    /// What the next round must read, besides what the reader has seen since the last.
+    unread: Changes,
+    /// The pages of the last round. `None` before the first.
+    pages_read: Option<usize>,
+    /// The `-wal` of the first round.
+    first_wal: Option<Identity>,
+    /// The time of the rounds that have made no progress.
+    stalled_time: Duration,
+    is_locked: bool,
+    slots: Option<Slots>,
+}
+
+enum Round {
+    Whole(View),
+    Torn,
+    /// Nothing shows which writes are committed.
+    Unreadable(ReadError),
+}
+
+impl Source {
+    /// Gives `target` every page that may differ from the last state that was [logged](Self::mark_logged). The reader
+    /// then has what follows the snapshot.
+    pub fn compare(&self, target: &mut dyn Target) -> Result<Snapshot, ReadError> {
+        let unread = self.reader().unlogged.clone();
+        let first_wal = self.reader().wal_file().map(|wal| wal.id());
+        let mut comparison = Comparison {
+            source: self,
+            target,
+            unread,
+            pages_read: None,
+            first_wal,
+            stalled_time: Duration::ZERO,
+            is_locked: false,
+            slots: None,
+        };
+        let view = comparison.run();
+        if comparison.is_locked {
+            self.database.unlock(SHARED)?;
+        }
+        Ok(Snapshot { view: view?, changes: self.reader().unlogged.clone() })
+    }
+}
+
+impl Comparison<'_> {
+    fn run(&mut self) -> Result<View, ReadError> {
+        let files = &self.source.files;
+        let mut stalled_rounds = 0;
+        loop {
+            let (started, pages_before) = (files.now(), self.pages_read);
+            let obstacle = match self.round()? {
+                Round::Whole(view) => return Ok(view),
+                Round::Torn => ReadError::TooBusy,
+                Round::Unreadable(obstacle) => obstacle,
+            };
+            if !matches!(obstacle, ReadError::TooBusy)
+                || self.unread.needs_scan()
+                || self.source.reader().state.needs_scan()
+            {
+                files.sleep(RETRY);
+            } else if pages_before.is_none() || self.pages_read < pages_before {
+                continue;
+            }
+            stalled_rounds += 1;
+            self.stalled_time += files.now() - started;
+            if stalled_rounds >= ROUNDS_MAX && self.stalled_time >= TIME_MAX {
+                return Err(obstacle);
+            }
+            if stalled_rounds >= UNLOCKED_ROUNDS && self.stalled_time >= UNLOCKED_TIME {
+                self.lock_as_reader()?;
+            }
+        }
+    }
+
+    /// Writers and checkpoints then wait as they would for any reader.
+    fn lock_as_reader(&mut self) -> io::Result<()> {
+        let wal = self.source.reader().wal_file().map(|wal| wal.id());
+        // The database's lock would keep the `-wal` of a lasting connection from being deleted.
+        if wal.is_none() || wal != self.first_wal || !self.source.reader().is_wal_mode {
+            self.is_locked |= self.source.database.try_share(SHARED)?;
+        }
+        self.slots = Slots::take(&*self.source.files)?;
+        Ok(())
+    }
+
+    fn round(&mut self) -> Result<Round, ReadError> {
+        let mut reader = self.source.poll(Depth::Thorough)?;
+        let changes = reader.state.cut();
+        reader.unlogged.add(&changes);
+        self.unread.add(&changes);
+        let mut view = View::of(self.source.database.clone(), &reader);
+        view.measure()?;
+        let is_scan = self.unread.needs_scan();
+        if is_scan {
+            reader.page_size = view.page_size;
+            // A commit may have come between the poll and the read of the header.
+            reader.is_counter_checked = false;
+            if let Some(journal) = &mut reader.journal {
+                journal.doubt_counter();
+            }
+        }
+        if is_scan || is_in_wal_mode(&view.header) {
+            reader.counter = change_counter(&view.header);
+        }
+        // Deleted journals must explain the change counter, or a commit has left no journal to read.
+        let is_explained = (reader.counter, reader.page_size) == (change_counter(&view.header), view.page_size);
+        reader.is_wal_mode = is_in_wal_mode(&view.header);
+        let has_log = (reader.is_wal_mode && reader.wal.is_some()) || view.has_hot_journal();
+        let journal = reader.journal_file().cloned();
+        if reader.wal.as_ref().is_some_and(|wal| wal.has_unreadable_commit) {
+            return Ok(Round::Unreadable(ReadError::NoChecksums));
+        }
+        if let Some(wal) = reader.wal.as_mut().filter(|wal| wal.may_be_closing) {
+            if self.stalled_time < CALL_TIME_MAX {
+                return Ok(Round::Unreadable(ReadError::Locked));
+            }
+            wal.may_be_closing = false;
+            wal.is_private = true;
+        }
+        drop(reader);
+
+        // In the journal modes `MEMORY` and `OFF`, only its lock shows that a writer is in the middle of a commit.
+        let database = view.database.clone();
+        let is_locked = || {
+            let is_exclusive = !has_log && database.other_lock(SHARED)? == Access::Exclusive;
+            // A connection in exclusive locking mode keeps its journal open between its transactions.
+            io::Result::Ok(is_exclusive && journal.as_ref().is_none_or(|it| it.is_open_for_writing() == Some(false)))
+        };
+        if is_scan && is_locked()? {
+            self.source.reader().state.miss();
+            return Ok(Round::Unreadable(ReadError::Locked));
+        }
+        let unread = std::mem::take(&mut self.unread);
+        let pages = self.read(&view, &unread)?;
+        let journaled = view.journaled_now()?;
+        let is_wal_reset = view.is_wal_reset()?;
+        let was_locked = is_locked()?;
+
+        let mut reader = self.source.poll(Depth::Thorough)?;
+        let mut later = reader.state.changes();
+        later.pages.extend(journaled);
+        let was_read = |number: &PageNumber| pages.as_ref().is_none_or(|pages| pages.contains(number));
+        let is_following = matches!(reader.state, State::Following(_));
+        let has_shrunk = later.size_min.is_some_and(|size| size < view.pages);
+        let is_overtaken =
+            later.pages.iter().any(|it| *it <= view.pages.max(1) && was_read(it) && view.is_from_file(*it));
+        // Such a writer's first write can be read before its event is queued. A lock that outlasts that is harmless.
+        if was_locked && is_following && reader.wal.is_none() && (is_scan || self.stalled_time < CALL_TIME_MAX) {
+            self.unread.add(&unread);
+            return Ok(Round::Unreadable(ReadError::Locked));
+        }
+        if !is_following || has_shrunk || is_overtaken || is_wal_reset {
+            if view.pages == 0 {
+                self.unread.add(&unread);
+            } else {
+                self.unread.note_size(view.pages);
+            }
+            if is_wal_reset && let Some((_, commits)) = &view.wal {
+                self.unread.pages.extend(commits.frames.keys().copied().filter(was_read));
+            }
+            return Ok(Round::Torn);
+        }
+        if !is_explained {
+            reader.state.miss();
+            return Ok(Round::Torn);
+        }
+        reader.is_counter_checked = true;
+        if !self.unread.pages.is_empty() {
+            reader.state.change(&self.unread);
+        }
+        Ok(Round::Whole(view))
+    }
+
+    /// Returns the pages that it has read. `None` stands for all.
+    fn read(&mut self, view: &View, unread: &Changes) -> Result<Option<BTreeSet<PageNumber>>, ReadError> {
+        let is_repair = self.pages_read.is_some();
+        self.pages_read = Some(view.pages as usize);
+        if view.pages == 0 {
+            return Ok(None);
+        }
+        let group = (self.target.begin(view, unread.needs_scan())? / view.page_size).max(1);
+        let offset = |number: PageNumber| u64::from(number - 1) * u64::from(view.page_size);
+        if unread.needs_scan() {
+            let mut block = Vec::new();
+            for first in (1..=view.pages).step_by((BLOCK_BYTES / view.page_size) as usize) {
+                if first > 1 && self.source.poll(Depth::Quick)?.state.needs_scan() {
+                    break;
+                }
+                let pages = (view.pages - first + 1).min(BLOCK_BYTES / view.page_size).next_multiple_of(group);
+                block.resize((pages * view.page_size) as usize, 0);
+                view.read(first, &mut block)?;
+                self.target.put(offset(first), &mut block)?;
+            }
+            return Ok(None);
+        }
+        let mut wanted = unread.pages.clone();
+        wanted.extend(unread.size_min.unwrap_or(view.pages) + 1..=view.pages);
+        if is_repair {
+            // The last round may have read what the running transaction had written.
+            wanted.extend(view.journaled());
+            // A journal names a thousand free pages, which would make each round longer than a transaction. They hold
+            // no data, and are left to the next comparison.
+            if let Some((trunk, leaves)) = view.first_free_pages()?.filter(|_| !is_in_wal_mode(&view.header)) {
+                self.unread.pages = wanted.extract_if(.., |page| leaves.contains(page)).collect();
+                wanted.insert(trunk);
+            }
+        }
+        // The first page vouches for the size, and the last group may have lost its end.
+        wanted.extend([1].into_iter().chain((group > 1).then_some(view.pages)));
+        let firsts = BTreeSet::from_iter(wanted.range(..=view.pages).map(|number| number - (number - 1) % group));
+        let mut block = vec![0; (group * view.page_size) as usize];
+        for &first in &firsts {
+            view.read(first, &mut block)?;
+            self.target.put(offset(first), &mut block)?;
+        }
+        self.pages_read = Some(firsts.len());
+        Ok(Some(firsts.into_iter().flat_map(|first| first..first + group).collect()))
+    }
+}

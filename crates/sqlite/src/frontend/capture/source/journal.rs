@@ -1,0 +1,110 @@
+//! Follows one rollback journal, from its creation to its deletion.
+
+use super::state::{Changes, State};
+use crate::formats::first_page::change_counter;
+use crate::formats::journal_format::{Undo, free_leaves, has_header, transaction_nonce};
+use crate::formats::reserved::is_encrypted;
+use crate::frontend::capture::platform::Handle;
+use std::io;
+use std::sync::Arc;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Use {
+    /// No transaction was seen yet.
+    #[default]
+    Fresh,
+    /// The transaction with this nonce has not ended.
+    Running(u32),
+    /// The file outlasts its transactions, so any number of them can pass unseen.
+    Kept,
+}
+
+#[derive(Default)]
+pub(super) struct Journal {
+    pub file: Option<Arc<dyn Handle>>,
+    usage: Use,
+    /// The database file may have been written under the transaction.
+    pub has_written: bool,
+    /// The journal's writer has closed it, so the journal explains no further write.
+    pub is_closed: bool,
+    /// The change counter cannot show a reuse of this journal, because its earlier value is not certain.
+    /// The doubt ends once its first transaction's nonce is known.
+    is_in_doubt: bool,
+}
+
+impl Journal {
+    pub fn created(is_counter_checked: bool) -> Self {
+        Self { is_in_doubt: !is_counter_checked, ..Self::default() }
+    }
+
+    pub fn doubt_counter(&mut self) {
+        self.is_in_doubt |= self.usage == Use::Fresh;
+    }
+
+    /// Only a transaction that spills, or a further one, writes the journal after the database file.
+    pub fn note_write(&self, state: &mut State) {
+        if self.has_written && self.is_in_doubt {
+            state.miss();
+        }
+    }
+
+    pub fn found(file: Arc<dyn Handle>, has_written: bool) -> Self {
+        Self { file: Some(file), has_written, ..Self::default() }
+    }
+
+    fn nonce(&self) -> io::Result<Option<u32>> {
+        self.file.as_ref().map_or(Ok(None), |file| transaction_nonce(&**file))
+    }
+
+    /// Looks for a commit that has not deleted the journal.
+    pub fn check(&mut self, state: &mut State) -> io::Result<()> {
+        self.is_in_doubt &= self.usage == Use::Fresh;
+        let usage = self.nonce()?.map_or(Use::Kept, Use::Running);
+        let is_hot = self.file.as_ref().map_or(Ok(false), |file| has_header(&**file))?;
+        let covers_writes = is_hot || !self.has_written;
+        match (self.usage, usage) {
+            (Use::Running(_), _) if usage == self.usage && covers_writes => return Ok(()),
+            (Use::Fresh | Use::Kept, Use::Kept) if !self.has_written => return Ok(()),
+            // A comparison of the change counter shows whether this is the journal's first transaction.
+            (Use::Fresh, Use::Running(_)) if covers_writes => state.change(&Changes::default()),
+            _ => {
+                state.miss();
+                self.has_written = is_hot;
+            }
+        }
+        self.usage = usage;
+        Ok(())
+    }
+
+    /// Adds the changes of a deleted journal. `counter` is the change counter before them, and then after them.
+    pub fn end(self, state: &mut State, counter: &mut u32) -> io::Result<()> {
+        if (self.has_written || self.usage == Use::Kept) && !state.needs_scan() {
+            let is_only_use = self.usage == Use::Fresh || self.nonce()?.map(Use::Running) == Some(self.usage);
+            match self.named_pages(Some(*counter))? {
+                Some(changes) if is_only_use && changes.pages.contains(&1) => state.change(&changes),
+                _ => state.miss(),
+            }
+            *counter = counter.wrapping_add(1);
+        }
+        Ok(())
+    }
+
+    /// What the transaction may have written, if it has begun to. That is a miss unless it follows `counter`.
+    pub fn named_pages(&self, counter: Option<u32>) -> io::Result<Option<Changes>> {
+        let Some(file) = &self.file else { return Ok(None) };
+        let Some(undo) = Undo::read(&**file)? else { return Ok(None) };
+        let mut changes = Changes::of_pages(undo.offsets.keys().copied().collect());
+        changes.note_size(undo.pages);
+        let mut page = vec![0; undo.page_size as usize];
+        for (number, offset) in undo.offsets {
+            file.read_exact_at(&mut page, offset)?;
+            // The free list of an encrypted database cannot be read.
+            if number == 1 && (counter.is_some_and(|counter| counter != change_counter(&page)) || is_encrypted(&page)) {
+                return Ok(Some(Changes::miss()));
+            }
+            // SQLite reuses a free page without journaling it, but journals the trunk that lists it.
+            changes.pages.extend(free_leaves(&page, undo.pages));
+        }
+        Ok(Some(changes))
+    }
+}

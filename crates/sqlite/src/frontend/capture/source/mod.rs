@@ -1,0 +1,174 @@
+//! Reads the program's database, and changes none of its files (`docs/internals/capture.md`).
+//!
+//! `reader` keeps the `state` up to date from events, a `wal` and a `journal`. A `comparison` reads a committed state
+//! when frames alone cannot continue. Every system call goes through [`Files`].
+
+mod comparison;
+mod frames;
+mod index;
+mod journal;
+mod reader;
+mod slots;
+mod state;
+#[cfg(test)]
+mod tests;
+mod view;
+mod wal;
+
+pub(super) use comparison::{Snapshot, Target};
+pub(super) use frames::Span;
+pub use frames::read_published;
+pub(super) use index::Index;
+pub(super) use reader::Depth;
+pub(super) use slots::Slots;
+pub(super) use state::{Changes, Ending, Stray};
+pub(super) use view::View;
+
+use super::platform::os::{Access, EXCLUSIVE, Identity};
+use super::platform::{Files, Handle, Part};
+use crate::formats::first_page::{change_counter, is_in_wal_mode};
+use crate::sys::guard::lock;
+use reader::Reader;
+use state::State;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// Why no committed state could be read. Each text continues "cannot be captured: ".
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("it was deleted or replaced")]
+    Ended,
+    #[error("it is written faster than it can be compared")]
+    TooBusy,
+    #[error("it is locked, and has no journal that would show which of its writes are committed")]
+    Locked,
+    #[error("its -wal has a commit without checksums, which can be read only after a checkpoint")]
+    NoChecksums,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+pub(crate) struct Source {
+    pub files: Arc<dyn Files>,
+    pub database: Arc<dyn Handle>,
+    reader: Mutex<Reader>,
+}
+
+impl Source {
+    /// `None` if the file is missing.
+    pub fn open(files: Arc<dyn Files>) -> io::Result<Option<Self>> {
+        let Some(database) = files.open(Part::Database)? else { return Ok(None) };
+        let reader = Mutex::new(Reader::new(files.clone(), database.clone()));
+        Ok(Some(Self { files, database, reader }))
+    }
+
+    pub fn reader(&self) -> MutexGuard<'_, Reader> {
+        lock(&self.reader)
+    }
+
+    pub fn poll(&self, depth: Depth) -> Result<MutexGuard<'_, Reader>, ReadError> {
+        let mut reader = self.reader();
+        reader.poll(depth)?;
+        if reader.state.ending().is_some() { Err(ReadError::Ended) } else { Ok(reader) }
+    }
+
+    /// Why nothing more may be logged, as of now.
+    pub fn ending(&self) -> Option<Ending> {
+        let mut reader = self.reader();
+        // The comparison that follows a failure reports it.
+        drop(reader.poll(Depth::Thorough));
+        reader.state.ending()
+    }
+
+    /// The files as they are now. A write in between can make them look like anything.
+    pub fn view(&self) -> Result<View, ReadError> {
+        let mut view = View::of(self.database.clone(), &*self.poll(Depth::Thorough)?);
+        view.measure()?;
+        Ok(view)
+    }
+
+    /// Where the database file may have been written since the last transaction or snapshot that was taken.
+    pub fn written_pages(&self) -> Changes {
+        let mut reader = self.reader();
+        let mut running = || {
+            reader.poll(Depth::Thorough)?;
+            let changes = reader.journal.as_ref().map(|journal| journal.named_pages(None)).transpose()?;
+            reader.poll(Depth::Thorough).map(|()| changes.flatten().unwrap_or_default())
+        };
+        let mut changes = running().unwrap_or_else(|_: io::Error| Changes::miss());
+        changes.add(&reader.state.changes());
+        changes
+    }
+
+    /// Records that the file has stopped being a database.
+    pub fn note_emptied(&self) {
+        let mut reader = self.reader();
+        let was_open = reader.unlogged.stray.max(reader.state.changes().stray) == Stray::WhileOpen;
+        reader.state.end(Ending::Overwritten { was_open });
+    }
+
+    /// Takes the file to be logged without reading it, if it has no log and `is_logged` says so.
+    pub fn assume_logged(&self, is_logged: impl FnOnce(&View) -> bool) -> Result<Option<Snapshot>, ReadError> {
+        let mut reader = self.poll(Depth::Thorough)?;
+        let mut view = View::of(self.database.clone(), &reader);
+        view.measure()?;
+        // Asked after the poll, so that each later write has an event to come.
+        if view.wal.is_some() || view.has_hot_journal() || !is_logged(&view) {
+            return Ok(None);
+        }
+        reader.state.cut();
+        reader.counter = change_counter(&view.header);
+        reader.page_size = view.page_size;
+        reader.is_wal_mode = is_in_wal_mode(&view.header);
+        Ok(Some(Snapshot { view, changes: Changes::default() }))
+    }
+
+    /// Records that the mirror has the last snapshot.
+    pub fn mark_logged(&self) {
+        self.reader().unlogged = Changes::default();
+    }
+
+    /// Takes back transactions that were not logged. The next comparison reads their pages.
+    pub fn give_back(&self, spans: &[Span]) {
+        self.reader().state.change(&Changes::of_spans(spans));
+    }
+
+    /// Whether nothing has happened since the last snapshot or transaction that was taken.
+    pub fn is_current(&self) -> bool {
+        self.poll(Depth::Thorough).is_ok_and(|it| matches!(&it.state, State::Following(spans) if spans.is_empty()))
+    }
+
+    /// Must precede the logging of frames. Otherwise a power loss could leave the source behind its stream.
+    pub fn sync_frames(&self) -> io::Result<()> {
+        let mut reader = self.reader();
+        let (wal, unsynced) = (reader.wal_file().cloned(), std::mem::take(&mut reader.unsynced));
+        drop(reader);
+        if let Some(wal) = wal {
+            wal.sync_data()?;
+        }
+        if unsynced.database {
+            self.database.sync_data()?;
+        }
+        if unsynced.directory { self.files.sync_directory() } else { Ok(()) }
+    }
+
+    /// The same for a snapshot. Deleting or clearing a journal is what commits in rollback mode.
+    pub fn sync_all(&self) -> io::Result<()> {
+        let journal = self.reader().journal_file().cloned();
+        journal.map_or(Ok(()), |journal| journal.sync_data())?;
+        self.reader().unsynced = reader::Unsynced { database: true, directory: true };
+        self.sync_frames()
+    }
+
+    /// An idle connection in rollback mode holds no lock.
+    pub fn is_locked(&self) -> io::Result<bool> {
+        Ok(self.database.other_lock(EXCLUSIVE)? != Access::Unlocked)
+    }
+
+    /// The wal-index as of the last poll, and its file.
+    pub fn index(&self) -> Option<(Index, Identity)> {
+        let reader = self.reader();
+        let wal = reader.wal.as_ref()?;
+        Some((wal.index, wal.shm.as_ref()?.id()))
+    }
+}

@@ -1,0 +1,478 @@
+//! Turns the events of a database's files into its commits, or into the pages that must be compared.
+//!
+//! SQLite writes the database file only while a log covers those pages. So the order of the events shows which log
+//! explains each write, and any other write costs a comparison of the whole file.
+
+use super::frames::Span;
+use super::journal::Journal;
+use super::state::{Changes, Ending, State, Stray};
+use super::wal::{Pass, Wal};
+use crate::formats::first_page::HEADER_BYTES;
+use crate::frontend::capture::platform::os::Version;
+use crate::frontend::capture::platform::{Event, Files, Handle, Logs, Part};
+use std::io;
+use std::sync::Arc;
+
+/// One span gets at most half of it, since the gate waits while that is copied.
+const COPY_BYTES_MAX: u64 = 16 << 20;
+/// With less memory left for frames, each short-lived `-wal` would stay open until it is logged.
+const COPY_BYTES_MIN: u64 = 1 << 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Depth {
+    /// Keeps up with the logs.
+    Quick,
+    /// Finds every commit that preceded the call. Only this may complete a ticket.
+    Thorough,
+}
+
+/// Shows a write to the database file that has caused no event.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Stamp {
+    version: Option<Version>,
+    header: [u8; HEADER_BYTES],
+}
+
+struct Baseline {
+    stamp: Stamp,
+    /// Any later write gets another time.
+    is_settled: bool,
+}
+
+/// The last event, as far as that matters for the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Last {
+    /// The database was closed, or has had no event.
+    Closed,
+    /// A connection that writes the file now has left WAL mode.
+    WalRemoved,
+    DatabaseWritten,
+    Other,
+}
+
+/// A deleted `-wal` that a process still has open.
+struct Orphan {
+    wal: Wal,
+    bytes: u64,
+}
+
+/// What a power loss could still take from the source, besides the frames of its `-wal`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Unsynced {
+    pub database: bool,
+    pub directory: bool,
+}
+
+pub(crate) struct Reader {
+    files: Arc<dyn Files>,
+    database: Arc<dyn Handle>,
+    pub state: State,
+    /// What comparisons have taken from the state, and have not logged yet.
+    pub(super) unlogged: Changes,
+    pub(super) wal: Option<Wal>,
+    pub(super) journal: Option<Journal>,
+    shm: Option<Arc<dyn Handle>>,
+    /// The `-shm` exists, even if it could not be opened.
+    has_shm: bool,
+    orphans: Vec<Orphan>,
+    /// The change counter that the deleted journals have led to.
+    pub(super) counter: u32,
+    /// A whole round of a comparison has found that value since it was last set.
+    pub(super) is_counter_checked: bool,
+    pub(super) page_size: u32,
+    /// The file is known to be in WAL mode.
+    pub(super) is_wal_mode: bool,
+    pub(super) unsynced: Unsynced,
+    /// The memory for the state's copies of frames.
+    pub copy_bytes_max: u64,
+    /// A program has opened the database.
+    pub was_used: bool,
+    last: Last,
+    /// No event has reported a write since this stamp.
+    quiet_stamp: Option<Stamp>,
+    /// Events have shown every write before this stamp.
+    baseline: Option<Baseline>,
+}
+
+impl Reader {
+    pub(super) fn new(files: Arc<dyn Files>, database: Arc<dyn Handle>) -> Self {
+        Self {
+            files,
+            database,
+            state: State::Changed(Changes::miss()),
+            unlogged: Changes::default(),
+            wal: None,
+            journal: None,
+            shm: None,
+            has_shm: false,
+            orphans: Vec::new(),
+            counter: 0,
+            is_counter_checked: true,
+            page_size: 0,
+            is_wal_mode: false,
+            unsynced: Unsynced { database: true, directory: true },
+            copy_bytes_max: COPY_BYTES_MAX,
+            was_used: false,
+            last: Last::Closed,
+            quiet_stamp: None,
+            baseline: None,
+        }
+    }
+
+    /// Brings the state up to date. After a failure, it calls for a comparison.
+    pub fn poll(&mut self, depth: Depth) -> io::Result<()> {
+        let result = self.try_poll(depth);
+        if result.is_err() {
+            self.state.miss();
+            self.files.distrust_events();
+            self.baseline = None;
+        }
+        result
+    }
+
+    fn try_poll(&mut self, depth: Depth) -> io::Result<()> {
+        self.absorb(self.files.events()?)?;
+        self.with_wal(Wal::explain_writes)?;
+        self.with_wal(Wal::read)?;
+        // Frames count only once the later events have shown that they belong to this database.
+        if depth == Depth::Quick && self.files.has_events() {
+            self.absorb(self.files.events()?)?;
+        } else {
+            self.check_files_and_absorb()?;
+        }
+        self.with_wal(Wal::explain_writes)?;
+        self.journal.as_mut().map_or(Ok(()), |journal| journal.check(&mut self.state))
+    }
+
+    fn check_files_and_absorb(&mut self) -> io::Result<()> {
+        let clock = self.files.file_clock();
+        let stamp = self.stamp()?;
+        let is_settled = stamp.version.is_some_and(|version| version.is_settled(clock));
+        let baseline = Baseline { stamp, is_settled };
+        let has_changed_quietly = self.quiet_stamp.replace(stamp).is_some_and(|earlier| earlier != stamp);
+        let has_known_logs = self.check_logs()?;
+        let events = self.files.events()?;
+        // A writer in another mount, or on another machine, causes no events.
+        let has_hidden_log = !has_known_logs && events.is_empty();
+        self.absorb(events)?;
+        if has_hidden_log {
+            self.files.distrust_events();
+            self.state.change(&Changes::default());
+            self.absorb(self.files.events()?)?;
+        }
+        if stamp.version.map(|version| version.identity) != Some(self.database.id()) {
+            self.leave(true);
+        } else if has_changed_quietly && self.quiet_stamp.is_some() {
+            self.note_hidden_write();
+        }
+        self.baseline = Some(baseline);
+        if self.quiet_stamp.is_none() {
+            self.quiet_stamp = Some(self.stamp()?);
+        }
+        // A recovery during this poll publishes commits that preceded it.
+        if self.wal.as_ref().is_some_and(|wal| wal.activity.has_rebuilt_index) {
+            self.state.change(&Changes::default());
+        }
+        Ok(())
+    }
+
+    /// Looks for the commits that cause no event. Returns whether the names hold the files that the reader has open.
+    fn check_logs(&mut self) -> io::Result<bool> {
+        let clock = self.files.file_clock();
+        let wal_version = self.files.version(Part::Wal)?;
+        let settled = wal_version.filter(|version| version.is_settled(clock));
+        self.with_wal(|wal, pass| wal.read_unpublished(settled, pass))?;
+        for orphan in std::mem::take(&mut self.orphans) {
+            // First, so that a write just before the close is seen.
+            let is_open = orphan.wal.is_open()?;
+            if orphan.wal.has_grown(orphan.bytes)? {
+                self.state.end(Ending::WalLost);
+            } else if is_open {
+                self.orphans.push(orphan);
+            }
+        }
+        let is_known = |file: Option<&Arc<dyn Handle>>, found: Option<Version>| match file {
+            Some(file) => found.is_some_and(|found| found.identity == file.id()),
+            None => found.is_none_or(|found| found.bytes == 0),
+        };
+        Ok(is_known(self.wal_file(), wal_version)
+            && is_known(self.journal_file(), self.files.version(Part::Journal)?)
+            && (self.shm.is_some() || is_known(None, self.files.version(Part::Index)?)))
+    }
+
+    pub(super) fn wal_file(&self) -> Option<&Arc<dyn Handle>> {
+        self.wal.as_ref()?.file.as_ref()
+    }
+
+    pub(super) fn journal_file(&self) -> Option<&Arc<dyn Handle>> {
+        self.journal.as_ref()?.file.as_ref()
+    }
+
+    fn stamp(&self) -> io::Result<Stamp> {
+        let mut stamp = Stamp { version: self.files.version(Part::Database)?, header: [0; HEADER_BYTES] };
+        self.database.read_at(&mut stamp.header, 0)?;
+        Ok(stamp)
+    }
+
+    fn copy_bytes_left(&self) -> u64 {
+        let copied = self.state.spans().iter().filter(|span| span.is_copied()).map(Span::bytes).sum();
+        self.copy_bytes_max.min(COPY_BYTES_MAX).saturating_sub(copied)
+    }
+
+    fn with_wal(&mut self, action: impl FnOnce(&mut Wal, &mut Pass<'_>) -> io::Result<()>) -> io::Result<()> {
+        let span_bytes_max = self.copy_bytes_left() / 2;
+        let Self { wal: Some(wal), files, database, state, .. } = self else { return Ok(()) };
+        if state.ending().is_some() {
+            return Ok(());
+        }
+        let salt = wal.index.salt;
+        action(wal, &mut Pass { files: &**files, database: &**database, state, span_bytes_max })?;
+        // After a reset, only the database file has the earlier frames.
+        self.unsynced.database |= wal.index.salt != salt;
+        Ok(())
+    }
+
+    fn absorb(&mut self, events: Vec<Event>) -> io::Result<()> {
+        for event in events {
+            let last = match event {
+                Event::Closed(Part::Database) => Last::Closed,
+                Event::Written(Part::Database) => Last::DatabaseWritten,
+                Event::Removed(Part::Wal) => Last::WalRemoved,
+                Event::Opened(..) | Event::Found(_) | Event::Removed(_) => self.last,
+                _ => Last::Other,
+            };
+            self.was_used |= !matches!(event, Event::Found(_));
+            self.unsynced.directory |= matches!(event, Event::Created(_) | Event::Removed(_) | Event::Found(_));
+            match self.state.ending() {
+                None => self.apply(event)?,
+                Some(_) => self.apply_after_end(&event)?,
+            }
+            self.last = last;
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, event: Event) -> io::Result<()> {
+        match event {
+            Event::Found(logs) => self.resume(logs)?,
+            // The rename that brought this very file can be reported after its open.
+            Event::Created(Part::Database) if self.is_in_place()? => self.state.miss(),
+            Event::Created(Part::Database) | Event::Removed(Part::Database) => self.leave(self.may_be_open()?),
+            Event::Written(Part::Database) => self.note_write(),
+            Event::Closed(Part::Database) => self.note_close()?,
+            Event::Created(Part::Wal) => {
+                if self.wal.is_some() {
+                    self.state.miss();
+                }
+                self.wal = Some(Wal::created(self.shm.clone()));
+            }
+            Event::Written(Part::Wal) => {
+                if let Some(wal) = &mut self.wal {
+                    wal.note_write(self.has_shm);
+                }
+                self.forget_deleted_index()?;
+            }
+            Event::Removed(Part::Wal) => self.end_wal()?,
+            Event::Created(Part::Index) => self.set_shm(None)?,
+            Event::Opened(Part::Index, file) => self.set_shm(Some(file))?,
+            Event::Removed(Part::Index) => {
+                self.shm = None;
+                self.has_shm = false;
+            }
+            Event::Created(Part::Journal) => {
+                if self.journal.is_some() {
+                    self.state.miss();
+                }
+                self.journal = Some(Journal::created(self.is_counter_checked));
+            }
+            Event::Removed(Part::Journal) => self.end_journal()?,
+            other => match (other, &mut self.wal, &mut self.journal) {
+                (Event::Opened(Part::Wal, file), Some(wal), _) => wal.file = Some(file),
+                (Event::Written(Part::Index), Some(wal), _) => wal.note_index_write(),
+                (Event::Opened(Part::Journal, file), _, Some(journal)) => journal.file = Some(file),
+                (Event::Written(Part::Journal), _, Some(journal)) => journal.note_write(&mut self.state),
+                (Event::Closed(Part::Journal), _, Some(journal)) => journal.is_closed = true,
+                _ => {}
+            },
+        }
+        Ok(())
+    }
+
+    /// A careful restore deletes the `-wal` of a closed database, and then replaces the file.
+    fn apply_after_end(&mut self, event: &Event) -> io::Result<()> {
+        match event {
+            Event::Created(Part::Database) | Event::Removed(Part::Database) => self.leave(self.is_wal_open()?),
+            Event::Written(Part::Database) if matches!(self.last, Last::WalRemoved | Last::Closed) => {
+                self.state.end(Ending::Overwritten { was_open: self.is_wal_open()? });
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn is_in_place(&self) -> io::Result<bool> {
+        Ok(self.files.version(Part::Database)?.is_some_and(|version| version.identity == self.database.id()))
+    }
+
+    fn is_wal_open(&self) -> io::Result<bool> {
+        let mut wals = self.wal.iter().chain(self.orphans.iter().map(|orphan| &orphan.wal));
+        wals.try_fold(false, |is_open, wal| Ok(is_open || wal.is_open()?))
+    }
+
+    fn may_be_open(&self) -> io::Result<bool> {
+        Ok(matches!(self.last, Last::DatabaseWritten | Last::Other) || self.is_wal_open()?)
+    }
+
+    fn leave(&mut self, was_open: bool) {
+        self.state.end(Ending::Left { was_open });
+    }
+
+    /// Gives a write to the database file to the log that covers it. Returns `false` if there is none.
+    fn assign_write(&mut self) -> bool {
+        match (&mut self.wal, &mut self.journal) {
+            (Some(wal), _) if wal.is_used => wal.activity.has_written_database = true,
+            (_, Some(journal)) => {
+                journal.has_written = true;
+                self.is_wal_mode = false;
+                if journal.is_closed {
+                    self.state.miss();
+                }
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn note_write(&mut self) {
+        self.quiet_stamp = None;
+        let is_covered = self.assign_write();
+        if !is_covered {
+            self.is_wal_mode &= self.last != Last::WalRemoved;
+            self.state.change(&Changes::stray(if self.is_wal_mode { Stray::WhileClosed } else { Stray::MayBeCommit }));
+        }
+    }
+
+    /// The write's event may only be late, or a whole log may have come and gone without any.
+    fn note_hidden_write(&mut self) {
+        let is_covered = self.assign_write();
+        if !is_covered {
+            self.state.change(&Changes { has_miss: true, ..Changes::stray(Stray::MayBeCommit) });
+        }
+    }
+
+    fn note_close(&mut self) -> io::Result<()> {
+        let Some(wal) = &mut self.wal else { return Ok(()) };
+        wal.activity.has_closed_database = true;
+        // A connection closes its `-wal` between its last write and this close. A copy over the file does not.
+        if self.last == Last::DatabaseWritten && wal.is_used {
+            self.state.change(&Changes::stray(if wal.is_attached()? { Stray::WhileOpen } else { Stray::WhileClosed }));
+        }
+        self.forget_deleted_index()
+    }
+
+    /// A `-wal` can outlast its `-shm`, as when a last close is killed. The next connection then recovers it.
+    fn forget_deleted_index(&mut self) -> io::Result<()> {
+        if let (None, Some(wal)) = (&self.shm, &mut self.wal)
+            && wal.shm.is_some()
+            && !wal.is_attached()?
+        {
+            wal.note_index_write();
+            wal.shm = None;
+        }
+        Ok(())
+    }
+
+    fn set_shm(&mut self, shm: Option<Arc<dyn Handle>>) -> io::Result<()> {
+        if let Some(wal) = &mut self.wal {
+            // Connections with different wal-indexes overwrite each other's frames.
+            if self.shm.is_none() && wal.is_attached()? {
+                self.state.end(Ending::WalLost);
+            }
+            if wal.shm.is_some() {
+                wal.note_index_write();
+            }
+            wal.shm.clone_from(&shm);
+        }
+        self.shm = shm;
+        self.has_shm = true;
+        Ok(())
+    }
+
+    fn end_wal(&mut self) -> io::Result<()> {
+        if self.copy_bytes_left() < COPY_BYTES_MIN && self.wal.as_ref().is_some_and(|wal| wal.is_used) {
+            self.state.change(&Changes::default());
+        }
+        let is_close = self.shm.is_none();
+        self.with_wal(|wal, pass| wal.end(is_close, pass))?;
+        let Some(wal) = self.wal.take() else { return Ok(()) };
+        self.unsynced.database |= wal.is_used;
+        if let Some(file) = &wal.file
+            && (file.has_writer() || (is_close && wal.is_attached()?))
+        {
+            self.orphans.push(Orphan { bytes: file.length()?, wal });
+        }
+        Ok(())
+    }
+
+    fn end_journal(&mut self) -> io::Result<()> {
+        let Some(journal) = self.journal.take() else { return Ok(()) };
+        self.is_counter_checked &= !journal.has_written;
+        journal.end(&mut self.state, &mut self.counter)
+    }
+
+    /// Continues with these logs after a loss of events.
+    fn resume(&mut self, mut logs: Logs) -> io::Result<()> {
+        let stamp = self.stamp()?;
+        let has_changed = self.baseline.as_ref().is_none_or(|old| old.stamp != stamp || !old.is_settled);
+        if stamp.version.map(|version| version.identity) != Some(self.database.id()) {
+            self.leave(true);
+            return Ok(());
+        }
+        if has_changed {
+            self.state.miss();
+            self.note_hidden_write();
+        }
+        let id = |file: Option<&Arc<dyn Handle>>| file.map(|file| file.id());
+        let is_same = |file, part| id(file).is_some() && id(file) == id(logs.get(&part));
+        let keeps_wal = is_same(self.wal_file(), Part::Wal);
+        let keeps_journal = is_same(self.journal_file(), Part::Journal);
+        let shm = if is_same(self.shm.as_ref(), Part::Index) { self.shm.clone() } else { logs.remove(&Part::Index) };
+        if !keeps_wal {
+            self.end_wal()?;
+            self.wal = logs.remove(&Part::Wal).map(Wal::found);
+        }
+        if !keeps_journal {
+            self.end_journal()?;
+            self.journal = logs.remove(&Part::Journal).map(|file| Journal::found(file, has_changed));
+        }
+        if let Some(wal) = &mut self.wal {
+            wal.is_private &= shm.is_none() && !has_changed;
+            wal.is_used |= wal.file.as_ref().map_or(Ok(0), |file| file.length())? > 0;
+            if shm.is_some() && id(wal.shm.as_ref()) != id(shm.as_ref()) {
+                wal.note_index_write();
+                wal.shm.clone_from(&shm);
+            }
+        }
+        self.has_shm = shm.is_some();
+        self.shm = shm;
+        self.forget_deleted_index()
+    }
+
+    /// The transactions since the last call. `None` if a comparison must come first.
+    pub fn take_spans(&mut self) -> Option<Vec<Span>> {
+        let State::Following(spans) = &mut self.state else { return None };
+        Some(std::mem::take(spans))
+    }
+
+    /// Whether a write transaction or a checkpoint is running in WAL mode.
+    pub fn is_wal_busy(&self) -> io::Result<bool> {
+        self.wal.as_ref().map_or(Ok(false), Wal::is_busy)
+    }
+
+    /// Whether a commit can appear without an event that wakes a sleeping database.
+    pub fn is_busy(&self) -> io::Result<bool> {
+        let is_committing = self.journal.as_ref().is_some_and(|journal| journal.has_written);
+        let has_abandoned_commit = self.wal.as_ref().is_some_and(Wal::has_abandoned_commit);
+        Ok(is_committing || self.is_wal_busy()? || has_abandoned_commit || !self.orphans.is_empty())
+    }
+}

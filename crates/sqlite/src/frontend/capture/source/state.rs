@@ -1,0 +1,152 @@
+//! What the reader knows of the source, beyond what it has handed over. This does no I/O.
+
+use super::frames::Span;
+use crate::local::engine::PageNumber;
+use std::collections::BTreeSet;
+
+pub(crate) enum State {
+    /// These transactions are all that has happened.
+    Following(Vec<Span>),
+    /// Only a comparison can continue.
+    Changed(Changes),
+    /// Nothing more may be logged.
+    Ended(Ending),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// The file was renamed, deleted or replaced.
+    Left { was_open: bool },
+    /// The file is in place, but was emptied or holds another database.
+    Overwritten { was_open: bool },
+    /// The `-wal` or the `-shm` was deleted with commits that the file lacks, or under a connection that goes on.
+    WalLost,
+}
+
+/// A write to the database file that neither a journal nor a checkpoint explains.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stray {
+    #[default]
+    None,
+    /// SQLite writes like that in the journal modes `MEMORY` and `OFF`.
+    MayBeCommit,
+    /// The file was in WAL mode, and had no connection.
+    WhileClosed,
+    WhileOpen,
+}
+
+/// Where the source may differ from an earlier state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Changes {
+    /// The pages that logs have named.
+    pub pages: BTreeSet<PageNumber>,
+    /// The smallest size that the database has had. Pages beyond it change without being named.
+    pub size_min: Option<PageNumber>,
+    /// SQLite may have written pages that no log names.
+    pub has_miss: bool,
+    pub stray: Stray,
+}
+
+impl Changes {
+    pub fn miss() -> Self {
+        Self { has_miss: true, ..Self::default() }
+    }
+
+    pub fn stray(stray: Stray) -> Self {
+        Self { stray, ..Self::default() }
+    }
+
+    pub fn of_pages(pages: BTreeSet<PageNumber>) -> Self {
+        Self { pages, ..Self::default() }
+    }
+
+    pub fn of_spans<'a>(spans: impl IntoIterator<Item = &'a Span>) -> Self {
+        let mut changes = Self::default();
+        for transaction in spans.into_iter().flat_map(|span| &span.transactions) {
+            changes.pages.extend(transaction.frames.keys());
+            changes.note_size(transaction.pages_after);
+        }
+        changes
+    }
+
+    /// Whether any page may differ.
+    pub fn needs_scan(&self) -> bool {
+        self.has_miss || self.stray != Stray::None
+    }
+
+    pub fn names(&self, page: PageNumber) -> bool {
+        self.pages.contains(&page) || self.size_min.is_some_and(|size| page > size)
+    }
+
+    pub fn note_size(&mut self, pages: PageNumber) {
+        self.size_min = Some(self.size_min.map_or(pages, |size| size.min(pages)));
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        self.pages.extend(&other.pages);
+        self.size_min = self.size_min.into_iter().chain(other.size_min).min();
+        self.has_miss |= other.has_miss;
+        self.stray = self.stray.max(other.stray);
+    }
+}
+
+impl State {
+    pub fn push(&mut self, span: Span) {
+        match self {
+            Self::Following(spans) => spans.push(span),
+            _ => self.change(&Changes::of_spans([&span])),
+        }
+    }
+
+    /// Waiting transactions are dropped too, because they may follow the change or belong to another database.
+    pub fn change(&mut self, more: &Changes) {
+        if let Self::Following(spans) = self {
+            *self = Self::Changed(Changes::of_spans(&*spans));
+        }
+        if let Self::Changed(changes) = self {
+            changes.add(more);
+        }
+    }
+
+    pub fn miss(&mut self) {
+        self.change(&Changes::miss());
+    }
+
+    /// The first reason stays. Only a lost `-wal` can turn out to be the first step of a replacement.
+    pub fn end(&mut self, ending: Ending) {
+        if self.ending().is_none_or(|earlier| earlier == Ending::WalLost) {
+            *self = Self::Ended(ending);
+        }
+    }
+
+    pub fn ending(&self) -> Option<Ending> {
+        if let Self::Ended(ending) = self { Some(*ending) } else { None }
+    }
+
+    pub fn needs_scan(&self) -> bool {
+        matches!(self, Self::Changed(changes) if changes.needs_scan())
+    }
+
+    pub fn spans(&self) -> &[Span] {
+        if let Self::Following(spans) = self { spans } else { &[] }
+    }
+
+    /// Whether no waiting frame needs to stay in the `-wal`.
+    pub fn is_copied(&self) -> bool {
+        self.spans().iter().all(Span::is_copied)
+    }
+
+    pub fn changes(&self) -> Changes {
+        match self {
+            Self::Following(spans) => Changes::of_spans(spans),
+            Self::Changed(changes) => changes.clone(),
+            Self::Ended(_) => Changes::miss(),
+        }
+    }
+
+    /// Hands everything so far to a comparison.
+    pub fn cut(&mut self) -> Changes {
+        assert!(self.ending().is_none(), "a source that has ended is not read again");
+        std::mem::replace(self, Self::Following(Vec::new())).changes()
+    }
+}

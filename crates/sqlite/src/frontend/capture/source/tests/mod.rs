@@ -1,0 +1,310 @@
+//! Runs the production reader against a simulated program, which can act or die between any two system calls.
+//!
+//! `HIGHWATER_SEEDS` multiplies the number of runs.
+
+mod bytes;
+mod kernel;
+mod program;
+
+use super::*;
+use bytes::{Database, PAGE, offset, write};
+use highwater_base::Random as _;
+use kernel::{Kernel, Schedule};
+use program::{Action, Mode, Step};
+
+impl Target for Database {
+    fn begin(&mut self, _: &View, _: bool) -> io::Result<u32> {
+        Ok(PAGE as u32)
+    }
+
+    fn put(&mut self, offset: u64, block: &mut [u8]) -> io::Result<()> {
+        write(&mut self.0, offset as usize, block);
+        Ok(())
+    }
+}
+
+/// Stands in for the worker and the gate.
+struct Run {
+    seed: u64,
+    kernel: Arc<Kernel>,
+    source: Source,
+    mirror: Database,
+    /// The mirror's place in the program's history, counting from 1.
+    position: usize,
+    transactions: u32,
+    comparisons: u32,
+    scans: u32,
+}
+
+impl Run {
+    fn new(seed: u64, mode: Mode) -> Self {
+        let kernel = Arc::new(Kernel::new(seed));
+        Self::act_until(&kernel, Action::Rename { is_wal: mode.is_wal() }, |_| false);
+        let source = Source::open(kernel.clone()).unwrap().unwrap();
+        let mirror = Database::default();
+        let mut run = Self { seed, kernel, source, mirror, position: 1, transactions: 0, comparisons: 0, scans: 0 };
+        run.confirm();
+        run.act(&[Action::Open(mode)]);
+        Self { comparisons: 0, scans: 0, ..run }
+    }
+
+    fn act_until(kernel: &Kernel, action: Action, stops_at: impl Fn(&Step) -> bool) {
+        let world = &mut *kernel.world();
+        world.program.begin(action, &world.disk);
+        world.run_until(stops_at);
+    }
+
+    fn act(&self, actions: &[Action]) {
+        for action in actions {
+            Self::act_until(&self.kernel, *action, |_| false);
+        }
+    }
+
+    #[track_caller]
+    fn require(&self, holds: bool, rule: &str) {
+        let world = self.kernel.world();
+        let actions = &world.program.actions;
+        let last = &actions[actions.len().saturating_sub(12)..];
+        let trace = &world.disk.trace[world.disk.trace.len().saturating_sub(200)..];
+        assert!(holds, "seed {}: {rule}\n{:?}\n{last:?}\n{}", self.seed, world.schedule, trace.join(", "));
+    }
+
+    /// A frame that reached another database would make a state that never existed.
+    fn store(&mut self, mut state: Database, pages: u32) {
+        state.0.resize(pages as usize * PAGE, 0);
+        let contents = state.clone().contents();
+        let ahead = self.kernel.world().program.history[self.position - 1..].iter().position(|it| *it == contents);
+        self.require(ahead.is_some(), "every stored state was committed, and in this order");
+        self.position += ahead.unwrap();
+        self.mirror = state;
+    }
+
+    fn log(&mut self, spans: &[Span]) -> bool {
+        self.source.sync_frames().unwrap();
+        for span in spans {
+            for transaction in &span.transactions {
+                let mut next = self.mirror.clone();
+                let mut is_read = true;
+                for (number, frame) in &transaction.frames {
+                    let mut page = [0; PAGE];
+                    is_read &= span.read_page(*frame, &mut page).is_ok();
+                    write(&mut next.0, offset(*number), &page);
+                }
+                if !is_read || !span.is_intact() {
+                    self.source.give_back(spans);
+                    return false;
+                }
+                self.store(next, transaction.pages_after);
+                self.transactions += 1;
+            }
+        }
+        true
+    }
+
+    fn compare(&mut self) -> bool {
+        let mut next = self.mirror.clone();
+        match self.source.compare(&mut next) {
+            Ok(snapshot) if snapshot.view.pages > 0 => {
+                self.source.sync_all().unwrap();
+                self.store(next, snapshot.view.pages);
+                self.source.mark_logged();
+                self.comparisons += 1;
+                self.scans += u32::from(snapshot.changes.needs_scan());
+                return true;
+            }
+            Ok(_) => self.reopen(|action| matches!(action, Action::Copy { .. })),
+            Err(ReadError::Ended) => self.reopen(|action| matches!(action, Action::Rename { .. })),
+            Err(error) => self.require(!matches!(error, ReadError::Io(_)), &error.to_string()),
+        }
+        false
+    }
+
+    fn reopen(&mut self, is_cause: impl Fn(&Action) -> bool) {
+        let has_cause = self.kernel.world().program.actions[1..].iter().any(is_cause);
+        let has_lost_wal = self.source.reader().state.ending() == Some(Ending::WalLost);
+        self.require(has_cause && !has_lost_wal, "only a replacement ends a capture");
+        self.kernel.distrust_events();
+        self.source = Source::open(self.kernel.clone()).unwrap().unwrap();
+    }
+
+    /// Returns whether the mirror has everything that the poll has found.
+    fn capture(&mut self, depth: Depth) -> bool {
+        let confirmed = self.kernel.world().program.confirmed;
+        self.source.reader().poll(depth).unwrap();
+        let spans = self.source.reader().take_spans();
+        let is_logged = match spans {
+            Some(spans) => self.log(&spans),
+            None => self.compare(),
+        };
+        if !is_logged {
+            self.source.give_back(&[]);
+        } else if depth == Depth::Thorough {
+            self.require(self.position >= confirmed, "no response passes an unseen commit");
+        }
+        is_logged
+    }
+
+    /// With the program at rest, the mirror becomes exact, in its free pages too.
+    fn confirm(&mut self) {
+        let is_current = (0..5).any(|_| self.capture(Depth::Thorough) && self.source.is_current());
+        self.require(is_current, "capture catches up");
+        let expected = {
+            let world = self.kernel.world();
+            world.program.current(&world.disk)
+        };
+        let has_journal = !self.kernel.world().disk.bytes(Part::Journal).is_empty();
+        self.require(has_journal || self.mirror == expected, "the mirror equals the database");
+    }
+}
+
+fn simulate(seed: u64, modes: &[Mode]) -> Run {
+    let mut run = Run::new(seed, modes[0]);
+    let kernel = run.kernel.clone();
+    let pick = |choices: &[u64]| choices[kernel.world().random.below(choices.len() as u64) as usize];
+    let schedule = Schedule {
+        step_percent: pick(&[1, 5, 20]),
+        steps_max: pick(&[2, 10, 60]),
+        late_percent: pick(&[0, 50, 95]),
+        overflow_percent: pick(&[0, 0, 0, 0, 3, 100]),
+    };
+    kernel.world().schedule = schedule;
+    kernel.world().program.modes = modes.to_vec();
+    while kernel.world().program.actions.len() < 60 {
+        let steps = pick(&[0, 3, 10, 30, 150]);
+        kernel.world().run(steps);
+        run.source.reader().copy_bytes_max = pick(&[0, u64::MAX, u64::MAX]);
+        match pick(&[0, 1, 2, 3]) {
+            0 => run.source.reader().poll(Depth::Quick).unwrap(),
+            1 => _ = run.capture(Depth::Quick),
+            _ => _ = run.capture(Depth::Thorough),
+        }
+    }
+    kernel.world().program.modes.clear();
+    kernel.world().run_until(|_| false);
+    run.confirm();
+    run
+}
+
+/// Returns how many transactions were logged from frames, and how many comparisons read only named pages.
+fn simulate_all(modes: &[Mode]) -> (u32, u32) {
+    let factor = std::env::var("HIGHWATER_SEEDS").map_or(1, |factor| factor.parse().unwrap());
+    let (mut transactions, mut partial, mut kills) = (0, 0, 0);
+    for seed in 0..100 * factor {
+        let run = simulate(seed, modes);
+        transactions += run.transactions;
+        partial += run.comparisons - run.scans;
+        kills += run.kernel.world().program.kills;
+    }
+    assert!(kills > 100);
+    (transactions, partial)
+}
+
+#[test]
+fn wal_is_followed_in_any_interleaving() {
+    assert!(simulate_all(&[Mode::Wal]).0 > 200);
+}
+
+#[test]
+fn private_wal_index_is_followed_in_any_interleaving() {
+    assert!(simulate_all(&[Mode::PrivateWal, Mode::Wal]).0 > 100);
+}
+
+#[test]
+fn deleted_journals_are_followed_in_any_interleaving() {
+    assert!(simulate_all(&[Mode::Delete]).1 > 200);
+}
+
+#[test]
+fn mixed_journal_modes_are_compared_in_any_interleaving() {
+    simulate_all(&[Mode::Delete, Mode::Truncate, Mode::Persist, Mode::Exclusive, Mode::Memory]);
+}
+
+#[test]
+fn rollbacks_cost_no_comparison_even_if_their_journals_are_missed() {
+    for late_percent in [0, 100] {
+        let mut run = Run::new(1, Mode::Delete);
+        run.kernel.world().schedule.late_percent = late_percent;
+        run.act(&[Action::Rollback; 20]);
+        run.confirm();
+        assert_eq!(run.comparisons, 0);
+    }
+}
+
+#[test]
+fn commit_count_shows_frames_that_a_size_limit_has_cut_off() {
+    let mut run = Run::new(1, Mode::Wal);
+    for _ in 0..20 {
+        run.act(&[Action::Commit; 5]);
+        run.confirm();
+        run.act(&[Action::Commit, Action::Checkpoint, Action::Commit]);
+        run.confirm();
+    }
+    assert!((5..=15).contains(&run.scans), "only the resets with a limit lose frames, but {} did", run.scans);
+}
+
+#[test]
+fn each_commit_of_a_short_connection_is_a_transaction() {
+    let mut run = Run::new(1, Mode::Wal);
+    run.act(&[Action::Commit, Action::Commit, Action::Close, Action::Open(Mode::Wal)].repeat(10));
+    run.confirm();
+    assert_eq!((run.transactions, run.comparisons), (20, 0));
+}
+
+#[test]
+fn reused_free_pages_are_read_without_a_scan() {
+    let mut run = Run::new(1, Mode::Delete);
+    let mut reuses = 0;
+    for _ in 0..50 {
+        let (before, scans) = (run.mirror.free_pages().len(), run.scans);
+        run.act(&[Action::Commit]);
+        run.confirm();
+        reuses += u32::from(run.mirror.free_pages().len() < before && run.scans == scans);
+    }
+    assert!(reuses > 3, "{reuses}");
+}
+
+#[test]
+fn commit_that_deletes_no_journal_is_seen() {
+    for mode in [Mode::Truncate, Mode::Persist, Mode::Memory, Mode::Exclusive] {
+        let mut run = Run::new(1, mode);
+        for _ in 0..10 {
+            run.act(&[Action::Commit]);
+            run.confirm();
+        }
+        assert_eq!(run.position, 11, "{mode:?}");
+    }
+}
+
+#[test]
+fn frames_after_a_swap_do_not_reach_the_old_database() {
+    for close in [Action::Close, Action::CloseKeepingWal] {
+        for swap in [Action::Copy { is_wal: true }, Action::Rename { is_wal: true }] {
+            let mut run = Run::new(1, Mode::Wal);
+            run.act(&[Action::Commit, close, swap, Action::Open(Mode::Wal), Action::Commit]);
+            run.confirm();
+            assert_eq!(run.position, 4, "{close:?}, {swap:?}");
+        }
+    }
+}
+
+/// The program never syncs, so only capture's own syncs count.
+#[test]
+fn power_cut_undoes_no_logged_commit() {
+    use Action::{Checkpoint, Close, Commit, Open};
+    for mode in [Mode::Wal, Mode::Delete, Mode::Persist, Mode::Truncate] {
+        let mut run = Run::new(1, mode);
+        let reset = if mode.is_wal() { Checkpoint } else { Commit };
+        for actions in [&[][..], &[reset, Commit], &[Close, Open(mode)], &[]] {
+            // A comparison during the transaction makes its journal durable.
+            Run::act_until(&run.kernel, Commit, |step| matches!(step, Step::Write(Part::Database, ..)));
+            run.capture(Depth::Thorough);
+            run.kernel.world().run_until(|_| false);
+            run.act(actions);
+            run.confirm();
+            let disk = &run.kernel.world().disk;
+            let durable = |part| disk.synced_names.get(&part).map_or(&[][..], |inode| &disk.inodes[*inode].synced);
+            let [file, wal, journal] = [Part::Database, Part::Wal, Part::Journal].map(durable);
+            assert!(Database::recover(file, wal, journal, u32::MAX) == run.mirror, "{mode:?}: {actions:?}");
+        }
+    }
+}

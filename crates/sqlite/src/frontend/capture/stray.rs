@@ -1,0 +1,42 @@
+//! Decides whether a state that no log explains may be replicated. It does no I/O.
+
+use super::source::{Changes, Stray};
+use crate::formats::first_page::{HEADER_BYTES, change_counter, has_gone_back};
+
+/// When something other than SQLite may write a database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Overwriting {
+    /// The command line names the file.
+    Never,
+    /// The file is in a protected directory.
+    WhileClosed,
+    /// `--leave-alone` matches it.
+    Always,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// Only a broken structure keeps the state from its stream.
+    Replicate,
+    /// Another database was copied over the file.
+    Overwritten,
+    Unexplained,
+}
+
+/// For a source with pages in use that differ from the mirror's, although no log has named them. `before` is the
+/// mirror's first page, and `after` the source's.
+pub(super) fn decide(allowed: Overwriting, changes: &Changes, before: &[u8], after: &[u8]) -> Verdict {
+    let is_allowed = match allowed {
+        Overwriting::Never => changes.stray == Stray::None,
+        Overwriting::WhileClosed => changes.stray != Stray::WhileOpen || changes.has_miss,
+        Overwriting::Always => true,
+    };
+    let has_committed = changes.stray == Stray::MayBeCommit && change_counter(after) != change_counter(before);
+    if is_allowed || ((changes.has_miss || has_committed) && !has_gone_back(before, after)) {
+        Verdict::Replicate
+    } else if before[..HEADER_BYTES] == after[..HEADER_BYTES] {
+        Verdict::Unexplained
+    } else {
+        Verdict::Overwritten
+    }
+}

@@ -37,6 +37,7 @@ RUNS = int(os.environ.get("RUNS", 3))
 MEGABYTES = int(os.environ.get("MEGABYTES", 5000))
 DATABASES = int(os.environ.get("DATABASES", 1000))
 HIGHWATER = BUILT / "highwater"
+BUILDS = {"capture": HIGHWATER, "baseline": Path(os.environ.get("BASELINE", BUILT)) / "highwater"}
 TIMEOUT_S = 900
 # As many as `protect` restores at a time.
 RESTORES_AT_ONCE = 16
@@ -58,6 +59,7 @@ class Site:
     folder: Path
     # Of capture or Litestream.
     pid: int = 0
+    metrics_port: int = 0
 
     def connect(self) -> sqlite3.Connection:
         vfs = "highwater" if self.side == "extension" else "unix"
@@ -127,12 +129,12 @@ class Application:
         HTTPServer(("127.0.0.1", port), Handler).serve_forever()
 
 
-def create(file: Path, megabytes: int) -> None:
+def create(file: Path, megabytes: int, journal_mode: str = "WAL") -> None:
     with closing(sqlite3.connect(file)) as db:
         db.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY, n, text); CREATE TABLE large (page)")
         db.executemany(INSERT, ([n] for n in range(-10_000, 0)))
         db.executemany(f"INSERT INTO large VALUES ({PAGE})", (() for _ in range(megabytes * 10**6 // 4096)))
-        db.executescript("CREATE INDEX by_n ON t (n); PRAGMA journal_mode=WAL")
+        db.executescript(f"CREATE INDEX by_n ON t (n); PRAGMA journal_mode={journal_mode}")
 
 
 def tenants(site: Site, count: int) -> list[Path]:
@@ -141,17 +143,19 @@ def tenants(site: Site, count: int) -> list[Path]:
 
 
 @contextmanager
-def start(side: str, synchronous: str = "NORMAL", megabytes: int = 0, databases: int = 0) -> Iterator[Site]:
+def start(
+    side: str, synchronous: str = "NORMAL", megabytes: int = 0, databases: int = 0, journal_mode: str = "WAL"
+) -> Iterator[Site]:
     """With `databases`, it replicates a directory of that many, and otherwise one file."""
     with tempfile.TemporaryDirectory() as name, ExitStack() as processes:
         folder = Path(name)
-        server_port, own_port, gate_port = free_ports(3)
+        server_port, own_port, gate_port, metrics_port = free_ports(4)
         server = f"127.0.0.1:{server_port}"
-        port = gate_port if side == "capture" else own_port
+        port = gate_port if side in BUILDS else own_port
         data = folder / "data"
         data.mkdir()
         site = Site(side, synchronous, data / "app.db", port, f"http://{server}/v1/stream/bench/app", folder)
-        create(site.file, megabytes)
+        create(site.file, megabytes, journal_mode)
         for file in tenants(site, databases)[1:]:
             with closing(sqlite3.connect(file)) as db:
                 db.executescript("PRAGMA synchronous=OFF; CREATE TABLE t AS SELECT 1 AS n; PRAGMA journal_mode=WAL")
@@ -159,12 +163,14 @@ def start(side: str, synchronous: str = "NORMAL", megabytes: int = 0, databases:
         def spawn(*command: str | Path) -> int:
             return processes.enter_context(running(folder / "log", *command)).pid
 
-        if side in ("capture", "extension"):
+        if side in (*BUILDS, "extension"):
             spawn(HIGHWATER, "serve", "--data", folder / "server", "--listen", server)
             run(HIGHWATER, "health", "--wait=60", f"--url=http://{server}")
-        if side == "capture":
+        if side in BUILDS:
             gate = f"--gate=127.0.0.1:{gate_port}=127.0.0.1:{own_port}"
-            site.pid = spawn(HIGHWATER, "protect", gate, site.url, data if databases else site.file)
+            site.metrics_port = metrics_port
+            path = data if databases else site.file
+            site.pid = spawn(BUILDS[side], "protect", gate, f"--metrics={site.metrics_port}", site.url, path)
         if side == "litestream":
             control = {"enabled": True, "path": f"{folder}/control"}
             source = {"dir": str(data), "pattern": "*.db", "watch": True} if databases else {"path": str(site.file)}

@@ -11,6 +11,7 @@ usage: cargo xtask bench NAME
   install: the libraries that the job benchmarks of `queues` need
   databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
   capture [--from DIRECTORY] [ROW...]: db exec --capture and --gate beside stock SQLite and Litestream
+  journals [--from DIRECTORY] [ROW...]: capture in each journal mode, beside the build in BASELINE
   gate [--from DIRECTORY] [ROW...]: the gate under many connections, beside HAProxy
   replicas [--from DIRECTORY]: lag, takeover and read rate, beside stock SQLite and Litestream
   offsite [--from DIRECTORY]: the off-site backup beside Litestream, on SeaweedFS
@@ -31,6 +32,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
         ["offsite", rest @ ..] => script_without_options("interop/s3/offsite_bench.py", rest),
         ["bucket", rest @ ..] => script("interop/s3/protect_bench.py", rest.to_vec()),
         ["capture", rest @ ..] => script("bench/peers/capture.py", rest.to_vec()),
+        ["journals", rest @ ..] => script("bench/peers/journals.py", rest.to_vec()),
         ["gate", rest @ ..] => gate(rest.to_vec()),
         ["recovery", rest @ ..] => script("interop/s3/recovery_bench.py", rest.to_vec()),
         ["upload", rest @ ..] => script("interop/s3/upload_bench.py", rest.to_vec()),

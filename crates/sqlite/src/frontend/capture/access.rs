@@ -32,7 +32,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How an earlier release treated a file. This one records only the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Handling {
+pub(crate) enum Handling {
     #[default]
     Followed,
     /// That release switched the file to WAL mode.
@@ -55,7 +55,7 @@ impl Handling {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Access {
+pub(crate) struct Access {
     mode: u32,
     uid: u32,
     gid: u32,
@@ -68,7 +68,7 @@ pub(super) struct Access {
 
 /// One line of the stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(crate) struct Record {
     #[serde(flatten)]
     pub file: Access,
     /// From the file's own up to the protected directory. Empty if a restore would create the same.
@@ -328,7 +328,7 @@ pub fn copy_access(from: &str, to: &str, options: Options) -> std::result::Resul
 }
 
 /// Records each change of the source's mode and owner.
-pub(super) struct Publisher {
+pub(crate) struct Publisher {
     url: String,
     published: Option<Record>,
     retry_at: Instant,

@@ -5,11 +5,11 @@
 
 use super::code::Code;
 use super::context::{Context, Result};
-use super::image::Image;
+use super::mirror::image::Image;
+use super::mirror::stage::mark_as_wal;
+use super::mirror::state::{Closed, State};
 use super::platform::os::{Version, is_on_other_mount};
 use super::source::{Changes, View};
-use super::stage::mark_as_wal;
-use super::state::{Closed, State};
 use crate::formats::meta::Checkpoint;
 use crate::formats::record::lock_page;
 use crate::local::engine::Engine;

@@ -7,7 +7,7 @@ use crate::remote::replicator::StreamError;
 use crate::remote::replicator::errors::ErrorKind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Code {
+pub(crate) enum Code {
     BacklogFull,
     BoundElsewhere,
     Busy,

@@ -1,10 +1,10 @@
 //! What every part of capture shares: the options, the paths and the reporting of events.
 
 use super::code::Code;
+use super::decide::stray::Overwriting;
 use super::platform::OsFiles;
 use super::setup::{ClaimGuard, FileGuard, Predecessor, Setup};
 use super::source::{ReadError, Snapshot, Source, Target};
-use super::stray::Overwriting;
 use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::formats::layout::{CAPTURE_SUFFIX, MIRROR};
 use crate::local::bind::BindError;
@@ -72,7 +72,7 @@ impl Options {
 }
 
 #[derive(Clone)]
-pub(super) struct Context {
+pub(crate) struct Context {
     pub disk: Arc<dyn Disk>,
     pub source: Layout,
     pub folder: PathBuf,

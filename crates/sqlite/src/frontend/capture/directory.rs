@@ -5,7 +5,7 @@
 
 use super::catalog_stream::CatalogStream;
 use super::context::{CaptureError, Options};
-use super::handle::Capture;
+use super::run::handle::Capture;
 use crate::remote::handover::copies;
 use crate::remote::replicator::connect::{Remote, StreamInfo};
 use crate::sys::guard::lock;

@@ -57,7 +57,7 @@ pub struct Health {
 
 /// When the pending commits were logged. Each entry has the last commit of an interval, and when that began.
 #[derive(Default)]
-pub(super) struct Ages(VecDeque<(u64, Instant)>);
+pub(crate) struct Ages(VecDeque<(u64, Instant)>);
 
 impl Ages {
     pub fn logged(&mut self, lsn: u64, now: Instant) {

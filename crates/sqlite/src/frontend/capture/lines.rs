@@ -14,7 +14,7 @@ const TAIL_BYTES: [u64; 4] = [128, 2 << 10, 64 << 10, 1 << 20];
 /// A cluster may have an intact replica for a second attempt.
 const CORRUPT_REPORTS: u32 = 2;
 
-pub(super) struct LineStream {
+pub(crate) struct LineStream {
     remote: Remote,
     content_type: &'static str,
 }

@@ -6,14 +6,14 @@
 use super::advice;
 use super::code::Code;
 use super::context::{Context, Options, Result};
-use super::image::Image;
+use super::mirror::image::Image;
+use super::mirror::stage::Stage;
+use super::mirror::state::State;
 use super::mirror::{self, Mirror};
 use super::platform::os::Identity;
 use super::recovery;
-use super::stage::Stage;
 use super::start::install::{self, Replacement};
 use super::start::reconcile::{self, Plan};
-use super::state::State;
 use crate::formats::first_page::has_other_page_size;
 use crate::formats::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
 use crate::formats::layout::captured_by;
@@ -68,7 +68,7 @@ pub fn status(file: &Path) -> Result<Value> {
     let condition = state.condition.as_deref().or(uncaptured);
     Ok(json!({
         "running": is_running, "condition": condition, "mirror": context.mirror.database.display().to_string(),
-        "gate_open_since_ms": super::open_gate::read_mark(&context).filter(|_| is_running),
+        "gate_open_since_ms": super::run::open_gate::read_mark(&context).filter(|_| is_running),
     }))
 }
 

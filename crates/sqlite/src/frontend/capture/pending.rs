@@ -1,11 +1,13 @@
 //! A start in two halves, so that many databases can all be decided before any is claimed, without a thread for each.
 
+use super::access;
 use super::context::{Context, Options, Result};
-use super::handle::Capture;
+use super::offline;
+use super::run::handle::Capture;
 use super::setup::Setup;
+use super::start;
 use super::start::undo::Undo;
 use super::start::{Prepared, Started};
-use super::{access, offline, start};
 use crate::local::bind::BindError;
 use crate::local::engine::Layout;
 use crate::sys::guard::lock;

@@ -2,10 +2,10 @@
 
 use super::code::Code;
 use super::context::{Context, Result};
+use super::mirror::state::{State, modified_ns};
 use super::platform::os::{Access, EXCLUSIVE, LockFile};
 use super::platform::processes;
 use super::source::Source;
-use super::state::{State, modified_ns};
 use crate::local::bind::existing::roll_back_journal;
 use crate::local::engine::open::{is_hot, remove_if_exists};
 use highwater_disk::{File, OpenMode};

@@ -49,7 +49,7 @@ pub struct Setup {
 
 /// Where a database left its stream.
 #[derive(Debug, Clone)]
-pub(super) struct Predecessor {
+pub(crate) struct Predecessor {
     /// `None` if it was deleted in an earlier run.
     pub meta: Option<Meta>,
     /// Those of the commits at which its stream may end.

@@ -1,7 +1,7 @@
 //! The reader locks of the wal-index. They only make misses rare, and nothing else depends on them.
 
 use super::index::{CHECKPOINT, Index, READERS, WRITE};
-use crate::frontend::capture::locks::{Action, Lock};
+use crate::frontend::capture::decide::locks::{Action, Lock};
 use crate::frontend::capture::platform::os::{Access, Identity};
 use crate::frontend::capture::platform::{Files, Handle, Part};
 use std::io;

@@ -7,7 +7,7 @@ use super::frames::Span;
 use super::index::{ATTACHED, CHECKPOINT, Index, WRITE};
 use super::state::{Changes, Ending, State, Stray};
 use crate::formats::wal_format::{Accept, Chain, Transaction};
-use crate::frontend::capture::evidence::{Evidence, Unpublished};
+use crate::frontend::capture::decide::evidence::{Evidence, Unpublished};
 use crate::frontend::capture::platform::os::{Access, SHARED, Version};
 use crate::frontend::capture::platform::{Files, Handle};
 use std::io;

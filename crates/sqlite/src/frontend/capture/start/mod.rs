@@ -13,13 +13,15 @@ mod replay;
 pub(super) mod stream;
 pub(super) mod undo;
 
+use super::access;
+use super::advice;
 use super::closed;
 use super::code::{Code, is_damage};
 use super::context::{CaptureError, Context, Result};
-use super::image::Image;
+use super::mirror::image::Image;
+use super::mirror::state::State;
 use super::mirror::{self, Mirror};
-use super::state::State;
-use super::{access, advice, recovery};
+use super::recovery;
 use crate::formats::meta::Meta;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
@@ -51,7 +53,7 @@ pub enum Started {
     Empty,
 }
 
-pub(super) enum Prepared {
+pub(crate) enum Prepared {
     /// There is no database yet. The application creates it, because some skip their setup if the file exists.
     Absent,
     Ready(Box<(Mirror, Image)>, Started),
@@ -60,7 +62,7 @@ pub(super) enum Prepared {
 }
 
 /// A start that has got as far as its claim.
-pub(super) struct Decided {
+pub(crate) struct Decided {
     meta: Meta,
     stream: Stream,
     plan: reconcile::Plan,

@@ -8,10 +8,10 @@ use crate::formats::reserved::protects_header;
 use crate::frontend::capture::advice;
 use crate::frontend::capture::code::{Code, is_outage};
 use crate::frontend::capture::context::{CaptureError, Context, Result};
-use crate::frontend::capture::image::{Difference, Image};
+use crate::frontend::capture::mirror::image::{Difference, Image};
+use crate::frontend::capture::mirror::state::{State, modified_ns};
 use crate::frontend::capture::mirror::{self, Mirror};
 use crate::frontend::capture::recovery;
-use crate::frontend::capture::state::{State, modified_ns};
 use crate::remote::repair::{SCHEMA_COOKIE, raise_schema_cookie};
 
 pub(in crate::frontend::capture) enum Plan {

@@ -4,7 +4,7 @@ use crate::formats::batch::{Sink, StreamReader, Until};
 use crate::formats::meta::Meta;
 use crate::formats::record::page_hash;
 use crate::frontend::capture::context::{Context, Result};
-use crate::frontend::capture::history::Entry;
+use crate::frontend::capture::mirror::history::Entry;
 use crate::local::bind::{Lineage, Restoring};
 use crate::local::engine::{Layout, PageNumber};
 use crate::remote::replicator::connect::Remote;

@@ -5,7 +5,7 @@ use crate::formats::batch::{HEADER_BYTES, Header};
 use crate::formats::meta::Meta;
 use crate::frontend::capture::context::{CaptureError, Context, Options, Result};
 use crate::frontend::capture::mirror::Mirror;
-use crate::frontend::capture::state::State;
+use crate::frontend::capture::mirror::state::State;
 use crate::local::bind::BoundStream;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::open_meta;

@@ -2,7 +2,7 @@
 
 use crate::frontend::capture::code::{Code, is_outage};
 use crate::frontend::capture::context::{CaptureError, Context};
-use crate::frontend::capture::state::State;
+use crate::frontend::capture::mirror::state::State;
 
 pub(in crate::frontend::capture) struct Undo {
     is_first_start: bool,

@@ -327,10 +327,11 @@ impl Program {
             header.resize(PAGE, 0);
             self.push([Step::Write(Journal, 0, header)]);
         }
-        // Each page spills by itself, and the first one comes last.
+        // If it spills, each page is written by itself, and the first one comes last.
+        let batch = if self.random.below(3) == 0 { 1 } else { pages.len() };
         let mut records = 0;
-        for page in pages.iter().copied().rev() {
-            if mode != Mode::Memory && is_journaled(&page) {
+        for batch in Vec::from_iter(pages.iter().copied()).rchunks(batch) {
+            for page in batch.iter().copied().filter(|page| mode != Mode::Memory && is_journaled(page)) {
                 let at = PAGE + records as usize * (PAGE + 8);
                 self.push([Step::Write(Journal, at, journal_record(nonce, page, before.page(page)))]);
                 records += 1;
@@ -340,7 +341,7 @@ impl Program {
                     self.push([Step::Write(Journal, 0, [JOURNAL_MAGIC.into(), words(&[records])].concat())]);
                 }
                 self.push([Step::Lock(Main, SHARED.start, Exclusive)]);
-                self.write_pages(&after, [page]);
+                self.write_pages(&after, batch.iter().copied());
             }
         }
         if action == Action::Fail {

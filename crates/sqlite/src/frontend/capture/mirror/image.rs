@@ -1,14 +1,14 @@
 //! The source as of one commit: the mirror, and the pages that differ from it.
 
-use super::code::Code;
-use super::context::{Context, Result};
-use super::platform::os::Identity;
-use super::source::{Changes, Snapshot, Source, Span, Target as _};
 use super::stage::{Base, Stage, StagedPages};
 use crate::formats::btree::{self, CheckError, ReadPage, Uses};
 use crate::formats::first_page::other_page_size;
 use crate::formats::record::{is_zero, lock_page, page_hash};
 use crate::formats::wal_format::{Chain, read_page};
+use crate::frontend::capture::code::Code;
+use crate::frontend::capture::context::{Context, Result};
+use crate::frontend::capture::platform::os::Identity;
+use crate::frontend::capture::source::{Changes, Snapshot, Source, Span, Target as _};
 use crate::local::bind::fresh::empty_page;
 use crate::local::engine::PageNumber;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// The program's later writes do not change it.
-pub(super) struct Image {
+pub(crate) struct Image {
     pub source: Arc<Source>,
     pub snapshot: Snapshot,
     /// That of the stream, unless the file does not fit it.
@@ -32,7 +32,7 @@ pub(super) struct Image {
 }
 
 /// How an image differs from the mirror.
-pub(super) struct Difference {
+pub(crate) struct Difference {
     /// Ascending. Empty only if the two are equal.
     pub pages: Vec<PageNumber>,
     /// The image's hash of each page that differs.

@@ -1,13 +1,13 @@
 //! Ends the capture of a database that the application has deleted, renamed or replaced.
 
-use super::context::Result;
 use super::handle::Capture;
-use super::history;
-use super::mirror::Mirror;
-use super::platform::os::Identity;
-use super::setup::Predecessor;
-use super::source::Ending;
-use super::state::State;
+use crate::frontend::capture::context::Result;
+use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::mirror::history;
+use crate::frontend::capture::mirror::state::State;
+use crate::frontend::capture::platform::os::Identity;
+use crate::frontend::capture::setup::Predecessor;
+use crate::frontend::capture::source::Ending;
 use crate::sys::guard::lock;
 use std::sync::atomic::Ordering;
 

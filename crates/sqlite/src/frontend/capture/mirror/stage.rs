@@ -4,11 +4,11 @@
 //! A stream keeps its first page size. A file with another one is cut into pages of that size, and the last is padded
 //! with zeros, which SQLite ignores.
 
-use super::context::Context;
-use super::source::{Target, View};
 use crate::formats::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
 use crate::formats::meta::Checkpoint;
 use crate::formats::record::{lock_page, page_hash};
+use crate::frontend::capture::context::Context;
+use crate::frontend::capture::source::{Target, View};
 use crate::local::engine::PageNumber;
 use crate::local::engine::integrity::PageScan;
 use highwater_disk::{File, OpenMode};
@@ -21,12 +21,12 @@ use std::sync::Arc;
 const MEMORY_BYTES: u64 = 8 << 20;
 
 /// A stream holds only databases in WAL mode. A restore undoes this.
-pub(super) fn mark_as_wal(first_page: &mut [u8]) {
+pub(crate) fn mark_as_wal(first_page: &mut [u8]) {
     first_page[JOURNAL_MODE as usize..][..WRITE_AHEAD_LOG.len()].copy_from_slice(&WRITE_AHEAD_LOG);
 }
 
 /// The mirror's file, and the commit that it has after a checkpoint.
-pub(super) struct Base {
+pub(crate) struct Base {
     pub file: Arc<dyn File>,
     pub page_size: u32,
     pub at: Checkpoint,
@@ -52,13 +52,13 @@ impl Base {
 }
 
 /// A mirror whose latest commits may not be in its file.
-pub(super) trait OpenMirror {
+pub(crate) trait OpenMirror {
     fn checkpoint(&self) -> io::Result<()>;
     fn page_hash(&self, number: PageNumber) -> io::Result<u64>;
 }
 
 #[derive(Default)]
-pub(super) struct StagedPages {
+pub(crate) struct StagedPages {
     pub offsets: BTreeMap<PageNumber, u64>,
     /// Is kept even if it is the mirror's.
     pub first: Vec<u8>,
@@ -101,7 +101,7 @@ fn temporary_file(context: &Context) -> io::Result<Arc<dyn File>> {
 }
 
 /// The target of a comparison with the mirror.
-pub(super) struct Stage<'a> {
+pub(crate) struct Stage<'a> {
     pub context: &'a Context,
     pub base: Base,
     /// A few pages are compared by their hashes, which spares them a checkpoint.

@@ -1,9 +1,9 @@
 //! The thread that keeps up with the program's logs. It writes nothing, so that neither a slow disk nor the network
 //! makes it miss frames.
 
-use super::locks::{Lock, Locks, Observation};
 use super::queue::{Queue, Shared};
-use super::source::{Depth, Index, Slots, Source};
+use crate::frontend::capture::decide::locks::{Lock, Locks, Observation};
+use crate::frontend::capture::source::{Depth, Index, Slots, Source};
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
 use std::io;
@@ -29,13 +29,13 @@ const QUICK_COMMITS_MIN: u32 = 3;
 const PACE_WINDOW: Duration = Duration::from_millis(100);
 
 /// Starts the thread, unless there is no source yet.
-pub(super) fn start(shared: &Arc<Shared>, queue: &Queue) -> io::Result<()> {
+pub(crate) fn start(shared: &Arc<Shared>, queue: &Queue) -> io::Result<()> {
     let Some(source) = queue.source.clone() else { return Ok(()) };
     let follower = Follower { shared: shared.clone(), source, generation: queue.generation, held: None };
     spawn("highwater-logs", move || follower.run()).map(drop)
 }
 
-pub(super) fn stop(queue: &mut Queue) {
+pub(crate) fn stop(queue: &mut Queue) {
     queue.generation += 1;
     if let Some(source) = &queue.source {
         source.files.signal().raise();

@@ -1,7 +1,7 @@
 //! Keeps a commit from its stream until the files that it may name are stored (`docs/internals/files.md`).
 
 use super::handle::Capture;
-use super::mirror::Mirror;
+use crate::frontend::capture::mirror::Mirror;
 use crate::sys::guard::lock;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Shows `db status` and the server that the gate lets responses pass before their commits are replicated.
 
-use super::context::Context;
-use super::health::Condition;
 use super::queue::Shared;
+use crate::frontend::capture::context::Context;
+use crate::frontend::capture::health::Condition;
 use crate::sys::guard::lock;
 use highwater_base::{Millis, rfc3339};
 use std::fs;
@@ -24,17 +24,17 @@ impl Condition {
 }
 
 /// When the gate of a running capture opened. A mark without contents, as on a full disk, still counts.
-pub(super) fn read_mark(context: &Context) -> Option<u64> {
+pub(crate) fn read_mark(context: &Context) -> Option<u64> {
     Some(fs::read_to_string(context.folder.join(MARK)).ok()?.parse().unwrap_or(0))
 }
 
-pub(super) fn remove_mark(context: &Context) {
+pub(crate) fn remove_mark(context: &Context) {
     // Most have none.
     drop(fs::remove_file(context.folder.join(MARK)));
 }
 
 /// The server gets only the code of another condition, because its text names local files.
-pub(super) fn report_condition(shared: &Shared, other: Option<&Condition>) {
+pub(crate) fn report_condition(shared: &Shared, other: Option<&Condition>) {
     let Some(mirror) = shared.mirror.get() else { return };
     let mut text = other.map(|condition| condition.code.clone());
     let open_since = lock(&shared.gate_open_since);
@@ -45,7 +45,7 @@ pub(super) fn report_condition(shared: &Shared, other: Option<&Condition>) {
     mirror.owner.set_condition(text.as_deref());
 }
 
-pub(super) fn show(context: &Context, shared: &Shared, since: Option<Millis>) {
+pub(crate) fn show(context: &Context, shared: &Shared, since: Option<Millis>) {
     let before = std::mem::replace(&mut *lock(&shared.gate_open_since), since);
     if before == since {
         return;

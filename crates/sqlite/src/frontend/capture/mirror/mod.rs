@@ -1,15 +1,17 @@
 //! The mirror: a bound database that gets its commits from capture instead of a SQLite connection.
 
+pub(super) mod history;
+pub(super) mod image;
+pub(super) mod stage;
+pub(super) mod state;
+
+use super::access;
+use super::advice;
 use super::code::Code;
 use super::context::{CaptureError, Context, Result};
 use super::health::{Ages, Condition};
-use super::history::{Entry, History, Past};
-use super::image::{Difference, Image};
 use super::setup::Setup;
 use super::source::{Source, Span};
-use super::stage::{Base, OpenMirror, Stage, mark_as_wal};
-use super::state::State;
-use super::{access, advice};
 use crate::formats::meta::Meta;
 use crate::formats::record::{Event, lock_page, page_hash};
 use crate::local::engine::open::{Observer, open_meta, recover_closed, remove_if_exists};
@@ -25,6 +27,10 @@ use crate::remote::snapshot::Scheduler;
 use crate::sys::guard::lock;
 use highwater_client::Options as ClientOptions;
 use highwater_disk::OpenMode;
+use history::{Entry, History, Past};
+use image::{Difference, Image};
+use stage::{Base, OpenMirror, Stage, mark_as_wal};
+use state::State;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -36,7 +42,7 @@ const CHECKPOINT_BYTES: u64 = 8 << 20;
 
 type Logged = std::result::Result<(), AppendFailed>;
 
-pub(super) struct Mirror {
+pub(crate) struct Mirror {
     pub engine: Arc<Engine>,
     pub replication: Arc<Replication>,
     pub snapshots: Arc<Scheduler>,

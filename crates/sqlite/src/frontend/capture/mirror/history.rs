@@ -3,8 +3,8 @@
 //!
 //! A file with such a checksum is an old copy. A file with such a page has lost a write, however intact it looks.
 
-use super::context::Context;
 use crate::formats::meta::Checkpoint;
+use crate::frontend::capture::context::Context;
 use crate::local::engine::open::remove_if_exists;
 use highwater_disk::{File, OpenMode};
 use std::io;
@@ -22,7 +22,7 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// One commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     pub lsn: u64,
     pub checksum: u64,
     /// The hashes of the pages that it replaced.
@@ -86,13 +86,13 @@ fn read(context: &Context, name: &str) -> Vec<u8> {
 }
 
 /// The checksums of the commits from `lsn` on, as far as they are known.
-pub(super) fn checksums_from(context: &Context, lsn: u64) -> impl Iterator<Item = u64> {
+pub(crate) fn checksums_from(context: &Context, lsn: u64) -> impl Iterator<Item = u64> {
     let entries = [PREVIOUS, CURRENT].into_iter().flat_map(|name| decode(&read(context, name)).0);
     entries.filter(move |entry| entry.lsn >= lsn).map(|entry| entry.checksum)
 }
 
 /// Appends entries.
-pub(super) struct History {
+pub(crate) struct History {
     file: Arc<dyn File>,
     end: u64,
     unwritten: Vec<u8>,
@@ -145,7 +145,7 @@ impl History {
 
 /// What is known about the commits up to one of the mirror's.
 #[derive(Default)]
-pub(super) struct Past {
+pub(crate) struct Past {
     /// The number and checksum of each commit. An earlier release's have the number 0.
     commits: Vec<(u64, u64)>,
     /// Sorted.
@@ -193,8 +193,8 @@ impl Past {
 
 #[cfg(test)]
 mod tests {
-    use super::super::context::Options;
     use super::*;
+    use crate::frontend::capture::context::Options;
     use std::fs;
 
     fn entry(lsn: u64, pages: u64) -> Entry {

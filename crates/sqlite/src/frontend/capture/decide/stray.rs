@@ -1,11 +1,11 @@
 //! Decides whether a state that no log explains may be replicated. It does no I/O.
 
-use super::source::{Changes, Stray};
 use crate::formats::first_page::{HEADER_BYTES, change_counter, has_gone_back};
+use crate::frontend::capture::source::{Changes, Stray};
 
 /// When something other than SQLite may write a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Overwriting {
+pub(crate) enum Overwriting {
     /// The command line names the file.
     Never,
     /// The file is in a protected directory.
@@ -15,7 +15,7 @@ pub(super) enum Overwriting {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// Only a broken structure keeps the state from its stream.
     Replicate,
     /// Another database was copied over the file.
@@ -25,7 +25,7 @@ pub(super) enum Verdict {
 
 /// For a source with pages in use that differ from the mirror's, although no log has named them. `before` is the
 /// mirror's first page, and `after` the source's.
-pub(super) fn decide(allowed: Overwriting, changes: &Changes, before: &[u8], after: &[u8]) -> Verdict {
+pub(crate) fn decide(allowed: Overwriting, changes: &Changes, before: &[u8], after: &[u8]) -> Verdict {
     let is_allowed = match allowed {
         Overwriting::Never => changes.stray == Stray::None,
         Overwriting::WhileClosed => changes.stray != Stray::WhileOpen || changes.has_miss,

@@ -3,11 +3,11 @@
 //! The caller watches [`Capture::watched_paths`], and only then calls [`Capture::try_sleep`]. Every commit that the
 //! stream lacks from then on follows a write to one of those paths, which must make the caller wake the capture.
 
-use super::context::Result;
 use super::follower;
 use super::handle::Capture;
 use super::queue::Queue;
 use super::worker::{Exit, Worker};
+use crate::frontend::capture::context::Result;
 use crate::sys::guard::lock;
 use std::path::PathBuf;
 use std::thread::JoinHandle;
@@ -19,7 +19,7 @@ const IDLE_ROUNDS: u32 = 3;
 const UNMONITORED_UPLOAD: Duration = Duration::from_secs(60);
 
 /// The worker's thread.
-pub(super) enum Thread {
+pub(crate) enum Thread {
     Running(JoinHandle<Exit>),
     Asleep(Box<Worker>),
     Ended,

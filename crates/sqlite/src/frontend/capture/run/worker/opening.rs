@@ -3,12 +3,13 @@
 use super::Worker;
 use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::Result;
-use crate::frontend::capture::machine::Outcome;
+use crate::frontend::capture::decide::machine::Outcome;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::platform::os::Version;
+use crate::frontend::capture::run::follower;
+use crate::frontend::capture::run::succession;
 use crate::frontend::capture::source::{ReadError, Source};
 use crate::frontend::capture::start::rebuild::upload;
-use crate::frontend::capture::{follower, succession};
 use crate::sys::guard::lock;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,11 +1,11 @@
 //! What capture stores beside the mirror, to decide at the next start whether the source continues it
 //! (`docs/formats/capture.md`).
 
-use super::access::{Access, Handling};
-use super::code::Code;
-use super::context::{Context, Result};
-use super::platform::os::{Identity, Version};
 use crate::formats::meta::Meta;
+use crate::frontend::capture::access::{Access, Handling};
+use crate::frontend::capture::code::Code;
+use crate::frontend::capture::context::{Context, Result};
+use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::local::bind::{Lineage, bound_to};
 use crate::local::engine::open::bytes_of;
 use crate::local::settings;
@@ -20,7 +20,7 @@ const FILE: &str = "state.json";
 const NO_BASE: u64 = 0;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct State {
+pub(crate) struct State {
     version: u32,
     /// The file that the mirror follows. `None` if there has been none.
     pub source: Option<Identity>,
@@ -53,7 +53,7 @@ pub(super) struct State {
 
 /// The two files after an orderly end, when both had this database checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Closed {
+pub(crate) struct Closed {
     pub source: Version,
     pub mirror: Version,
     pub checksum: u64,
@@ -147,7 +147,7 @@ fn boot() -> String {
     highwater_disk::Disk::boot_uuid(&highwater_disk::OsDisk::default()).unwrap_or_default().trim().to_owned()
 }
 
-pub(super) fn modified_ns(context: &Context) -> Option<u64> {
+pub(crate) fn modified_ns(context: &Context) -> Option<u64> {
     let modified = context.source.database.metadata().ok()?.modified().ok()?;
     Some(modified.duration_since(UNIX_EPOCH).ok()?.as_nanos() as u64)
 }

@@ -1,13 +1,13 @@
 //! Warns about what does not stop capture: a database that the application does not use, trouble with replication, and a
 //! large `-wal`.
 
-use super::context::{Context, Options};
-use super::health::Condition;
-use super::mirror::Mirror;
-use super::platform::processes;
-use super::setup::Usage;
-use super::source::Source;
 use crate::formats::layout::captured_by;
+use crate::frontend::capture::context::{Context, Options};
+use crate::frontend::capture::health::Condition;
+use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::platform::processes;
+use crate::frontend::capture::setup::Usage;
+use crate::frontend::capture::source::Source;
 use crate::frontend::vfs::notices::{NoticeTracker, Observation};
 use crate::local::engine::LogPosition;
 use crate::remote::replicator::report::Report;
@@ -27,7 +27,7 @@ const LARGE_WAL_BYTES: u64 = 64 << 20;
 const LARGE_WAL_TICKS: u32 = 5;
 const LARGE_WAL_TICK: Duration = Duration::from_millis(900);
 
-pub(super) struct Monitor {
+pub(crate) struct Monitor {
     started: Instant,
     usage: Usage,
     /// It warns for all databases that share the usage.

@@ -5,20 +5,21 @@ mod opening;
 
 pub use comparing::full_comparisons;
 
-use super::access::Publisher;
-use super::closed;
-use super::code::{Code, is_refusal, is_temporary};
-use super::context::{CaptureError, Context, Event, Result};
-use super::health::Condition;
-use super::image::Image;
-use super::machine::{Input, Job, Obstacle, Outcome};
-use super::mirror::Mirror;
+use super::follower;
 use super::monitor::Monitor;
-use super::platform::os::Version;
 use super::queue::{Shared, Taken};
-use super::source::{Depth, Ending, Source};
-use super::state::State;
-use super::{follower, recovery};
+use crate::frontend::capture::access::Publisher;
+use crate::frontend::capture::closed;
+use crate::frontend::capture::code::{Code, is_refusal, is_temporary};
+use crate::frontend::capture::context::{CaptureError, Context, Event, Result};
+use crate::frontend::capture::decide::machine::{Input, Job, Obstacle, Outcome};
+use crate::frontend::capture::health::Condition;
+use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::mirror::image::Image;
+use crate::frontend::capture::mirror::state::State;
+use crate::frontend::capture::platform::os::Version;
+use crate::frontend::capture::recovery;
+use crate::frontend::capture::source::{Depth, Ending, Source};
 use crate::sys::guard::lock;
 use std::io;
 use std::sync::{Arc, PoisonError};
@@ -36,13 +37,13 @@ const WAL_DELETED: &str = ", while it was still needed. SQLite itself does that 
     copying its own open database file";
 
 /// Why the worker's thread has ended.
-pub(super) enum Exit {
+pub(crate) enum Exit {
     /// It continues on another thread.
     Asleep(Box<Worker>),
     Ended(Result<()>),
 }
 
-pub(super) struct Worker {
+pub(crate) struct Worker {
     context: Context,
     url: String,
     shared: Arc<Shared>,

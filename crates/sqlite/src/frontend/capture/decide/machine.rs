@@ -264,7 +264,7 @@ impl Machine {
 
     /// Like [`Self::following`], while a first [`Job::Maintain`] checks that the two are equal. Frames are queued, but
     /// none is logged until that is done.
-    pub(super) fn checking(lsn: u64) -> Self {
+    pub(crate) fn checking(lsn: u64) -> Self {
         let mut machine = Self::following(lsn);
         machine.run(0, Job::Maintain);
         machine
@@ -340,12 +340,12 @@ impl Machine {
     }
 
     /// Whether every commit that was seen is logged, and no job but maintenance is running or due.
-    pub(super) fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         let has_logged_everything = self.is_following() && self.logged_ticket == self.issued_ticket;
         has_logged_everything && self.ending.is_none() && self.running.is_none()
     }
 
-    pub(super) fn copy_bytes_left(&self) -> u64 {
+    pub(crate) fn copy_bytes_left(&self) -> u64 {
         COPIED_BYTES_MAX - self.queued.copied_bytes - self.taken().copied_bytes
     }
 

@@ -1,20 +1,23 @@
 //! The interface of one captured database.
 
-use super::code::Code;
-use super::context::{Context, Options, Result};
-use super::health::{Condition, Health};
-use super::hold::{Decision, Hold, Progress};
-use super::image::Image;
-use super::machine::{Input, Machine, Outcome};
-use super::mirror::Mirror;
+use super::follower;
 use super::queue::{Queue, Shared};
-use super::retention::Retention;
-use super::setup::Setup;
 use super::sleep::Thread;
-use super::start::Started;
+use super::succession;
 use super::worker::{Exit, Worker};
-use super::{advice, closed, follower, succession};
 use crate::formats::journal_format::Undo;
+use crate::frontend::capture::advice;
+use crate::frontend::capture::closed;
+use crate::frontend::capture::code::Code;
+use crate::frontend::capture::context::{Context, Options, Result};
+use crate::frontend::capture::decide::hold::{Decision, Hold, Progress};
+use crate::frontend::capture::decide::machine::{Input, Machine, Outcome};
+use crate::frontend::capture::health::{Condition, Health};
+use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::mirror::image::Image;
+use crate::frontend::capture::retention::Retention;
+use crate::frontend::capture::setup::Setup;
+use crate::frontend::capture::start::Started;
 use crate::local::bind::bound_to;
 use crate::remote::replicator::errors::cause_suffix;
 use crate::sys::guard::lock;
@@ -39,15 +42,15 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A database that is being captured.
 pub struct Capture {
-    pub(super) context: Context,
-    pub(super) shared: Arc<Shared>,
-    pub(super) worker: Mutex<Thread>,
-    pub(super) first_lsn: u64,
-    pub(super) started: Started,
+    pub(crate) context: Context,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) worker: Mutex<Thread>,
+    pub(crate) first_lsn: u64,
+    pub(crate) started: Started,
     /// The last commit that the replicator was told to send without delay.
     requested_lsn: AtomicU64,
     hold_reported_at: Mutex<Option<Instant>>,
-    pub(super) folder_lock: Mutex<Option<Arc<dyn File>>>,
+    pub(crate) folder_lock: Mutex<Option<Arc<dyn File>>>,
 }
 
 /// A file that SQLite has put beside a database, perhaps only for a moment.
@@ -110,7 +113,7 @@ impl Capture {
     /// Has no effect, because capture watches those files itself.
     pub fn note(&self, _sidecar: Sidecar) {}
 
-    pub(super) fn run(
+    pub(crate) fn run(
         context: Context,
         url: &str,
         folder_lock: Arc<dyn File>,

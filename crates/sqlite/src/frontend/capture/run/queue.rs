@@ -1,15 +1,15 @@
 //! What the follower, the worker and the gate share: the state machine, and the frames that wait for the mirror.
 
-use super::evidence::Evidence;
-use super::machine::{Input, Job, Machine, Outcome, Output};
-use super::mirror::Mirror;
-use super::source::{Changes, Depth, Source, Span};
+use crate::frontend::capture::decide::evidence::Evidence;
+use crate::frontend::capture::decide::machine::{Input, Job, Machine, Outcome, Output};
+use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::source::{Changes, Depth, Source, Span};
 use crate::local::engine::AppendFailed;
 use crate::sys::guard::lock;
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Instant;
 
-pub(super) struct Shared {
+pub(crate) struct Shared {
     pub queue: Mutex<Queue>,
     /// Wakes the worker.
     pub work: Condvar,
@@ -19,7 +19,7 @@ pub(super) struct Shared {
     pub gate_open_since: Mutex<Option<highwater_base::Millis>>,
 }
 
-pub(super) struct Queue {
+pub(crate) struct Queue {
     pub machine: Machine,
     /// `None` until the file has been a database.
     pub source: Option<Arc<Source>>,
@@ -31,7 +31,7 @@ pub(super) struct Queue {
     /// When the gate first relayed a response.
     pub responded_at: Option<Instant>,
     /// Why capture has paused or stopped, or a warning.
-    pub condition: Option<super::health::Condition>,
+    pub condition: Option<crate::frontend::capture::health::Condition>,
     /// The deadline that the worker sleeps for, or 0 while it is awake.
     pub worker_wakes_at_ms: u64,
     /// How many maintenance jobs in a row have found nothing to do or to wait for.
@@ -42,7 +42,7 @@ pub(super) struct Queue {
 }
 
 /// The frames of a [`Job::Log`].
-pub(super) struct Taken {
+pub(crate) struct Taken {
     source: Arc<Source>,
     spans: Vec<Span>,
 }

@@ -2,14 +2,14 @@
 //!
 //! The new contents become the stream's next commit, so the old rows stay in its history.
 
-use super::code::Code;
-use super::context::{CaptureError, Context, Result};
-use super::image::Image;
-use super::mirror::Mirror;
-use super::setup::Predecessor;
-use super::source::Source;
-use super::start::{rebuild, stream};
-use super::state::State;
+use crate::frontend::capture::code::Code;
+use crate::frontend::capture::context::{CaptureError, Context, Result};
+use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::mirror::image::Image;
+use crate::frontend::capture::mirror::state::State;
+use crate::frontend::capture::setup::Predecessor;
+use crate::frontend::capture::source::Source;
+use crate::frontend::capture::start::{rebuild, stream};
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::remote::replicator::StreamError;
@@ -17,7 +17,7 @@ use crate::remote::replicator::machine::gap::Gap;
 use crate::remote::restore::source::READ_BYTES;
 
 /// Clears a capture folder that was left behind, or was copied or moved here with its database.
-pub(super) fn discard_mirror(context: &Context) -> Result<()> {
+pub(crate) fn discard_mirror(context: &Context) -> Result<()> {
     if context.has_mirror()? {
         rebuild::retire(context, false)?.delete_if_sent(context);
     }
@@ -25,7 +25,7 @@ pub(super) fn discard_mirror(context: &Context) -> Result<()> {
 }
 
 /// Records that the file has replaced its predecessor, so that a start after a crash does not bring the old rows back.
-pub(super) fn record(context: &Context, predecessor: &Predecessor, source: &Source) -> Result<()> {
+pub(crate) fn record(context: &Context, predecessor: &Predecessor, source: &Source) -> Result<()> {
     let mut state = State::following(context, Some(source.database.id()));
     state.replaces.clone_from(&predecessor.checksums);
     state.forget_mirror();
@@ -33,10 +33,10 @@ pub(super) fn record(context: &Context, predecessor: &Predecessor, source: &Sour
 }
 
 /// Continues a replacement that an earlier run has recorded, and could not log.
-pub(super) fn resume(context: &Context) {
+pub(crate) fn resume(context: &Context) {
     let state = State::load(context).unwrap_or_default();
-    let is_same_file =
-        state.source.is_some() && state.source == super::platform::os::Identity::at(&context.source.database);
+    let is_same_file = state.source.is_some()
+        && state.source == crate::frontend::capture::platform::os::Identity::at(&context.source.database);
     if let Some(setup) = context.setup.as_ref().filter(|_| is_same_file && !state.replaces.is_empty()) {
         let predecessor = Predecessor { meta: None, checksums: state.replaces, has_moved: false };
         crate::sys::guard::lock(&setup.predecessors).entry(context.source.database.clone()).or_insert(predecessor);
@@ -44,7 +44,7 @@ pub(super) fn resume(context: &Context) {
 }
 
 /// Makes a mirror of what the predecessor has left in the stream, if that is a whole commit.
-pub(super) fn download(context: &mut Context, url: &str, predecessor: &Predecessor) -> Result<()> {
+pub(crate) fn download(context: &mut Context, url: &str, predecessor: &Predecessor) -> Result<()> {
     let Some(written) = stream::find(context, url, None)?.written else { return Ok(()) };
     if !context.has_mirror()? {
         remove_if_exists(&*context.disk, &context.mirror.database)?;
@@ -88,7 +88,7 @@ fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool
 }
 
 /// Logs the image as the next commit of the downloaded mirror.
-pub(super) fn replace(context: &Context, mirror: &Mirror, image: &Image) -> Result<()> {
+pub(crate) fn replace(context: &Context, mirror: &Mirror, image: &Image) -> Result<()> {
     let difference = image.difference()?;
     image.require_structure(context, image.structure(context)?.is_some())?;
     mirror.engine.leave_standby();

@@ -1,0 +1,12 @@
+//! A running capture: its interface, its threads, and what they share.
+
+pub(super) mod ceiling;
+pub(super) mod follower;
+pub(super) mod handle;
+pub(super) mod monitor;
+pub(super) mod open_gate;
+pub(super) mod queue;
+pub(super) mod removal;
+pub(super) mod sleep;
+pub(super) mod succession;
+pub(super) mod worker;

@@ -7,9 +7,9 @@ use super::wal::{Step, Wal};
 use crate::cluster::world::Cluster;
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
-use highwater_sqlite::capture::evidence::{Evidence, Unpublished};
+use highwater_sqlite::capture::evidence::Evidence;
 use highwater_sqlite::capture::hold::Progress;
-use highwater_sqlite::capture::machine::{Comparison, Input, Job, Machine, Outcome, Output};
+use highwater_sqlite::capture::machine::{Input, Job, Machine, Outcome, Output};
 use std::ops::Range;
 
 const STEPS_PER_TURN: u32 = 12;
@@ -28,9 +28,6 @@ const FRAME_BYTES: [u64; 6] = [4_120, 4_120, 4_120, 4_120, 7 << 20, 9 << 20];
 /// A writer that ignores the wal-index.
 #[derive(Clone, Copy)]
 struct UnlockedWriter {
-    /// `/proc` shows it.
-    is_visible: bool,
-    is_index_built: bool,
     has_ended: bool,
 }
 
@@ -180,12 +177,7 @@ impl Host {
     fn interfere(&mut self, cluster: &mut Cluster, last_row: &mut u64) -> Checked {
         match cluster.random.below(200) {
             0..3 => {
-                let writer = UnlockedWriter {
-                    is_visible: cluster.chance(50),
-                    is_index_built: cluster.chance(50),
-                    has_ended: false,
-                };
-                self.unlocked_writer = Some(writer);
+                self.unlocked_writer = Some(UnlockedWriter { has_ended: false });
                 self.step_wal(Step::EndCheckpoint)?;
             }
             3 | 4 => self.is_touched = true,
@@ -205,12 +197,8 @@ impl Host {
         } else if !writer.has_ended && cluster.chance(30) {
             self.add_row(last_row);
             self.unpublished += 1;
-            self.unlocked_writer = Some(UnlockedWriter { has_ended: cluster.chance(40), ..writer });
+            self.unlocked_writer = Some(UnlockedWriter { has_ended: cluster.chance(40) });
         }
-    }
-
-    fn has_unlocked_user(&self) -> bool {
-        self.unlocked_writer.is_some_and(|writer| writer.is_visible && !writer.has_ended)
     }
 
     /// Queues the published frames. Returns `false` if capture does not follow them.
@@ -246,16 +234,8 @@ impl Host {
     }
 
     fn evidence(&mut self, cluster: &mut Cluster) -> Checked<Evidence> {
-        if !self.poll(cluster)? {
-            return Ok(Evidence::Failed);
-        }
-        let unpublished = Unpublished {
-            commits: self.unpublished as u32,
-            is_index_built: self.unlocked_writer.is_none_or(|writer| writer.is_index_built),
-            has_unlocked_user: self.has_unlocked_user(),
-            ..Unpublished::default()
-        };
-        Ok(unpublished.evidence())
+        let is_following = self.poll(cluster)?;
+        Ok(if is_following && self.unpublished == 0 { Evidence::Explained } else { Evidence::DatabaseChanged })
     }
 
     pub fn ticket(&mut self, cluster: &mut Cluster, has_room: bool) -> Checked<u64> {
@@ -277,7 +257,7 @@ impl Host {
             }
             let Some(mut running) = self.running.take() else { break };
             if matches!(running.job, Job::Compare(_)) && running.rows.is_none() {
-                running.rows = self.take_image(running.job);
+                running.rows = self.take_image(cluster);
             }
             let is_waiting = matches!(running.job, Job::Compare(_)) && running.rows.is_none();
             if is_waiting || cluster.chance(40) {
@@ -295,17 +275,15 @@ impl Host {
     }
 
     /// Takes both locks, and returns the rows that a new reader would see beyond the mirror's.
-    fn take_image(&mut self, job: Job) -> Option<Range<usize>> {
+    fn take_image(&mut self, cluster: &mut Cluster) -> Option<Range<usize>> {
         if !self.wal.attach() {
             return None;
         }
-        let may_clear_index = job == Job::Compare(Comparison::Recover) && !self.has_unlocked_user();
-        if let Some(writer) = &mut self.unlocked_writer {
-            writer.is_index_built &= !may_clear_index;
-            self.unpublished = if writer.is_index_built { self.unpublished } else { 0 };
+        if std::mem::take(&mut self.unpublished) > 0 {
+            cluster.trace.count("comparison after an unlocked writer");
         }
         self.is_touched = false;
-        Some(self.mirror.len()..self.rows.len() - self.unpublished)
+        Some(self.mirror.len()..self.rows.len())
     }
 
     /// `None` if the job fails.
@@ -321,18 +299,14 @@ impl Host {
                 self.mirror.extend(&self.rows[rows]);
                 Outcome::Logged { lsn: self.mirror.len() as u64, needs_checkpoint: cluster.chance(5) }
             }
-            Job::Compare(Comparison::Recover) if self.has_unlocked_user() => return Ok(None),
-            Job::Compare(Comparison::Verify) if self.is_altered && rows.end == self.rows.len() => {
+            Job::Compare(_) if self.is_altered && rows.end == self.rows.len() => {
                 cluster.trace.count("unexplained change");
                 Outcome::Unexplained
             }
-            Job::Compare(comparison) => {
-                if comparison == Comparison::Recover {
-                    cluster.trace.count("comparison after an unlocked writer");
-                }
+            Job::Compare(_) => {
                 self.queued = rows.end..rows.end;
                 self.mirror.extend(&self.rows[rows]);
-                Outcome::Succeeded
+                Outcome::Logged { lsn: self.mirror.len() as u64, needs_checkpoint: false }
             }
             Job::Maintain => Outcome::Maintained { epoch: 1, acknowledged_lsn: 0 },
             Job::End => {

@@ -17,7 +17,7 @@ pub enum Step {
     EndCheckpoint,
     KillCheckpoint,
     Recover,
-    /// The lock thread reads the wal-index and copies the new frames.
+    /// The follower reads the wal-index and copies the new frames.
     Poll,
     /// The new frames are too large to copy, and stay in the `-wal`.
     PollWithoutCopy,

@@ -296,6 +296,8 @@ pub fn sqlite_wal(data: &[u8]) {
         Some(disk.files())
     };
     assert_eq!(apply(), apply());
+    let path = highwater_sqlite::journal_format::super_journal(&*wal).expect("a simulated read");
+    assert!(path.is_none_or(|path| path.len() < data.len()));
     assert!(highwater_sqlite::journal_format::free_leaves(data, 1 << 16).iter().all(|leaf| *leaf <= 1 << 16));
 }
 

@@ -50,7 +50,7 @@ pub struct Arguments {
     /// Timeout in seconds for reaching the server or bucket before the command, and for sending pending commits and outbox messages after it
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
-    /// Replicate an unchanged program by reading its WAL, as `protect` does; without a command, run until stopped
+    /// Replicate an unchanged program by reading its files, as `protect` does; without a command, run until stopped
     #[arg(long, conflicts_with_all = ["role", "restart"])]
     capture: bool,
     #[command(flatten)]

@@ -13,6 +13,7 @@ pub(crate) const HEADER_BYTES: usize = 100;
 const RESERVED_BYTES: usize = 20;
 const CHANGE_COUNTER: Range<usize> = 24..28;
 const FIRST_TRUNK: Range<usize> = 32..36;
+const LARGEST_ROOT: Range<usize> = 52..56;
 const SCHEMA_COOKIE: Range<usize> = 40..44;
 
 fn field(page: &[u8], bytes: Range<usize>) -> u32 {
@@ -27,6 +28,10 @@ pub(crate) fn change_counter(page: &[u8]) -> u32 {
 /// The first page of the free list, or 0.
 pub(crate) fn first_trunk(page: &[u8]) -> u32 {
     field(page, FIRST_TRUNK)
+}
+
+pub(crate) fn has_auto_vacuum(page: &[u8]) -> bool {
+    field(page, LARGEST_ROOT) != 0
 }
 
 pub(crate) fn is_in_wal_mode(page: &[u8]) -> bool {

@@ -10,6 +10,7 @@ use std::io;
 const MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 const HEADER_BYTES: usize = 28;
 const SECTOR_BYTES: u32 = 512;
+const PATH_BYTES_MAX: u64 = 4_096;
 /// Where a database's header says which journal it has, and the two values.
 pub(crate) const JOURNAL_MODE: u64 = 18;
 pub(crate) const ROLLBACK_JOURNAL: [u8; 2] = [1, 1];
@@ -130,6 +131,23 @@ pub fn free_leaves(page: &[u8], pages: u32) -> Vec<u32> {
         }
         _ => Vec::new(),
     }
+}
+
+/// The path of the file that decides a transaction across several databases, by being deleted at its commit. Public for
+/// its fuzz target.
+/// # Errors
+/// Any I/O error.
+pub fn super_journal(journal: &dyn File) -> io::Result<Option<Vec<u8>>> {
+    let mut trailer = [0; 8 + MAGIC.len()];
+    let end = journal.length()?.saturating_sub(trailer.len() as u64);
+    journal.read_at(&mut trailer, end)?;
+    let bytes = u64::from(number(&trailer));
+    if !trailer.ends_with(&MAGIC) || bytes > end.min(PATH_BYTES_MAX) {
+        return Ok(None);
+    }
+    let mut path = vec![0; bytes as usize];
+    journal.read_at(&mut path, end - bytes)?;
+    Ok(Some(path))
 }
 
 fn has_super_journal(journal: &dyn File) -> io::Result<bool> {

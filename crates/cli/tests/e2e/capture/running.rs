@@ -1,8 +1,10 @@
 //! Trouble while a database is being captured.
 
+use super::directories::confirm;
+use super::gate::Gated;
 use super::site::{CREATE, ROWS, Running, Site, insert, write_unclosed};
-use crate::content::{assert_integrity, stock, stock_write};
-use crate::fixture::{highwater, signal, text, wait_for};
+use crate::content::{SHELL, assert_integrity, stock, stock_write};
+use crate::fixture::{highwater, program, signal, text, wait_for};
 use rusqlite::Connection;
 use rustix::process::Signal;
 use std::fs;
@@ -205,4 +207,58 @@ fn rollback_to_a_savepoint_after_a_spill_loses_no_commit() {
     assert!(!capture.stop().contains("cannot"));
     assert_eq!(stock(&site.file, ROWS), "1,2,3,4,5,6\n");
     assert_eq!(site.restored(ROWS), "1,2,3,4,5,6");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn named_file_can_go_from_any_journal_mode_to_any_other() {
+    const MODES: [&str; 5] = ["WAL", "DELETE", "PERSIST", "MEMORY", "OFF"];
+    let site = Site::start();
+    let gated = Gated::start(&site, &[]);
+    let application = site.connect();
+    for (from, to) in MODES.into_iter().flat_map(|from| MODES.map(|to| (from, to))) {
+        for sql in [format!("PRAGMA journal_mode = {from}"), format!("PRAGMA journal_mode = {to}"), insert(2)] {
+            application.execute_batch(&sql).unwrap();
+            confirm(&gated);
+        }
+    }
+    assert_eq!(site.restored("SELECT count(*) FROM t"), "26");
+}
+
+/// SQLite deletes the super-journal, which commits, and then each database's journal.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn attached_transaction_of_a_killed_writer_is_replicated_whole() {
+    let site = Site::empty();
+    fs::create_dir(site.path("data")).unwrap();
+    let [a, b] = ["data/a.db", "data/b.db"].map(|name| site.path(name));
+    stock_write(&a, CREATE);
+    stock_write(&b, CREATE);
+    let gated = Gated::of(|gate| Running::ready(&mut site.protect("data/", gate)));
+    let attach = format!("ATTACH '{}' AS b", b.display());
+    for (deletions, rows) in [("1", "2\n"), ("2", "3\n")] {
+        stock_write(&a, &attach);
+        let sql = format!("{attach}; BEGIN; UPDATE main.t SET n = n + 1; UPDATE b.t SET n = n + 1; COMMIT");
+        program(SHELL).arg(&a).arg(sql).env("LD_PRELOAD", site.faults()).env("KILL_AT", deletions).status().unwrap();
+        assert!(site.path("data/b.db-journal").exists());
+        confirm(&gated);
+        let copies = site.path(deletions);
+        highwater(["db", "restore", "--detached", &site.url, &format!("{}/", copies.display())]).ok();
+        assert_eq!(["a.db", "b.db"].map(|name| stock(&copies.join(name), ROWS)), [rows; 2]);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn named_file_that_is_back_before_capture_looks_is_not_replaced() {
+    let site = Site::start();
+    let gated = Gated::start(&site, &[]);
+    signal(&gated.capture.process, Signal::STOP);
+    stock_write(&site.file, ROWS);
+    fs::rename(&site.file, site.path("away.db")).unwrap();
+    stock_write(&site.path("away.db"), &insert(2));
+    fs::rename(site.path("away.db"), &site.file).unwrap();
+    signal(&gated.capture.process, Signal::CONT);
+    confirm(&gated);
+    assert_eq!(site.restored(ROWS), "1,2");
 }

@@ -137,7 +137,7 @@ impl Context {
             ReadError::Io(error) => return self.naming_file(error.into()),
             ReadError::Ended => Code::FileReplaced,
             ReadError::Locked => Code::ExclusiveLock,
-            ReadError::TooBusy | ReadError::NoChecksums => Code::Io,
+            ReadError::TooBusy | ReadError::NoChecksums | ReadError::Undecided => Code::Io,
         };
         self.error(code, format!("cannot be captured: {error}"))
     }

@@ -1,7 +1,7 @@
 //! Decides which of SQLite's reader locks capture holds. It does no I/O.
 //!
-//! A reset of the `-wal` overwrites frames, and SQLite resets only a `-wal` that is completely checkpointed. Capture
-//! always holds at least one [`Lock`], so no frame is overwritten before it is copied.
+//! A reset of the `-wal` overwrites frames, and SQLite resets only a `-wal` that is completely checkpointed. Beside a
+//! quick writer, capture holds at least one [`Lock`], so no frame is overwritten before it is copied.
 
 /// A shared lock on one of the wal-index's reader slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +38,7 @@ pub struct Observation {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Held {
-    /// Both, from a comparison. That slot's read mark may limit checkpoints, so it is not kept.
+    /// Both, at the start. That slot's read mark may limit checkpoints, so it is not kept.
     #[default]
     Initial,
     Both,

@@ -345,6 +345,11 @@ impl Machine {
         has_logged_everything && self.ending.is_none() && self.running.is_none()
     }
 
+    /// The job that has just failed spent its time waiting for the application, so it needs no long pause.
+    pub(crate) fn retry_soon(&mut self, now_ms: u64) {
+        self.retry_at_ms = now_ms + RETRY_MS_MIN;
+    }
+
     pub(crate) fn copy_bytes_left(&self) -> u64 {
         COPIED_BYTES_MAX - self.queued.copied_bytes - self.taken().copied_bytes
     }

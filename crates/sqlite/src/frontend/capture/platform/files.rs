@@ -3,11 +3,13 @@
 #[cfg(target_os = "linux")]
 use super::inotify::Subscription;
 use super::interface::{Event, Files, Handle, Logs, Part, Signal};
-use super::os::{Access, Identity, LockFile, Version, file_clock, if_found};
+use super::os::{Access, EXCLUSIVE, Identity, LockFile, Version, file_clock, if_found};
 use super::processes;
 use highwater_disk::{Disk as _, File, OsDisk};
+use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -85,6 +87,15 @@ impl Files for OsFiles {
 
     fn signal(&self) -> &Signal {
         &self.signal
+    }
+
+    fn try_exclude(&self) -> Option<Box<dyn Send>> {
+        let file = LockFile::open(&self.database).ok()?;
+        file.try_lock(Access::Exclusive, EXCLUSIVE).ok()?.then(|| Box::new(file) as _)
+    }
+
+    fn exists(&self, path: &[u8]) -> bool {
+        Path::new(OsStr::from_bytes(path)).exists()
     }
 
     fn sync_directory(&self) -> io::Result<()> {

@@ -10,16 +10,17 @@ use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex};
 
 /// Writes gather for this long, so that a busy program does not pay for a wake-up with each.
-const GATHERING: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
+const GATHERING: Timespec = Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
 
 static HUB: LazyLock<Option<Arc<Hub>>> = LazyLock::new(|| {
     let instance = || inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok();
@@ -53,8 +54,8 @@ struct Subscriber {
 pub(super) struct Subscription {
     hub: &'static Hub,
     id: u64,
-    name: Vec<u8>,
-    watch: i32,
+    /// Its entries in the table of names.
+    entries: Vec<(i32, Vec<u8>)>,
     creation_watch: i32,
 }
 
@@ -65,14 +66,22 @@ impl Subscription {
         let (directory, name) = (database.parent()?, database.file_name()?.as_encoded_bytes().to_vec());
         let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::MOVE_SELF;
         let writes = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | WatchFlags::EXCL_UNLINK;
+        let is_mounted_alone = mount_of(database) != mount_of(directory);
         let mut table = lock(&hub.table);
         let watch = inotify::add_watch(&hub.events, directory, names | writes | WatchFlags::MASK_ADD).ok()?;
         let creation_watch = inotify::add_watch(&hub.creations, directory, WatchFlags::CREATE).ok()?;
+        let mut entries = vec![(watch, name)];
+        // A directory does not report the writes to a file that is mounted alone.
+        if is_mounted_alone {
+            entries.push((inotify::add_watch(&hub.events, database, writes | WatchFlags::MASK_ADD).ok()?, Vec::new()));
+        }
         table.last_id += 1;
         let id = table.last_id;
-        table.names.entry(watch).or_default().entry(name.clone()).or_default().push(id);
+        for (watch, name) in entries.clone() {
+            table.names.entry(watch).or_default().entry(name).or_default().push(id);
+        }
         table.subscribers.insert(id, Subscriber { database: database.to_owned(), catcher: Catcher::default(), signal });
-        Some(Self { hub, id, name, watch, creation_watch })
+        Some(Self { hub, id, entries, creation_watch })
     }
 
     pub fn events(&self) -> io::Result<Vec<Event>> {
@@ -96,16 +105,27 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         let mut table = lock(&self.hub.table);
         table.subscribers.remove(&self.id);
-        let names = table.names.entry(self.watch).or_default();
-        names.entry(self.name.clone()).or_default().retain(|id| *id != self.id);
-        names.retain(|_, ids| !ids.is_empty());
-        if names.is_empty() {
-            table.names.remove(&self.watch);
-            // The watches of a deleted directory have ended already.
-            _ = inotify::remove_watch(&self.hub.events, self.watch);
+        for (watch, name) in &self.entries {
+            let names = table.names.entry(*watch).or_default();
+            names.entry(name.clone()).or_default().retain(|id| *id != self.id);
+            names.retain(|_, ids| !ids.is_empty());
+            if names.is_empty() {
+                table.names.remove(watch);
+                // The watches of a deleted directory have ended already.
+                _ = inotify::remove_watch(&self.hub.events, *watch);
+            }
+        }
+        if !table.names.contains_key(&self.entries[0].0) {
             _ = inotify::remove_watch(&self.hub.creations, self.creation_watch);
         }
     }
+}
+
+/// Source: `proc_pid_fdinfo(5)`.
+fn mount_of(path: &Path) -> Option<String> {
+    let file = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    let fields = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
+    fields.lines().find(|line| line.starts_with("mnt_id:")).map(str::to_owned)
 }
 
 impl Hub {

@@ -78,6 +78,9 @@ pub(crate) trait Files: Send + Sync {
     fn has_events(&self) -> bool;
     /// Is raised when events arrive.
     fn signal(&self) -> &Signal;
+    /// Makes new connections wait until the result is dropped. `None` if there is a connection.
+    fn try_exclude(&self) -> Option<Box<dyn Send>>;
+    fn exists(&self, path: &[u8]) -> bool;
     fn sync_directory(&self) -> io::Result<()>;
     /// Whether a process is known to use the `-wal` without the wal-index. This is slow.
     fn has_unlocked_user(&self) -> bool;

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 /// polling.
 const ACTIVE: Duration = Duration::from_millis(20);
 const ACTIVE_POLL: Duration = Duration::from_millis(1);
+/// Without a wal-index there are no locks to switch, and deleted logs can wait.
+const UNINDEXED_POLL: Duration = Duration::from_millis(5);
 /// After a missed reset, every commit pays for a checkpoint until the locks are switched in time.
 const RESET_POLL: Duration = Duration::from_micros(50);
 /// A checkpoint that is further behind is held back by a reader, not by capture.
@@ -126,7 +128,7 @@ impl Follower {
             if has_missed_reset && active_at.elapsed() < ACTIVE_POLL {
                 std::thread::sleep(RESET_POLL);
             } else if active_at.elapsed() < ACTIVE {
-                std::thread::sleep(ACTIVE_POLL);
+                std::thread::sleep(if found.is_some() { ACTIVE_POLL } else { UNINDEXED_POLL });
             } else {
                 let is_idle = is_quiet && !needs_slots && self.source.files.has_events();
                 let count = self.source.files.signal().wait(signals, if is_idle { IDLE } else { WAITING_POLL });

@@ -177,6 +177,12 @@ impl Worker {
         if queue.machine.is_stopped() {
             return Err(error);
         }
+        if let Some(source) = &self.source
+            && std::mem::take(&mut source.reader().has_stalled)
+        {
+            let now_ms = queue.now_ms();
+            queue.machine.retry_soon(now_ms);
+        }
         drop(queue);
         self.report_pause(self.context.naming_file(error));
         Ok(())

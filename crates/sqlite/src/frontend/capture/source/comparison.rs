@@ -3,12 +3,14 @@
 //! A *round* reads the pages that may have changed. If the program has written some of them meanwhile, its logs name
 //! them, and the next round reads only those. So the first round may take as long as it needs.
 
+use super::journal::Fate;
 use super::reader::Depth;
 use super::slots::Slots;
 use super::state::{Changes, State};
 use super::view::View;
 use super::{ReadError, Source};
 use crate::formats::first_page::{change_counter, is_in_wal_mode};
+use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::frontend::capture::platform::os::{Access, Identity, SHARED};
 use crate::local::engine::PageNumber;
 use std::collections::BTreeSet;
@@ -25,6 +27,7 @@ const ROUNDS_MAX: u32 = 5;
 const TIME_MAX: Duration = Duration::from_secs(3);
 /// How long the holder of the exclusive lock is given to finish a write or a close that no event has shown yet.
 const CALL_TIME_MAX: Duration = Duration::from_millis(200);
+const LOCK_ATTEMPTS: u32 = 100;
 const RETRY: Duration = Duration::from_millis(1);
 
 /// Gets the pages of a comparison. A page can come several times, and the last one counts.
@@ -48,10 +51,11 @@ struct Comparison<'a> {
     unread: Changes,
     /// The pages of the last round. `None` before the first.
     pages_read: Option<usize>,
-    /// The `-wal` of the first round.
-    first_wal: Option<Identity>,
+    /// A `-wal` that outlasts a round has a lasting connection.
+    earlier_wal: Option<Identity>,
     /// The time of the rounds that have made no progress.
     stalled_time: Duration,
+    exclusion: Option<Box<dyn Send>>,
     is_locked: bool,
     slots: Option<Slots>,
 }
@@ -68,14 +72,15 @@ impl Source {
     /// then has what follows the snapshot.
     pub fn compare(&self, target: &mut dyn Target) -> Result<Snapshot, ReadError> {
         let unread = self.reader().unlogged.clone();
-        let first_wal = self.reader().wal_file().map(|wal| wal.id());
+        let earlier_wal = self.reader().wal_file().map(|wal| wal.id());
         let mut comparison = Comparison {
             source: self,
             target,
             unread,
             pages_read: None,
-            first_wal,
+            earlier_wal,
             stalled_time: Duration::ZERO,
+            exclusion: None,
             is_locked: false,
             slots: None,
         };
@@ -109,22 +114,40 @@ impl Comparison<'_> {
             stalled_rounds += 1;
             self.stalled_time += files.now() - started;
             if stalled_rounds >= ROUNDS_MAX && self.stalled_time >= TIME_MAX {
+                self.source.reader().has_stalled = true;
                 return Err(obstacle);
             }
-            if stalled_rounds >= UNLOCKED_ROUNDS && self.stalled_time >= UNLOCKED_TIME {
-                self.lock_as_reader()?;
+            // The connection that would decide a transaction must not wait.
+            let may_lock = !matches!(obstacle, ReadError::Undecided);
+            if may_lock && stalled_rounds >= UNLOCKED_ROUNDS && self.stalled_time >= UNLOCKED_TIME {
+                self.hold_writers_back()?;
             }
         }
     }
 
-    /// Writers and checkpoints then wait as they would for any reader.
-    fn lock_as_reader(&mut self) -> io::Result<()> {
+    fn hold_writers_back(&mut self) -> io::Result<()> {
+        let Source { files, database, .. } = self.source;
         let wal = self.source.reader().wal_file().map(|wal| wal.id());
-        // The database's lock would keep the `-wal` of a lasting connection from being deleted.
-        if wal.is_none() || wal != self.first_wal || !self.source.reader().is_wal_mode {
-            self.is_locked |= self.source.database.try_share(SHARED)?;
+        if self.source.reader().is_wal_mode && wal.is_some() && wal == self.earlier_wal {
+            self.slots = Slots::take(&**files)?;
+            return Ok(());
         }
-        self.slots = Slots::take(&*self.source.files)?;
+        for _ in 0..LOCK_ATTEMPTS {
+            let mut mode = [0; 2];
+            database.read_at(&mut mode, JOURNAL_MODE)?;
+            if mode == ROLLBACK_JOURNAL {
+                self.is_locked = database.try_share(SHARED)?;
+            } else if self.exclusion.is_none() && !self.source.is_locked()? {
+                // A shared lock would keep a last close from deleting its `-wal`, which the next file of this name
+                // would then get. So short connections wait between two of them, as they do for any last close.
+                self.exclusion = files.try_exclude();
+            }
+            if self.is_locked || self.exclusion.is_some() {
+                break;
+            }
+            files.sleep(RETRY);
+        }
+        self.earlier_wal = wal;
         Ok(())
     }
 
@@ -138,6 +161,7 @@ impl Comparison<'_> {
         let is_scan = self.unread.needs_scan();
         if is_scan {
             reader.page_size = view.page_size;
+            reader.shrunk_from = None;
             // A commit may have come between the poll and the read of the header.
             reader.is_counter_checked = false;
             if let Some(journal) = &mut reader.journal {
@@ -148,12 +172,17 @@ impl Comparison<'_> {
             reader.counter = change_counter(&view.header);
         }
         // Deleted journals must explain the change counter, or a commit has left no journal to read.
-        let is_explained = (reader.counter, reader.page_size) == (change_counter(&view.header), view.page_size);
+        let is_explained = (reader.counter, reader.page_size) == (change_counter(&view.header), view.page_size)
+            && reader.shrunk_from.is_none_or(|pages| view.pages < pages);
         reader.is_wal_mode = is_in_wal_mode(&view.header);
-        let has_log = (reader.is_wal_mode && reader.wal.is_some()) || view.has_hot_journal();
+        let has_unjournaled_write = is_scan && reader.has_unjournaled_write;
+        let has_log = reader.is_wal_mode || view.has_hot_journal();
         let journal = reader.journal_file().cloned();
         if reader.wal.as_ref().is_some_and(|wal| wal.has_unreadable_commit) {
             return Ok(Round::Unreadable(ReadError::NoChecksums));
+        }
+        if reader.journal.as_ref().is_some_and(|journal| journal.fate == Fate::Unknown) {
+            return Ok(Round::Unreadable(ReadError::Undecided));
         }
         if let Some(wal) = reader.wal.as_mut().filter(|wal| wal.may_be_closing) {
             if self.stalled_time < CALL_TIME_MAX {
@@ -166,12 +195,13 @@ impl Comparison<'_> {
 
         // In the journal modes `MEMORY` and `OFF`, only its lock shows that a writer is in the middle of a commit.
         let database = view.database.clone();
+        let is_excluding = self.exclusion.is_some();
         let is_locked = || {
-            let is_exclusive = !has_log && database.other_lock(SHARED)? == Access::Exclusive;
+            let is_exclusive = !has_log && !is_excluding && database.other_lock(SHARED)? == Access::Exclusive;
             // A connection in exclusive locking mode keeps its journal open between its transactions.
             io::Result::Ok(is_exclusive && journal.as_ref().is_none_or(|it| it.is_open_for_writing() == Some(false)))
         };
-        if is_scan && is_locked()? {
+        if has_unjournaled_write && is_locked()? {
             self.source.reader().state.miss();
             return Ok(Round::Unreadable(ReadError::Locked));
         }
@@ -190,7 +220,11 @@ impl Comparison<'_> {
         let is_overtaken =
             later.pages.iter().any(|it| *it <= view.pages.max(1) && was_read(it) && view.is_from_file(*it));
         // Such a writer's first write can be read before its event is queued. A lock that outlasts that is harmless.
-        if was_locked && is_following && reader.wal.is_none() && (is_scan || self.stalled_time < CALL_TIME_MAX) {
+        if was_locked
+            && is_following
+            && reader.wal.is_none()
+            && (has_unjournaled_write || self.stalled_time < CALL_TIME_MAX)
+        {
             self.unread.add(&unread);
             return Ok(Round::Unreadable(ReadError::Locked));
         }
@@ -210,6 +244,7 @@ impl Comparison<'_> {
             return Ok(Round::Torn);
         }
         reader.is_counter_checked = true;
+        reader.shrunk_from = None;
         if !self.unread.pages.is_empty() {
             reader.state.change(&self.unread);
         }

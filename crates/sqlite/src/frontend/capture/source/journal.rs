@@ -2,9 +2,10 @@
 
 use super::state::{Changes, State};
 use crate::formats::first_page::change_counter;
-use crate::formats::journal_format::{Undo, free_leaves, has_header, transaction_nonce};
+use crate::formats::journal_format::{Undo, free_leaves, has_header, super_journal, transaction_nonce};
 use crate::formats::reserved::is_encrypted;
-use crate::frontend::capture::platform::Handle;
+use crate::frontend::capture::platform::os::{Access, SHARED};
+use crate::frontend::capture::platform::{Files, Handle};
 use std::io;
 use std::sync::Arc;
 
@@ -19,10 +20,25 @@ enum Use {
     Kept,
 }
 
+/// What SQLite adds to the main database's path to name a super-journal: `-mj` and nine digits.
+const SUPER_SUFFIX_BYTES: usize = 12;
+
+/// What the next connection would do with the journal's transaction.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Fate {
+    #[default]
+    Undo,
+    /// Its writer has deleted its super-journal, and has died before this file.
+    Keep,
+    /// Its super-journal is in a place that capture cannot see.
+    Unknown,
+}
+
 #[derive(Default)]
 pub(super) struct Journal {
     pub file: Option<Arc<dyn Handle>>,
     usage: Use,
+    pub fate: Fate,
     /// The database file may have been written under the transaction.
     pub has_written: bool,
     /// The journal's writer has closed it, so the journal explains no further write.
@@ -57,10 +73,25 @@ impl Journal {
     }
 
     /// Looks for a commit that has not deleted the journal.
-    pub fn check(&mut self, state: &mut State) -> io::Result<()> {
+    pub fn check(&mut self, files: &dyn Files, database: &dyn Handle, state: &mut State) -> io::Result<()> {
         self.is_in_doubt &= self.usage == Use::Fresh;
         let usage = self.nonce()?.map_or(Use::Kept, Use::Running);
         let is_hot = self.file.as_ref().map_or(Ok(false), |file| has_header(&**file))?;
+        let fate = match &self.file {
+            Some(file) if is_hot && database.other_lock(SHARED)? != Access::Exclusive => {
+                match super_journal(&**file)? {
+                    Some(path) if files.exists(&path) => Fate::Undo,
+                    Some(path) if files.exists(&path[..path.len().saturating_sub(SUPER_SUFFIX_BYTES)]) => Fate::Keep,
+                    Some(_) => Fate::Unknown,
+                    None => Fate::Undo,
+                }
+            }
+            _ if usage == self.usage => self.fate,
+            _ => Fate::Undo,
+        };
+        if std::mem::replace(&mut self.fate, fate) != fate {
+            state.miss();
+        }
         let covers_writes = is_hot || !self.has_written;
         match (self.usage, usage) {
             (Use::Running(_), _) if usage == self.usage && covers_writes => return Ok(()),
@@ -76,17 +107,16 @@ impl Journal {
         Ok(())
     }
 
-    /// Adds the changes of a deleted journal. `counter` is the change counter before them, and then after them.
-    pub fn end(self, state: &mut State, counter: &mut u32) -> io::Result<()> {
-        if (self.has_written || self.usage == Use::Kept) && !state.needs_scan() {
-            let is_only_use = self.usage == Use::Fresh || self.nonce()?.map(Use::Running) == Some(self.usage);
-            match self.named_pages(Some(*counter))? {
-                Some(changes) if is_only_use && changes.pages.contains(&1) => state.change(&changes),
-                _ => state.miss(),
-            }
-            *counter = counter.wrapping_add(1);
+    /// The changes of a deleted journal, if it has any. `counter` is the change counter before them.
+    pub fn end(self, counter: u32) -> io::Result<Option<Changes>> {
+        if !self.has_written && self.usage != Use::Kept {
+            return Ok(None);
         }
-        Ok(())
+        let is_only_use = self.usage == Use::Fresh || self.nonce()?.map(Use::Running) == Some(self.usage);
+        Ok(Some(match self.named_pages(Some(counter))? {
+            Some(changes) if is_only_use && changes.pages.contains(&1) => changes,
+            _ => Changes::miss(),
+        }))
     }
 
     /// What the transaction may have written, if it has begun to. That is a miss unless it follows `counter`.

@@ -44,6 +44,8 @@ pub(crate) enum ReadError {
     Locked,
     #[error("its -wal has a commit without checksums, which can be read only after a checkpoint")]
     NoChecksums,
+    #[error("its transaction across several databases is unfinished. After a crash, open it with sqlite3")]
+    Undecided,
     #[error(transparent)]
     Io(#[from] io::Error),
 }

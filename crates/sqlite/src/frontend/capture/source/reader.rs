@@ -7,7 +7,7 @@ use super::frames::Span;
 use super::journal::Journal;
 use super::state::{Changes, Ending, State, Stray};
 use super::wal::{Pass, Wal};
-use crate::formats::first_page::HEADER_BYTES;
+use crate::formats::first_page::{HEADER_BYTES, has_auto_vacuum};
 use crate::frontend::capture::platform::os::Version;
 use crate::frontend::capture::platform::{Event, Files, Handle, Logs, Part};
 use std::io;
@@ -44,7 +44,6 @@ struct Baseline {
 enum Last {
     /// The database was closed, or has had no event.
     Closed,
-    /// A connection that writes the file now has left WAL mode.
     WalRemoved,
     DatabaseWritten,
     Other,
@@ -79,6 +78,14 @@ pub(crate) struct Reader {
     pub(super) counter: u32,
     /// A whole round of a comparison has found that value since it was last set.
     pub(super) is_counter_checked: bool,
+    /// SQLite truncates the file after it has deleted the journal. So a write that is the very next event counts as
+    /// that, and the database must then turn out smaller than this many pages.
+    may_shrink_from: Option<u32>,
+    pub(super) shrunk_from: Option<u32>,
+    /// No journal has ended since the last write, which may therefore be of a transaction without one.
+    pub(super) has_unjournaled_write: bool,
+    /// A comparison has given up waiting for the program.
+    pub has_stalled: bool,
     pub(super) page_size: u32,
     /// The file is known to be in WAL mode.
     pub(super) is_wal_mode: bool,
@@ -108,6 +115,10 @@ impl Reader {
             orphans: Vec::new(),
             counter: 0,
             is_counter_checked: true,
+            may_shrink_from: None,
+            shrunk_from: None,
+            has_unjournaled_write: true,
+            has_stalled: false,
             page_size: 0,
             is_wal_mode: false,
             unsynced: Unsynced { database: true, directory: true },
@@ -121,7 +132,10 @@ impl Reader {
 
     /// Brings the state up to date. After a failure, it calls for a comparison.
     pub fn poll(&mut self, depth: Depth) -> io::Result<()> {
-        let result = self.try_poll(depth);
+        let mut result = self.try_poll(depth);
+        while result.is_ok() && self.wal.as_mut().is_some_and(|wal| std::mem::take(&mut wal.is_overtaken)) {
+            result = self.try_poll(depth);
+        }
         if result.is_err() {
             self.state.miss();
             self.files.distrust_events();
@@ -141,7 +155,7 @@ impl Reader {
             self.check_files_and_absorb()?;
         }
         self.with_wal(Wal::explain_writes)?;
-        self.journal.as_mut().map_or(Ok(()), |journal| journal.check(&mut self.state))
+        self.journal.as_mut().map_or(Ok(()), |journal| journal.check(&*self.files, &*self.database, &mut self.state))
     }
 
     fn check_files_and_absorb(&mut self) -> io::Result<()> {
@@ -157,7 +171,6 @@ impl Reader {
         self.absorb(events)?;
         if has_hidden_log {
             self.files.distrust_events();
-            self.state.change(&Changes::default());
             self.absorb(self.files.events()?)?;
         }
         if stamp.version.map(|version| version.identity) != Some(self.database.id()) {
@@ -169,9 +182,8 @@ impl Reader {
         if self.quiet_stamp.is_none() {
             self.quiet_stamp = Some(self.stamp()?);
         }
-        // A recovery during this poll publishes commits that preceded it.
-        if self.wal.as_ref().is_some_and(|wal| wal.activity.has_rebuilt_index) {
-            self.state.change(&Changes::default());
+        if let Some(wal) = &mut self.wal {
+            wal.is_overtaken |= self.state.ending().is_none() && (has_hidden_log || wal.activity.has_rebuilt_index);
         }
         Ok(())
     }
@@ -243,6 +255,12 @@ impl Reader {
             };
             self.was_used |= !matches!(event, Event::Found(_));
             self.unsynced.directory |= matches!(event, Event::Created(_) | Event::Removed(_) | Event::Found(_));
+            if last != Last::DatabaseWritten || self.last == Last::DatabaseWritten {
+                self.may_shrink_from = None;
+            }
+            if matches!(event, Event::Written(Part::Journal) | Event::Removed(Part::Journal | Part::Wal)) {
+                self.has_unjournaled_write = false;
+            }
             match self.state.ending() {
                 None => self.apply(event)?,
                 Some(_) => self.apply_after_end(&event)?,
@@ -255,8 +273,8 @@ impl Reader {
     fn apply(&mut self, event: Event) -> io::Result<()> {
         match event {
             Event::Found(logs) => self.resume(logs)?,
-            // The rename that brought this very file can be reported after its open.
-            Event::Created(Part::Database) if self.is_in_place()? => self.state.miss(),
+            // The file is back, or the rename that brought it is reported after its open.
+            Event::Created(Part::Database) | Event::Removed(Part::Database) if self.is_in_place()? => self.state.miss(),
             Event::Created(Part::Database) | Event::Removed(Part::Database) => self.leave(self.may_be_open()?),
             Event::Written(Part::Database) => self.note_write(),
             Event::Closed(Part::Database) => self.note_close()?,
@@ -329,6 +347,7 @@ impl Reader {
 
     /// Gives a write to the database file to the log that covers it. Returns `false` if there is none.
     fn assign_write(&mut self) -> bool {
+        self.has_unjournaled_write |= self.may_shrink_from.is_none();
         match (&mut self.wal, &mut self.journal) {
             (Some(wal), _) if wal.is_used => wal.activity.has_written_database = true,
             (_, Some(journal)) => {
@@ -337,6 +356,10 @@ impl Reader {
                 if journal.is_closed {
                     self.state.miss();
                 }
+            }
+            _ if self.may_shrink_from.is_some() => {
+                self.shrunk_from = self.may_shrink_from;
+                self.state.change(&Changes::default());
             }
             _ => return false,
         }
@@ -347,7 +370,8 @@ impl Reader {
         self.quiet_stamp = None;
         let is_covered = self.assign_write();
         if !is_covered {
-            self.is_wal_mode &= self.last != Last::WalRemoved;
+            // A connection that is still open may have left WAL mode.
+            self.is_wal_mode &= self.last == Last::Closed || self.wal.is_some();
             self.state.change(&Changes::stray(if self.is_wal_mode { Stray::WhileClosed } else { Stray::MayBeCommit }));
         }
     }
@@ -416,8 +440,15 @@ impl Reader {
 
     fn end_journal(&mut self) -> io::Result<()> {
         let Some(journal) = self.journal.take() else { return Ok(()) };
-        self.is_counter_checked &= !journal.has_written;
-        journal.end(&mut self.state, &mut self.counter)
+        let Some(mut changes) = journal.end(self.counter)? else { return Ok(()) };
+        self.counter = self.counter.wrapping_add(1);
+        self.is_counter_checked = false;
+        changes.has_miss |= self.shrunk_from.take().is_some_and(|pages| changes.size_min >= Some(pages));
+        if self.baseline.as_ref().is_some_and(|baseline| has_auto_vacuum(&baseline.stamp.header)) {
+            self.may_shrink_from = changes.size_min;
+        }
+        self.state.change(&changes);
+        Ok(())
     }
 
     /// Continues with these logs after a loss of events.
@@ -453,6 +484,7 @@ impl Reader {
                 wal.shm.clone_from(&shm);
             }
         }
+        self.may_shrink_from = None;
         self.has_shm = shm.is_some();
         self.shm = shm;
         self.forget_deleted_index()

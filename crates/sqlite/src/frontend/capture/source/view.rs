@@ -1,6 +1,7 @@
 //! Reads pages as a new connection would have seen them at one poll: with the commits of the `-wal`, and without the
 //! transaction of the journal. Nothing keeps the files still, so the caller checks afterwards what has changed.
 
+use super::journal::Fate;
 use super::reader::Reader;
 use crate::formats::first_page::{HEADER_BYTES, first_trunk};
 use crate::formats::journal_format::{Undo, free_leaves};
@@ -31,7 +32,11 @@ impl View {
         Self {
             database,
             wal: reader.wal.as_ref().and_then(|wal| wal.file.clone().zip(wal.all.clone())),
-            journal: reader.journal_file().cloned(),
+            journal: reader
+                .journal
+                .as_ref()
+                .filter(|journal| journal.fate != Fate::Keep)
+                .and_then(|journal| journal.file.clone()),
             undo: None,
             page_size: 0,
             pages: 0,

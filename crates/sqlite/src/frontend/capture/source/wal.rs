@@ -77,6 +77,8 @@ pub(super) struct Wal {
     pub is_private: bool,
     /// The last commit may be a failed one, which a last close is about to delete.
     pub may_be_closing: bool,
+    /// A recovery or a reset during this poll may have hidden commits that preceded it.
+    pub is_overtaken: bool,
     cursor: Option<Chain>,
     /// The wal-index's count of commits at the cursor, if that is known.
     count: Option<u32>,
@@ -352,9 +354,7 @@ impl Wal {
         if (index.end, index.salt) != (self.index.end, self.index.salt) {
             // A writer's later commits can wait, but a recovery may have published earlier ones.
             let is_writer = self.count.is_some() && index.is_built && index.commits > self.index.commits;
-            if found.commits > 0 && !is_writer {
-                pass.state.change(&Changes::default());
-            }
+            self.is_overtaken |= found.commits > 0 && !is_writer;
             return Ok(());
         }
         let is_in_doubt = found.commits > 0 && has_connections && index.is_built && !is_write_locked;
@@ -391,7 +391,7 @@ impl Wal {
             Some(span) if Chain::read(&*file, found.end.frames).ok().flatten() == Some(found.end) => {
                 self.accept(span, pass)
             }
-            _ => pass.state.miss(),
+            _ => self.is_overtaken = true,
         }
         Ok(())
     }
@@ -409,9 +409,12 @@ impl Wal {
             (file, _) => file.is_none(),
         };
         let is_plain_close = is_close && is_saved && !has_leftover && self.count.is_some();
-        if was_unsaved || (!is_saved && self.file.as_ref().is_some_and(|file| file.has_writer())) {
+        let is_own_index = self.index.end.is_some() && self.index.end == self.cursor;
+        if (was_unsaved && !(is_saved && is_own_index))
+            || (!is_saved && self.file.as_ref().is_some_and(|file| file.has_writer()))
+        {
             pass.state.end(Ending::WalLost);
-        } else if !is_plain_close && (has_checkpointed || self.all.is_some()) {
+        } else if !is_plain_close && (has_checkpointed || self.is_used) {
             pass.state.miss();
         }
         Ok(())

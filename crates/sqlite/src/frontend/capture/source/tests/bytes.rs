@@ -39,6 +39,8 @@ impl Database {
             database.fill(page, random);
         }
         write(&mut database.0, 28, &words(&[8, TRUNK]));
+        // Auto-vacuum.
+        write(&mut database.0, 52, &words(&[3]));
         database
     }
 

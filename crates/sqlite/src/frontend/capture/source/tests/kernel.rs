@@ -26,6 +26,8 @@ pub struct Inode {
     /// The program's locks, by their first byte.
     pub locks: BTreeMap<u64, Access>,
     pub is_open: bool,
+    /// Capture has the exclusive lock while this lives.
+    pub exclusion: Weak<()>,
     pub is_shared_by_capture: bool,
 }
 
@@ -207,6 +209,17 @@ impl Files for Kernel {
         &self.signal
     }
 
+    fn try_exclude(&self) -> Option<Box<dyn Send>> {
+        let mut world = call(&self.world, "try_exclude");
+        let (inode, guard) = (world.disk.inode(Part::Database), Arc::new(()));
+        inode.exclusion = Arc::downgrade(&guard);
+        inode.locks.is_empty().then(|| Box::new(guard) as _)
+    }
+
+    fn exists(&self, _: &[u8]) -> bool {
+        panic!("the program has no super-journal")
+    }
+
     fn sync_directory(&self) -> io::Result<()> {
         let disk = &mut call(&self.world, "sync_directory").disk;
         disk.synced_names = disk.names.clone();
@@ -256,6 +269,7 @@ impl Handle for Descriptor {
     /// The program ignores reader slots, since nothing may depend on them.
     fn try_share(&self, bytes: Range<u64>) -> io::Result<bool> {
         self.with("try_share", |inode| {
+            assert!(bytes != SHARED || inode.bytes.get(18) != Some(&2), "this lock would keep a -wal alive");
             inode.is_shared_by_capture = bytes == SHARED && inode.locks.get(&bytes.start) != Some(&Access::Exclusive);
             inode.is_shared_by_capture
         })

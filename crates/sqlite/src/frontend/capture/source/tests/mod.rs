@@ -251,16 +251,16 @@ fn each_commit_of_a_short_connection_is_a_transaction() {
 }
 
 #[test]
-fn reused_free_pages_are_read_without_a_scan() {
+fn reused_free_pages_and_truncations_need_no_scan() {
     let mut run = Run::new(1, Mode::Delete);
     let mut reuses = 0;
     for _ in 0..50 {
-        let (before, scans) = (run.mirror.free_pages().len(), run.scans);
+        let before = run.mirror.free_pages().len();
         run.act(&[Action::Commit]);
         run.confirm();
-        reuses += u32::from(run.mirror.free_pages().len() < before && run.scans == scans);
+        reuses += u32::from(run.mirror.free_pages().len() < before);
     }
-    assert!(reuses > 3, "{reuses}");
+    assert!(reuses > 3 && run.scans == 0, "{reuses} reuses, {} scans", run.scans);
 }
 
 #[test]
@@ -307,4 +307,14 @@ fn power_cut_undoes_no_logged_commit() {
             assert!(Database::recover(file, wal, journal, u32::MAX) == run.mirror, "{mode:?}: {actions:?}");
         }
     }
+}
+
+#[test]
+fn exclusive_transaction_that_has_written_nothing_does_not_hold_a_scan_up() {
+    let mut run = Run::new(1, Mode::Truncate);
+    run.act(&[Action::Rollback, Action::Commit]);
+    let shared = crate::frontend::capture::platform::os::SHARED;
+    run.kernel.world().disk.inode(Part::Database).locks.insert(shared.start, Access::Exclusive);
+    run.confirm();
+    assert_eq!((run.position, run.scans), (2, 1));
 }

@@ -145,6 +145,7 @@ impl Program {
                 self.begin(action, disk);
             }
             Some(Step::Lock(Main, _, Exclusive)) if disk.inode(Main).is_shared_by_capture => {}
+            Some(Step::Lock(Main, _, Shared | Exclusive)) if disk.inode(Main).exclusion.strong_count() > 0 => {}
             Some(_) => {
                 let step = self.steps.pop_front().unwrap();
                 self.perform(step, disk);

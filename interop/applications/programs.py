@@ -113,7 +113,11 @@ class Program:
     def restore(self, file: Path, port: int, backup: Path, stopped: Stopped) -> None:
         with stopped():
             for copy in backup.rglob("*.db"):
-                shutil.copyfile(copy, file.parent / copy.relative_to(backup))
+                database = file.parent / copy.relative_to(backup)
+                # A program that a signal has ended leaves these, and SQLite would apply them to the copy.
+                for suffix in ("-wal", "-shm"):
+                    Path(f"{database}{suffix}").unlink(missing_ok=True)
+                shutil.copyfile(copy, database)
 
 
 class Driver(Program):

@@ -35,6 +35,10 @@ fn unseen<T>(gated: &Gated, act: impl FnOnce() -> T) -> T {
     result
 }
 
+fn await_unprotected(place: &Place) {
+    wait_for("the verdict", || (place.run("db status data/ --check").status != 0).then_some(()));
+}
+
 /// Leaves the files as a kill would.
 fn abandon(open: Connection) {
     open.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).expect("a setting");
@@ -129,6 +133,10 @@ fn deleted_wal_does_not_pass_for_a_close() {
                 stock_write(&place.path(FILE), &insert(9));
             }
         });
+        if is_killed && !is_reopened {
+            await_unprotected(&place);
+            stock_write(&place.path(FILE), &insert(9));
+        }
         gated.capture.ends(1, "file_replaced");
         assert_eq!(place.restored("URL/a.db"), "1,2");
     }
@@ -261,4 +269,20 @@ fn closed_database_can_be_renamed_and_opened_at_once() {
         gated.capture.stop();
         assert_eq!(place.restored(&last.replace("data", "URL")), "1,2,3,4");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn restore_can_take_its_time_after_deleting_a_leftover_wal() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "import.db", 7);
+    let (gated, open) = lasting(&place);
+    abandon(open);
+    fs::remove_file(place.path(WAL)).and_then(|()| fs::remove_file(place.path("data/a.db-shm"))).unwrap();
+    await_unprotected(&place);
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    fs::copy(place.path("import.db"), place.path(FILE)).unwrap();
+    stock_write(&place.path(FILE), &insert(8));
+    confirm(&gated);
+    assert_eq!(place.restored("URL/a.db"), "7,8");
 }

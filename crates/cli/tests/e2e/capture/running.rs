@@ -262,3 +262,19 @@ fn named_file_that_is_back_before_capture_looks_is_not_replaced() {
     confirm(&gated);
     assert_eq!(site.restored(ROWS), "1,2");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn free_pages_that_a_killed_transaction_has_written_are_replicated() {
+    let site = Site::empty();
+    let fill = "WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 50) \
+        INSERT INTO t SELECT randomblob(3000) FROM c";
+    stock_write(&site.file, &format!("{CREATE}; {fill}; DELETE FROM t WHERE rowid > 1"));
+    let capture = site.capture(&[]);
+    let spill = format!("PRAGMA cache_size = 1; BEGIN; {fill}");
+    program(SHELL).args([text(&site.file), &spill, ".system kill -9 $PPID"]).status().unwrap();
+    assert!(site.path("app.db-journal").exists());
+    capture.stop();
+    highwater(["db", "verify", text(&site.file), &site.url]).ok();
+    assert_eq!(site.restored(ROWS), "1");
+}

@@ -71,7 +71,8 @@ impl Capture {
         }
         // A file that is only stored may be open for other reasons.
         let may_be_used = self.first_lsn > 0 || source.reader().was_used || self.context.leaves_alone();
-        !source.is_locked().unwrap_or(true) && !(may_be_used && source.database.has_writer())
+        let is_open = source.is_locked().unwrap_or(true) || (may_be_used && source.database.has_writer());
+        !is_open
     }
 
     fn is_missing(&self) -> bool {

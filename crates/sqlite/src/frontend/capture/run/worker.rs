@@ -28,6 +28,7 @@ use std::time::{Duration, Instant};
 
 /// The longest sleep, which also keeps a deadline of "never" within the clock's range.
 const SLEEP_MS_MAX: u64 = 60_000;
+const REPLACEMENT_POLL: Duration = Duration::from_millis(200);
 
 const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's commits, so nothing more is replicated and the gate \
     holds responses. The likely cause is a program that writes into the file, or a disk fault. Stop the application and \
@@ -127,6 +128,7 @@ impl Worker {
             (Err(error), _) => error,
         };
         self.show_condition(Some(Condition::of(&error)));
+        self.await_replacement(&error);
         (self.context.options.report)(Event::Stopped);
         // The program may be deleting the whole folder, and a new file there would fail that.
         let may_be_deleted = !self.context.source.database.exists() || self.ending() == Some(Ending::WalLost);
@@ -138,6 +140,19 @@ impl Worker {
         }
         drop(self.shared.work.wait_while(lock(&self.shared.queue), |queue| !queue.machine.is_finishing()));
         Err(error)
+    }
+
+    /// A restore deletes the `-wal` of a closed database, and replaces the file some time later. Nothing is confirmed
+    /// meanwhile, but the program is stopped only if it opens the file, which lacks commits.
+    fn await_replacement(&self, error: &CaptureError) {
+        let (Some(source), Some(_)) = (&self.source, self.context.root()) else { return };
+        while source.reader().awaits_replacement() && !lock(&self.shared.queue).machine.is_finishing() {
+            std::thread::sleep(REPLACEMENT_POLL);
+            if source.ending() == Some(Ending::WalLost) {
+                // The metrics show the condition even if this fails.
+                drop(State::update(&self.context, |state| state.condition = Some(error.to_string())));
+            }
+        }
     }
 
     /// The job with which `Machine::checking` begins. A failure stops capture, because a comparison would log the damage.

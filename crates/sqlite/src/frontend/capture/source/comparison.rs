@@ -61,7 +61,7 @@ struct Comparison<'a> {
 }
 
 enum Round {
-    Whole(View),
+    Whole(Box<View>),
     Torn,
     /// Nothing shows which writes are committed.
     Unreadable(ReadError),
@@ -99,7 +99,7 @@ impl Comparison<'_> {
         loop {
             let (started, pages_before) = (files.now(), self.pages_read);
             let obstacle = match self.round()? {
-                Round::Whole(view) => return Ok(view),
+                Round::Whole(view) => return Ok(*view),
                 Round::Torn => ReadError::TooBusy,
                 Round::Unreadable(obstacle) => obstacle,
             };
@@ -248,7 +248,7 @@ impl Comparison<'_> {
         if !self.unread.pages.is_empty() {
             reader.state.change(&self.unread);
         }
-        Ok(Round::Whole(view))
+        Ok(Round::Whole(Box::new(view)))
     }
 
     /// Returns the pages that it has read. `None` stands for all.

@@ -28,6 +28,8 @@ const SUPER_SUFFIX_BYTES: usize = 12;
 pub(super) enum Fate {
     #[default]
     Undo,
+    /// The same after its writer has died. What that wrote to free pages stays.
+    UndoAbandoned,
     /// Its writer has deleted its super-journal, and has died before this file.
     Keep,
     /// Its super-journal is in a place that capture cannot see.
@@ -83,6 +85,7 @@ impl Journal {
                     Some(path) if files.exists(&path) => Fate::Undo,
                     Some(path) if files.exists(&path[..path.len().saturating_sub(SUPER_SUFFIX_BYTES)]) => Fate::Keep,
                     Some(_) => Fate::Unknown,
+                    None if self.is_closed && !file.is_deleted() => Fate::UndoAbandoned,
                     None => Fate::Undo,
                 }
             }

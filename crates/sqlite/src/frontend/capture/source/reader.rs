@@ -94,6 +94,8 @@ pub(crate) struct Reader {
     pub copy_bytes_max: u64,
     /// A program has opened the database.
     pub was_used: bool,
+    /// A connection has followed the end.
+    was_reopened: bool,
     last: Last,
     /// No event has reported a write since this stamp.
     quiet_stamp: Option<Stamp>,
@@ -124,6 +126,7 @@ impl Reader {
             unsynced: Unsynced { database: true, directory: true },
             copy_bytes_max: COPY_BYTES_MAX,
             was_used: false,
+            was_reopened: false,
             last: Last::Closed,
             quiet_stamp: None,
             baseline: None,
@@ -199,6 +202,7 @@ impl Reader {
             let is_open = orphan.wal.is_open()?;
             if orphan.wal.has_grown(orphan.bytes)? {
                 self.state.end(Ending::WalLost);
+                self.was_reopened = true;
             } else if is_open {
                 self.orphans.push(orphan);
             }
@@ -320,12 +324,20 @@ impl Reader {
     fn apply_after_end(&mut self, event: &Event) -> io::Result<()> {
         match event {
             Event::Created(Part::Database) | Event::Removed(Part::Database) => self.leave(self.is_wal_open()?),
-            Event::Written(Part::Database) if matches!(self.last, Last::WalRemoved | Last::Closed) => {
+            Event::Created(Part::Wal | Part::Journal) => self.was_reopened = true,
+            Event::Written(Part::Database)
+                if !self.was_reopened && matches!(self.last, Last::WalRemoved | Last::Closed) =>
+            {
                 self.state.end(Ending::Overwritten { was_open: self.is_wal_open()? });
             }
             _ => {}
         }
         Ok(())
+    }
+
+    /// Whether the `-wal` was deleted from a database that has been closed ever since.
+    pub fn awaits_replacement(&self) -> bool {
+        self.state.ending() == Some(Ending::WalLost) && !self.was_reopened && !self.is_wal_open().unwrap_or(true)
     }
 
     fn is_in_place(&self) -> io::Result<bool> {
@@ -411,6 +423,7 @@ impl Reader {
             // Connections with different wal-indexes overwrite each other's frames.
             if self.shm.is_none() && wal.is_attached()? {
                 self.state.end(Ending::WalLost);
+                self.was_reopened = true;
             }
             if wal.shm.is_some() {
                 wal.note_index_write();

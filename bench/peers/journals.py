@@ -34,6 +34,8 @@ SIDES = ["stock", "baseline", "capture"]
 COUNT = "SELECT count(*) FROM t WHERE n >= 0"
 BUSY_COMMITS_PER_SECOND = 3000
 PAUSE_S = 0.2
+# The side that starts last must also have put its databases to sleep.
+SETTLE_S = 45
 
 
 def comparisons(site: Site) -> int:
@@ -116,7 +118,7 @@ def idle() -> None:
     for databases in [1, DATABASES]:
         with ExitStack() as stack, ThreadPoolExecutor() as pool:
             sites = {side: stack.enter_context(start(side, databases=databases)) for side in SIDES[1:]}
-            time.sleep(3 * SECONDS)
+            time.sleep(SETTLE_S)
             shares = dict(zip(sites, pool.map(share_of_core, sites.values()), strict=True))
             sizes = {side: megabytes_of(site, "VmRSS") for side, site in sites.items()}
         figures = [ratios(shares, "{:.3%} of a core", "baseline"), ratios(sizes, "{:.1f} MB", "baseline")]

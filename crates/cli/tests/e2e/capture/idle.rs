@@ -78,6 +78,28 @@ fn sleeping_database_has_no_threads_and_its_next_commit_is_held() {
     assert_eq!(restored, ["1,2", "1,4", "1,2,3"]);
 }
 
+// One database stays awake to warn, until any of them is used.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn reading_a_sleeping_database_counts_as_use() {
+    // Either one can be the database that warns.
+    for read in ["data/a.db", "data/b.db"] {
+        let site = Site::empty();
+        for name in ["data/a.db", "data/b.db"] {
+            create(&site, name);
+            stock_write(&site.path(name), "PRAGMA journal_mode=WAL");
+        }
+        let metrics = free_port();
+        let flag = format!("--metrics={metrics}");
+        let gated = Gated::of(|gate| Running::ready(&mut site.protect("data", &[gate, &[&flag]].concat())));
+        let sleepy = Sleepy { gated, metrics };
+        sleepy.await_asleep(1);
+        let open = Connection::open(site.path(read)).unwrap();
+        open.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(())).unwrap();
+        sleepy.await_asleep(2);
+    }
+}
+
 // SQLite publishes a commit after its last write, so no event would wake a database that fell asleep in between.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]

@@ -112,6 +112,11 @@ impl Monitor {
         self.is_reporter && !self.usage.is_used()
     }
 
+    /// A program that only reads a sleeping database starts no worker, and so no [`Self::check_use`].
+    pub fn has_unnoted_use(&self, context: &Context, source: &Source) -> bool {
+        !self.usage.is_used() && was_opened(context, source)
+    }
+
     /// A short command ends before any warning is due.
     pub fn check_use_at_end(&self, context: &Context, source: &Source) {
         if self.warning.is_none()

@@ -63,7 +63,7 @@ impl Capture {
         let mut thread = lock(&self.worker);
         let mut queue = lock(&self.shared.queue);
         if let Thread::Asleep(worker) = &*thread {
-            let is_settled = !worker.has_timed_work() && self.is_settled(&mut queue);
+            let is_settled = self.is_settled(&mut queue) && !worker.has_timed_work();
             drop(queue);
             if is_settled {
                 mirror.replication.watch(false);

@@ -101,7 +101,9 @@ impl Worker {
     }
 
     pub fn has_timed_work(&self) -> bool {
-        self.monitor.awaits_use() || self.access.will_retry()
+        self.monitor.awaits_use()
+            || self.access.will_retry()
+            || self.source.as_ref().is_some_and(|source| self.monitor.has_unnoted_use(&self.context, source))
     }
 
     /// The thread ends once it was told to sleep, or was told to finish and has closed the source.

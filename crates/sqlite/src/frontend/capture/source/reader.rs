@@ -337,7 +337,13 @@ impl Reader {
 
     /// Whether the `-wal` was deleted from a database that has been closed ever since.
     pub fn awaits_replacement(&self) -> bool {
-        self.state.ending() == Some(Ending::WalLost) && !self.was_reopened && !self.is_wal_open().unwrap_or(true)
+        // A descriptor alone is no connection, since a child inherits it. A commit through it sets `was_reopened`.
+        let is_attached = self.wals().any(|wal| wal.is_attached().unwrap_or(true));
+        self.state.ending() == Some(Ending::WalLost) && !self.was_reopened && !is_attached
+    }
+
+    fn wals(&self) -> impl Iterator<Item = &Wal> {
+        self.wal.iter().chain(self.orphans.iter().map(|orphan| &orphan.wal))
     }
 
     fn is_in_place(&self) -> io::Result<bool> {
@@ -345,8 +351,7 @@ impl Reader {
     }
 
     fn is_wal_open(&self) -> io::Result<bool> {
-        let mut wals = self.wal.iter().chain(self.orphans.iter().map(|orphan| &orphan.wal));
-        wals.try_fold(false, |is_open, wal| Ok(is_open || wal.is_open()?))
+        self.wals().try_fold(false, |is_open, wal| Ok(is_open || wal.is_open()?))
     }
 
     fn may_be_open(&self) -> io::Result<bool> {

@@ -2,7 +2,7 @@
 
 #[cfg(target_os = "linux")]
 use super::inotify::Subscription;
-use super::interface::{Event, Files, Handle, Logs, Part, Signal};
+use super::interface::{Event, Files, Guard, Handle, Logs, Part, Signal};
 use super::os::{Access, EXCLUSIVE, Identity, LockFile, Version, file_clock, if_found};
 use super::processes;
 use highwater_disk::{Disk as _, File, OsDisk};
@@ -89,7 +89,16 @@ impl Files for OsFiles {
         &self.signal
     }
 
-    fn try_exclude(&self) -> Option<Box<dyn Send>> {
+    fn try_lease(&self, part: Part) -> io::Result<Option<Guard>> {
+        let file = LockFile::open_to_read(&path_of(&self.database, part))?;
+        match file.lease(Access::Shared) {
+            Ok(()) => Ok(Some(Box::new(file))),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn try_exclude(&self) -> Option<Guard> {
         let file = LockFile::open(&self.database).ok()?;
         file.try_lock(Access::Exclusive, EXCLUSIVE).ok()?.then(|| Box::new(file) as _)
     }

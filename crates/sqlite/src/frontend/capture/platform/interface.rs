@@ -33,6 +33,9 @@ impl Part {
 /// The files beside a database.
 pub(crate) type Logs = std::collections::BTreeMap<Part, Arc<dyn Handle>>;
 
+/// Holds a lease or a lock until it is dropped.
+pub(crate) type Guard = Box<dyn Send>;
+
 /// What has happened to a name. The kernel queues an event after its effect, and before its system call returns.
 #[derive(Clone)]
 pub(crate) enum Event {
@@ -78,8 +81,11 @@ pub(crate) trait Files: Send + Sync {
     fn has_events(&self) -> bool;
     /// Is raised when events arrive.
     fn signal(&self) -> &Signal;
-    /// Makes new connections wait until the result is dropped. `None` if there is a connection.
-    fn try_exclude(&self) -> Option<Box<dyn Send>>;
+    /// Makes each open of the file for writing wait in the kernel until the result is dropped. Unlike one of SQLite's
+    /// locks, that fails no statement. `None` while the file is open for writing, and an error if there are no leases.
+    fn try_lease(&self, part: Part) -> io::Result<Option<Guard>>;
+    /// Takes SQLite's exclusive lock until the result is dropped. `None` if there is a connection.
+    fn try_exclude(&self) -> Option<Guard>;
     fn exists(&self, path: &[u8]) -> bool;
     fn sync_directory(&self) -> io::Result<()>;
     /// Whether a process is known to use the `-wal` without the wal-index. This is slow.

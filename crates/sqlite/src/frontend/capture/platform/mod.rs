@@ -13,4 +13,4 @@ pub(super) mod processes;
 pub(super) use files::OsFiles;
 #[cfg(test)]
 pub(super) use interface::Signal;
-pub(super) use interface::{Event, Files, Handle, Logs, Part};
+pub(super) use interface::{Event, Files, Guard, Handle, Logs, Part};

@@ -148,25 +148,29 @@ impl LockFile {
         matches!(self.lease_error(Access::Shared), Some(libc::EAGAIN | libc::EACCES))
     }
 
-    #[cfg(target_os = "linux")]
     fn lease_error(&self, access: Access) -> Option<c_int> {
+        self.lease(access).and_then(|()| self.lease(Access::Unlocked)).err()?.raw_os_error()
+    }
+
+    /// Sets this handle's lease. It fails while the file is open in a way that conflicts, and makes such an open wait.
+    ///
+    /// Source: `fcntl(2)`, "Leases".
+    #[cfg(target_os = "linux")]
+    pub fn lease(&self, access: Access) -> io::Result<()> {
         const F_SETSIG: c_int = 10;
         let descriptor = self.0.as_raw_fd();
         // SAFETY: the descriptor is open, and the calls touch no memory.
-        unsafe {
+        let result = unsafe {
             // An open during the lease sends a signal. Unlike the default, this one is ignored.
             libc::fcntl(descriptor, F_SETSIG, libc::SIGURG);
-            if libc::fcntl(descriptor, libc::F_SETLEASE, access as c_int) == -1 {
-                return io::Error::last_os_error().raw_os_error();
-            }
-            libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_UNLCK);
-        }
-        None
+            libc::fcntl(descriptor, libc::F_SETLEASE, access as c_int)
+        };
+        if result == -1 { Err(io::Error::last_os_error()) } else { Ok(()) }
     }
 
     #[cfg(not(target_os = "linux"))]
-    fn lease_error(&self, _access: Access) -> Option<c_int> {
-        Some(libc::EINVAL)
+    pub fn lease(&self, _access: Access) -> io::Result<()> {
+        Err(io::Error::from_raw_os_error(libc::EINVAL))
     }
 }
 

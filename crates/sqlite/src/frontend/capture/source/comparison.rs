@@ -4,22 +4,20 @@
 //! them, and the next round reads only those. So the first round may take as long as it needs.
 
 use super::journal::Fate;
+use super::pause::{Pause, Sighting};
 use super::reader::Depth;
-use super::slots::Slots;
 use super::state::{Changes, State};
 use super::view::View;
 use super::{ReadError, Source};
 use crate::formats::first_page::{change_counter, is_in_wal_mode};
-use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
-use crate::frontend::capture::platform::os::{Access, Identity, SHARED};
+use crate::frontend::capture::platform::os::{Access, SHARED};
 use crate::local::engine::PageNumber;
 use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
 const BLOCK_BYTES: u32 = 1 << 20;
-/// A reader's lock fails a statement that has no busy timeout. So it takes this many rounds without progress, over
-/// this much time, before a comparison holds writers back.
+/// It takes this many rounds without progress, over this much time, before a comparison makes writers wait.
 const UNLOCKED_ROUNDS: u32 = 2;
 const UNLOCKED_TIME: Duration = Duration::from_millis(500);
 /// A writer that keeps the exclusive lock, or takes none, is not held back. The caller tries again later.
@@ -27,7 +25,6 @@ const ROUNDS_MAX: u32 = 5;
 const TIME_MAX: Duration = Duration::from_secs(3);
 /// How long the holder of the exclusive lock is given to finish a write or a close that no event has shown yet.
 const CALL_TIME_MAX: Duration = Duration::from_millis(200);
-const LOCK_ATTEMPTS: u32 = 100;
 const RETRY: Duration = Duration::from_millis(1);
 
 /// Gets the pages of a comparison. A page can come several times, and the last one counts.
@@ -51,13 +48,11 @@ struct Comparison<'a> {
     unread: Changes,
     /// The pages of the last round. `None` before the first.
     pages_read: Option<usize>,
-    /// A `-wal` that outlasts a round has a lasting connection.
-    earlier_wal: Option<Identity>,
+    /// The writer's files at the start, or at the last attempt to pause it.
+    sighting: Sighting,
     /// The time of the rounds that have made no progress.
     stalled_time: Duration,
-    exclusion: Option<Box<dyn Send>>,
-    is_locked: bool,
-    slots: Option<Slots>,
+    pause: Option<Pause<'a>>,
 }
 
 enum Round {
@@ -72,23 +67,18 @@ impl Source {
     /// then has what follows the snapshot.
     pub fn compare(&self, target: &mut dyn Target) -> Result<Snapshot, ReadError> {
         let unread = self.reader().unlogged.clone();
-        let earlier_wal = self.reader().wal_file().map(|wal| wal.id());
         let mut comparison = Comparison {
             source: self,
             target,
             unread,
             pages_read: None,
-            earlier_wal,
+            sighting: Sighting::of(self)?,
             stalled_time: Duration::ZERO,
-            exclusion: None,
-            is_locked: false,
-            slots: None,
+            pause: None,
         };
-        let view = comparison.run();
-        if comparison.is_locked {
-            self.database.unlock(SHARED)?;
-        }
-        Ok(Snapshot { view: view?, changes: self.reader().unlogged.clone() })
+        let view = comparison.run()?;
+        drop(comparison);
+        Ok(Snapshot { view, changes: self.reader().unlogged.clone() })
     }
 }
 
@@ -118,36 +108,20 @@ impl Comparison<'_> {
                 return Err(obstacle);
             }
             // The connection that would decide a transaction must not wait.
-            let may_lock = !matches!(obstacle, ReadError::Undecided);
-            if may_lock && stalled_rounds >= UNLOCKED_ROUNDS && self.stalled_time >= UNLOCKED_TIME {
-                self.hold_writers_back()?;
+            let may_pause = !matches!(obstacle, ReadError::Undecided);
+            if may_pause && stalled_rounds >= UNLOCKED_ROUNDS && self.stalled_time >= UNLOCKED_TIME {
+                self.pause_writers()?;
             }
         }
     }
 
-    fn hold_writers_back(&mut self) -> io::Result<()> {
-        let Source { files, database, .. } = self.source;
-        let wal = self.source.reader().wal_file().map(|wal| wal.id());
-        if self.source.reader().is_wal_mode && wal.is_some() && wal == self.earlier_wal {
-            self.slots = Slots::take(&**files)?;
-            return Ok(());
+    fn pause_writers(&mut self) -> io::Result<()> {
+        // Slots do not keep their `-wal` from ending, after which another kind of pause may be needed.
+        if matches!(self.pause, None | Some(Pause::Slots { .. })) {
+            let now = Sighting::of(self.source)?;
+            self.pause = Pause::take(self.source, self.sighting, now)?;
+            self.sighting = now;
         }
-        for _ in 0..LOCK_ATTEMPTS {
-            let mut mode = [0; 2];
-            database.read_at(&mut mode, JOURNAL_MODE)?;
-            if mode == ROLLBACK_JOURNAL {
-                self.is_locked = database.try_share(SHARED)?;
-            } else if self.exclusion.is_none() && !self.source.is_locked()? {
-                // A shared lock would keep a last close from deleting its `-wal`, which the next file of this name
-                // would then get. So short connections wait between two of them, as they do for any last close.
-                self.exclusion = files.try_exclude();
-            }
-            if self.is_locked || self.exclusion.is_some() {
-                break;
-            }
-            files.sleep(RETRY);
-        }
-        self.earlier_wal = wal;
         Ok(())
     }
 
@@ -195,7 +169,7 @@ impl Comparison<'_> {
 
         // In the journal modes `MEMORY` and `OFF`, only its lock shows that a writer is in the middle of a commit.
         let database = view.database.clone();
-        let is_excluding = self.exclusion.is_some();
+        let is_excluding = matches!(self.pause, Some(Pause::ExclusiveLock { .. }));
         let is_locked = || {
             let is_exclusive = !has_log && !is_excluding && database.other_lock(SHARED)? == Access::Exclusive;
             // A connection in exclusive locking mode keeps its journal open between its transactions.

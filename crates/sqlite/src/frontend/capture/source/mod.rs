@@ -7,6 +7,7 @@ mod comparison;
 mod frames;
 mod index;
 mod journal;
+mod pause;
 mod reader;
 mod slots;
 mod state;

@@ -84,6 +84,8 @@ pub(crate) struct Reader {
     pub(super) shrunk_from: Option<u32>,
     /// No journal has ended since the last write, which may therefore be of a transaction without one.
     pub(super) has_unjournaled_write: bool,
+    /// How often a descriptor that could write the database was closed.
+    pub(super) database_closes: u64,
     /// A comparison has given up waiting for the program.
     pub has_stalled: bool,
     pub(super) page_size: u32,
@@ -120,6 +122,7 @@ impl Reader {
             may_shrink_from: None,
             shrunk_from: None,
             has_unjournaled_write: true,
+            database_closes: 0,
             has_stalled: false,
             page_size: 0,
             is_wal_mode: false,
@@ -402,6 +405,7 @@ impl Reader {
     }
 
     fn note_close(&mut self) -> io::Result<()> {
+        self.database_closes += 1;
         let Some(wal) = &mut self.wal else { return Ok(()) };
         wal.activity.has_closed_database = true;
         // A connection closes its `-wal` between its last write and this close. A copy over the file does not.

@@ -3,7 +3,7 @@
 use super::program::{Program, Step};
 use crate::frontend::capture::platform::catcher::Catcher;
 use crate::frontend::capture::platform::os::{Access, Identity, SHARED, Version};
-use crate::frontend::capture::platform::{Event, Files, Handle, Part, Signal};
+use crate::frontend::capture::platform::{Event, Files, Guard, Handle, Part, Signal};
 use crate::sys::guard::lock;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
@@ -29,6 +29,8 @@ pub struct Inode {
     /// Capture has the exclusive lock while this lives.
     pub exclusion: Weak<()>,
     pub is_shared_by_capture: bool,
+    /// Capture has a lease while this lives.
+    pub lease: Weak<()>,
 }
 
 #[derive(Default)]
@@ -49,6 +51,10 @@ impl Disk {
 
     pub fn bytes(&self, part: Part) -> &[u8] {
         self.names.get(&part).map_or(&[], |inode| &self.inodes[*inode].bytes)
+    }
+
+    pub fn is_leased(&self, part: Part) -> bool {
+        self.names.get(&part).is_some_and(|inode| self.inodes[*inode].lease.strong_count() > 0)
     }
 
     pub fn inode(&mut self, part: Part) -> &mut Inode {
@@ -72,6 +78,7 @@ pub struct Schedule {
     pub late_percent: u64,
     /// The chance that events are lost before the reader takes them.
     pub overflow_percent: u64,
+    pub has_leases: bool,
 }
 
 pub struct World {
@@ -80,6 +87,8 @@ pub struct World {
     pub schedule: Schedule,
     pub random: SplitMix,
     pub catcher: Catcher,
+    /// How many leases capture has got.
+    pub leases: u32,
     this: Weak<Mutex<World>>,
 }
 
@@ -159,6 +168,7 @@ impl Kernel {
                 schedule: Schedule::default(),
                 random: SplitMix::new(!seed),
                 catcher: Catcher::default(),
+                leases: 0,
                 this: this.clone(),
             })
         });
@@ -209,7 +219,23 @@ impl Files for Kernel {
         &self.signal
     }
 
-    fn try_exclude(&self) -> Option<Box<dyn Send>> {
+    fn try_lease(&self, part: Part) -> io::Result<Option<Guard>> {
+        let mut world = call(&self.world, "try_lease");
+        if !world.schedule.has_leases || !world.disk.names.contains_key(&part) {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        let is_open =
+            if part == Part::Database { world.program.is_connected() } else { world.disk.inode(part).is_open };
+        if is_open {
+            return Ok(None);
+        }
+        let guard = Arc::new(());
+        world.disk.inode(part).lease = Arc::downgrade(&guard);
+        world.leases += 1;
+        Ok(Some(Box::new(guard)))
+    }
+
+    fn try_exclude(&self) -> Option<Guard> {
         let mut world = call(&self.world, "try_exclude");
         let (inode, guard) = (world.disk.inode(Part::Database), Arc::new(()));
         inode.exclusion = Arc::downgrade(&guard);

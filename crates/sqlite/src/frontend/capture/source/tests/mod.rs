@@ -166,6 +166,7 @@ fn simulate(seed: u64, modes: &[Mode]) -> Run {
         steps_max: pick(&[2, 10, 60]),
         late_percent: pick(&[0, 50, 95]),
         overflow_percent: pick(&[0, 0, 0, 0, 3, 100]),
+        has_leases: seed % 4 > 0,
     };
     kernel.world().schedule = schedule;
     kernel.world().program.modes = modes.to_vec();
@@ -185,38 +186,49 @@ fn simulate(seed: u64, modes: &[Mode]) -> Run {
     run
 }
 
-/// Returns how many transactions were logged from frames, and how many comparisons read only named pages.
-fn simulate_all(modes: &[Mode]) -> (u32, u32) {
+/// What shows that the runs have taken the paths which they are meant to test.
+#[derive(Default)]
+struct Coverage {
+    /// Transactions that were logged from frames.
+    transactions: u32,
+    /// Comparisons that read only named pages.
+    partial_comparisons: u32,
+    leases: u32,
+    kills: u32,
+}
+
+fn simulate_all(modes: &[Mode]) -> Coverage {
     let factor = std::env::var("HIGHWATER_SEEDS").map_or(1, |factor| factor.parse().unwrap());
-    let (mut transactions, mut partial, mut kills) = (0, 0, 0);
+    let mut coverage = Coverage::default();
     for seed in 0..100 * factor {
         let run = simulate(seed, modes);
-        transactions += run.transactions;
-        partial += run.comparisons - run.scans;
-        kills += run.kernel.world().program.kills;
+        coverage.transactions += run.transactions;
+        coverage.partial_comparisons += run.comparisons - run.scans;
+        coverage.leases += run.kernel.world().leases;
+        coverage.kills += run.kernel.world().program.kills;
     }
-    assert!(kills > 100);
-    (transactions, partial)
+    assert!(coverage.kills > 100);
+    coverage
 }
 
 #[test]
 fn wal_is_followed_in_any_interleaving() {
-    assert!(simulate_all(&[Mode::Wal]).0 > 200);
+    assert!(simulate_all(&[Mode::Wal]).transactions > 200);
 }
 
 #[test]
 fn private_wal_index_is_followed_in_any_interleaving() {
-    assert!(simulate_all(&[Mode::PrivateWal, Mode::Wal]).0 > 100);
+    assert!(simulate_all(&[Mode::PrivateWal, Mode::Wal]).transactions > 100);
 }
 
 #[test]
 fn deleted_journals_are_followed_in_any_interleaving() {
-    assert!(simulate_all(&[Mode::Delete]).1 > 200);
+    assert!(simulate_all(&[Mode::Delete]).partial_comparisons > 200);
 }
 
 #[test]
 fn mixed_journal_modes_are_compared_in_any_interleaving() {
-    simulate_all(&[Mode::Delete, Mode::Truncate, Mode::Persist, Mode::Exclusive, Mode::Memory]);
+    assert!(simulate_all(&[Mode::Delete, Mode::Truncate, Mode::Persist, Mode::Exclusive, Mode::Memory]).leases > 0);
 }
 
 #[test]

@@ -125,6 +125,10 @@ impl Program {
         Self::recover(disk, self.index.map_or(u32::MAX, |index| index.end.frames))
     }
 
+    pub fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
     fn record(&mut self, disk: &Disk) {
         let contents = self.current(disk).contents();
         if self.history.last() != Some(&contents) {
@@ -140,6 +144,8 @@ impl Program {
         }
         match self.steps.front() {
             None if self.modes.is_empty() => {}
+            None if !self.is_connected() && disk.is_leased(Main) => {}
+            Some(Step::Write(Journal, ..)) if disk.is_leased(Journal) => {}
             None => {
                 let action = self.choose(disk);
                 self.begin(action, disk);

@@ -110,7 +110,10 @@ impl Comparison<'_> {
             // The connection that would decide a transaction must not wait.
             let may_pause = !matches!(obstacle, ReadError::Undecided);
             if may_pause && stalled_rounds >= UNLOCKED_ROUNDS && self.stalled_time >= UNLOCKED_TIME {
+                // A lock that is never free takes far longer to wait for than a round.
+                let started = files.now();
                 self.pause_writers()?;
+                self.stalled_time += files.now() - started;
             }
         }
     }

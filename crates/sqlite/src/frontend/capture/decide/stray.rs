@@ -1,7 +1,7 @@
 //! Decides whether a state that no log explains may be replicated. It does no I/O.
 
-use crate::formats::first_page::{HEADER_BYTES, change_counter, has_gone_back};
-use crate::frontend::capture::source::{Changes, Stray};
+use crate::formats::first_page::{HEADER_BYTES, change_counter, has_gone_back, is_in_wal_mode};
+use crate::frontend::capture::source::{Snapshot, Stray};
 
 /// When something other than SQLite may write a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub(crate) enum Overwriting {
 pub(crate) enum Verdict {
     /// Only a broken structure keeps the state from its stream.
     Replicate,
+    /// A copy that has not truncated the file is still writing it.
+    AwaitClose,
     /// Another database was copied over the file.
     Overwritten,
     Unexplained,
@@ -25,14 +27,21 @@ pub(crate) enum Verdict {
 
 /// For a source with pages in use that differ from the mirror's, although no log has named them. `before` is the
 /// mirror's first page, and `after` the source's.
-pub(crate) fn decide(allowed: Overwriting, changes: &Changes, before: &[u8], after: &[u8]) -> Verdict {
+pub(crate) fn decide(allowed: Overwriting, snapshot: &Snapshot, before: &[u8], after: &[u8]) -> Verdict {
+    let changes = &snapshot.changes;
     let is_allowed = match allowed {
         Overwriting::Never => changes.stray == Stray::None,
         Overwriting::WhileClosed => changes.stray != Stray::WhileOpen || changes.has_miss,
         Overwriting::Always => true,
     };
     let has_committed = changes.stray == Stray::MayBeCommit && change_counter(after) != change_counter(before);
-    if is_allowed || ((changes.has_miss || has_committed) && !has_gone_back(before, after)) {
+    // Without a log, SQLite writes only in rollback mode, or to leave that mode, and it never lowers a counter.
+    let is_copy = has_gone_back(before, after)
+        || changes.stray == Stray::WhileClosed
+        || (is_in_wal_mode(&snapshot.view.header) && !has_committed);
+    if is_allowed && is_copy && snapshot.has_open_stray_writer {
+        Verdict::AwaitClose
+    } else if is_allowed || ((changes.has_miss || has_committed) && !has_gone_back(before, after)) {
         Verdict::Replicate
     } else if before[..HEADER_BYTES] == after[..HEADER_BYTES] {
         Verdict::Unexplained

@@ -5,7 +5,7 @@
 
 use super::journal::Fate;
 use super::pause::{Pause, Sighting};
-use super::reader::Depth;
+use super::reader::{Depth, StrayWriter};
 use super::state::{Changes, State};
 use super::view::View;
 use super::{ReadError, Source};
@@ -39,6 +39,8 @@ pub(crate) struct Snapshot {
     pub view: View,
     /// What the reader had seen since the last state that was logged.
     pub changes: Changes,
+    /// A write that no log covers is among those, and its writer had not closed the file.
+    pub has_open_stray_writer: bool,
 }
 
 struct Comparison<'a> {
@@ -56,7 +58,7 @@ struct Comparison<'a> {
 }
 
 enum Round {
-    Whole(Box<View>),
+    Whole(Box<Snapshot>),
     Torn,
     /// Nothing shows which writes are committed.
     Unreadable(ReadError),
@@ -76,20 +78,18 @@ impl Source {
             stalled_time: Duration::ZERO,
             pause: None,
         };
-        let view = comparison.run()?;
-        drop(comparison);
-        Ok(Snapshot { view, changes: self.reader().unlogged.clone() })
+        comparison.run()
     }
 }
 
 impl Comparison<'_> {
-    fn run(&mut self) -> Result<View, ReadError> {
+    fn run(&mut self) -> Result<Snapshot, ReadError> {
         let files = &self.source.files;
         let mut stalled_rounds = 0;
         loop {
             let (started, pages_before) = (files.now(), self.pages_read);
             let obstacle = match self.round()? {
-                Round::Whole(view) => return Ok(*view),
+                Round::Whole(snapshot) => return Ok(*snapshot),
                 Round::Torn => ReadError::TooBusy,
                 Round::Unreadable(obstacle) => obstacle,
             };
@@ -225,7 +225,8 @@ impl Comparison<'_> {
         if !self.unread.pages.is_empty() {
             reader.state.change(&self.unread);
         }
-        Ok(Round::Whole(Box::new(view)))
+        let has_open_stray_writer = reader.stray_writer == StrayWriter::Open;
+        Ok(Round::Whole(Box::new(Snapshot { view, changes: reader.unlogged.clone(), has_open_stray_writer })))
     }
 
     /// Returns the pages that it has read. `None` stands for all.

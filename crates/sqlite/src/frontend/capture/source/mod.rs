@@ -29,7 +29,7 @@ use super::platform::os::{Access, EXCLUSIVE, Identity};
 use super::platform::{Files, Handle, Part};
 use crate::formats::first_page::{change_counter, is_in_wal_mode};
 use crate::sys::guard::lock;
-use reader::Reader;
+use reader::{Reader, StrayWriter};
 use state::State;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -123,12 +123,16 @@ impl Source {
         reader.counter = change_counter(&view.header);
         reader.page_size = view.page_size;
         reader.is_wal_mode = is_in_wal_mode(&view.header);
-        Ok(Some(Snapshot { view, changes: Changes::default() }))
+        Ok(Some(Snapshot { view, changes: Changes::default(), has_open_stray_writer: false }))
     }
 
     /// Records that the mirror has the last snapshot.
     pub fn mark_logged(&self) {
-        self.reader().unlogged = Changes::default();
+        let mut reader = self.reader();
+        reader.unlogged = Changes::default();
+        if reader.stray_writer == StrayWriter::Done {
+            reader.stray_writer = StrayWriter::None;
+        }
     }
 
     /// Takes back transactions that were not logged. The next comparison reads their pages.

@@ -49,6 +49,16 @@ enum Last {
     Other,
 }
 
+/// The writer of the first write that no log covers, since the last state that was logged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StrayWriter {
+    None,
+    /// It may be a copy that has not finished.
+    Open,
+    /// It has closed the file, or SQLite has used the file since.
+    Done,
+}
+
 /// A deleted `-wal` that a process still has open.
 struct Orphan {
     wal: Wal,
@@ -84,6 +94,7 @@ pub(crate) struct Reader {
     pub(super) shrunk_from: Option<u32>,
     /// No journal has ended since the last write, which may therefore be of a transaction without one.
     pub(super) has_unjournaled_write: bool,
+    pub(super) stray_writer: StrayWriter,
     /// How often a descriptor that could write the database was closed.
     pub(super) database_closes: u64,
     /// A comparison has given up waiting for the program.
@@ -122,6 +133,7 @@ impl Reader {
             may_shrink_from: None,
             shrunk_from: None,
             has_unjournaled_write: true,
+            stray_writer: StrayWriter::None,
             database_closes: 0,
             has_stalled: false,
             page_size: 0,
@@ -268,6 +280,10 @@ impl Reader {
             if matches!(event, Event::Written(Part::Journal) | Event::Removed(Part::Journal | Part::Wal)) {
                 self.has_unjournaled_write = false;
             }
+            let ends_copy = matches!(event, Event::Closed(Part::Database) | Event::Created(_) | Event::Found(_));
+            if ends_copy && self.stray_writer == StrayWriter::Open {
+                self.stray_writer = StrayWriter::Done;
+            }
             match self.state.ending() {
                 None => self.apply(event)?,
                 Some(_) => self.apply_after_end(&event)?,
@@ -390,6 +406,9 @@ impl Reader {
         self.quiet_stamp = None;
         let is_covered = self.assign_write();
         if !is_covered {
+            if self.stray_writer == StrayWriter::None {
+                self.stray_writer = StrayWriter::Open;
+            }
             // A connection that is still open may have left WAL mode.
             self.is_wal_mode &= self.last == Last::Closed || self.wal.is_some();
             self.state.change(&Changes::stray(if self.is_wal_mode { Stray::WhileClosed } else { Stray::MayBeCommit }));

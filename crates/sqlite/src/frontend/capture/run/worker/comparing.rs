@@ -73,9 +73,12 @@ impl Worker {
             let uses = image.structure(context)?;
             // A rollback without a journal file leaves its traces in free pages.
             let is_free = |page| !image.is_resized() && uses.as_ref().is_some_and(|uses| uses.is_free(page));
-            match stray::decide(context.overwriting(), changes, &before, &after) {
+            match stray::decide(context.overwriting(), &image.snapshot, &before, &after) {
                 _ if unnamed.iter().all(|page| is_free(**page)) => {}
                 Verdict::Replicate => {}
+                Verdict::AwaitClose => {
+                    return Err(context.error(Code::Io, "is being overwritten, and is captured once that has ended"));
+                }
                 Verdict::Unexplained => return Ok(false),
                 Verdict::Overwritten => {
                     image.source.reader().state.end(Ending::Overwritten { was_open: true });

@@ -11,7 +11,6 @@ use std::path::Path;
 
 const NAMES: [&str; 3] = ["a.db", "b.db", "c.db"];
 const STEPS: u64 = 40;
-const DEFAULT_PAGE_BYTES: usize = 4096;
 const COPY_PAUSE: std::time::Duration = std::time::Duration::from_millis(30);
 const CONTENTS: &str = "SELECT count(*) || ' ' || total(n) || (SELECT * FROM pragma_integrity_check) FROM t";
 const PRAGMAS: [&str; 7] = [
@@ -119,24 +118,15 @@ fn perform(folder: &Path, name: &str, step: &Step) -> anyhow::Result<String> {
     Ok(String::new())
 }
 
-fn page_size(file: &Path) -> Option<usize> {
-    const OFFSET: usize = 16;
-    Some(u16::from_be_bytes(*fs::read(file).ok()?.get(OFFSET..)?.first_chunk()?).into())
-}
-
 fn compare(seed: u64, flag: &str) {
     let place = Place::new(Kind::Folder);
     fs::create_dir(place.path("plain")).expect("a folder");
     let gated = place.gated(&format!("URL data/ {flag}"));
     let mut random = SplitMix::new(seed);
-    let mut page_sizes = NAMES.map(|_| vec![DEFAULT_PAGE_BYTES]);
     for n in 0..STEPS {
         let (name, step) = choose(&mut random, n);
         let result = |folder| perform(&place.path(folder), name, &step).map_err(|error| error.to_string());
         assert_eq!(result("data"), result("plain"), "seed {seed}, step {n}: {name} {step:?}");
-        for (name, sizes) in NAMES.iter().zip(&mut page_sizes) {
-            sizes.extend(page_size(&place.path("plain").join(name)));
-        }
         if random.below(4) > 0 {
             confirm(&gated);
         }
@@ -144,18 +134,14 @@ fn compare(seed: u64, flag: &str) {
     confirm(&gated);
     drop(gated);
     place.run(&format!("protect URL restored/ {flag} -- true")).ok();
-    for (name, sizes) in NAMES.into_iter().zip(page_sizes) {
+    for name in NAMES {
         let [plain, data, restored] = ["plain", "data", "restored"].map(|folder| place.path(folder).join(name));
         assert_eq!(data.exists(), plain.exists(), "seed {seed}: {name}");
         // A deleted name returns at a start.
         for file in [data, restored].iter().filter(|_| plain.exists()) {
             assert_eq!(query(file, "").expect("rows"), query(&plain, "").expect("rows"), "seed {seed}: {file:?}");
             let [found, expected] = [file, &plain].map(|file| fs::read(file).expect("a file"));
-            // A restore fills its stream's last page with zeros, if the file has had a larger page size.
-            let is_padding = |rest: &[u8]| rest.iter().all(|byte| *byte == 0 && !file.starts_with(place.path("data")));
-            assert!(found.strip_prefix(&expected[..]).is_some_and(is_padding), "seed {seed}: {file:?}");
-            let fills_page = |size: &usize| found.len() == expected.len().next_multiple_of(*size);
-            assert!(sizes.iter().any(fills_page), "seed {seed}: {file:?} is too long");
+            assert!(found == expected, "seed {seed}: {file:?}");
         }
     }
 }

@@ -211,3 +211,18 @@ fn replica_of_the_extension_stops_rather_than_misread_a_replacement() {
         wait_for("the replica to stop", || session.status(&replica).to_string().contains(reason).then_some(()));
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn restore_of_a_database_with_smaller_pages_has_its_length() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FILE, 1);
+    place.sql("URL data/", FILE, "PRAGMA page_size = 512; VACUUM").ok();
+    place.run("protect URL started/ -- true").ok();
+    place.run("db restore URL copies/").ok();
+    let original = fs::read(place.path(FILE)).unwrap();
+    assert_eq!(original.len(), 1_024);
+    for copy in ["started/a.db", "copies/a.db"] {
+        assert!(fs::read(place.path(copy)).unwrap() == original, "{copy}");
+    }
+}

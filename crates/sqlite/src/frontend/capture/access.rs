@@ -6,8 +6,11 @@
 use super::code::is_outage;
 use super::context::{CaptureError, Context, Options, Result};
 use super::lines::LineStream;
+use crate::formats::first_page::HEADER_BYTES;
 use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::formats::layout::CAPTURE_SUFFIX;
+use crate::formats::record::is_zero;
+use crate::local::bind::existing::read_shape;
 use crate::sys::guard::lock;
 use highwater_client::exchange::PROGRESS_TIMEOUT;
 use serde::{Deserialize, Serialize};
@@ -23,6 +26,7 @@ const CONTENT_TYPE: &str = "application/vnd.highwater.file-access.v1";
 const DEFAULT_MODE: u32 = 0o644;
 const DEFAULT_DIRECTORY_MODE: u32 = 0o755;
 const ROOT: u32 = 0;
+const PAGE_BYTES_MAX: u64 = 65_536;
 /// The worker waits this long for the server, and then tries again after the interval.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(60);
@@ -230,7 +234,25 @@ pub(super) fn leave_wal_mode(copy: &fs::File) -> io::Result<()> {
     copy.sync_all()
 }
 
-/// Gives a new, plain copy of the database at `url` the journal mode of its original.
+/// Removes the zeros that fill a stream's last page, if the database has had smaller pages since the stream began.
+pub(super) fn remove_padding(copy: &fs::File) -> io::Result<()> {
+    let mut header = [0; HEADER_BYTES];
+    let (read, length) = (copy.read_at(&mut header, 0)?, copy.metadata()?.len());
+    let Ok(shape) = read_shape(header, read, length) else { return Ok(()) };
+    let bytes = u64::from(shape.pages) * u64::from(shape.page_size);
+    if !(1..PAGE_BYTES_MAX).contains(&(length - bytes)) {
+        return Ok(());
+    }
+    let mut padding = vec![0; (length - bytes) as usize];
+    copy.read_exact_at(&mut padding, bytes)?;
+    if is_zero(&padding) {
+        copy.set_len(bytes)?;
+        copy.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Gives a new, plain copy of the database at `url` the journal mode and the length of its original.
 /// # Errors
 /// The server or the bucket is unavailable, or the copy cannot be written.
 pub fn restore_journal_mode(url: &str, copy: &Path, options: &Options) -> std::result::Result<(), CaptureError> {
@@ -292,10 +314,11 @@ impl Original {
     /// # Errors
     /// The copy cannot be written.
     pub fn restore_journal_mode(&self, copy: &Path) -> io::Result<()> {
+        let copy = fs::File::options().read(true).write(true).open(copy)?;
         if self.0.as_ref().is_some_and(|record| record.file.is_rollback) {
-            leave_wal_mode(&fs::File::options().write(true).open(copy)?)?;
+            leave_wal_mode(&copy)?;
         }
-        Ok(())
+        remove_padding(&copy)
     }
 
     /// As [`umask_for_restore`].

@@ -2,7 +2,7 @@
 //! are logged.
 //!
 //! A stream keeps its first page size. A file with another one is cut into pages of that size, and the last is padded
-//! with zeros, which SQLite ignores.
+//! with zeros, which a restore removes.
 
 use crate::formats::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
 use crate::formats::meta::Checkpoint;

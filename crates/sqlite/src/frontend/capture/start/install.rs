@@ -74,7 +74,7 @@ pub(in crate::frontend::capture) fn copy(context: &Context, from: &Path, to: &Pa
 
 /// Creates a file with the owner and mode of the source.
 pub(super) fn create_like_source(context: &Context, path: &Path) -> io::Result<fs::File> {
-    let target = fs::File::create_new(path)?;
+    let target = fs::File::options().read(true).write(true).create_new(true).open(path)?;
     if let Ok(source) = context.source.database.metadata() {
         permissions::inherit(&target, &source)?;
     } else {
@@ -184,6 +184,7 @@ fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option
         });
     let new = new_source(context);
     let file = download::copy_of_mirror(context, meta.checkpoint)?;
+    access::remove_padding(&file)?;
     let is_rollback = restore_journal_mode(context, earlier.as_ref(), &file)?;
     if let Some(access) = access {
         access.apply(&file);
@@ -259,6 +260,7 @@ fn overwrite(context: &Context, meta: &Meta, old: &LockFile, keep: Option<Reason
     copy_rest(context, &mirror, file)?;
     file.write_all_at(&header, 0)?;
     file.sync_all()?;
+    access::remove_padding(file)?;
     restore_journal_mode(context, earlier.as_ref(), file)?;
     Ok(State::following(context, Identity::at(&context.source.database)).save(context)?)
 }

@@ -291,7 +291,7 @@ impl Host {
         let rows = rows.unwrap_or_default();
         Ok(Some(match job {
             Job::Open { .. } if self.rows.is_empty() => Outcome::NoDatabase,
-            Job::Open { .. } | Job::Exclude => Outcome::Succeeded,
+            Job::Open { .. } => Outcome::Succeeded,
             Job::Log => {
                 hold(Invariant::RestoreEqualsDatabase, rows.start == self.mirror.len(), || {
                     format!("the frames {rows:?} follow commit {}", self.mirror.len())

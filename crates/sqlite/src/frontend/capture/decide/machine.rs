@@ -6,6 +6,10 @@
 //! commits are known to be queued or logged, and *logged* once the mirror has them. Only [`Evidence::Explained`] covers
 //! a ticket, so no response passes on the strength of silence.
 
+mod messages;
+
+pub use messages::{Comparison, Input, Job, Obstacle, Outcome, Output};
+
 use super::evidence::Evidence;
 use super::hold::Progress;
 
@@ -24,146 +28,17 @@ const CREATION_POLL_MS: u64 = 100;
 const RETRY_FACTOR: u64 = 4;
 const RETRY_MS_MIN: u64 = 100;
 const RETRY_MS_MAX: u64 = 10_000;
-/// A writer without locks can only be followed by comparisons, so it must not cause them in a tight loop.
-const UNLOCKED_RETRY_MS: u64 = 2_000;
-/// Comparisons that the end may take before it gives up.
-const LAST_COMPARISONS_MAX: u32 = 3;
-
-/// What has happened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Input {
-    /// Published frames were added to the queue.
-    Queued {
-        /// Their size.
-        bytes: u64,
-        /// They are in memory, which [`Machine::may_copy`] has allowed.
-        is_copied: bool,
-    },
-    /// The follower cannot go on.
-    Interrupted(Evidence),
-    /// A response needs a ticket. The evidence was gathered after it was read.
-    Response(Evidence),
-    /// The thread of that response offers to log its frames, which saves two wake-ups.
-    Offer {
-        /// The mirror takes commits.
-        has_room: bool,
-    },
-    /// The worker has no job.
-    Ready {
-        /// Gathered after every ticket so far was issued.
-        evidence: Evidence,
-        /// The mirror takes commits.
-        has_room: bool,
-    },
-    /// The running job has ended.
-    Done(Outcome),
-    /// The state of replication must be checked now.
-    Check,
-    /// The application has ended.
-    Finish,
-    /// Capture cannot continue, as when it was fenced.
-    Stop,
-}
-
-/// What the caller does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Output {
-    /// Hold the response with this ticket.
-    Ticket(u64),
-    /// Run the job, and report [`Input::Done`]. Only one runs at a time.
-    Run(Job),
-    /// Drop the queue, so that the application's checkpoints go on.
-    Detach,
-}
-
-/// Work that needs the disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Job {
-    /// Open the database if it exists, and give it a mirror.
-    Open {
-        /// A response waits for it.
-        is_awaited: bool,
-    },
-    /// Log every queued frame.
-    Log,
-    /// Log the pages that differ from the mirror, and queue the frames after them.
-    Compare(Comparison),
-    /// Fail with the error that describes this obstacle.
-    Report(Obstacle),
-    /// Check replication, and checkpoint the mirror if that is due.
-    Maintain,
-    /// Precedes the last look for commits.
-    Exclude,
-    /// Sync the mirror's log.
-    End,
-}
-
-/// What a comparison must establish first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Comparison {
-    /// Nothing: any difference is the work of commits that were made while no lock was held.
-    Resume,
-    /// That no writer ignores the wal-index any longer. The commits that the index lacks then count.
-    Recover,
-    /// That frames explain every difference.
-    Verify,
-}
-
-/// Why capture cannot go on for now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Obstacle {
-    /// The mirror takes no commits.
-    BacklogFull,
-    /// What was seen in the application's files.
-    Seen(Evidence),
-}
-
-/// How a job ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Outcome {
-    /// It succeeded.
-    Succeeded,
-    /// [`Job::Open`] found no database to open yet.
-    NoDatabase,
-    /// [`Job::Log`] succeeded, or a comparison that has logged every commit before its start.
-    Logged {
-        /// The mirror's last commit.
-        lsn: u64,
-        /// The mirror's log has grown long.
-        needs_checkpoint: bool,
-    },
-    /// [`Job::Maintain`] succeeded, and saw this of the mirror's stream.
-    Maintained {
-        /// The epoch that was claimed last.
-        epoch: u64,
-        /// The last commit that the stream has.
-        acknowledged_lsn: u64,
-    },
-    /// [`Comparison::Verify`] found a difference that no frame explains.
-    Unexplained,
-    /// It failed.
-    Failed {
-        /// Waiting can help.
-        is_temporary: bool,
-    },
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// There is no database or no mirror yet.
     Unopened,
-    /// The queue was dropped. Only this comparison finds the commits since.
-    Detached(Comparison),
+    /// The queue was dropped. Only a comparison finds the commits since.
+    Detached,
     /// Frames are queued as they are published.
     Following,
     /// The queued frames are sound, but no further one is queued.
-    Interrupted(Evidence),
+    Interrupted,
     /// The file has a change that must not be replicated, and later commits depend on it. Only a start decides.
     Blocked,
     Stopped,
@@ -173,8 +48,6 @@ enum Phase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
     Logging,
-    Excluding,
-    LoggingLast,
     Syncing,
 }
 
@@ -199,6 +72,8 @@ struct Running {
     ticket: u64,
     /// The last ticket that was issued before it started.
     issued_ticket: u64,
+    /// It started after the application's end, and so finds the last commit.
+    is_last: bool,
 }
 
 /// The capture of one database.
@@ -226,7 +101,6 @@ pub struct Machine {
     maintain_at_ms: u64,
 
     ending: Option<Ending>,
-    last_comparisons: u32,
     has_failed_at_end: bool,
 }
 
@@ -251,7 +125,6 @@ impl Machine {
             compare_at_ms: 0,
             maintain_at_ms: MAINTENANCE_INTERVAL_MS,
             ending: None,
-            last_comparisons: 0,
             has_failed_at_end: false,
         }
     }
@@ -405,7 +278,7 @@ impl Machine {
         match evidence {
             _ if !self.is_following() => {}
             Evidence::Explained => self.covered_ticket = self.issued_ticket,
-            _ => self.phase = Phase::Interrupted(evidence),
+            _ => self.phase = Phase::Interrupted,
         }
     }
 
@@ -423,10 +296,8 @@ impl Machine {
     fn work_at_ms(&self) -> u64 {
         let due_ms = match self.phase {
             Phase::Unopened => self.open_at_ms,
-            Phase::Interrupted(Evidence::DatabaseChanged) if !self.is_awaited() && self.queued.is_empty() => {
-                self.compare_at_ms
-            }
-            Phase::Detached(_) | Phase::Interrupted(_) => 0,
+            Phase::Interrupted if !self.is_awaited() && self.queued.is_empty() => self.compare_at_ms,
+            Phase::Detached | Phase::Interrupted => 0,
             Phase::Following if self.is_awaited() || self.queued.has_uncopied => 0,
             Phase::Following if self.issued_ticket > self.logged_ticket => self.queued_at_ms + LINGER_MS,
             Phase::Following | Phase::Blocked | Phase::Stopped => u64::MAX,
@@ -435,15 +306,14 @@ impl Machine {
     }
 
     fn ready(&mut self, now_ms: u64, evidence: Evidence, has_room: bool) -> Option<Output> {
-        // The next writer overwrites an abandoned commit. It matters only if it might be confirmed, or left behind.
-        let may_matter = self.awaited_ticket > self.covered_ticket || self.is_finishing();
-        let is_harmless = evidence == Evidence::AbandonedCommit && !may_matter;
-        self.observe(if is_harmless { Evidence::Explained } else { evidence });
+        self.observe(evidence);
         if self.running.is_some() || self.is_stopped() {
             return None;
         }
         let job = match self.ending {
-            Some(ending) => self.last_job(ending),
+            // The end ignores the backlog limit and every pause.
+            Some(Ending::Logging) => self.next_job(),
+            Some(Ending::Syncing) => Job::End,
             None if now_ms >= self.maintain_at_ms => Job::Maintain,
             None if now_ms < self.work_at_ms() => return None,
             None if has_room => self.next_job(),
@@ -460,29 +330,12 @@ impl Machine {
     fn next_job(&self) -> Job {
         match self.phase {
             Phase::Unopened => Job::Open { is_awaited: self.is_awaited() || self.is_finishing() },
-            Phase::Detached(comparison) => Job::Compare(comparison),
+            Phase::Detached => Job::Compare(Comparison::Resume),
             Phase::Following => Job::Log,
-            Phase::Interrupted(Evidence::Failed) => Job::Report(Obstacle::Seen(Evidence::Failed)),
             // These frames were queued before the interruption, so they are sound.
-            Phase::Interrupted(_) if !self.queued.is_empty() => Job::Log,
-            Phase::Interrupted(Evidence::DatabaseChanged) => Job::Compare(Comparison::Verify),
-            Phase::Interrupted(Evidence::UnlockedWriter) if !self.is_finishing() => {
-                Job::Report(Obstacle::Seen(Evidence::UnlockedWriter))
-            }
-            Phase::Interrupted(_) => Job::Compare(Comparison::Recover),
+            Phase::Interrupted if !self.queued.is_empty() => Job::Log,
+            Phase::Interrupted => Job::Compare(Comparison::Verify),
             Phase::Blocked | Phase::Stopped => Job::Report(Obstacle::Seen(Evidence::DatabaseChanged)),
-        }
-    }
-
-    /// The end ignores the backlog limit and every pause.
-    fn last_job(&self, ending: Ending) -> Job {
-        match (ending, self.phase) {
-            (Ending::Syncing, _) => Job::End,
-            (Ending::Excluding, Phase::Following) => Job::Exclude,
-            (_, Phase::Interrupted(evidence)) if self.last_comparisons >= LAST_COMPARISONS_MAX => {
-                Job::Report(Obstacle::Seen(evidence))
-            }
-            _ => self.next_job(),
         }
     }
 
@@ -494,7 +347,6 @@ impl Machine {
                 self.queued.is_empty() && !self.is_following(),
                 "queued frames would be logged after a later state"
             );
-            self.last_comparisons += u32::from(self.is_finishing());
         }
         self.running = Some(Running {
             job,
@@ -502,6 +354,7 @@ impl Machine {
             frames,
             ticket: self.covered_ticket,
             issued_ticket: self.issued_ticket,
+            is_last: self.is_finishing(),
         });
         Output::Run(job)
     }
@@ -516,31 +369,21 @@ impl Machine {
                 self.ending = Some(Ending::Syncing);
             }
             (Job::Open { .. }, Outcome::NoDatabase) => self.open_at_ms = now_ms + CREATION_POLL_MS,
-            (Job::Open { .. }, Outcome::Succeeded) => self.phase = Phase::Detached(Comparison::Resume),
+            (Job::Open { .. }, Outcome::Succeeded) => self.phase = Phase::Detached,
             (Job::Compare(_), Outcome::Succeeded) => {
                 self.phase = Phase::Following;
                 // The comparison may have logged a commit, which the next response must wait for.
                 self.issued_ticket += 1;
             }
             (Job::Compare(_), Outcome::Logged { lsn, needs_checkpoint }) => {
-                if needs_checkpoint {
-                    self.maintain_at_ms = now_ms;
-                }
                 self.phase = Phase::Following;
                 // Later tickets may stand for commits that the comparison has missed.
                 self.covered_ticket = running.issued_ticket;
-                self.logged(running.issued_ticket, lsn);
+                self.logged(now_ms, Running { ticket: running.issued_ticket, ..running }, lsn, needs_checkpoint);
                 self.compare_at_ms = now_ms + ((now_ms - running.started_ms) * RETRY_FACTOR).max(RETRY_MS_MIN);
-                // One that began after the application's end has its last commit.
-                if self.last_comparisons > 0 {
-                    self.ending = Some(Ending::Syncing);
-                }
             }
             (Job::Log, Outcome::Logged { lsn, needs_checkpoint }) => {
-                self.logged(running.ticket, lsn);
-                if needs_checkpoint {
-                    self.maintain_at_ms = now_ms;
-                }
+                self.logged(now_ms, running, lsn, needs_checkpoint)
             }
             (Job::Maintain, Outcome::Maintained { epoch, acknowledged_lsn }) => {
                 assert!(epoch >= self.epoch, "the mirror's epoch went back from {} to {epoch}", self.epoch);
@@ -552,44 +395,36 @@ impl Machine {
                 self.acknowledged_lsn = acknowledged_lsn;
                 self.maintain_at_ms = now_ms + MAINTENANCE_INTERVAL_MS;
             }
-            (Job::Exclude, Outcome::Succeeded) => self.ending = Some(Ending::LoggingLast),
             (job, outcome) => panic!("{job:?} cannot end with {outcome:?}"),
         }
         None
     }
 
-    fn logged(&mut self, ticket: u64, lsn: u64) {
+    fn logged(&mut self, now_ms: u64, Running { ticket, is_last, .. }: Running, lsn: u64, needs_checkpoint: bool) {
         assert!(ticket >= self.logged_ticket, "ticket {ticket} was logged after {}", self.logged_ticket);
         assert!(lsn >= self.logged_lsn, "the mirror went back from commit {} to {lsn}", self.logged_lsn);
         self.logged_ticket = ticket;
         self.logged_lsn = lsn;
-        self.ending = match self.ending {
-            Some(Ending::Logging) if self.is_following() => Some(Ending::Excluding),
-            Some(Ending::LoggingLast) if self.is_following() => Some(Ending::Syncing),
-            other => other,
-        };
+        if needs_checkpoint {
+            self.maintain_at_ms = now_ms;
+        }
+        // After an interruption, the frames were not all of it.
+        if is_last && self.is_following() {
+            self.ending = Some(Ending::Syncing);
+        }
     }
 
     /// A failed job may have lost frames that it took, so only a comparison can continue.
     fn fail(&mut self, now_ms: u64, running: Running, is_temporary: bool) -> Output {
         let may_retry = if self.is_finishing() { !self.has_failed_at_end } else { is_temporary };
         self.has_failed_at_end = self.is_finishing();
-        let pause_ms = match running.job {
-            Job::Report(Obstacle::Seen(Evidence::UnlockedWriter)) | Job::Compare(Comparison::Recover) => {
-                UNLOCKED_RETRY_MS
-            }
-            _ => RETRY_MS_MIN,
-        };
-        self.retry_at_ms = now_ms + ((now_ms - running.started_ms) * RETRY_FACTOR).clamp(pause_ms, RETRY_MS_MAX);
+        self.retry_at_ms = now_ms + ((now_ms - running.started_ms) * RETRY_FACTOR).clamp(RETRY_MS_MIN, RETRY_MS_MAX);
         if running.job == Job::Maintain {
             self.maintain_at_ms = now_ms + MAINTENANCE_INTERVAL_MS;
         }
         let phase = match self.phase {
             _ if !may_retry || running.job == Job::End => Phase::Stopped,
-            Phase::Interrupted(Evidence::UnlockedWriter | Evidence::AbandonedCommit) => {
-                Phase::Detached(Comparison::Recover)
-            }
-            Phase::Following | Phase::Interrupted(_) => Phase::Detached(Comparison::Resume),
+            Phase::Following | Phase::Interrupted => Phase::Detached,
             unchanged => unchanged,
         };
         self.detach(phase)

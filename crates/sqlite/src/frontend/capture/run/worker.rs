@@ -244,7 +244,8 @@ impl Worker {
             (Job::Open { is_awaited }, _) => self.open(is_awaited),
             (Job::Report(obstacle), _) => Err(self.describe(obstacle)),
             (Job::Maintain, _) => self.maintain(shared.mirror.get()),
-            (Job::Exclude, _) | (Job::End, None) => Ok(Outcome::Succeeded),
+            (Job::Exclude, _) => unreachable!("the machine does not run this job"),
+            (Job::End, None) => Ok(Outcome::Succeeded),
             (_, None) => unreachable!("{job:?} follows a successful open"),
             (Job::Log, Some((mirror, _))) => {
                 self.require_in_place()?;

@@ -53,20 +53,19 @@ fn unexplained_change_blocks_for_good_and_fails_the_end() {
 }
 
 #[test]
-fn end_gives_up_on_a_writer_that_never_pauses() {
+fn end_takes_one_comparison_beside_a_writer_that_never_pauses() {
     let mut machine = Machine::following(1);
-    machine.step(0, Input::Finish);
-    let mut jobs = 0;
-    while let Some(Output::Run(job)) =
-        machine.step(0, Input::Ready { evidence: Evidence::UnlockedWriter, has_room: false })
-    {
-        let is_report = matches!(job, Job::Report(_));
-        machine
-            .step(0, Input::Done(if is_report { Outcome::Failed { is_temporary: true } } else { Outcome::Succeeded }));
-        jobs += 1;
-        assert!(jobs < 10, "{machine:?}");
-    }
-    assert!(machine.is_stopped());
+    let changed = Input::Ready { evidence: Evidence::DatabaseChanged, has_room: false };
+    check(&mut machine, &[(0, Input::Finish, None), (0, changed, run(Job::Compare(Comparison::Verify)))]);
+    check(&mut machine, &[(1, logged(2), None), (1, changed, run(Job::End))]);
+}
+
+#[test]
+fn job_that_began_before_the_end_is_not_the_last() {
+    let mut machine = Machine::following(1);
+    check(&mut machine, &[(0, FRAME, None), (LINGER_MS, READY, run(Job::Log)), (LINGER_MS, Input::Finish, None)]);
+    check(&mut machine, &[(900, logged(2), None), (900, FRAME, None), (900, READY, run(Job::Log))]);
+    check(&mut machine, &[(901, logged(3), None), (901, READY, run(Job::End))]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The running captures: gives the driver its clock, its lock and its threads, and does the waits of a round.
 
-use crate::driver::Driver;
+use crate::driver::{Driver, Host as _};
 use crate::error::{Error, Result};
 use crate::files::{Members, Membership, Running};
 use crate::machine::{Decision, Input, Member, Origin, TICK_MS};
@@ -105,6 +105,7 @@ impl Captures {
         while !self.view().has_ended {
             _ = alarms.recv_timeout(interval);
             self.step(Input::Tick);
+            self.driver.locked().host.leftovers.remove_due();
             let awake = Vec::from_iter(self.driver.locked().machine.awake().cloned());
             // One step for each, so that responses pass in between.
             for member in awake {
@@ -175,8 +176,19 @@ impl Captures {
     /// The last list, which has every database that the program has created.
     pub fn close(&self) -> Vec<Arc<Database>> {
         self.step(Input::Close);
+        self.driver.locked().host.leftovers.remove_all();
         let _reporting = self.registry.reporting.locked();
         self.list()
+    }
+
+    /// After [`Self::close`], starts the capture of a database again if its end has found its mirror lost.
+    pub fn restart_if_mirror_is_lost(&self, database: &Arc<Database>) -> Result<Option<Arc<Database>>> {
+        let host = &mut self.driver.locked().host;
+        let is_lost = database.name.is_in_directory() && database.capture.has_lost_mirror() && !host.is_stopping;
+        if !is_lost || !host.remove_if_deleted(database)? {
+            return Ok(None);
+        }
+        host.start(&database.name.file)
     }
 
     /// Whether [`Self::await_replication`] would return `true` at once. This never waits, and is `false` if in doubt.

@@ -36,6 +36,7 @@ pub mod files;
 mod finishing;
 mod gate;
 pub mod inventory;
+mod leftovers;
 mod machine;
 mod member;
 mod metrics;

@@ -4,6 +4,7 @@ use crate::arrival;
 use crate::driver::Host;
 use crate::error::{Error, Result};
 use crate::inventory::DirectoryRecord;
+use crate::leftovers::{Leftovers, is_surrounded_by_changes};
 use crate::names::stream_url;
 use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
@@ -11,7 +12,7 @@ use crate::tree::classify::{has_stream, is_database};
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Capture, Event, FileGuard, Options, Setup, key_flag, quoted};
+use highwater_sqlite::capture::{Capture, Event, FileGuard, Options, Setup, is_interference, key_flag, quoted};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -129,6 +130,7 @@ pub(crate) struct Launcher {
     pub left_alone: Vec<String>,
     /// When the last removal ended. Those that follow at once share its pause.
     pub paused_at: Option<Instant>,
+    pub leftovers: Leftovers,
 }
 
 /// A [`Database`] whose capture has yet to start.
@@ -216,8 +218,11 @@ impl Host for Launcher {
     fn start(&mut self, file: &Path) -> Result<Option<Arc<Database>>> {
         let mut namesakes = self.registry.databases.locked().clone();
         namesakes.retain(|it| it.name.file.file_name() == file.file_name());
-        if !namesakes.is_empty() {
-            arrival::await_folder(file);
+        let replaces_database = self.setup.has_predecessor(file);
+        let directory = self.directory.as_ref().expect("only a directory gains members");
+        let is_in_new_folder = file.parent().is_some_and(|folder| folder != directory.root && arrival::is_new(folder));
+        if replaces_database || is_in_new_folder || !namesakes.is_empty() {
+            arrival::await_folder(file, replaces_database);
         }
         // The examination may have found it under its new name before the event of the move.
         let was_deferred = self.deferred.remove(file);
@@ -225,12 +230,15 @@ impl Host for Launcher {
             self.deferred.insert(file.to_owned());
             return Ok(None);
         }
-        let name = self.directory.as_ref().expect("only a directory gains members").name(file)?;
+        let name = directory.name(file)?;
         // A new database claims no stream that this run has not had, so only a folder above it can have another owner.
         let is_listed = !name.relative.contains('/');
         let (launch, options, setup) = self.prepare(name, is_listed);
+        self.leftovers.remove_now(file);
         let database = match Capture::start_new(&launch.name.url, file, options, setup) {
             Err(_) if !file.exists() => return Ok(None),
+            // The program is still changing the folder.
+            Err(error) if is_interference(&error) && arrival::is_arriving(file) => return Ok(None),
             started => self.complete(launch, started?),
         };
         log!("capturing {} to {}", file.display(), database.name.url);
@@ -263,10 +271,16 @@ impl Host for Launcher {
             return Ok(false);
         }
         let _reporting = self.registry.reporting.locked();
-        let finished = database.capture.finish_deleted();
+        // Before the end of its capture, which changes the folder too.
+        let is_busy = is_surrounded_by_changes(&database.name.file);
+        if let Some(folder) = database.capture.finish_leaving_folder() {
+            self.leftovers.add(&database.name.file, folder);
+        }
+        if !is_busy {
+            self.leftovers.remove_now(&database.name.file);
+        }
         self.registry.databases.locked().retain(|other| !Arc::ptr_eq(other, database));
         self.paused_at = Some(Instant::now());
-        finished?;
         // A file that cannot be examined was not deleted.
         let is_gone =
             database.name.file.symlink_metadata().err().is_none_or(|error| crate::tree::classify::is_gone(&error));

@@ -11,7 +11,7 @@ use crate::notices;
 use crate::start;
 use crate::supervisor::{self, STOP_GRACE, Supervisor};
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Setup, Usage};
+use highwater_sqlite::capture::{CaptureError, Finished, Setup, Usage};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::sync::Arc;
@@ -76,6 +76,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         is_stopping: false,
         deferred: BTreeSet::new(),
         paused_at: None,
+        leftovers: Default::default(),
         directory: checked.directory.clone(),
         registry: Arc::default(),
         alarm,
@@ -85,7 +86,8 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         Ok(ready) => Captures::follow(ready, launcher, alarms)?,
         Err(error) => {
             // The failed start is the error to report.
-            finish(config, &launcher.registry.databases.locked());
+            let databases = launcher.registry.databases.locked();
+            report(&databases, finish_all(&databases, config.options.timeout));
             return Err(error);
         }
     };
@@ -172,7 +174,8 @@ fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
         log!("{} has no database, so nothing was replicated; check its path", config.path.display());
     }
     let unsent_files = captures.files.as_ref().and_then(|files| files.finish(failure.as_ref()).err());
-    let mut ending = Ending { status, ..finish(config, &databases) };
+    let results = finish(config, captures, &databases);
+    let mut ending = Ending { status, ..report(&databases, results) };
     ending.errors.splice(..0, unsent_files);
     // The last commits may have been the first to need a claim.
     let reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
@@ -184,8 +187,20 @@ fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
     ending
 }
 
-fn finish(config: &Config, databases: &[Arc<Database>]) -> Ending {
-    let results = finish_all(databases, config.options.timeout);
+fn finish(config: &Config, captures: &Captures, databases: &[Arc<Database>]) -> Vec<Result<Finished, CaptureError>> {
+    let mut results = finish_all(databases, config.options.timeout);
+    // The program's last act may have been to restore its folder. If the restart fails, the first error stands.
+    for (result, database) in results.iter_mut().zip(databases) {
+        if result.is_err()
+            && let Ok(Some(restarted)) = captures.restart_if_mirror_is_lost(database)
+        {
+            *result = restarted.capture.finish();
+        }
+    }
+    results
+}
+
+fn report(databases: &[Arc<Database>], results: Vec<Result<Finished, CaptureError>>) -> Ending {
     let commits = results.iter().flatten().filter(|done| done.lsn > 0).map(|done| done.commits).max();
     let mut ending = Ending { is_unwritten: commits == Some(0), ..Ending::default() };
     for (result, database) in results.into_iter().zip(databases) {

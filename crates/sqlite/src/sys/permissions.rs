@@ -1,5 +1,6 @@
 //! Gives the files in a database's folder the owner and mode of the database, as SQLite does for its `-wal`.
 
+use crate::formats::layout::captured_by;
 use highwater_disk::{Disk, File, OpenMode, OsDisk};
 use std::ffi::OsStr;
 use std::fs::{self, Metadata, Permissions};
@@ -24,6 +25,15 @@ fn database_of(path: &Path) -> Option<Metadata> {
         let database = name.strip_suffix(b"-highwater")?;
         fs::metadata(OsStr::from_bytes(database)).ok().filter(Metadata::is_file)
     })
+}
+
+/// The capture directory of the mirror whose folder is, or contains, `path`.
+fn capture_folder_of(path: &Path) -> Option<&Path> {
+    let is_mirrors = |folder: &&Path| {
+        let database = folder.as_os_str().as_bytes().strip_suffix(b"-highwater");
+        database.is_some_and(|database| captured_by(OsStr::from_bytes(database).as_ref()).is_some())
+    };
+    path.ancestors().find(is_mirrors)?.parent()
 }
 
 /// The widest mode that grants no more access to `entry` than to the database.
@@ -79,10 +89,16 @@ impl Disk for DatabaseDisk {
     }
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
+        // Creating a missing capture directory would bring back the folder that its program has just deleted.
+        if let Some(folder) = capture_folder_of(path) {
+            fs::metadata(folder)?;
+        }
         let Some((database, parent)) = database_of(path).zip(path.parent()) else {
             return self.0.create_directory(path);
         };
-        self.create_directory(parent)?;
+        if !parent.is_dir() {
+            self.create_directory(parent)?;
+        }
         match fs::DirBuilder::new().mode(0o700).create(path) {
             Err(_) if path.is_dir() => Ok(()),
             created => created.and_then(|()| inherit(&open_directory(path)?, &database)),

@@ -105,3 +105,20 @@ pub(super) fn is_damage(error: &RepairError) -> bool {
         }
     }
 }
+
+/// Whether a file is not what capture has left there.
+pub(super) fn is_missing_or_mixed(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{AlreadyExists, InvalidData, NotFound, UnexpectedEof};
+    matches!(error.kind(), AlreadyExists | InvalidData | NotFound | UnexpectedEof)
+}
+
+/// Whether something else has deleted or written files in the capture directory. A fault of the disk is not that.
+#[must_use]
+pub fn is_interference(error: &RepairError) -> bool {
+    let RepairError::Stream(StreamError::Files(cause)) = error else { return false };
+    match cause {
+        BindError::Io(error) | BindError::Open(OpenError::Io { error, .. }) => is_missing_or_mixed(error),
+        BindError::Exists { .. } | BindError::Leftover { .. } | BindError::Open(OpenError::NotBound { .. }) => true,
+        _ => is_damage(error),
+    }
+}

@@ -33,6 +33,7 @@ pub use crate::remote::replicator::pacer::Pacer;
 pub use access::{Original, copy_access, create_directories, forget_access, restore_journal_mode, umask_for_restore};
 pub use advice::{describe_stop, key_flag, quoted};
 pub use catalog_stream::CatalogStream;
+pub use code::is_interference;
 pub use context::{CaptureError, Event, Options};
 pub use decide::{evidence, hold, locks, machine};
 pub use directory::DirectoryStream;
@@ -44,6 +45,7 @@ pub use offline::{
 pub use pending::PendingStart;
 pub use retention::Retention;
 pub use run::handle::{Capture, Finished, Sidecar};
+pub use run::removal::UnusedFolder;
 pub use run::worker::full_comparisons;
 pub use setup::{ClaimGuard, FileGuard, Setup, Usage};
 pub use source::read_published;

@@ -87,6 +87,12 @@ pub trait FileGuard: std::fmt::Debug + Send + Sync {
 }
 
 impl Setup {
+    /// Whether a database has left this name during this run.
+    #[must_use]
+    pub fn has_predecessor(&self, file: &std::path::Path) -> bool {
+        crate::sys::guard::lock(&self.predecessors).contains_key(file)
+    }
+
     /// Tells the server what kind of writer this is.
     pub(super) fn id_suffix(&self) -> &'static str {
         if self.is_required { PROTECTED_SUFFIX } else { CAPTURED_SUFFIX }

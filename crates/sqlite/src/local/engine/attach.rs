@@ -2,6 +2,7 @@
 
 use super::file_locks::{Locks, busy, lock_attach, lock_database, lock_folder, lock_process};
 use super::open::{self, Opened};
+use super::shared_file::{self, Naming};
 use super::state::Identity;
 use super::{Engine, Layout, OpenError, OpenOptions};
 use crate::formats::meta::{Meta, MetaFile};
@@ -27,11 +28,21 @@ impl Engine {
     /// # Errors
     /// See [`OpenError`]. `Busy` while a process has the database open exclusively.
     pub fn attach(disk: Arc<dyn Disk>, path: &Path, options: OpenOptions) -> Result<Arc<Self>, OpenError> {
+        Self::attach_with(disk, path, options, Naming::Named)
+    }
+
+    /// `naming` applies if this process is the first to attach.
+    pub(crate) fn attach_with(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        options: OpenOptions,
+        naming: Naming,
+    ) -> Result<Arc<Self>, OpenError> {
         let layout = open::bound(&*disk, path)?;
         let _attach_lock = lock_attach(&*disk, &layout).map_err(OpenError::io(&layout))?;
         let attempt = || match lock_process(&*disk, &layout) {
             Err(OpenError::Busy { .. }) => Self::join(&disk, &layout, &options),
-            process => Self::attach_first(&disk, open::recover(&disk, layout.clone(), process?)?, &options),
+            process => Self::attach_first(&disk, open::recover(&disk, layout.clone(), process?)?, &options, naming),
         };
         for _ in 1..ATTEMPTS {
             match attempt() {
@@ -51,10 +62,15 @@ impl Engine {
         }
     }
 
-    fn attach_first(disk: &Arc<dyn Disk>, opened: Opened, options: &OpenOptions) -> Result<Arc<Self>, OpenError> {
+    fn attach_first(
+        disk: &Arc<dyn Disk>,
+        opened: Opened,
+        options: &OpenOptions,
+        naming: Naming,
+    ) -> Result<Arc<Self>, OpenError> {
         let io_error = OpenError::io(&opened.layout);
         let process = opened.locks.process.clone();
-        let shared = match create_shared(&**disk, &opened) {
+        let shared = match create_shared(&**disk, &opened, naming) {
             // One process can still use the database.
             Err(error)
                 if matches!(
@@ -80,11 +96,14 @@ impl Engine {
         let process = lock_folder(&**disk, layout, |file| file.try_lock_shared())?;
         let (database, slot) = lock_database(&**disk, layout)?;
         let locks = Locks { process: process.clone(), database, slot };
-        if !locks.has_peer().map_err(&io_error)? || !disk.exists(&layout.shared()).map_err(&io_error)? {
+        if !locks.has_peer().map_err(&io_error)? {
             return Err(busy(layout, &*process));
         }
+        let Some(file) = shared_file::open(&**disk, layout, &*process).map_err(&io_error)? else {
+            return Err(busy(layout, &*process));
+        };
         let open = |path: &Path| disk.open(path, OpenMode::Write).map_err(&io_error);
-        let shared = Shared::map(open(&layout.shared())?, &process, slot).map_err(&io_error)?;
+        let shared = Shared::map(file, &process, slot).map_err(&io_error)?;
         shared.allocate(Table::WalIndex, 0).map_err(&io_error)?;
         let meta = Meta::decode(shared.text(Text::Meta).into()).map_err(|error| io_error(io::Error::other(error)))?;
         let log = Log::join(disk.clone(), layout, meta.binding.lineage, shared.clone());
@@ -122,9 +141,8 @@ impl Engine {
 }
 
 /// Creates the shared memory file, and allocates everything that reading needs.
-fn create_shared(disk: &dyn Disk, opened: &Opened) -> io::Result<Arc<Shared>> {
-    let path = opened.layout.shared();
-    let file = disk.open(&path, OpenMode::CreateNew)?;
+fn create_shared(disk: &dyn Disk, opened: &Opened, naming: Naming) -> io::Result<Arc<Shared>> {
+    let file = shared_file::create(disk, &opened.layout, naming)?;
     let shared = Shared::map(file.clone(), &opened.locks.process, opened.locks.slot)?;
     shared.set(Word::Origin, origin(disk, &*file).unwrap_or(0));
     shared.set(Word::Checkpoint, opened.meta.checkpoint.lsn);

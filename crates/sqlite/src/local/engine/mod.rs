@@ -26,6 +26,7 @@ pub(crate) mod pages;
 mod recent;
 mod replication;
 pub(crate) mod role;
+pub(crate) mod shared_file;
 pub(crate) mod standby;
 mod state;
 mod status;

@@ -373,6 +373,11 @@ pub(crate) fn origin(disk: &dyn Disk, file: &dyn File) -> Option<u64> {
     Some(u128::from_le_bytes(highwater_disk::system::boot_id(disk)?) as u64 ^ file.identity().ok()??)
 }
 
+/// Whether an engine has created this very file during this boot.
+pub(crate) fn is_original(disk: &dyn Disk, file: &dyn File) -> bool {
+    read_word(file, Word::Origin as u64 * 8).is_ok_and(|found| found == origin(disk, file).unwrap_or(0))
+}
+
 /// The page checksums, by page index, that killed processes left in `path`. `None` unless they are still exact.
 pub(crate) fn leftover_checksums(
     disk: &dyn Disk,

@@ -9,5 +9,7 @@ mod mutex;
 pub mod wal_index;
 
 pub(crate) use cell::{Position, Text};
-pub(crate) use memory::{PROCESSES_MAX, Shared, Table, Word, leftover_checksums, leftover_outbox_commit, origin};
+pub(crate) use memory::{
+    PROCESSES_MAX, Shared, Table, Word, is_original, leftover_checksums, leftover_outbox_commit, origin,
+};
 pub(crate) use mutex::{Guard, Lock};

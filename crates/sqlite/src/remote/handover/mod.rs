@@ -149,7 +149,9 @@ fn prepare_file(
     let restore = |progress: &mut dyn FnMut(RestoreProgress)| {
         restore_as(disk, url, path, RestoreMode::Bound, client(), progress).map(|at| Prepared::Restored(at.lsn))
     };
-    if let Some(parent) = path.parent() {
+    // If a mirror's folder is missing, its program has just deleted it.
+    let is_mirror = crate::formats::layout::captured_by(path).is_some();
+    if !is_mirror && let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).map_err(BindError::Io)?;
     }
     loop {

@@ -7,7 +7,7 @@ pub(super) mod state;
 
 use super::access;
 use super::advice;
-use super::code::Code;
+use super::code::{Code, is_missing_or_mixed};
 use super::context::{CaptureError, Context, Result};
 use super::health::{Ages, Condition};
 use super::setup::Setup;
@@ -16,6 +16,7 @@ use crate::formats::meta::Meta;
 use crate::formats::record::{Event, lock_page, page_hash};
 use crate::local::engine::open::{Observer, open_meta, recover_closed, remove_if_exists};
 use crate::local::engine::pages::PageTable;
+use crate::local::engine::shared_file::Naming;
 use crate::local::engine::{
     AppendFailed, Ceiling, CommitShape, Engine, Layout, OpenError, OpenOptions, PageNumber, StopCode, StopReason,
 };
@@ -155,7 +156,9 @@ impl Mirror {
         let history = Mutex::new(History::open(context)?);
         let max_pending_bytes = context.options.max_pending_bytes;
         let options = OpenOptions { sync_close_ms: 0, max_pending_bytes, ..OpenOptions::default() };
-        let engine = match Engine::attach(context.disk.clone(), &context.mirror.database, options) {
+        // Only in a directory may the program restore its files while capture runs.
+        let naming = if context.root().is_some() { Naming::Unnamed } else { Naming::Named };
+        let engine = match Engine::attach_with(context.disk.clone(), &context.mirror.database, options, naming) {
             Err(OpenError::Reset { reason, url }) => return Err(stopped(context, &url, reason)),
             attached => attached?,
         };
@@ -211,6 +214,20 @@ impl Mirror {
         self.engine.shared.get(Word::Claimed) != 0
     }
 
+    /// Whether it has stopped because of its own files, which were damaged, overwritten or deleted.
+    pub fn is_lost(&self) -> bool {
+        match self.engine.stop_reason().map(|reason| reason.code) {
+            Some(StopCode::LogFailed) => true,
+            Some(StopCode::Closed) | None => self.engine.corruption().is_some(),
+            Some(_) => false,
+        }
+    }
+
+    /// Stops it, because its files are no longer where a start would look for them.
+    pub fn give_up(&self) {
+        self.engine.stop(StopReason::new(StopCode::LogFailed, "its files were deleted or replaced"));
+    }
+
     pub fn require_running(&self) -> Result<()> {
         let reason = self.engine.stop_reason().or_else(|| self.engine.corruption());
         reason.map_or(Ok(()), |reason| Err(self.error(AppendFailed::Stopped(reason))))
@@ -220,6 +237,10 @@ impl Mirror {
         let context = &self.context;
         match failed {
             AppendFailed::Stopped(reason) => stopped(context, &self.engine.binding().url, reason),
+            AppendFailed::Io(error) if context.root().is_some() && is_missing_or_mixed(&error) => {
+                self.give_up();
+                context.error(Code::Io, format!("cannot be captured: {error}"))
+            }
             AppendFailed::Full => context.error(Code::DiskFull, "cannot be captured until its disk has more space"),
             AppendFailed::PageSize { .. } => {
                 context.error(Code::PageSize, "has a new page size; capture it to a new URL")

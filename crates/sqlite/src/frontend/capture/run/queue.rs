@@ -38,6 +38,8 @@ pub(crate) struct Queue {
     pub idle_rounds: u32,
     /// The worker and the follower have ended, or must end, until the capture is woken.
     pub is_asleep: bool,
+    /// Capture has stopped because the program has deleted or written files in the capture directory.
+    pub has_lost_folder: bool,
     started: Instant,
 }
 
@@ -60,6 +62,7 @@ impl Shared {
             worker_wakes_at_ms: 0,
             idle_rounds: 0,
             is_asleep: false,
+            has_lost_folder: false,
             started: Instant::now(),
         };
         Self {
@@ -73,6 +76,11 @@ impl Shared {
 
     pub fn source(&self) -> Option<Arc<Source>> {
         lock(&self.queue).source.clone()
+    }
+
+    /// Whether capture has stopped because of its own files.
+    pub fn has_lost_mirror(&self) -> bool {
+        lock(&self.queue).has_lost_folder || self.mirror.get().is_some_and(Mirror::is_lost)
     }
 
     /// Wakes the worker if steps have moved its deadline forward.

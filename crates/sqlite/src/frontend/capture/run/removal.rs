@@ -1,7 +1,7 @@
 //! Ends the capture of a database that the application has deleted, renamed or replaced.
 
 use super::handle::Capture;
-use crate::frontend::capture::context::Result;
+use crate::frontend::capture::context::{Context, Result};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::history;
 use crate::frontend::capture::mirror::state::State;
@@ -13,6 +13,20 @@ use std::sync::atomic::Ordering;
 
 /// Unsent commits that a request in flight is taken to hold at most.
 const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
+
+/// The capture directory of a database that has left its name.
+pub struct UnusedFolder(Context);
+
+impl UnusedFolder {
+    /// Removes it, unless another capture uses it by now, or it has files that were set aside.
+    pub fn remove(self) {
+        let Self(context) = self;
+        if !context.mirror.lost().exists() && !context.is_running() {
+            // The application may have removed it already.
+            drop(std::fs::remove_dir_all(&context.folder));
+        }
+    }
+}
 
 impl Capture {
     /// Whether the file has been a database during this run.
@@ -37,17 +51,26 @@ impl Capture {
         self.shared.source()?.ending()
     }
 
-    /// Whether the file is in place, but has been emptied while it was closed, or has been away. Any connection is
-    /// then to what its next capture will find.
+    /// Whether the file is in place, but has been emptied while it was closed, has been away, or has lost its mirror.
+    /// Any connection is then to what its next capture will find.
     #[must_use]
     pub fn await_overwriting(&self) -> bool {
-        let Some(source) = self.shared.source() else { return false };
+        let Some(source) = self.shared.source() else { return self.shared.has_lost_mirror() };
         let is_emptied = self.context.is_source_empty() && !self.context.is_blank.load(Ordering::SeqCst);
         if is_emptied && source.ending().is_none() {
             source.note_emptied();
         }
         let has_ended = matches!(source.ending(), Some(Ending::Left { .. } | Ending::Overwritten { was_open: false }));
-        has_ended && !self.has_moved()
+        // A new mirror must not let a write over an open database pass.
+        let needs_mirror =
+            self.shared.has_lost_mirror() && source.ending().is_none() && !source.was_written_while_open();
+        (has_ended || needs_mirror) && !self.has_moved()
+    }
+
+    /// Whether it has stopped because the program has changed its directory, or that is damaged.
+    #[must_use]
+    pub fn has_lost_mirror(&self) -> bool {
+        self.shared.has_lost_mirror()
     }
 
     fn has_moved(&self) -> bool {
@@ -84,6 +107,20 @@ impl Capture {
     /// # Errors
     /// None at present.
     pub fn finish_deleted(&self) -> Result<()> {
+        if let Some(folder) = self.finish_leaving_folder() {
+            folder.remove();
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::finish_deleted`], but the caller chooses the moment to remove the directory.
+    #[must_use]
+    pub fn finish_leaving_folder(&self) -> Option<UnusedFolder> {
+        // The file has every commit of a mirror that is rebuilt from it.
+        let is_rebuilt = self.shared.has_lost_mirror() && !self.has_left();
+        if is_rebuilt {
+            self.context.notice("capture's private copy was changed or damaged, and is rebuilt");
+        }
         // No cut can run before this returns, and the old rows must reach their stream's history.
         self.release(u64::MAX);
         // It reports that the file is gone.
@@ -101,11 +138,7 @@ impl Capture {
         // The folder may have moved with the file, whose next capture needs it.
         *lock(&self.folder_lock) = None;
         let is_sent = mirror.is_none_or(|mirror| mirror.engine.pending_bytes() == 0);
-        if is_sent && !self.context.mirror.lost().exists() && !self.context.is_running() {
-            // The application may have removed it already.
-            drop(std::fs::remove_dir_all(&self.context.folder));
-        }
-        Ok(())
+        (is_sent || is_rebuilt).then(|| UnusedFolder(self.context.clone()))
     }
 
     /// Records at once that a new file has taken the name of this closed one. In an outage, [`Self::finish_deleted`]

@@ -8,6 +8,7 @@ use super::handle::Capture;
 use super::queue::Queue;
 use super::worker::{Exit, Worker};
 use crate::frontend::capture::context::Result;
+use crate::local::engine::shared_file;
 use crate::sys::guard::lock;
 use std::path::PathBuf;
 use std::thread::JoinHandle;
@@ -131,6 +132,7 @@ impl Capture {
             && mirror.replication.trouble().is_empty()
             && mirror.owner.lasting_failure().is_none()
             && !self.context.flush_request().exists()
+            && !shared_file::is_requested(&self.context.mirror)
     }
 }
 

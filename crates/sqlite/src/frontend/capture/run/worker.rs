@@ -10,7 +10,7 @@ use super::monitor::Monitor;
 use super::queue::{Shared, Taken};
 use crate::frontend::capture::access::Publisher;
 use crate::frontend::capture::closed;
-use crate::frontend::capture::code::{Code, is_refusal, is_temporary};
+use crate::frontend::capture::code::{Code, is_interference, is_refusal, is_temporary};
 use crate::frontend::capture::context::{CaptureError, Context, Event, Result};
 use crate::frontend::capture::decide::machine::{Input, Job, Obstacle, Outcome};
 use crate::frontend::capture::health::Condition;
@@ -20,6 +20,7 @@ use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Version;
 use crate::frontend::capture::recovery;
 use crate::frontend::capture::source::{Depth, Ending, Source};
+use crate::local::engine::shared_file;
 use crate::sys::guard::lock;
 use std::io;
 use std::sync::{Arc, PoisonError};
@@ -52,11 +53,15 @@ pub(crate) struct Worker {
     /// The time that slow comparisons have taken, until the warning.
     slow_comparisons: Duration,
     created_at: Option<Instant>,
+    /// An earlier attempt to open the database may have left a mirror.
+    has_begun_mirror: bool,
     /// The file as it was last seen before it became the source.
     last_version: Option<Version>,
     monitor: Monitor,
     access: Publisher,
     maintained_lsn: u64,
+    /// The mirror's last commit when its files were first found deleted or replaced.
+    misplaced_at_lsn: Option<u64>,
     /// The ticket for the request of a `db push`.
     flush_ticket: Option<u64>,
     /// Why capture is paused, until it resumes.
@@ -81,7 +86,9 @@ impl Worker {
             source,
             slow_comparisons: Duration::ZERO,
             created_at: None,
+            has_begun_mirror: false,
             maintained_lsn: 0,
+            misplaced_at_lsn: None,
             flush_ticket: None,
             pause: None,
             saved_condition: None,
@@ -134,7 +141,7 @@ impl Worker {
         (self.context.options.report)(Event::Stopped);
         // The program may be deleting the whole folder, and a new file there would fail that.
         let may_be_deleted = !self.context.source.database.exists() || self.ending() == Some(Ending::WalLost);
-        if self.context.root().is_none() || !may_be_deleted {
+        if self.context.root().is_none() || !(may_be_deleted || self.shared.has_lost_mirror()) {
             drop(State::update(&self.context, |state| {
                 state.condition = Some(error.to_string());
                 state.overwritten = self.is_overwritten();
@@ -189,7 +196,9 @@ impl Worker {
         self.require_running()?;
         let mut queue = lock(&self.shared.queue);
         let outlasts_refusals = self.context.setup.as_ref().is_some_and(|setup| setup.outlasts_refusals);
-        let is_temporary = is_temporary(&error) || (outlasts_refusals && is_refusal(&error));
+        queue.has_lost_folder = self.context.root().is_some() && is_interference(&error);
+        let may_pass = is_temporary(&error) || (outlasts_refusals && is_refusal(&error));
+        let is_temporary = may_pass && !queue.has_lost_folder;
         queue.step(Input::Done(Outcome::Failed { is_temporary }));
         if queue.machine.is_stopped() {
             return Err(error);
@@ -285,8 +294,15 @@ impl Worker {
         let responded_at = lock(&self.shared.queue).responded_at;
         self.monitor.check_use(&self.context, self.source.as_deref(), responded_at);
         let Some(mirror) = mirror else { return Ok(Outcome::Maintained { epoch: 0, acknowledged_lsn: 0 }) };
+        // The command that has asked reports a failure.
+        drop(shared_file::serve_request(&*self.context.disk, &self.context.mirror));
         let progress = mirror.engine.progress();
-        if mirror.needs_checkpoint() {
+        if self.context.root().is_some() && !mirror.engine.is_at_original_path() {
+            // The program may be deleting the whole folder, so only a later commit shows that a new mirror is needed.
+            if *self.misplaced_at_lsn.get_or_insert(progress.last_lsn) < progress.last_lsn {
+                mirror.give_up();
+            }
+        } else if mirror.needs_checkpoint() {
             mirror.checkpoint()?;
         } else if progress.last_lsn == self.maintained_lsn {
             // A failure that matters stops the engine.

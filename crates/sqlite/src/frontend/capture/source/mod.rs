@@ -103,11 +103,16 @@ impl Source {
         changes
     }
 
+    /// Whether something other than SQLite has written the file under a connection, since the last state that was logged.
+    pub fn was_written_while_open(&self) -> bool {
+        let reader = self.reader();
+        reader.unlogged.stray.max(reader.state.changes().stray) == Stray::WhileOpen
+    }
+
     /// Records that the file has stopped being a database.
     pub fn note_emptied(&self) {
-        let mut reader = self.reader();
-        let was_open = reader.unlogged.stray.max(reader.state.changes().stray) == Stray::WhileOpen;
-        reader.state.end(Ending::Overwritten { was_open });
+        let was_open = self.was_written_while_open();
+        self.reader().state.end(Ending::Overwritten { was_open });
     }
 
     /// Takes the file to be logged without reading it, if it has no log and `is_logged` says so.

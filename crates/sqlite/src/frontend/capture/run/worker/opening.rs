@@ -10,6 +10,7 @@ use crate::frontend::capture::run::follower;
 use crate::frontend::capture::run::succession;
 use crate::frontend::capture::source::{ReadError, Source};
 use crate::frontend::capture::start::rebuild::upload;
+use crate::local::bind::BindError;
 use crate::sys::guard::lock;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,6 +39,11 @@ impl Worker {
             return Ok(None);
         }
         let Some(source) = self.open_source()? else { return Ok(None) };
+        // A mirror that the program has copied here is behind its stream, or belongs to another one.
+        if self.context.root().is_some() && !self.has_begun_mirror && self.context.has_mirror()? {
+            return Err(BindError::Leftover { path: self.context.folder.display().to_string() }.into());
+        }
+        self.has_begun_mirror = true;
         if let Some(predecessor) = self.context.predecessor() {
             succession::record(&self.context, &predecessor, &source)?;
             succession::download(&mut self.context, &self.url, &predecessor)?;

@@ -20,7 +20,11 @@ mod histories;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod idle;
 mod outages;
+#[cfg(target_os = "linux")]
+mod pauses;
 mod place;
+#[cfg(target_os = "linux")]
+mod private_folder;
 mod programs;
 mod protect;
 mod rebuilds;

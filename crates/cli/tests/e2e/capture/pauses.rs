@@ -1,0 +1,95 @@
+//! Comparisons beside writers that leave no log to read.
+
+use super::directories::confirm;
+use super::gate::{assert_silent, line, respond};
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::site::insert;
+use crate::content::stock_write;
+use crate::fixture::wait_for;
+use rusqlite::Connection;
+use std::fs;
+use std::io::Write as _;
+use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+const FILE: &str = "data/a.db";
+/// Reading it takes far longer than a commit.
+const FILLER: &str = "CREATE TABLE filler AS SELECT zeroblob(30000000)";
+
+/// Returns the errors.
+fn write_until(file: &Path, pragma: &str, reopens: bool, commits: &AtomicU64, is_done: &AtomicBool) -> Vec<String> {
+    let mut errors = Vec::new();
+    let mut kept = None;
+    while !is_done.load(SeqCst) {
+        let open = kept.take().unwrap_or_else(|| Connection::open(file).expect("a database"));
+        open.busy_timeout(Duration::ZERO).expect("a setting");
+        let update = format!("UPDATE t SET n = {}", commits.load(SeqCst) + 1);
+        match open.execute_batch(&format!("PRAGMA {pragma}; PRAGMA synchronous = OFF; {update}")) {
+            Ok(()) => _ = commits.fetch_add(1, SeqCst),
+            Err(error) => errors.push(error.to_string()),
+        }
+        if !reopens {
+            kept = Some(open);
+        }
+    }
+    errors
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn writer_without_a_busy_timeout_waits_for_a_comparison_and_does_not_fail() {
+    for (mode, pragma, reopens) in [
+        ("DELETE", "journal_mode = MEMORY", true),
+        ("DELETE", "journal_mode = DELETE", true),
+        ("WAL", "locking_mode = EXCLUSIVE", true),
+        ("DELETE", "journal_mode = TRUNCATE", false),
+        ("DELETE", "journal_mode = PERSIST", false),
+    ] {
+        let place = Place::new(Kind::Folder);
+        let file = place.path(FILE);
+        create(&place, FILE, 0);
+        stock_write(&file, &format!("{FILLER}; PRAGMA journal_mode = {mode}"));
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        let (commits, is_done) = (AtomicU64::new(0), AtomicBool::new(false));
+        let (confirmed, response, errors) = std::thread::scope(|scope| {
+            let writer = scope.spawn(|| write_until(&file, pragma, reopens, &commits, &is_done));
+            let confirmed = wait_for("commits", || Some(commits.load(SeqCst)).filter(|count| *count > 100));
+            let response = line(&respond(&gated));
+            is_done.store(true, SeqCst);
+            (confirmed, response, writer.join().unwrap())
+        });
+        assert_eq!((response.as_deref(), errors.first()), (Ok("saved\n"), None), "{pragma}");
+        drop(gated);
+        assert!(place.restored("URL/a.db").parse::<u64>().unwrap() >= confirmed, "{pragma}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn copy_that_does_not_truncate_is_stored_only_when_it_is_complete() {
+    const FIRST_TWO_PAGES: usize = 8_192;
+    for mode in ["DELETE", "WAL"] {
+        let place = Place::new(Kind::Folder);
+        let file = place.path(FILE);
+        create(&place, FILE, 1);
+        stock_write(&file, &format!("CREATE TABLE u AS SELECT 1; PRAGMA journal_mode = {mode}"));
+        let backup = fs::read(&file).unwrap();
+        stock_write(&file, &format!("{}; INSERT INTO u VALUES (2)", insert(2)));
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        // Half of the copy is a sound database that no transaction has committed.
+        let mut copy = fs::File::options().write(true).open(&file).unwrap();
+        copy.write_all(&backup[..FIRST_TWO_PAGES]).unwrap();
+        let client = respond(&gated);
+        assert_silent(&client);
+        assert_eq!(place.restored("URL/a.db"), "1,2", "{mode}");
+        copy.write_all(&backup[FIRST_TWO_PAGES..]).unwrap();
+        drop(copy);
+        assert_eq!(line(&client).as_deref(), Ok("saved\n"));
+        assert_eq!(place.restored("URL/a.db"), "1", "{mode}");
+    }
+}

@@ -1,0 +1,135 @@
+//! Programs that back up, restore and delete their folders, with capture's own directory in them.
+
+use super::directories::confirm;
+use super::gate::Gated;
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::site::insert;
+use crate::content::stock_write;
+use crate::fixture::{program, wait_for};
+use std::fs;
+use std::thread::sleep;
+use std::time::Duration;
+
+const FILE: &str = "data/acme/a.db";
+const FOLDER: &str = "data/acme/a.db-capture";
+
+fn copy(place: &Place, from: &str, to: &str) {
+    let status = program("/bin/cp").args(["-rT", from, to]).current_dir(place.path("")).status();
+    assert!(status.expect("it runs").success());
+}
+
+fn commit(place: &Place, gated: &Gated, row: u64) {
+    stock_write(&place.path(FILE), &insert(row));
+    confirm(gated);
+}
+
+/// A running tenant with rows 1 and 2, and a `backup` of its folder with row 1.
+fn backed_up(place: &Place, mode: &str) -> Gated {
+    create(place, FILE, 1);
+    stock_write(&place.path(FILE), &format!("PRAGMA journal_mode = {mode}"));
+    place.run("protect URL data/ -- true").ok();
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    // The status of a start is published by then, so no file vanishes under the copy.
+    wait_for("the verdict", || (place.run("db status data/ --check").status == 0).then_some(()));
+    sleep(Duration::from_millis(500));
+    copy(place, "data/acme", "backup");
+    commit(place, &gated, 2);
+    gated
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn backup_can_be_copied_over_the_whole_folder() {
+    for (kind, mode) in [(Kind::Folder, "WAL"), (Kind::Server, "DELETE")] {
+        let place = Place::new(kind);
+        let gated = backed_up(&place, mode);
+        for row in [3, 4] {
+            copy(&place, "backup", "data/acme");
+            commit(&place, &gated, row);
+            assert_eq!(place.restored("URL/acme/a.db"), format!("1,{row}"));
+        }
+        gated.capture.stop();
+        assert_eq!(place.restored("URL/acme/a.db --commit 2"), "1,2");
+        assert_eq!(place.sql("URL data/", FILE, "SELECT max(n) FROM t").ok(), "4\n");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn folder_that_is_overwritten_or_deleted_alone_is_rebuilt() {
+    for is_deleted in [false, true] {
+        let place = Place::new(Kind::Folder);
+        let mut gated = backed_up(&place, "WAL");
+        if is_deleted {
+            fs::remove_dir_all(place.path(FOLDER)).unwrap();
+        } else {
+            copy(&place, "backup/a.db-capture", FOLDER);
+        }
+        let mut last = 2;
+        wait_for("a new mirror", || {
+            last += 1;
+            commit(&place, &gated, last);
+            sleep(Duration::from_millis(if is_deleted { 200 } else { 2_500 }));
+            gated.capture.log().contains("is rebuilt").then_some(())
+        });
+        commit(&place, &gated, last + 1);
+        let rows = Vec::from_iter((1..=last + 1).map(|row| row.to_string())).join(",");
+        assert_eq!(place.restored("URL/acme/a.db"), rows);
+        place.run("db status data/ --check").ok();
+        gated.capture.assert_running();
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn command_can_end_with_a_restore_of_its_folder() {
+    let place = Place::new(Kind::Folder);
+    backed_up(&place, "DELETE").capture.stop();
+    place.run("protect URL data/ -- cp -rT backup data/acme").ok();
+    assert_eq!(place.restored("URL/acme/a.db"), "1");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn other_commands_reach_the_shared_memory_that_no_backup_holds() {
+    let place = Place::new(Kind::Folder);
+    let gated = backed_up(&place, "DELETE");
+    let [shm, lock] = ["shm", "lock"].map(|name| place.path(&format!("{FOLDER}/mirror-highwater/{name}")));
+    place.run(&format!("db snapshot {FILE}")).ok();
+    assert!(!shm.exists());
+    // In another container, capture's process ID is that of another process.
+    fs::write(lock, format!("{}\n", std::process::id())).unwrap();
+    fs::write(&shm, "from a backup of an earlier release").unwrap();
+    for row in [3, 4] {
+        commit(&place, &gated, row);
+        place.run(&format!("db snapshot {FILE}")).ok();
+    }
+    gated.capture.stop();
+    assert!(!shm.exists());
+    assert_eq!(place.restored("URL/acme/a.db"), "1,2,3,4");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn folder_stays_while_its_program_deletes_the_entries_around_it() {
+    let place = Place::new(Kind::Folder);
+    let gated = backed_up(&place, "DELETE");
+    let is_done = std::sync::atomic::AtomicBool::new(false);
+    let has_stayed = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(std::sync::atomic::Ordering::SeqCst) {
+                let upload = place.path("data/acme/upload");
+                fs::write(&upload, "").and_then(|()| fs::remove_file(&upload)).unwrap();
+            }
+        });
+        fs::remove_file(place.path(FILE)).unwrap();
+        let response = super::gate::line(&super::gate::respond(&gated));
+        let has_stayed = place.path(FOLDER).exists();
+        is_done.store(true, std::sync::atomic::Ordering::SeqCst);
+        response.is_ok() && has_stayed
+    });
+    assert!(has_stayed);
+    wait_for("its removal", || (!place.path(FOLDER).exists()).then_some(()));
+}

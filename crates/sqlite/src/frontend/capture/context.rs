@@ -74,9 +74,10 @@ impl Options {
 #[derive(Clone)]
 pub(crate) struct Context {
     pub disk: Arc<dyn Disk>,
-    pub source: Layout,
+    /// The paths are shared, because each of a thousand databases keeps several contexts.
+    pub source: Arc<Layout>,
     pub folder: PathBuf,
-    pub mirror: Layout,
+    pub mirror: Arc<Layout>,
     pub options: Options,
     /// `None` for a command that works on the files without capturing.
     pub setup: Option<Setup>,
@@ -92,9 +93,9 @@ pub(crate) struct Context {
 
 impl Context {
     pub fn new(file: &Path, options: Options) -> Self {
-        let source = Layout::of(file);
+        let source = Arc::new(Layout::of(file));
         let folder = source.sidecar(CAPTURE_SUFFIX);
-        let mirror = Layout::of(&folder.join(MIRROR));
+        let mirror = Arc::new(Layout::of(&folder.join(MIRROR)));
         Self {
             disk: Arc::new(DatabaseDisk::default()),
             source,

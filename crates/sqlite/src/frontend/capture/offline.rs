@@ -39,7 +39,7 @@ pub fn mirror_of(file: &Path) -> Option<PathBuf> {
     let context = Context::new(file, Options::default());
     // One that cannot be examined counts, so that its error is shown.
     let is_captured = !context.source.meta.exists() && context.folder.is_dir() && context.has_mirror().unwrap_or(true);
-    is_captured.then_some(context.mirror.database)
+    is_captured.then(|| context.mirror.database.clone())
 }
 
 /// Whether `file` has a mirror of which the stream has no commit yet.

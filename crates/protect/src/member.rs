@@ -13,6 +13,7 @@ use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Capture, Event, FileGuard, Options, Setup, is_interference, key_flag, quoted};
+use highwater_sqlite::engine::Layout;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,6 +63,17 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
+    /// Whether a database at this real path is captured.
+    pub fn covers(&self, file: &Path) -> bool {
+        file.strip_prefix(&self.root).is_ok_and(|relative| !is_excluded(&self.excluded, relative))
+    }
+
+    /// Whether a symbolic link leads from `file` to a path that is captured under its own name.
+    pub fn is_alias(&self, file: &Path) -> bool {
+        let real = Layout::of(file).database;
+        real != file && self.covers(&real)
+    }
+
     pub fn name(&self, file: &Path) -> Result<Named> {
         let Some(relative) = file.strip_prefix(&self.root).ok().and_then(Path::to_str) else {
             return Err(Error::Other(format!("the name of {} is not UTF-8; rename or exclude it", file.display())));
@@ -193,15 +205,16 @@ impl Launcher {
         if self.is_stopping || !database.name.is_in_directory() {
             return capture.is_deleted();
         }
-        let is_overwritten = capture.await_overwriting();
-        if !is_overwritten && !capture.has_left() {
+        let is_covered = |file: &Path| self.directory.as_ref().is_some_and(|directory| directory.covers(file));
+        let has_successor = capture.hand_over_after_move(is_covered) || capture.await_overwriting();
+        if !has_successor && !capture.has_left() {
             return false;
         }
         if self.paused_at.is_none_or(|at| at.elapsed() >= REMOVAL_PAUSE) {
             std::thread::sleep(REMOVAL_PAUSE);
         }
         // Any connection is then to the new database.
-        if is_overwritten {
+        if has_successor {
             return true;
         }
         let started = Instant::now();
@@ -291,7 +304,15 @@ impl Host for Launcher {
         // A start that failed may have left a stream without a database.
         let Named { url, file, .. } = &database.name;
         let is_blank = database.capture.has_freed_name() && file.metadata().is_ok_and(|it| it.len() == 0);
-        if database.capture.has_existed() && !is_blank && !is_database(&OsFiles::default(), file) {
+        if self.directory.as_ref().is_some_and(|directory| directory.is_alias(file)) {
+            log!(
+                "warning: {} is now reached through a symbolic link, which is not replicated. Another machine gets its \
+                 old rows under that name, unless you run `highwater db delete {}{}`",
+                file.display(),
+                quoted(url),
+                key_flag(url)
+            );
+        } else if database.capture.has_existed() && !is_blank && !is_database(&OsFiles::default(), file) {
             if file.is_file() {
                 log!("{} is no longer a complete database. Its stream keeps the last one", file.display());
                 return Ok(true);

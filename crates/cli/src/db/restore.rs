@@ -108,6 +108,10 @@ pub fn directory(
     below.databases.retain(|(name, _)| {
         Path::new(name).starts_with(only) && !stored.as_ref().is_some_and(|it| it.is_deleted(name))
     });
+    for name in displaced(&below, at) {
+        eprintln!("highwater: warning: {name} is left out, because a later database or folder has taken its name");
+        below.databases.retain(|(other, _)| *other != name);
+    }
     let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
     let restore_one = |name: &str, file: &Path| -> Result<u64> {
         let parent = file.parent().unwrap_or(root);
@@ -166,6 +170,25 @@ pub fn directory(
         (failed, all) if failed == all => Err(exit::with(Status::Failed, "no database was restored")),
         (failed, all) => Err(exit::with(Status::Partly, format!("{failed} of {all} databases were not restored"))),
     }
+}
+
+/// A stream outlives its database, so a name can have been both a database and a folder of databases. Returns the
+/// databases of whichever was written earlier, as a start of `protect` decides it.
+fn displaced(below: &Below, at: Option<Millis>) -> Vec<String> {
+    let last_commit_ms = |database: &Database| database.contents.as_ref()?.last.as_ref()?.time_ms;
+    let existing = below.databases.iter().filter(|(_, database)| existed(database, at));
+    let times = Vec::from_iter(existing.map(|(name, database)| (name, last_commit_ms(database))));
+    let mut displaced = Vec::new();
+    for (name, time_ms) in &times {
+        let folder = format!("{name}/");
+        let inside = Vec::from_iter(times.iter().filter(|(other, _)| other.starts_with(&folder)));
+        if inside.iter().any(|(_, other_ms)| other_ms >= time_ms) {
+            displaced.push((*name).clone());
+        } else {
+            displaced.extend(inside.into_iter().map(|(other, _)| (*other).clone()));
+        }
+    }
+    displaced
 }
 
 /// `false` only if its first commit is known to be later. History that retention has removed is an error instead.

@@ -1,5 +1,5 @@
 //! A stream outlives its database, so a name can have been both a database and a folder of databases. Only the later
-//! of the two can be restored to it.
+//! of the two can be restored to it. A name can also have become a symbolic link to another database.
 
 use crate::error::Result;
 use crate::member::Directory;
@@ -13,6 +13,9 @@ use std::path::{Path, PathBuf};
 
 /// Removes the earlier files of each such name. Their streams stay.
 pub(super) fn resolve(files: &mut BTreeSet<PathBuf>, directory: &Directory, options: &Options) -> Result<()> {
+    for file in files.extract_if(.., |file| directory.is_alias(file)) {
+        log!("warning: {} is not restored, because a symbolic link has taken its name", directory.name(&file)?.url);
+    }
     let folders = files.iter().flat_map(|file| file.ancestors().skip(1));
     let names = BTreeSet::from_iter(folders.filter(|folder| files.contains(*folder)).map(Path::to_owned));
     for name in names {

@@ -181,6 +181,7 @@ impl DirectoryStart<'_> {
             ));
         }
         later.retain(|file| !self.files.as_ref().is_some_and(|opening| opening.is_deleted(file)));
+        later.retain(|file| !self.directory.is_alias(file));
         // A name that is a database now is no folder, and the reverse.
         later.retain(|file| !started.iter().any(|other| other.starts_with(file) || file.starts_with(other)));
         self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?)

@@ -125,8 +125,8 @@ impl Files for SharedDisk {
         Ok(Head { bytes, file_bytes })
     }
 
-    fn resolve(&self, _link: &Path) -> io::Result<PathBuf> {
-        unreachable!("it has no links")
+    fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(path.to_owned())
     }
 
     fn is_writable(&self, _: &Path) -> bool {

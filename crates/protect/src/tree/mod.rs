@@ -81,6 +81,11 @@ impl<F: Files> Tree<F> {
         exclude::is_excluded(&self.excluded, self.relative(path))
     }
 
+    fn is_alias(&self, file: &Path) -> bool {
+        let is_covered = |real: &Path| real.starts_with(&self.root) && !self.is_excluded(real);
+        self.files.resolve(file).is_ok_and(|real| real != file && is_covered(&real))
+    }
+
     pub fn is_foreign(&self, path: &Path) -> bool {
         path.ancestors().any(|path| self.foreign.contains(path)) && !active(Bug::ProtectClaimsNested)
     }
@@ -146,6 +151,8 @@ impl<F: Files> Tree<F> {
         let mut found = self.walk(changed.iter().cloned().collect(), &|file| members.contains_key(file))?;
         let blank = found.uncovered.iter().filter(|(file, it)| **it == Uncovered::Empty && self.freed.contains(*file));
         found.databases.extend(blank.map(|(file, _)| file.clone()));
+        // A link may have taken the name of a folder since its event. The database is then found under its real path.
+        found.databases.retain(|file| !self.is_alias(file));
         // The gate must not confirm a commit that has no stream to go to.
         let is_used = |file: &PathBuf| changed.contains(file) || !self.doubtful.contains_key(file);
         if let Some(file) = found.databases.iter().find(|file| self.is_foreign(file) && is_used(file)) {

@@ -28,7 +28,7 @@ fn lasting(place: &Place) -> (Gated, Connection) {
 }
 
 /// The program is faster than capture.
-fn unseen<T>(gated: &Gated, act: impl FnOnce() -> T) -> T {
+pub fn unseen<T>(gated: &Gated, act: impl FnOnce() -> T) -> T {
     signal(&gated.capture.process, Signal::STOP);
     let result = act();
     signal(&gated.capture.process, Signal::CONT);

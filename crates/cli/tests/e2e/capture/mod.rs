@@ -19,6 +19,8 @@ mod harm;
 mod histories;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod idle;
+#[cfg(target_os = "linux")]
+mod moves;
 mod outages;
 #[cfg(target_os = "linux")]
 mod pauses;

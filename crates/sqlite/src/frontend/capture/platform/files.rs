@@ -9,6 +9,7 @@ use highwater_disk::{Disk as _, File, OsDisk};
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -160,6 +161,10 @@ impl Handle for ReadOnly {
 
     fn is_open_for_writing(&self) -> Option<bool> {
         self.file.is_open_for_writing()
+    }
+
+    fn path(&self) -> Option<PathBuf> {
+        std::fs::read_link(format!("/proc/self/fd/{}", self.file.0.as_raw_fd())).ok()
     }
 }
 

@@ -63,6 +63,11 @@ pub(crate) trait Handle: File {
     /// Whether a descriptor that can write is open. `None` if the system does not tell.
     fn is_open_for_writing(&self) -> Option<bool>;
 
+    /// Where the file is now. `None` if the system does not tell.
+    fn path(&self) -> Option<std::path::PathBuf> {
+        None
+    }
+
     fn has_writer(&self) -> bool {
         self.is_open_for_writing() == Some(true)
     }

@@ -15,6 +15,7 @@ use crate::frontend::capture::decide::machine::{Input, Machine, Outcome};
 use crate::frontend::capture::health::{Condition, Health};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
+use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::retention::Retention;
 use crate::frontend::capture::setup::Setup;
 use crate::frontend::capture::start::Started;
@@ -50,6 +51,8 @@ pub struct Capture {
     /// The last commit that the replicator was told to send without delay.
     requested_lsn: AtomicU64,
     hold_reported_at: Mutex<Option<Instant>>,
+    /// The folder in which the source was found.
+    pub(crate) parent: Option<Identity>,
     pub(crate) folder_lock: Mutex<Option<Arc<dyn File>>>,
 }
 
@@ -89,6 +92,7 @@ impl Capture {
         let abandoned = lock(&setup.abandoned).remove(file);
         let mut context = Context::new(file, options).with_setup(setup);
         context.abandoned = abandoned;
+        succession::discard_hard_links(&context)?;
         succession::resume(&context);
         let predecessor = context.predecessor();
         let is_bound_here =
@@ -144,6 +148,7 @@ impl Capture {
         let is_asleep = lock(&shared.queue).is_asleep;
         let worker = Mutex::new(if is_asleep { Thread::Asleep(worker) } else { Thread::Running(worker.spawn()?) });
         Ok(Self {
+            parent: Identity::at(&context.source.parent()),
             context,
             shared,
             worker,

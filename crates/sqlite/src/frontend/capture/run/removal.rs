@@ -9,6 +9,7 @@ use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Predecessor;
 use crate::frontend::capture::source::Ending;
 use crate::sys::guard::lock;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 /// Unsent commits that a request in flight is taken to hold at most.
@@ -67,6 +68,24 @@ impl Capture {
         (has_ended || needs_mirror) && !self.has_moved()
     }
 
+    /// Ends the reading of a file whose whole folder was renamed, if another capture will follow its new path. Returns
+    /// whether it did. The logs have moved too, so that capture sees the commits of connections that are still open.
+    pub fn hand_over_after_move(&self, will_be_captured: impl FnOnce(&Path) -> bool) -> bool {
+        let (source, old) = (self.shared.source(), &self.context.source.database);
+        // A symbolic link may lead from the old name to the new one.
+        let new = source.as_ref().and_then(|source| source.database.path()).or_else(|| old.canonicalize().ok());
+        let Some(new) = new.filter(|new| new != old && new.file_name() == old.file_name()) else { return false };
+        let is_same_folder = self.parent.is_some() && new.parent().and_then(Identity::at) == self.parent;
+        let is_sound = matches!(self.ending(), None | Some(Ending::Left { .. }));
+        if !is_same_folder || !is_sound || !will_be_captured(&new) {
+            return false;
+        }
+        if let Some(source) = source {
+            source.reader().state.end(Ending::Left { was_open: false });
+        }
+        true
+    }
+
     /// Whether it has stopped because the program has changed its directory, or that is damaged.
     #[must_use]
     pub fn has_lost_mirror(&self) -> bool {
@@ -88,12 +107,15 @@ impl Capture {
     #[must_use]
     pub fn is_closed(&self) -> bool {
         let Some(source) = self.shared.source() else { return true };
+        let was_closed = source.ending() == Some(Ending::Left { was_open: false });
         // A connection to a file that was renamed while it was closed has opened the new name.
-        if source.ending() == Some(Ending::Left { was_open: false }) && !source.database.is_deleted() {
+        if was_closed && !source.database.is_deleted() {
             return true;
         }
-        // A file that is only stored may be open for other reasons.
-        let may_be_used = self.first_lsn > 0 || source.reader().was_used || self.context.leaves_alone();
+        // A file that is only stored may be open for other reasons. So may a new one that SQLite has closed, as after
+        // `mkstemp`. An idle connection could start no journal for it.
+        let may_be_used =
+            self.first_lsn > 0 || (source.reader().was_used && !was_closed) || self.context.leaves_alone();
         let is_open = source.is_locked().unwrap_or(true) || (may_be_used && source.database.has_writer());
         !is_open
     }

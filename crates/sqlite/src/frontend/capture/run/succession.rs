@@ -7,6 +7,7 @@ use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
 use crate::frontend::capture::mirror::state::State;
+use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Predecessor;
 use crate::frontend::capture::source::Source;
 use crate::frontend::capture::start::{rebuild, stream};
@@ -15,6 +16,7 @@ use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::machine::gap::Gap;
 use crate::remote::restore::source::READ_BYTES;
+use std::os::unix::fs::MetadataExt as _;
 
 /// Clears a capture folder that was left behind, or was copied or moved here with its database.
 pub(crate) fn discard_mirror(context: &Context) -> Result<()> {
@@ -24,19 +26,29 @@ pub(crate) fn discard_mirror(context: &Context) -> Result<()> {
     Ok(State::default().save(context)?)
 }
 
+/// Removes a capture folder that was copied by hard links, and so shares its files and its lock with the original.
+pub(crate) fn discard_hard_links(context: &Context) -> Result<()> {
+    let is_linked = context.folder.join("lock").metadata().is_ok_and(|lock| lock.nlink() > 1);
+    if is_linked && State::load(context)?.folder != Identity::at(&context.folder) {
+        std::fs::remove_dir_all(&context.folder)?;
+    }
+    Ok(())
+}
+
 /// Records that the file has replaced its predecessor, so that a start after a crash does not bring the old rows back.
 pub(crate) fn record(context: &Context, predecessor: &Predecessor, source: &Source) -> Result<()> {
     let mut state = State::following(context, Some(source.database.id()));
     state.replaces.clone_from(&predecessor.checksums);
     state.forget_mirror();
+    // Why an earlier attempt has failed stays in the status.
+    state.condition = State::load(context)?.condition;
     Ok(state.save(context)?)
 }
 
 /// Continues a replacement that an earlier run has recorded, and could not log.
 pub(crate) fn resume(context: &Context) {
     let state = State::load(context).unwrap_or_default();
-    let is_same_file = state.source.is_some()
-        && state.source == crate::frontend::capture::platform::os::Identity::at(&context.source.database);
+    let is_same_file = state.source.is_some() && state.source == Identity::at(&context.source.database);
     if let Some(setup) = context.setup.as_ref().filter(|_| is_same_file && !state.replaces.is_empty()) {
         let predecessor = Predecessor { meta: None, checksums: state.replaces, has_moved: false };
         crate::sys::guard::lock(&setup.predecessors).entry(context.source.database.clone()).or_insert(predecessor);

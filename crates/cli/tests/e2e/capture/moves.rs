@@ -1,0 +1,132 @@
+//! Databases of a directory that get other names, or more than one.
+
+use super::closing::unseen;
+use super::directories::confirm;
+use super::gate::{line, respond};
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::site::{ROWS, WAL_MODE, insert};
+use crate::content::{stock, stock_write};
+use crate::fixture::{program, wait_for};
+use rusqlite::Connection;
+use std::fs;
+use std::os::unix::fs::symlink;
+
+const FILE: &str = "data/old/a.db";
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn link_can_take_the_name_of_a_renamed_database_or_folder() {
+    for (old, new, stream) in [(FILE, "data/old/b.db", "URL/old/b.db"), ("data/old", "data/new", "URL/new/a.db")] {
+        let place = Place::new(Kind::Folder);
+        create(&place, FILE, 1);
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        unseen(&gated, || {
+            fs::rename(place.path(old), place.path(new)).unwrap();
+            symlink(place.path(new), place.path(old)).unwrap();
+        });
+        for row in [2, 3] {
+            stock_write(&place.path(FILE), &insert(row));
+            confirm(&gated);
+        }
+        drop(gated);
+        assert_eq!(place.restored(stream), "1,2,3");
+        place.sql("URL data/ --timeout-s 5", FILE, &insert(4)).ok();
+        assert_eq!(place.restored(stream), "1,2,3,4");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn folder_of_an_open_database_can_be_renamed_only_within_what_is_protected() {
+    for (new, is_covered) in [("data/new", true), ("data/excluded", false), ("outside", false)] {
+        let place = Place::new(Kind::Folder);
+        create(&place, FILE, 1);
+        let gated = place.gated("URL data/ --exclude excluded");
+        let open = Connection::open(place.path(FILE)).unwrap();
+        open.execute_batch(&format!("{WAL_MODE}; {}", insert(2))).unwrap();
+        confirm(&gated);
+        let (client, mut response) = gated.connection();
+        fs::rename(place.path("data/old"), place.path(new)).unwrap();
+        open.execute_batch(&insert(3)).unwrap();
+        drop(std::io::Write::write_all(&mut response, b"saved\n"));
+        assert_eq!(line(&client) == Ok("saved\n".to_owned()), is_covered, "{new}");
+        if is_covered {
+            open.execute_batch(&insert(4)).unwrap();
+            confirm(&gated);
+            assert_eq!(place.restored("URL/new/a.db"), "1,2,3,4");
+        } else {
+            gated.capture.ends(1, "file_replaced");
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn folder_can_be_copied_by_hard_links() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FILE, 1);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    unseen(&gated, || {
+        let copied = program("/bin/cp").arg("-al").args(["data/old", "data/new"].map(|name| place.path(name))).status();
+        assert!(copied.unwrap().success());
+    });
+    confirm(&gated);
+    stock_write(&place.path(FILE), &insert(2));
+    gated.capture.stop();
+    assert_eq!(["URL/old/a.db", "URL/new/a.db"].map(|url| place.restored(url)), ["1,2", "1,2"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn restore_gives_a_name_to_the_later_of_a_database_and_a_folder() {
+    for (first, second) in [("t", "t/a.db"), ("t/a.db", "t")] {
+        let place = Place::new(Kind::Folder);
+        create(&place, &format!("data/{first}"), 1);
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        fs::remove_file(place.path("data/t")).or_else(|_| fs::remove_dir_all(place.path("data/t"))).unwrap();
+        confirm(&gated);
+        create(&place, &format!("data/{second}"), 7);
+        confirm(&gated);
+        place.run("db restore URL copies/").ok();
+        assert_eq!(stock(&place.path("copies").join(second), ROWS), "7\n");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn temporary_database_can_be_deleted_under_a_descriptor_that_is_no_connection() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FILE, 1);
+    let gated = place.gated("URL data/");
+    let _leaked = fs::File::create(place.path("data/export.db")).unwrap();
+    create(&place, "data/export.db", 1);
+    confirm(&gated);
+    stock_write(&place.path("data/export.db"), &insert(2));
+    fs::remove_file(place.path("data/export.db")).unwrap();
+    confirm(&gated);
+    gated.capture.stop();
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn damaged_replacement_keeps_the_verdict_at_not_protected() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FILE, 1);
+    let mut damaged = fs::read(place.path(FILE)).unwrap();
+    damaged[4_096..].fill(0xff);
+    fs::write(place.path("import.db"), damaged).unwrap();
+    create(&place, "sound.db", 7);
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    fs::rename(place.path("import.db"), place.path(FILE)).unwrap();
+    let client = respond(&gated);
+    gated.capture.wait_for("the gate holds responses until");
+    assert_eq!(place.run("db status data/ --check").status, 5);
+    fs::rename(place.path("sound.db"), place.path(FILE)).unwrap();
+    assert_eq!(line(&client).as_deref(), Ok("saved\n"));
+    wait_for("the verdict", || (place.run("db status data/ --check").status == 0).then_some(()));
+}

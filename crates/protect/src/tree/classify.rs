@@ -26,9 +26,6 @@ pub(crate) const DIRECTORY_RECORD: &str = "directory.json";
 /// Highwater's own folder in a directory whose files are protected, and the file by which that is known.
 pub(crate) const PRIVATE_FOLDER: &str = ".highwater";
 pub(crate) const PRIVATE_RECORD: &str = "files.json";
-/// What capture keeps in its folder, besides its mirror and unfinished files (`docs/formats/capture.md`).
-const CAPTURE_FILES: [&str; 8] =
-    ["state.json", "versions", "versions.old", "history", "lock", "flush", "gate-open", DIRECTORY_RECORD];
 
 /// Why a path is not replicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
@@ -152,10 +149,7 @@ pub(crate) fn captured_by(files: &impl Files, folder: &Path) -> Option<PathBuf> 
 
 /// Whether capture uses this name in its folder. Anything else there is the application's.
 pub(crate) fn is_captures_name(name: &OsStr) -> bool {
-    let name = name.to_str().unwrap_or_default();
-    let mut suffixes = SQLITE_SUFFIXES.iter().chain(&[EXTENSION_SUFFIX]);
-    let stem = suffixes.find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
-    stem == "mirror" || stem.ends_with(".new") || CAPTURE_FILES.contains(&name) || active(Bug::ProtectTrustsFolderName)
+    highwater_sqlite::capture::is_captures_name(name) || active(Bug::ProtectTrustsFolderName)
 }
 
 /// The database for which the extension, or a restore, keeps this folder.

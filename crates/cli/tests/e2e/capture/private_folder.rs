@@ -133,3 +133,15 @@ fn folder_stays_while_its_program_deletes_the_entries_around_it() {
     assert!(has_stayed);
     wait_for("its removal", || (!place.path(FOLDER).exists()).then_some(()));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn programs_own_folder_with_that_name_outlasts_the_database() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "data/screen", 1);
+    fs::create_dir(place.path("data/screen-capture")).unwrap();
+    fs::write(place.path("data/screen-capture/1.png"), "a picture").unwrap();
+    place.run("protect URL data/ -- rm data/screen").ok();
+    let names = place.path("data/screen-capture").read_dir().unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(Vec::from_iter(names), ["1.png"]);
+}

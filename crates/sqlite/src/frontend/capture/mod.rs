@@ -14,6 +14,7 @@ mod code;
 mod context;
 mod decide;
 mod directory;
+mod folder;
 mod health;
 mod lines;
 mod mirror;
@@ -37,6 +38,7 @@ pub use code::is_interference;
 pub use context::{CaptureError, Event, Options};
 pub use decide::{evidence, hold, locks, machine};
 pub use directory::DirectoryStream;
+pub use folder::{UnusedFolder, is_captures_name};
 pub use health::{Condition, Health};
 pub use mirror::history::recode_history;
 pub use offline::{
@@ -45,7 +47,6 @@ pub use offline::{
 pub use pending::PendingStart;
 pub use retention::Retention;
 pub use run::handle::{Capture, Finished, Sidecar};
-pub use run::removal::UnusedFolder;
 pub use run::worker::full_comparisons;
 pub use setup::{ClaimGuard, FileGuard, Setup, Usage};
 pub use source::read_published;

@@ -256,7 +256,7 @@ pub fn move_to_extension(file: &Path, url: &str, options: Options) -> Result<()>
     mirror::recover(context)?;
     move_binding(context, &context.mirror, &context.source)?;
     // What stays after a failure has no binding, and is ignored.
-    drop(fs::remove_dir_all(&context.folder));
+    drop(super::folder::remove(context));
     context.notice("moved from capture to the extension");
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Ends the capture of a database that the application has deleted, renamed or replaced.
 
 use super::handle::Capture;
-use crate::frontend::capture::context::{Context, Result};
+use crate::frontend::capture::context::Result;
+use crate::frontend::capture::folder::UnusedFolder;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::history;
 use crate::frontend::capture::mirror::state::State;
@@ -14,20 +15,6 @@ use std::sync::atomic::Ordering;
 
 /// Unsent commits that a request in flight is taken to hold at most.
 const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
-
-/// The capture directory of a database that has left its name.
-pub struct UnusedFolder(Context);
-
-impl UnusedFolder {
-    /// Removes it, unless another capture uses it by now, or it has files that were set aside.
-    pub fn remove(self) {
-        let Self(context) = self;
-        if !context.mirror.lost().exists() && !context.is_running() {
-            // The application may have removed it already.
-            drop(std::fs::remove_dir_all(&context.folder));
-        }
-    }
-}
 
 impl Capture {
     /// Whether the file has been a database during this run.

@@ -4,6 +4,7 @@
 
 use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
+use crate::frontend::capture::folder;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
 use crate::frontend::capture::mirror::state::State;
@@ -30,7 +31,7 @@ pub(crate) fn discard_mirror(context: &Context) -> Result<()> {
 pub(crate) fn discard_hard_links(context: &Context) -> Result<()> {
     let is_linked = context.folder.join("lock").metadata().is_ok_and(|lock| lock.nlink() > 1);
     if is_linked && State::load(context)?.folder != Identity::at(&context.folder) {
-        std::fs::remove_dir_all(&context.folder)?;
+        folder::remove(context)?;
     }
     Ok(())
 }

@@ -1,0 +1,54 @@
+//! Which entries of a capture directory are capture's own (`docs/formats/capture.md`).
+//!
+//! A program's folder can have that directory's name, as `screen-capture` has beside a database named `screen`.
+
+use super::context::Context;
+use crate::formats::layout::MIRROR;
+use std::ffi::OsStr;
+use std::{fs, io};
+
+/// What capture keeps there, besides its mirror and unfinished files.
+const FILES: [&str; 8] =
+    ["state.json", "versions", "versions.old", "history", "lock", "flush", "gate-open", "directory.json"];
+const MIRROR_SUFFIXES: [&str; 4] = ["-wal", "-shm", "-journal", "-highwater"];
+
+/// Whether capture uses this name in its directory. Anything else there is the application's.
+#[must_use]
+pub fn is_captures_name(name: &OsStr) -> bool {
+    let name = name.to_str().unwrap_or_default();
+    let stem = MIRROR_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
+    stem == MIRROR || stem.ends_with(".new") || FILES.contains(&name)
+}
+
+/// Removes capture's entries, and the directory if it has no others.
+pub(super) fn remove(context: &Context) -> io::Result<()> {
+    for entry in fs::read_dir(&context.folder)? {
+        let entry = entry?;
+        if !is_captures_name(&entry.file_name()) {
+            continue;
+        }
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    match fs::remove_dir(&context.folder) {
+        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+        removed => removed,
+    }
+}
+
+/// The capture directory of a database that has left its name.
+pub struct UnusedFolder(pub(super) Context);
+
+impl UnusedFolder {
+    /// Removes it, unless another capture uses it by now, or it has files that were set aside.
+    pub fn remove(self) {
+        let Self(context) = self;
+        if !context.mirror.lost().exists() && !context.is_running() {
+            // The application may have removed it already.
+            drop(remove(&context));
+        }
+    }
+}

@@ -12,6 +12,8 @@ const MAGIC: &[u8] = b"SQLite format 3\0";
 pub(crate) const HEADER_BYTES: usize = 100;
 const RESERVED_BYTES: usize = 20;
 const CHANGE_COUNTER: Range<usize> = 24..28;
+const PAGES: Range<usize> = 28..32;
+const PAGES_VALID_FOR: Range<usize> = 92..96;
 const FIRST_TRUNK: Range<usize> = 32..36;
 const LARGEST_ROOT: Range<usize> = 52..56;
 const SCHEMA_COOKIE: Range<usize> = 40..44;
@@ -23,6 +25,12 @@ fn field(page: &[u8], bytes: Range<usize>) -> u32 {
 /// Each commit in rollback mode adds one, unless its connection has kept the exclusive lock since its last commit.
 pub(crate) fn change_counter(page: &[u8]) -> u32 {
     field(page, CHANGE_COUNTER)
+}
+
+/// The size of a database whose file has this many pages. The file can be longer, as when it grows in chunks.
+pub(crate) fn database_pages(page: &[u8], file_pages: u32) -> u32 {
+    let is_valid = field(page, PAGES) > 0 && field(page, PAGES_VALID_FOR) == change_counter(page);
+    if is_valid { field(page, PAGES).min(file_pages) } else { file_pages }
 }
 
 /// The first page of the free list, or 0.

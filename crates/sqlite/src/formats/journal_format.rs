@@ -20,7 +20,7 @@ pub(crate) const WRITE_AHEAD_LOG: [u8; 2] = [2, 2];
 pub(crate) struct Header {
     pub records: u32,
     nonce: u32,
-    /// The size of the database before the transaction.
+    /// The size of the database's file before the transaction.
     pages: u32,
     sector_bytes: u32,
     page_size: u32,

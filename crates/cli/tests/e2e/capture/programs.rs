@@ -294,3 +294,20 @@ fn file_that_an_earlier_release_switched_stays_in_wal_mode_and_is_named_once() {
     drop(gated);
     assert_eq!(place.sql("URL restored/", "restored/a.db", "PRAGMA journal_mode").ok(), "delete\n");
 }
+
+/// A `VACUUM` that is killed before its truncation leaves such a file, and so does `SQLITE_FCNTL_CHUNK_SIZE`.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_grows_inside_a_file_that_is_longer() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "data/a.db", 1);
+    fs::File::options().write(true).open(place.path("data/a.db")).unwrap().set_len(1 << 20).unwrap();
+    let gated = place.gated("URL data/");
+    for row in 2..=5 {
+        stock_write(&place.path("data/a.db"), &format!("CREATE TABLE t{row} AS SELECT randomblob(9000); {}", insert(row)));
+        confirm(&gated);
+    }
+    place.run("db restore URL copies/").ok();
+    assert_integrity(&place.path("copies/a.db"));
+    assert_eq!(stock(&place.path("copies/a.db"), ROWS), "1,2,3,4,5\n");
+}

@@ -1,7 +1,7 @@
 //! Follows one rollback journal, from its creation to its deletion.
 
 use super::state::{Changes, State};
-use crate::formats::first_page::change_counter;
+use crate::formats::first_page::{change_counter, database_pages};
 use crate::formats::journal_format::{Undo, free_leaves, has_header, super_journal, transaction_nonce};
 use crate::formats::reserved::is_encrypted;
 use crate::frontend::capture::platform::os::{Access, SHARED};
@@ -134,6 +134,11 @@ impl Journal {
             // The free list of an encrypted database cannot be read.
             if number == 1 && (counter.is_some_and(|counter| counter != change_counter(&page)) || is_encrypted(&page)) {
                 return Ok(Some(Changes::miss()));
+            }
+            // The journal has the length of the file. SQLite journals no page that it adds to the database, even if the
+            // file has that page already.
+            if number == 1 {
+                changes.note_size(database_pages(&page, undo.pages));
             }
             // SQLite reuses a free page without journaling it, but journals the trunk that lists it.
             changes.pages.extend(free_leaves(&page, undo.pages));

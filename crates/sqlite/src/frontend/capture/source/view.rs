@@ -3,7 +3,7 @@
 
 use super::journal::Fate;
 use super::reader::Reader;
-use crate::formats::first_page::{HEADER_BYTES, first_trunk};
+use crate::formats::first_page::{HEADER_BYTES, database_pages, first_trunk};
 use crate::formats::journal_format::{Undo, free_leaves};
 use crate::formats::reserved::is_encrypted;
 use crate::formats::wal_format::{Chain, Transaction, read_page};
@@ -64,6 +64,9 @@ impl View {
         if self.pages > 0 && !self.is_from_file(1) {
             let first = self.page(1)?;
             self.header.copy_from_slice(&first[..HEADER_BYTES]);
+        }
+        if self.wal.is_none() {
+            self.pages = database_pages(&self.header, self.pages);
         }
         Ok(())
     }

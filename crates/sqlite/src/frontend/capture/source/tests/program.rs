@@ -330,7 +330,9 @@ impl Program {
         if mode != Mode::Memory {
             self.create_if_missing(Journal, disk);
             let start = if is_synced { vec![0; 12] } else { [&JOURNAL_MAGIC[..], &[0xff; 4]].concat() };
-            let mut header = [start, words(&[nonce, before.pages(), PAGE as u32, PAGE as u32])].concat();
+            // SQLite records the length of the file, which can exceed the size in the database's header.
+            let file_pages = (disk.bytes(Main).len() / PAGE) as u32;
+            let mut header = [start, words(&[nonce, file_pages, PAGE as u32, PAGE as u32])].concat();
             header.resize(PAGE, 0);
             self.push([Step::Write(Journal, 0, header)]);
         }
@@ -350,6 +352,10 @@ impl Program {
                 self.push([Step::Lock(Main, SHARED.start, Exclusive)]);
                 self.write_pages(&after, batch.iter().copied());
             }
+        }
+        // `SQLITE_FCNTL_CHUNK_SIZE` extends the file ahead of the database.
+        if action == Action::Commit && self.random.below(6) == 0 {
+            self.push([Step::Truncate(Main, before.0.len().max(after.0.len()) + 2 * PAGE)]);
         }
         if action == Action::Fail {
             self.push([Step::Truncate(Main, before.0.len())]);

@@ -157,13 +157,23 @@ fn program_restores_its_own_backup_by_moving_every_entry_aside() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replacement_during_an_outage_outlasts_a_kill() {
+    replace_during_an_outage(false);
+    replace_during_an_outage(true);
+}
+
+fn replace_during_an_outage(has_unsent_commit: bool) {
     let mut place = Place::new(Kind::Server);
     create(&place, "data/a.db", 1);
     create(&place, "import.db", 7);
     let gated = place.gated("URL data/");
     confirm(&gated);
     place.set_down(true);
-    fs::rename(place.path("import.db"), place.path("data/a.db")).unwrap();
+    if has_unsent_commit {
+        stock_write(&place.path("data/a.db"), &insert(2));
+        let pending = || place.run("db status data/a.db --json").json()["commits"]["pending"] == 1;
+        wait_for("the commit to be logged", || pending().then_some(()));
+    }
+    fs::rename(place.path("import.db"), place.path("data/a.db")).expect("a rename");
     let state = place.path("data/a.db-capture/state.json");
     wait_for("capture to notice", || fs::read_to_string(&state).ok().filter(|state| state.contains("\"replaces\":")));
     drop(gated);
@@ -304,7 +314,10 @@ fn database_grows_inside_a_file_that_is_longer() {
     fs::File::options().write(true).open(place.path("data/a.db")).unwrap().set_len(1 << 20).unwrap();
     let gated = place.gated("URL data/");
     for row in 2..=5 {
-        stock_write(&place.path("data/a.db"), &format!("CREATE TABLE t{row} AS SELECT randomblob(9000); {}", insert(row)));
+        stock_write(
+            &place.path("data/a.db"),
+            &format!("CREATE TABLE t{row} AS SELECT randomblob(9000); {}", insert(row)),
+        );
         confirm(&gated);
     }
     place.run("db restore URL copies/").ok();

@@ -226,3 +226,18 @@ fn restore_of_a_database_with_smaller_pages_has_its_length() {
         assert!(fs::read(place.path(copy)).unwrap() == original, "{copy}");
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn copy_that_a_kill_has_kept_from_being_captured_is_continued() {
+    let place = Place::new(Kind::Folder);
+    let (mut gated, open) = followed(&place);
+    drop(open);
+    fs::write(place.path(FILE), "").unwrap();
+    gated.capture.wait_for("is no longer a complete database");
+    drop(gated);
+    create(&place, "import.db", 7);
+    fs::copy(place.path("import.db"), place.path(FILE)).unwrap();
+    assert_eq!(place.sql("URL data/", FILE, ROWS).ok(), "7\n");
+    assert_eq!(["URL/a.db --commit 2", "URL/a.db"].map(|url| place.restored(url)), ["1,2", "7"]);
+}

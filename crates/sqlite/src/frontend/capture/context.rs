@@ -3,6 +3,7 @@
 use super::code::Code;
 use super::decide::stray::Overwriting;
 use super::platform::OsFiles;
+use super::platform::os::Identity;
 use super::setup::{ClaimGuard, FileGuard, Predecessor, Setup};
 use super::source::{ReadError, Snapshot, Source, Target};
 use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
@@ -222,6 +223,12 @@ impl Context {
             Ok(file) => file.is_file() && file.len() == 0,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }
+    }
+
+    /// The regular file that has the source's name now, unless a symbolic link leads to it.
+    pub fn file_in_place(&self) -> Option<Identity> {
+        let path = &self.source.database;
+        path.canonicalize().ok().filter(|real| real == path && real.is_file()).and_then(|real| Identity::at(&real))
     }
 
     pub fn has_rollback_journal(&self) -> bool {

@@ -22,9 +22,14 @@ pub fn is_captures_name(name: &OsStr) -> bool {
 
 /// Removes capture's entries, and the directory if it has no others.
 pub(super) fn remove(context: &Context) -> io::Result<()> {
+    remove_except(context, &[])
+}
+
+fn remove_except(context: &Context, kept: &[&str]) -> io::Result<()> {
     for entry in fs::read_dir(&context.folder)? {
         let entry = entry?;
-        if !is_captures_name(&entry.file_name()) {
+        let name = entry.file_name();
+        if !is_captures_name(&name) || kept.iter().any(|kept| name == *kept) {
             continue;
         }
         if entry.file_type()?.is_dir() {
@@ -46,9 +51,12 @@ impl UnusedFolder {
     /// Removes it, unless another capture uses it by now, or it has files that were set aside.
     pub fn remove(self) {
         let Self(context) = self;
-        if !context.mirror.lost().exists() && !context.is_running() {
-            // The application may have removed it already.
-            drop(remove(&context));
+        if context.mirror.lost().exists() || context.is_running() {
+            return;
         }
+        // Without its record, a start after a crash would take the name's next file for a stranger, and refuse it.
+        let kept = if context.file_in_place().is_some() { &["state.json", "lock"][..] } else { &[] };
+        // The application may have removed it already.
+        drop(remove_except(&context, kept));
     }
 }

@@ -130,10 +130,13 @@ impl Capture {
         if is_rebuilt {
             self.context.notice("capture's private copy was changed or damaged, and is rebuilt");
         }
+        self.record_successor();
         // No cut can run before this returns, and the old rows must reach their stream's history.
         self.release(u64::MAX);
         // It reports that the file is gone.
         drop(self.finish());
+        // The worker's last write of the state may have overtaken the first record.
+        self.record_successor();
         let mirror = self.shared.mirror.get();
         if let Some(mirror) = mirror {
             mirror.owner.close();
@@ -153,12 +156,15 @@ impl Capture {
     /// Records at once that a new file has taken the name of this closed one. In an outage, [`Self::finish_deleted`]
     /// takes long, and a start after a crash would bring the old rows back.
     pub fn record_successor(&self) {
-        let Some((mirror, file)) = self.shared.mirror.get().zip(Identity::at(&self.context.source.database)) else {
+        if self.context.root().is_none() {
+            return;
+        }
+        let Some((mirror, file)) = self.shared.mirror.get().zip(self.context.file_in_place()) else {
             return;
         };
         // After a failure, that start keeps the new file in `lost/`.
         drop(State::update(&self.context, |state| {
-            if state.source != Some(file) {
+            if state.source != Some(file) || state.replaces.is_empty() {
                 state.source = Some(file);
                 state.replaces = self.final_checksums(mirror);
             }

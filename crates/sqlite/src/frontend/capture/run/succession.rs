@@ -10,7 +10,6 @@ use crate::frontend::capture::mirror::image::Image;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Predecessor;
-use crate::frontend::capture::source::Source;
 use crate::frontend::capture::start::{rebuild, stream};
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
@@ -24,7 +23,10 @@ pub(crate) fn discard_mirror(context: &Context) -> Result<()> {
     if context.has_mirror()? {
         rebuild::retire(context, false)?.delete_if_sent(context);
     }
-    Ok(State::default().save(context)?)
+    match context.predecessor() {
+        Some(predecessor) => record(context, &predecessor, context.file_in_place(), None),
+        None => Ok(State::default().save(context)?),
+    }
 }
 
 /// Removes a capture folder that was copied by hard links, and so shares its files and its lock with the original.
@@ -37,12 +39,16 @@ pub(crate) fn discard_hard_links(context: &Context) -> Result<()> {
 }
 
 /// Records that the file has replaced its predecessor, so that a start after a crash does not bring the old rows back.
-pub(crate) fn record(context: &Context, predecessor: &Predecessor, source: &Source) -> Result<()> {
-    let mut state = State::following(context, Some(source.database.id()));
+pub(crate) fn record(
+    context: &Context,
+    predecessor: &Predecessor,
+    file: Option<Identity>,
+    condition: Option<String>,
+) -> Result<()> {
+    let mut state = State::following(context, file);
     state.replaces.clone_from(&predecessor.checksums);
     state.forget_mirror();
-    // Why an earlier attempt has failed stays in the status.
-    state.condition = State::load(context)?.condition;
+    state.condition = condition;
     Ok(state.save(context)?)
 }
 

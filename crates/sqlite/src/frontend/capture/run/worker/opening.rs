@@ -45,7 +45,9 @@ impl Worker {
         }
         self.has_begun_mirror = true;
         if let Some(predecessor) = self.context.predecessor() {
-            succession::record(&self.context, &predecessor, &source)?;
+            // Why an earlier attempt has failed stays in the status.
+            let condition = self.saved_condition.as_ref().map(|condition| condition.message.clone());
+            succession::record(&self.context, &predecessor, Some(source.database.id()), condition)?;
             succession::download(&mut self.context, &self.url, &predecessor)?;
             if self.context.has_mirror()? {
                 let mirror = Mirror::open(&self.context)?;

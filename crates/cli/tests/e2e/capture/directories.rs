@@ -306,8 +306,15 @@ fn commands_for_one_database_explain_a_directory() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn database_that_is_named_like_a_journal_or_a_part_of_a_stream_is_protected() {
     let site = Site::empty();
-    let names =
-        ["trade/a.db", "trade-journal", "snapshot/a.db", "snapshot~", "retention/a.db", "incarnation/1/snapshot"];
+    let names = [
+        "trade/a.db",
+        "trade-journal",
+        "snapshot/a.db",
+        "snapshot~",
+        "retention/a.db",
+        "incarnation/1/snapshot",
+        ".protect",
+    ];
     for name in names {
         create(&site, &format!("data/{name}"));
     }
@@ -315,7 +322,7 @@ fn database_that_is_named_like_a_journal_or_a_part_of_a_stream_is_protected() {
     prepare(&site, "started/", &[]).ok();
     highwater(["db", "restore", &site.url, &format!("{}/", text(&site.path("restored")))]).ok();
     for directory in ["started", "restored"] {
-        assert_eq!(names.map(|name| rows(&site, &format!("{directory}/{name}"))), ["1"; 6]);
+        assert_eq!(names.map(|name| rows(&site, &format!("{directory}/{name}"))), ["1"; 7]);
     }
 }
 

@@ -4,10 +4,11 @@ use super::directories::confirm;
 use super::gate::Gated;
 use super::place::{Kind, Place};
 use super::programs::create;
-use super::site::insert;
+use super::site::{Running, insert};
 use crate::content::stock_write;
 use crate::fixture::{program, wait_for};
 use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -144,4 +145,47 @@ fn programs_own_folder_with_that_name_outlasts_the_database() {
     place.run("protect URL data/ -- rm data/screen").ok();
     let names = place.path("data/screen-capture").read_dir().unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(Vec::from_iter(names), ["1.png"]);
+}
+
+/// Runs `protect` so that modes bind it, even as root.
+fn gated_without_privileges(place: &Place) -> Gated {
+    const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
+    const CAP_DAC_READ_SEARCH: libc::c_ulong = 2;
+    Gated::of(|gate| {
+        let mut command = place.command(&format!("protect URL data/ {}", gate.join(" ")));
+        // SAFETY: the closure makes only system calls. They fail for another user, who lacks the capabilities anyway.
+        unsafe {
+            command.pre_exec(|| {
+                libc::prctl(libc::PR_CAPBSET_DROP, CAP_DAC_OVERRIDE);
+                libc::prctl(libc::PR_CAPBSET_DROP, CAP_DAC_READ_SEARCH);
+                Ok(())
+            })
+        };
+        Running::ready(&mut command)
+    })
+}
+
+fn chmod(place: &Place, arguments: &[&str]) {
+    assert!(program("/bin/chmod").args(arguments).arg(place.path("data/acme")).status().expect("it runs").success());
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn tenant_that_is_locked_or_read_only_holds_no_response_and_no_start() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FILE, 1);
+    let gated = gated_without_privileges(&place);
+    commit(&place, &gated, 2);
+    chmod(&place, &["000"]);
+    confirm(&gated);
+    chmod(&place, &["755"]);
+    commit(&place, &gated, 3);
+    gated.capture.stop();
+
+    chmod(&place, &["-R", "a-w"]);
+    let gated = gated_without_privileges(&place);
+    confirm(&gated);
+    chmod(&place, &["-R", "u+w"]);
+    commit(&place, &gated, 4);
+    assert_eq!(place.restored("URL/acme/a.db"), "1,2,3,4");
 }

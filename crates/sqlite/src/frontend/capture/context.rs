@@ -261,7 +261,14 @@ impl Context {
                 self.disk.sync_directory(&self.source.parent())?;
             }
         }
-        let file = self.disk.open(&self.folder.join("lock"), OpenMode::Create).map_err(io_error)?;
+        let open = || self.disk.open(&self.folder.join("lock"), OpenMode::Create);
+        let file = match open() {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                super::folder::make_writable(self).and_then(|()| open())
+            }
+            opened => opened,
+        };
+        let file = file.map_err(io_error)?;
         let started = Instant::now();
         while !file.try_lock_range(0, 1)? {
             if started.elapsed() >= self.options.timeout {

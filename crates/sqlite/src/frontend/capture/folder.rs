@@ -5,6 +5,7 @@
 use super::context::Context;
 use crate::formats::layout::MIRROR;
 use std::ffi::OsStr;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::{fs, io};
 
 /// What capture keeps there, besides its mirror and unfinished files.
@@ -18,6 +19,27 @@ pub fn is_captures_name(name: &OsStr) -> bool {
     let name = name.to_str().unwrap_or_default();
     let stem = MIRROR_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
     stem == MIRROR || stem.ends_with(".new") || FILES.contains(&name)
+}
+
+/// Gives the owner back its right to write capture's entries, which a program takes with those of its own files.
+pub(super) fn make_writable(context: &Context) -> io::Result<()> {
+    let mut unread = vec![context.folder.clone()];
+    while let Some(path) = unread.pop() {
+        let found = path.symlink_metadata()?;
+        let needed = if found.is_dir() { 0o700 } else { 0o600 };
+        if !found.is_symlink() && found.mode() & needed != needed {
+            fs::set_permissions(&path, fs::Permissions::from_mode(found.mode() | needed))?;
+        }
+        if found.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                let entry = entry?;
+                if path != context.folder || is_captures_name(&entry.file_name()) {
+                    unread.push(entry.path());
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Removes capture's entries, and the directory if it has no others.

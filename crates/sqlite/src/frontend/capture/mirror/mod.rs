@@ -140,6 +140,11 @@ pub(super) fn stopped(context: &Context, url: &str, StopReason { code, text }: S
     context.error(Code::Stopped(code), format!("is no longer replicated: {text}"))
 }
 
+/// Whether the program has deleted or overwritten the mirror's files, or made them read-only.
+fn needs_new_files(error: &io::Error) -> bool {
+    is_missing_or_mixed(error) || error.kind() == io::ErrorKind::PermissionDenied
+}
+
 fn before_claim(context: &Context, engine: &Engine) -> std::result::Result<(), String> {
     if let Some(guard) = context.claim_guard() {
         guard.check()?;
@@ -237,7 +242,7 @@ impl Mirror {
         let context = &self.context;
         match failed {
             AppendFailed::Stopped(reason) => stopped(context, &self.engine.binding().url, reason),
-            AppendFailed::Io(error) if context.root().is_some() && is_missing_or_mixed(&error) => {
+            AppendFailed::Io(error) if context.root().is_some() && needs_new_files(&error) => {
                 self.give_up();
                 context.error(Code::Io, format!("cannot be captured: {error}"))
             }

@@ -139,6 +139,10 @@ impl Handle for ReadOnly {
         self.id
     }
 
+    fn version(&self) -> io::Result<Version> {
+        Ok(Version::of(&self.file.0.metadata()?))
+    }
+
     fn other_lock(&self, bytes: Range<u64>) -> io::Result<Access> {
         self.file.other_lock(bytes)
     }

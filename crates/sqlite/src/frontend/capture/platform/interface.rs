@@ -53,6 +53,7 @@ pub(crate) enum Event {
 /// A file that is open for reading. It stays readable after its deletion.
 pub(crate) trait Handle: File {
     fn id(&self) -> Identity;
+    fn version(&self) -> io::Result<Version>;
     /// How another descriptor has locked the bytes.
     fn other_lock(&self, bytes: Range<u64>) -> io::Result<Access>;
     fn try_share(&self, bytes: Range<u64>) -> io::Result<bool>;

@@ -48,11 +48,12 @@ pub(crate) struct Version {
 
 impl Version {
     pub fn at(path: &Path) -> io::Result<Option<Self>> {
-        Ok(if_found(path.symlink_metadata())?.filter(|file| file.is_file()).map(|file| Self {
-            identity: Identity::of(&file),
-            bytes: file.len(),
-            changed_at: Duration::new(file.ctime().max(0) as u64, file.ctime_nsec() as u32),
-        }))
+        Ok(if_found(path.symlink_metadata())?.filter(|file| file.is_file()).as_ref().map(Self::of))
+    }
+
+    pub fn of(file: &Metadata) -> Self {
+        let changed_at = Duration::new(file.ctime().max(0) as u64, file.ctime_nsec() as u32);
+        Self { identity: Identity::of(file), bytes: file.len(), changed_at }
     }
 
     /// Whether a write at this time of the [`file_clock`] would get another time.

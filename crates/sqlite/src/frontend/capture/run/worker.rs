@@ -297,7 +297,11 @@ impl Worker {
         // The command that has asked reports a failure.
         drop(shared_file::serve_request(&*self.context.disk, &self.context.mirror));
         let progress = mirror.engine.progress();
-        if self.context.root().is_some() && !mirror.engine.is_at_original_path() {
+        let is_misplaced = self.context.root().is_some() && !mirror.engine.is_at_original_path();
+        if !is_misplaced {
+            self.misplaced_at_lsn = None;
+        }
+        if is_misplaced {
             // The program may be deleting the whole folder, so only a later commit shows that a new mirror is needed.
             if *self.misplaced_at_lsn.get_or_insert(progress.last_lsn) < progress.last_lsn {
                 mirror.give_up();

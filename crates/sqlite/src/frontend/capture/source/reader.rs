@@ -209,7 +209,7 @@ impl Reader {
     /// Looks for the commits that cause no event. Returns whether the names hold the files that the reader has open.
     fn check_logs(&mut self) -> io::Result<bool> {
         let clock = self.files.file_clock();
-        let wal_version = self.files.version(Part::Wal)?;
+        let wal_version = self.version(Part::Wal)?;
         let settled = wal_version.filter(|version| version.is_settled(clock));
         self.with_wal(|wal, pass| wal.read_unpublished(settled, pass))?;
         for orphan in std::mem::take(&mut self.orphans) {
@@ -227,8 +227,8 @@ impl Reader {
             None => found.is_none_or(|found| found.bytes == 0),
         };
         Ok(is_known(self.wal_file(), wal_version)
-            && is_known(self.journal_file(), self.files.version(Part::Journal)?)
-            && (self.shm.is_some() || is_known(None, self.files.version(Part::Index)?)))
+            && is_known(self.journal_file(), self.version(Part::Journal)?)
+            && (self.shm.is_some() || is_known(None, self.version(Part::Index)?)))
     }
 
     pub(super) fn wal_file(&self) -> Option<&Arc<dyn Handle>> {
@@ -239,8 +239,24 @@ impl Reader {
         self.journal.as_ref()?.file.as_ref()
     }
 
+    /// What the name holds. If the program has closed its folder to this user, events still show each change of a name.
+    fn version(&self, part: Part) -> io::Result<Option<Version>> {
+        match self.files.version(part) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && self.files.has_events() => {
+                let file = match part {
+                    Part::Database => Some(&self.database),
+                    Part::Wal => self.wal_file(),
+                    Part::Index => self.shm.as_ref(),
+                    Part::Journal => self.journal_file(),
+                };
+                file.map(|file| file.version()).transpose()
+            }
+            found => found,
+        }
+    }
+
     fn stamp(&self) -> io::Result<Stamp> {
-        let mut stamp = Stamp { version: self.files.version(Part::Database)?, header: [0; HEADER_BYTES] };
+        let mut stamp = Stamp { version: self.version(Part::Database)?, header: [0; HEADER_BYTES] };
         self.database.read_at(&mut stamp.header, 0)?;
         Ok(stamp)
     }
@@ -366,7 +382,7 @@ impl Reader {
     }
 
     fn is_in_place(&self) -> io::Result<bool> {
-        Ok(self.files.version(Part::Database)?.is_some_and(|version| version.identity == self.database.id()))
+        Ok(self.version(Part::Database)?.is_some_and(|version| version.identity == self.database.id()))
     }
 
     fn is_wal_open(&self) -> io::Result<bool> {

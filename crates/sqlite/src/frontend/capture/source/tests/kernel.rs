@@ -288,6 +288,10 @@ impl Handle for Descriptor {
         identity(self.inode)
     }
 
+    fn version(&self) -> io::Result<Version> {
+        panic!("every name can be examined")
+    }
+
     fn other_lock(&self, bytes: Range<u64>) -> io::Result<Access> {
         self.with("other_lock", |inode| inode.locks.range(bytes).next().map_or(Access::Unlocked, |(_, access)| *access))
     }

@@ -1,13 +1,14 @@
-//! Comparisons beside writers that leave no log to read.
+//! Comparisons beside writers that leave no log to read, or keep their locks.
 
+use super::closing::unseen;
 use super::directories::confirm;
 use super::gate::{assert_silent, line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
-use super::site::insert;
+use super::site::{CREATE, insert};
 use crate::content::stock_write;
 use crate::fixture::wait_for;
-use rusqlite::Connection;
+use rusqlite::{Connection, OpenFlags};
 use std::fs;
 use std::io::Write as _;
 use std::path::Path;
@@ -92,4 +93,45 @@ fn copy_that_does_not_truncate_is_stored_only_when_it_is_complete() {
         assert_eq!(line(&client).as_deref(), Ok("saved\n"));
         assert_eq!(place.restored("URL/a.db"), "1", "{mode}");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_that_stays_locked_is_captured() {
+    for (vfs, lock) in [("unix", "PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; COMMIT"), ("unix-excl", "")] {
+        let place = Place::new(Kind::Folder);
+        let gated = place.gated("URL data/");
+        let open = Connection::open_with_flags_and_vfs(place.path(FILE), OpenFlags::default(), vfs).unwrap();
+        unseen(&gated, || {
+            open.execute_batch(&format!("{CREATE}; CREATE TABLE u AS SELECT zeroblob(50000); {lock}")).unwrap()
+        });
+        confirm(&gated);
+        assert_eq!(place.restored("URL/a.db"), "1", "{vfs}");
+        // SQLite truncates the file after the journal's end.
+        open.execute_batch(&format!("{}; DROP TABLE u; VACUUM", insert(2))).unwrap();
+        confirm(&gated);
+        assert_eq!(place.restored("URL/a.db"), "1,2", "{vfs}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn transaction_without_a_journal_is_not_stored_after_its_writer_has_lost_its_locks() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FILE, 1);
+    let rows = "WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 100) SELECT zeroblob(3000) AS b FROM c";
+    stock_write(&place.path(FILE), &format!("CREATE TABLE u AS {rows}"));
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    let open = Connection::open(place.path(FILE)).unwrap();
+    let spill = "PRAGMA journal_mode = MEMORY; PRAGMA cache_size = 2; BEGIN; UPDATE t SET n = 7; UPDATE u SET b = randomblob(3000)";
+    open.execute_batch(spill).unwrap();
+    // Closing any descriptor of the file drops the locks of this process.
+    fs::read(place.path(FILE)).unwrap();
+    let client = respond(&gated);
+    assert_silent(&client);
+    assert_eq!(place.restored("URL/a.db"), "1");
+    open.execute_batch("COMMIT").unwrap();
+    assert_eq!(line(&client).as_deref(), Ok("saved\n"));
+    assert_eq!(place.restored("URL/a.db"), "7");
 }

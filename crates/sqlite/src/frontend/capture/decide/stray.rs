@@ -1,6 +1,6 @@
 //! Decides whether a state that no log explains may be replicated. It does no I/O.
 
-use crate::formats::first_page::{HEADER_BYTES, change_counter, has_gone_back, is_in_wal_mode};
+use crate::formats::first_page::{HEADER_BYTES, change_counter, has_gone_back};
 use crate::frontend::capture::source::{Snapshot, Stray};
 
 /// When something other than SQLite may write a database.
@@ -18,8 +18,8 @@ pub(crate) enum Overwriting {
 pub(crate) enum Verdict {
     /// Only a broken structure keeps the state from its stream.
     Replicate,
-    /// A copy that has not truncated the file is still writing it.
-    AwaitClose,
+    /// A copy that has not truncated the file, or a transaction without a journal, is still writing it.
+    Unfinished,
     /// Another database was copied over the file.
     Overwritten,
     Unexplained,
@@ -27,7 +27,13 @@ pub(crate) enum Verdict {
 
 /// For a source with pages in use that differ from the mirror's, although no log has named them. `before` is the
 /// mirror's first page, and `after` the source's.
-pub(crate) fn decide(allowed: Overwriting, snapshot: &Snapshot, before: &[u8], after: &[u8]) -> Verdict {
+pub(crate) fn decide(
+    allowed: Overwriting,
+    snapshot: &Snapshot,
+    has_dot_lock: bool,
+    before: &[u8],
+    after: &[u8],
+) -> Verdict {
     let changes = &snapshot.changes;
     let is_allowed = match allowed {
         Overwriting::Never => changes.stray == Stray::None,
@@ -35,12 +41,11 @@ pub(crate) fn decide(allowed: Overwriting, snapshot: &Snapshot, before: &[u8], a
         Overwriting::Always => true,
     };
     let has_committed = changes.stray == Stray::MayBeCommit && change_counter(after) != change_counter(before);
-    // Without a log, SQLite writes only in rollback mode, or to leave that mode, and it never lowers a counter.
-    let is_copy = has_gone_back(before, after)
-        || changes.stray == Stray::WhileClosed
-        || (is_in_wal_mode(&snapshot.view.header) && !has_committed);
-    if is_allowed && is_copy && snapshot.has_open_stray_writer {
-        Verdict::AwaitClose
+    // A commit without a journal raises the change counter, even if its writer has lost its locks. Pages that spill
+    // before it do not. Only a driver that keeps its `.lock` goes on committing under one value.
+    let is_commit = (has_committed && !has_gone_back(before, after)) || has_dot_lock;
+    if is_allowed && snapshot.has_open_stray_writer && !is_commit {
+        Verdict::Unfinished
     } else if is_allowed || ((changes.has_miss || has_committed) && !has_gone_back(before, after)) {
         Verdict::Replicate
     } else if before[..HEADER_BYTES] == after[..HEADER_BYTES] {

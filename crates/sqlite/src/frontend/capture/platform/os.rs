@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 // SQLite's lock bytes in the database file.
+pub(crate) const PENDING: Range<u64> = PENDING_BYTE..PENDING_BYTE + 1;
 pub(crate) const SHARED: Range<u64> = PENDING_BYTE + 2..PENDING_BYTE + 512;
 pub(crate) const EXCLUSIVE: Range<u64> = PENDING_BYTE..SHARED.end;
 

@@ -10,7 +10,7 @@ use super::state::{Changes, State};
 use super::view::View;
 use super::{ReadError, Source};
 use crate::formats::first_page::{change_counter, is_in_wal_mode};
-use crate::frontend::capture::platform::os::{Access, SHARED};
+use crate::frontend::capture::platform::os::{Access, PENDING, SHARED};
 use crate::local::engine::PageNumber;
 use std::collections::BTreeSet;
 use std::io;
@@ -174,7 +174,11 @@ impl Comparison<'_> {
         let database = view.database.clone();
         let is_excluding = matches!(self.pause, Some(Pause::ExclusiveLock { .. }));
         let is_locked = || {
-            let is_exclusive = !has_log && !is_excluding && database.other_lock(SHARED)? == Access::Exclusive;
+            // The VFS `unix-excl` always holds the shared bytes, and never the pending one, so its lock shows nothing.
+            let is_exclusive = !has_log
+                && !is_excluding
+                && database.other_lock(SHARED)? == Access::Exclusive
+                && database.other_lock(PENDING)? == Access::Exclusive;
             // A connection in exclusive locking mode keeps its journal open between its transactions.
             io::Result::Ok(is_exclusive && journal.as_ref().is_none_or(|it| it.is_open_for_writing() == Some(false)))
         };

@@ -97,6 +97,8 @@ pub(crate) struct Reader {
     pub(super) stray_writer: StrayWriter,
     /// How often a descriptor that could write the database was closed.
     pub(super) database_closes: u64,
+    /// The database file has been written since the reader began.
+    pub(super) has_seen_write: bool,
     /// A comparison has given up waiting for the program.
     pub has_stalled: bool,
     pub(super) page_size: u32,
@@ -135,6 +137,7 @@ impl Reader {
             has_unjournaled_write: true,
             stray_writer: StrayWriter::None,
             database_closes: 0,
+            has_seen_write: false,
             has_stalled: false,
             page_size: 0,
             is_wal_mode: false,
@@ -420,6 +423,7 @@ impl Reader {
 
     fn note_write(&mut self) {
         self.quiet_stamp = None;
+        self.has_seen_write = true;
         let is_covered = self.assign_write();
         if !is_covered {
             if self.stray_writer == StrayWriter::None {
@@ -433,6 +437,7 @@ impl Reader {
 
     /// The write's event may only be late, or a whole log may have come and gone without any.
     fn note_hidden_write(&mut self) {
+        self.has_seen_write |= self.baseline.is_some();
         let is_covered = self.assign_write();
         if !is_covered {
             self.state.change(&Changes { has_miss: true, ..Changes::stray(Stray::MayBeCommit) });

@@ -73,11 +73,13 @@ impl Worker {
             let uses = image.structure(context)?;
             // A rollback without a journal file leaves its traces in free pages.
             let is_free = |page| !image.is_resized() && uses.as_ref().is_some_and(|uses| uses.is_free(page));
-            match stray::decide(context.overwriting(), &image.snapshot, &before, &after) {
+            let has_dot_lock = context.source.sidecar(".lock").is_dir();
+            match stray::decide(context.overwriting(), &image.snapshot, has_dot_lock, &before, &after) {
                 _ if unnamed.iter().all(|page| is_free(**page)) => {}
                 Verdict::Replicate => {}
-                Verdict::AwaitClose => {
-                    return Err(context.error(Code::Io, "is being overwritten, and is captured once that has ended"));
+                Verdict::Unfinished => {
+                    return Err(context
+                        .error(Code::Io, "is captured once the copy or the transaction that is writing it has ended"));
                 }
                 Verdict::Unexplained => return Ok(false),
                 Verdict::Overwritten => {

@@ -23,7 +23,15 @@ const CREATION_MAX: Duration = Duration::from_secs(2);
 
 impl Worker {
     pub(super) fn open(&mut self, is_awaited: bool) -> Result<Outcome> {
-        let mirror = self.make_mirror(is_awaited)?;
+        let mirror = self.make_mirror(is_awaited);
+        // Nothing shows how a new file was written before it was found. A program that has locked it, and has then
+        // written nothing throughout a comparison, may keep that lock for good.
+        if let (Err(error), Some(source)) = (&mirror, &self.source)
+            && Code::ExclusiveLock.is(error)
+        {
+            source.trust_lock_if_unwritten();
+        }
+        let mirror = mirror?;
         let responded_at = lock(&self.shared.queue).responded_at;
         self.monitor.check_use(&self.context, None, responded_at);
         let Some(mirror) = mirror else { return Ok(Outcome::NoDatabase) };

@@ -2,7 +2,7 @@
 
 use super::program::{Program, Step};
 use crate::frontend::capture::platform::catcher::Catcher;
-use crate::frontend::capture::platform::os::{Access, Identity, SHARED, Version};
+use crate::frontend::capture::platform::os::{Access, Identity, PENDING, SHARED, Version};
 use crate::frontend::capture::platform::{Event, Files, Guard, Handle, Part, Signal};
 use crate::sys::guard::lock;
 use highwater_base::Random as _;
@@ -293,6 +293,8 @@ impl Handle for Descriptor {
     }
 
     fn other_lock(&self, bytes: Range<u64>) -> io::Result<Access> {
+        // The program's exclusive lock includes the pending byte.
+        let bytes = if bytes == PENDING { SHARED } else { bytes };
         self.with("other_lock", |inode| inode.locks.range(bytes).next().map_or(Access::Unlocked, |(_, access)| *access))
     }
 

@@ -2,6 +2,7 @@
 
 use super::files::{Files, Kind};
 use highwater_base::planted::{Bug, active};
+use highwater_sqlite::capture::has_later_format;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
@@ -130,6 +131,10 @@ fn classify(header: &[u8], file_bytes: u64, has_journal: impl FnOnce() -> bool) 
         1 => 65_536,
         size => u64::from(size),
     };
+    // Other implementations of SQLite mark their own formats like that, and commit to files that capture cannot read.
+    if page_size >= 512 && page_size.is_power_of_two() && has_later_format(header) {
+        return Some(Uncovered::NoStream);
+    }
     if page_size < 512 || !page_size.is_power_of_two() || header[VERSIONS].iter().any(|it| !matches!(it, 1 | 2)) {
         return Some(Uncovered::Damaged);
     }

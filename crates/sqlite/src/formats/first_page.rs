@@ -46,6 +46,12 @@ pub(crate) fn is_in_wal_mode(page: &[u8]) -> bool {
     page[JOURNAL_MODE as usize..].starts_with(&WRITE_AHEAD_LOG)
 }
 
+/// Whether a database header has a format beyond WAL, as with SQLite's `wal2` branch or Turso's MVCC.
+#[must_use]
+pub fn has_later_format(header: &[u8]) -> bool {
+    matches!(header.get(JOURNAL_MODE as usize..), Some([write, read, ..]) if write == read && *read > WRITE_AHEAD_LOG[0])
+}
+
 /// The size of SQLite's pages, if that is not `stream_page_size`.
 pub(crate) fn other_page_size(page: &[u8], stream_page_size: u32) -> Option<u32> {
     let size = header_page_size(page);

@@ -29,6 +29,7 @@ mod source;
 mod start;
 mod writer;
 
+pub use crate::formats::first_page::has_later_format;
 pub use crate::remote::handover::copies::host_name;
 pub use crate::remote::replicator::pacer::Pacer;
 pub use access::{Original, copy_access, create_directories, forget_access, restore_journal_mode, umask_for_restore};

@@ -1,5 +1,5 @@
-//! Warns about what does not stop capture: a database that the application does not use, trouble with replication, and a
-//! large `-wal`.
+//! Warns about what does not stop capture: a database that the application does not use, or uses under another name,
+//! trouble with replication, and a large `-wal`.
 
 use crate::formats::layout::captured_by;
 use crate::frontend::capture::context::{Context, Options};
@@ -22,6 +22,8 @@ const UNUSED_INTERVAL: Duration = Duration::from_secs(60);
 /// Longer than the longest interval between two uploads to a bucket.
 const STALLED: Duration = Duration::from_secs(11);
 const NAMES_MAX: usize = 8;
+/// No open or close of SQLite holds its lock this long without a `-wal`.
+const LOCKED_WITHOUT_LOG: Duration = Duration::from_millis(900);
 /// A `-wal` with this much that is not checkpointed is reported after [`LARGE_WAL_TICKS`] ticks with commits.
 const LARGE_WAL_BYTES: u64 = 64 << 20;
 const LARGE_WAL_TICKS: u32 = 5;
@@ -35,6 +37,10 @@ pub(crate) struct Monitor {
     use_checked_at: Option<Instant>,
     /// Why the database seems to be the wrong one.
     pub warning: Option<Condition>,
+    /// A connection writes a `-wal` that capture cannot find.
+    pub hidden_log: Option<Condition>,
+    /// Since when the file has been locked without a log, and how often it had been closed by then.
+    locked_without_log: Option<(Instant, u64)>,
     /// Why commits do not reach the stream, although the replicator has no error.
     pub silence: Option<Condition>,
     /// Since when commits have waited without an acknowledgement, and at which position.
@@ -52,6 +58,8 @@ impl Monitor {
             usage,
             use_checked_at: None,
             warning: None,
+            hidden_log: None,
+            locked_without_log: None,
             silence: None,
             waiting: None,
             wal_checked_at: Instant::now(),
@@ -163,6 +171,23 @@ impl Monitor {
             return Some(Condition::new("stalled", text));
         }
         mirror.owner.lasting_failure().map(|error| Condition::with_message(error.code(), &error))
+    }
+
+    /// A `-wal` lies beside the name under which its database was opened, which may be a link in another place.
+    pub fn check_log_place(&mut self, context: &Context, source: &Source) {
+        let closes = source.reader().database_closes;
+        self.locked_without_log = match self.locked_without_log {
+            _ if !source.may_have_log_elsewhere() => None,
+            Some((since, earlier)) if earlier == closes => Some((since, closes)),
+            _ => Some((Instant::now(), closes)),
+        };
+        if self.locked_without_log.is_none_or(|(since, _)| since.elapsed() < LOCKED_WITHOUT_LOG) {
+            self.hidden_log = None;
+        } else if self.hidden_log.is_none() {
+            let text = "a program has opened it through a link, and keeps its -wal there, so those commits are not \
+                replicated. Have every program open this path";
+            context.notice(&self.hidden_log.insert(Condition::new("wal_elsewhere", text)).message);
+        }
     }
 
     /// Called while commits arrive.

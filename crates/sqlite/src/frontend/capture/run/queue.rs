@@ -178,7 +178,11 @@ impl Queue {
         self.poll(Depth::Quick);
         let was_quiet = is_quiet();
         let evidence = self.poll(Depth::Thorough);
-        was_quiet && is_quiet() && evidence == Evidence::Explained && self.machine.is_at_rest()
+        was_quiet
+            && is_quiet()
+            && !source.may_have_log_elsewhere()
+            && evidence == Evidence::Explained
+            && self.machine.is_at_rest()
     }
 }
 

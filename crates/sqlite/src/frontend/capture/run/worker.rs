@@ -316,6 +316,9 @@ impl Worker {
         if had_commits && let Some(source) = &self.source {
             self.monitor.check_wal_size(&self.context, source);
         }
+        if let Some(source) = &self.source {
+            self.monitor.check_log_place(&self.context, source);
+        }
         mirror.forget_sent();
         self.monitor.check_replication(&self.context, mirror);
         self.publish_access();
@@ -373,7 +376,8 @@ impl Worker {
     }
 
     fn save_condition(&mut self) {
-        let observed = self.monitor.silence.as_ref().or(self.monitor.warning.as_ref());
+        let observed =
+            [&self.monitor.silence, &self.monitor.hidden_log, &self.monitor.warning].into_iter().flatten().next();
         let condition = self.pause.as_ref().map(Condition::of).or_else(|| observed.cloned());
         let overwritten = self.is_overwritten();
         self.show_condition(condition.clone());

@@ -185,6 +185,14 @@ impl Source {
         Ok(self.database.other_lock(EXCLUSIVE)? != Access::Unlocked)
     }
 
+    /// Whether a connection has the file in WAL mode, although no log lies beside it. SQLite is in that state for a
+    /// moment at each first open and last close.
+    pub fn may_have_log_elsewhere(&self) -> bool {
+        let reader = self.reader();
+        let has_no_log = reader.is_wal_mode && reader.wal.is_none() && reader.journal.is_none();
+        has_no_log && self.is_locked().unwrap_or(false)
+    }
+
     /// The wal-index as of the last poll, and its file.
     pub fn index(&self) -> Option<(Index, Identity)> {
         let reader = self.reader();

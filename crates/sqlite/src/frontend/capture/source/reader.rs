@@ -96,7 +96,7 @@ pub(crate) struct Reader {
     pub(super) has_unjournaled_write: bool,
     pub(super) stray_writer: StrayWriter,
     /// How often a descriptor that could write the database was closed.
-    pub(super) database_closes: u64,
+    pub database_closes: u64,
     /// The database file has been written since the reader began.
     pub(super) has_seen_write: bool,
     /// A comparison has given up waiting for the program.

@@ -4,6 +4,7 @@ use super::decision::{Facts, File, MirrorState, Origin, Pages, Stream, Structure
 use super::install::is_being_overwritten;
 use super::replay;
 use crate::formats::btree::Uses;
+use crate::formats::first_page::{HEADER_BYTES, has_later_format};
 use crate::formats::meta::Meta;
 use crate::formats::reserved::is_encrypted;
 use crate::frontend::capture::closed;
@@ -283,9 +284,11 @@ fn unreadable(context: &Context) -> Option<File> {
     let is_file = context.source.database.symlink_metadata().is_ok_and(|file| file.is_file());
     let file = is_file.then(|| context.disk.open(&context.source.database, OpenMode::Read).ok()).flatten()?;
     let Err(BindError::NotADatabase { .. }) = FileGeometry::of(&*file, &context.source) else { return None };
-    let mut magic = [0; 16];
-    file.read_at(&mut magic, 0).ok()?;
-    Some(if magic == *b"SQLite format 3\0" { File::Truncated } else { File::WithoutHeader })
+    let mut header = [0; HEADER_BYTES];
+    file.read_at(&mut header, 0).ok()?;
+    // A file in another format is not damaged, and may be the newer one.
+    let is_readable_format = header.starts_with(b"SQLite format 3\0") && !has_later_format(&header);
+    Some(if is_readable_format { File::Truncated } else { File::WithoutHeader })
 }
 
 /// A field of the database header in the source and in the mirror. `None` if one of them is encrypted there.

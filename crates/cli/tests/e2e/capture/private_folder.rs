@@ -1,5 +1,6 @@
 //! Programs that back up, restore and delete their folders, with capture's own directory in them.
 
+use super::closing::unseen;
 use super::directories::confirm;
 use super::gate::Gated;
 use super::place::{Kind, Place};
@@ -188,4 +189,28 @@ fn tenant_that_is_locked_or_read_only_holds_no_response_and_no_start() {
     chmod(&place, &["-R", "u+w"]);
     commit(&place, &gated, 4);
     assert_eq!(place.restored("URL/acme/a.db"), "1,2,3,4");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn databases_can_end_up_beside_each_others_folders() {
+    for swapped in [&["/a.db", ""][..], &["/a.db-capture"]] {
+        let place = Place::new(Kind::Folder);
+        create(&place, FILE, 1);
+        create(&place, "data/other/a.db", 5);
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        unseen(&gated, || {
+            for part in swapped {
+                let [a, b, spare] =
+                    [&format!("data/acme{part}"), &format!("data/other{part}"), "spare"].map(|name| place.path(name));
+                fs::rename(&a, &spare).and_then(|()| fs::rename(&b, &a)).and_then(|()| fs::rename(&spare, &b)).unwrap();
+            }
+        });
+        wait_for("new mirrors", || (gated.capture.log().matches("is rebuilt").count() == 2).then_some(()));
+        commit(&place, &gated, 2);
+        gated.capture.stop();
+        place.sql("URL data/", "data/other/a.db", &insert(6)).ok();
+        assert_eq!(["URL/acme/a.db", "URL/other/a.db"].map(|url| place.restored(url)), ["1,2", "5,6"]);
+    }
 }

@@ -124,11 +124,11 @@ impl Capture {
         ready: Option<(Mirror, Image)>,
     ) -> Result<Self> {
         let (shared, unchecked, first_lsn) = match ready {
-            None => (Arc::new(Shared::new(Machine::unopened())), None, 0),
+            None => (Arc::new(Shared::new(&context, Machine::unopened())), None, 0),
             Some((mirror, image)) => {
                 let first_lsn = mirror.engine.last_lsn();
                 let machine = if image.is_unchecked { Machine::checking } else { Machine::following };
-                let shared = Arc::new(Shared::new(machine(first_lsn)));
+                let shared = Arc::new(Shared::new(&context, machine(first_lsn)));
                 shared.mirror.get_or_init(|| mirror);
                 let mut queue = lock(&shared.queue);
                 queue.source = Some(image.source.clone());

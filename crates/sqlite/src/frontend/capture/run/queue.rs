@@ -1,8 +1,10 @@
 //! What the follower, the worker and the gate share: the state machine, and the frames that wait for the mirror.
 
+use crate::frontend::capture::context::Context;
 use crate::frontend::capture::decide::evidence::Evidence;
 use crate::frontend::capture::decide::machine::{Input, Job, Machine, Outcome, Output};
 use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::source::{Changes, Depth, Source, Span};
 use crate::local::engine::AppendFailed;
 use crate::sys::guard::lock;
@@ -16,6 +18,8 @@ pub(crate) struct Shared {
     /// Wakes the gate.
     pub logged: Condvar,
     pub mirror: OnceLock<Mirror>,
+    /// The capture directory that this capture has locked.
+    folder: Option<Identity>,
     pub gate_open_since: Mutex<Option<highwater_base::Millis>>,
 }
 
@@ -50,7 +54,7 @@ pub(crate) struct Taken {
 }
 
 impl Shared {
-    pub fn new(machine: Machine) -> Self {
+    pub fn new(context: &Context, machine: Machine) -> Self {
         let queue = Queue {
             machine,
             source: None,
@@ -70,12 +74,24 @@ impl Shared {
             work: Condvar::new(),
             logged: Condvar::new(),
             mirror: OnceLock::new(),
+            folder: Identity::at(&context.folder),
             gate_open_since: Mutex::default(),
         }
     }
 
     pub fn source(&self) -> Option<Arc<Source>> {
         lock(&self.queue).source.clone()
+    }
+
+    /// Stops the mirror if another directory has taken the name of its own. That may be another database's.
+    pub fn check_folder(&self, context: &Context) {
+        let is_displaced = || Identity::at(&context.folder).is_some_and(|found| Some(found) != self.folder);
+        if let Some(mirror) = self.mirror.get()
+            && context.root().is_some()
+            && is_displaced()
+        {
+            mirror.give_up();
+        }
     }
 
     /// Whether capture has stopped because of its own files.

@@ -49,6 +49,9 @@ impl Capture {
             source.note_emptied();
         }
         let has_ended = matches!(source.ending(), Some(Ending::Left { .. } | Ending::Overwritten { was_open: false }));
+        if source.ending().is_none() {
+            self.shared.check_folder(&self.context);
+        }
         // A new mirror must not let a write over an open database pass.
         let needs_mirror =
             self.shared.has_lost_mirror() && source.ending().is_none() && !source.was_written_while_open();

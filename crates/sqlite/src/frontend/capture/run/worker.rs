@@ -302,6 +302,7 @@ impl Worker {
             self.misplaced_at_lsn = None;
         }
         if is_misplaced {
+            self.shared.check_folder(&self.context);
             // The program may be deleting the whole folder, so only a later commit shows that a new mirror is needed.
             if *self.misplaced_at_lsn.get_or_insert(progress.last_lsn) < progress.last_lsn {
                 mirror.give_up();

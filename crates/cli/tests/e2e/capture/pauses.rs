@@ -135,3 +135,20 @@ fn transaction_without_a_journal_is_not_stored_after_its_writer_has_lost_its_loc
     assert_eq!(line(&client).as_deref(), Ok("saved\n"));
     assert_eq!(place.restored("URL/a.db"), "7");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn idle_connection_without_a_journal_holds_no_other_commit_back() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FILE, 1);
+    let gated = place.gated("URL data/");
+    let [journaled, unjournaled] = ["TRUNCATE", "MEMORY"].map(|mode| {
+        let open = Connection::open(place.path(FILE)).unwrap();
+        open.execute_batch(&format!("PRAGMA journal_mode = {mode}")).map(|()| open).unwrap()
+    });
+    for (open, row) in [(&journaled, 2), (&unjournaled, 3), (&journaled, 4)] {
+        open.execute_batch(&insert(row)).unwrap();
+        confirm(&gated);
+    }
+    assert_eq!(place.restored("URL/a.db"), "1,2,3,4");
+}

@@ -44,7 +44,8 @@ pub(crate) fn decide(
     // A commit without a journal raises the change counter, even if its writer has lost its locks. Pages that spill
     // before it do not. Only a driver that keeps its `.lock` goes on committing under one value.
     let is_commit = (has_committed && !has_gone_back(before, after)) || has_dot_lock;
-    if is_allowed && snapshot.has_open_stray_writer && !is_commit {
+    let is_being_written = changes.stray != Stray::None && snapshot.has_open_stray_writer;
+    if is_allowed && is_being_written && !is_commit {
         Verdict::Unfinished
     } else if is_allowed || ((changes.has_miss || has_committed) && !has_gone_back(before, after)) {
         Verdict::Replicate

@@ -299,7 +299,9 @@ impl Reader {
             if matches!(event, Event::Written(Part::Journal) | Event::Removed(Part::Journal | Part::Wal)) {
                 self.has_unjournaled_write = false;
             }
-            let ends_copy = matches!(event, Event::Closed(Part::Database) | Event::Created(_) | Event::Found(_));
+            let is_log_written = matches!(event, Event::Written(Part::Wal | Part::Journal));
+            let ends_copy =
+                is_log_written || matches!(event, Event::Closed(Part::Database) | Event::Created(_) | Event::Found(_));
             if ends_copy && self.stray_writer == StrayWriter::Open {
                 self.stray_writer = StrayWriter::Done;
             }

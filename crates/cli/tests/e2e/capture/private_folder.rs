@@ -214,3 +214,49 @@ fn databases_can_end_up_beside_each_others_folders() {
         assert_eq!(["URL/acme/a.db", "URL/other/a.db"].map(|url| place.restored(url)), ["1,2", "5,6"]);
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn unsent_commit_is_not_read_from_a_log_that_was_overwritten() {
+    for is_truncated in [false, true] {
+        let mut place = Place::new(Kind::Server);
+        let files = [FILE, "data/other/a.db"];
+        for file in files {
+            create(&place, file, 1);
+        }
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        place.set_down(true);
+        // The first commit of each is in flight, and has a digest. The second ones lie at the same position.
+        for (pending, rows) in [(1, [2, 2]), (2, [3, 4])] {
+            for (file, row) in files.into_iter().zip(rows) {
+                stock_write(&place.path(file), &insert(row));
+                let status = || place.run(&format!("db status {file} --json")).json();
+                wait_for("the commit to be logged", || (status()["commits"]["pending"] == pending).then_some(()));
+            }
+        }
+        // After its checkpoint, only sending reads the log.
+        let status = || place.run(&format!("db status {FILE} --json")).json();
+        wait_for("the checkpoint", || (status()["log"]["checkpoint_lag_bytes"] == 0).then_some(()));
+        let [own, other] = files.map(|file| place.path(&format!("{file}-capture/mirror-highwater/log/{:020}.log", 0)));
+        fs::write(own, if is_truncated { Vec::new() } else { fs::read(other).unwrap() }).unwrap();
+        place.set_down(false);
+        confirm(&gated);
+        assert_eq!(place.restored("URL/acme/a.db"), "1,2,3");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn backups_can_be_restored_in_quick_succession() {
+    let place = Place::new(Kind::Folder);
+    let gated = backed_up(&place, "WAL");
+    for pause_ms in (0..40).step_by(4) {
+        stock_write(&place.path(FILE), &insert(3));
+        copy(&place, "backup", "data/acme");
+        sleep(Duration::from_millis(pause_ms));
+        copy(&place, "backup", "data/acme");
+        confirm(&gated);
+        assert_eq!(place.restored("URL/acme/a.db"), "1", "{pause_ms} ms");
+    }
+}

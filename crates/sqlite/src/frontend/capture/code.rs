@@ -118,7 +118,10 @@ pub fn is_interference(error: &RepairError) -> bool {
     let RepairError::Stream(StreamError::Files(cause)) = error else { return false };
     match cause {
         BindError::Io(error) | BindError::Open(OpenError::Io { error, .. }) => is_missing_or_mixed(error),
-        BindError::Exists { .. } | BindError::Leftover { .. } | BindError::Open(OpenError::NotBound { .. }) => true,
+        BindError::Exists { .. }
+        | BindError::Elsewhere { .. }
+        | BindError::Leftover { .. }
+        | BindError::Open(OpenError::NotBound { .. }) => true,
         _ => is_damage(error),
     }
 }

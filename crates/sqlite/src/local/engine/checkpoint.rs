@@ -3,8 +3,9 @@
 //! The log is kept until its commits are both synced in the database file and acknowledged by the stream.
 
 use super::{Engine, LogPosition, StopCode, StopReason};
-use crate::formats::record::pages_of;
+use crate::formats::record::{Event, pages_of};
 use crate::local::engine::apply::Applier;
+use crate::local::engine::integrity::other_log;
 use crate::local::engine::open::{self, fingerprint};
 use crate::local::shared::{Lock, Word};
 use crate::sys::guard::lock;
@@ -77,11 +78,20 @@ impl Engine {
     pub(crate) fn replay_log(&self) -> io::Result<()> {
         self.sync_log()?;
         let from = self.meta().checkpoint;
-        let end = self.confirmed_end();
+        let last = self.last_commit();
+        let end = last.position;
         let replay = || {
             let mut applier = Applier::new(self.database(), self.page_size(), from.pages)?;
-            self.log
-                .decode((from.position, end), &mut pages_of(&*self.database), &mut |event| applier.event(&event))?;
+            let mut reached = (from.lsn, from.checksum);
+            self.log.decode((from.position, end), &mut pages_of(&*self.database), &mut |event| {
+                if let Event::Commit { header, checksum, .. } = event {
+                    reached = (header.lsn, checksum);
+                }
+                applier.event(&event)
+            })?;
+            if reached != (last.lsn, last.checksum) {
+                return Err(other_log());
+            }
             applier.finish()
         };
         replay().map_err(|error| self.fail("cannot write the log to the database file", error))?;

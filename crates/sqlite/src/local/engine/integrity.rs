@@ -7,8 +7,9 @@ use super::checked::{UNKNOWN, checksum};
 use super::open::remove_if_exists;
 use super::pages::PageTable;
 use super::{Engine, Layout, LogPosition, OpenError, StopCode, StopReason};
+use crate::formats::layout::captured_by;
 use crate::formats::meta::Checkpoint;
-use crate::formats::record::{Decoder, lock_page, page_hash};
+use crate::formats::record::{Decoder, Event, lock_page, page_hash};
 use crate::local::shared::{Text, Word};
 use crate::sys::guard::lock;
 use highwater_disk::{Disk, OpenMode};
@@ -49,6 +50,11 @@ fn write_cache(
     let file = disk.open(&layout.folder.join(CACHE_FILE), OpenMode::Create)?;
     file.write_at(&bytes, 0)?;
     file.set_length(bytes.len() as u64)
+}
+
+/// The error for valid records that this engine has not logged.
+pub(crate) fn other_log() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "its records are those of another log")
 }
 
 /// Verifies a closed database from the pages that a caller reads anyway.
@@ -159,11 +165,36 @@ impl Engine {
         )
     }
 
+    /// The database after the record that ends at `position`, if the index still has that.
+    pub(crate) fn commit_at(&self, position: LogPosition) -> Option<Checkpoint> {
+        self.with_index(position, |index| index.checkpoint_at(position))
+    }
+
+    /// Stops a mirror whose log no longer has its unsent commits. No retry would find them, and its source has them all.
+    pub(crate) fn give_up_lost_log(&self, error: io::Error) -> io::Error {
+        use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+        let is_mirror = captured_by(&self.layout.database).is_some();
+        if is_mirror && matches!(error.kind(), InvalidData | NotFound | UnexpectedEof) {
+            return self.fail("cannot read the commit log", error);
+        }
+        error
+    }
+
     /// Decodes log bytes as a restore would, before they are put into a batch. Stops the database if they are corrupt.
     pub(crate) fn verify_log(&self, from: LogPosition, bytes: &[u8]) -> io::Result<()> {
+        let end = from.plus(bytes.len() as u64);
         let corrupt = |error: io::Error| self.fail("the log is corrupt and was not sent", error);
         let decode = |decoder: &mut Decoder, mut input: &[u8]| -> io::Result<()> {
-            while decoder.next(&mut input).map_err(|error| corrupt(error.into()))?.is_some() {}
+            while let Some(event) = decoder.next(&mut input).map_err(|error| corrupt(error.into()))? {
+                let Event::Commit { header, checksum, .. } = event else { continue };
+                // A copy of another log has valid records too, and can have them at the same positions.
+                let logged = self.record_end(header.lsn).and_then(|end| self.commit_at(end));
+                let is_own =
+                    logged.is_some_and(|it| it.checksum == checksum && from < it.position && it.position <= end);
+                if !is_own && self.record_start(from).is_some() {
+                    return Err(corrupt(other_log()));
+                }
+            }
             Ok(())
         };
         let resumed = lock(&self.partly_verified).take().filter(|(at, _)| *at == from);
@@ -176,7 +207,6 @@ impl Engine {
             at = at.plus(block.len() as u64);
         }
         decode(&mut decoder, bytes)?;
-        let end = from.plus(bytes.len() as u64);
         if self.record_start(end).is_some_and(|start| end.since(start) != decoder.partial_bytes()) {
             return Err(corrupt(io::Error::new(io::ErrorKind::InvalidData, "a record has the wrong length")));
         }

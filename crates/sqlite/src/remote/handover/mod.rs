@@ -149,9 +149,7 @@ fn prepare_file(
     let restore = |progress: &mut dyn FnMut(RestoreProgress)| {
         restore_as(disk, url, path, RestoreMode::Bound, client(), progress).map(|at| Prepared::Restored(at.lsn))
     };
-    // If a mirror's folder is missing, its program has just deleted it.
-    let is_mirror = crate::formats::layout::captured_by(path).is_some();
-    if !is_mirror && let Some(parent) = path.parent() {
+    if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).map_err(BindError::Io)?;
     }
     loop {

@@ -102,7 +102,8 @@ impl Performer {
                     // A retry is checked against its saved digest.
                     if batch.digest.is_none() { engine.verify_log(from, into) } else { Ok(()) }
                 };
-                let (body, digest) = batch_bytes(batch, engine, read)?;
+                let (body, digest) =
+                    batch_bytes(batch, engine, read).map_err(|error| engine.give_up_lost_log(error))?;
                 self.record_in_flight(batch, digest, engine)?;
                 Ok(Some((body, digest)))
             }

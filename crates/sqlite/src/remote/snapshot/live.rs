@@ -6,6 +6,7 @@
 use crate::formats::meta::Checkpoint;
 use crate::formats::record::{Decoder, Event, lock_page, pages_of};
 use crate::local::engine::apply::Applier;
+use crate::local::engine::integrity::other_log;
 use crate::local::engine::{Engine, LogPosition};
 use crate::local::shared::Word;
 use crate::sys::guard::lock;
@@ -55,6 +56,7 @@ impl<'a> LiveImage<'a> {
         let mut applier = Applier::new(file.clone(), engine.page_size(), at.pages)?;
         let mut decoder = Decoder::new()?;
         let mut block = Vec::new();
+        let start = at.position;
         while at.position < end {
             block.clear();
             engine.read_log(at.position, end.since(at.position).min(BLOCK_BYTES) as usize, &mut block)?;
@@ -66,6 +68,9 @@ impl<'a> LiveImage<'a> {
                     at = Checkpoint { position: at.position, lsn: header.lsn, pages: header.pages_after, checksum };
                 }
             }
+        }
+        if at.position > start && engine.commit_at(at.position).is_some_and(|it| it.pages > 0 && it != at) {
+            return Err(other_log());
         }
         Ok(Self { engine, file, at })
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod history;
 pub(super) mod image;
+pub(super) mod own;
 pub(super) mod stage;
 pub(super) mod state;
 
@@ -158,15 +159,22 @@ fn before_claim(context: &Context, engine: &Engine) -> std::result::Result<(), S
 impl Mirror {
     /// Nothing is sent before the first commit or claim.
     pub fn open(context: &Context) -> Result<Self> {
-        let history = Mutex::new(History::open(context)?);
+        Self::replicate(context, Self::attach(context)?)
+    }
+
+    fn attach(context: &Context) -> Result<Arc<Engine>> {
         let max_pending_bytes = context.options.max_pending_bytes;
         let options = OpenOptions { sync_close_ms: 0, max_pending_bytes, ..OpenOptions::default() };
         // Only in a directory may the program restore its files while capture runs.
         let naming = if context.root().is_some() { Naming::Unnamed } else { Naming::Named };
-        let engine = match Engine::attach_with(context.disk.clone(), &context.mirror.database, options, naming) {
-            Err(OpenError::Reset { reason, url }) => return Err(stopped(context, &url, reason)),
-            attached => attached?,
-        };
+        match Engine::attach_with(context.disk.clone(), &context.mirror.database, options, naming) {
+            Err(OpenError::Reset { reason, url }) => Err(stopped(context, &url, reason)),
+            attached => Ok(attached?),
+        }
+    }
+
+    fn replicate(context: &Context, engine: Arc<Engine>) -> Result<Self> {
+        let history = Mutex::new(History::open(context).inspect_err(|_| engine.close())?);
         super::Retention::apply(context)?;
         engine.copy_id_suffix.get_or_init(|| context.setup.as_ref().map_or("", Setup::id_suffix));
         let guarded = context.clone();

@@ -7,6 +7,7 @@ use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::folder;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
+use crate::frontend::capture::mirror::own::OwnMirror;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Predecessor;
@@ -62,14 +63,14 @@ pub(crate) fn resume(context: &Context) {
     }
 }
 
-/// Makes a mirror of what the predecessor has left in the stream, if that is a whole commit.
-pub(crate) fn download(context: &mut Context, url: &str, predecessor: &Predecessor) -> Result<()> {
+/// Makes a mirror of what the predecessor has left in the stream, if that is a whole commit. `own` records it.
+pub(crate) fn download(context: &mut Context, url: &str, predecessor: &Predecessor, own: &mut OwnMirror) -> Result<()> {
     let Some(written) = stream::find(context, url, None)?.written else { return Ok(()) };
-    if !context.has_mirror()? {
+    if *own == OwnMirror::None {
         remove_if_exists(&*context.disk, &context.mirror.database)?;
         match stream::download_now(context, url) {
             Err(CaptureError::Stream(StreamError::Empty { .. })) => context.abandoned = Some(written),
-            result => result?,
+            result => *own = OwnMirror::Made { lsn: result? },
         }
     }
     // After the download, because the claim notices only what follows that.

@@ -16,6 +16,7 @@ use crate::frontend::capture::decide::machine::{Input, Job, Obstacle, Outcome};
 use crate::frontend::capture::health::Condition;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
+use crate::frontend::capture::mirror::own::OwnMirror;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Version;
 use crate::frontend::capture::recovery;
@@ -53,8 +54,7 @@ pub(crate) struct Worker {
     /// The time that slow comparisons have taken, until the warning.
     slow_comparisons: Duration,
     created_at: Option<Instant>,
-    /// An earlier attempt to open the database may have left a mirror.
-    has_begun_mirror: bool,
+    own_mirror: OwnMirror,
     /// The file as it was last seen before it became the source.
     last_version: Option<Version>,
     monitor: Monitor,
@@ -86,7 +86,7 @@ impl Worker {
             source,
             slow_comparisons: Duration::ZERO,
             created_at: None,
-            has_begun_mirror: false,
+            own_mirror: OwnMirror::None,
             maintained_lsn: 0,
             misplaced_at_lsn: None,
             flush_ticket: None,

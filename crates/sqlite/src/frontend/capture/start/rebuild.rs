@@ -6,6 +6,7 @@ use crate::formats::record::COMPRESSION_LEVEL;
 use crate::frontend::capture::advice;
 use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{Context, Result};
+use crate::frontend::capture::mirror::own::OwnMirror;
 use crate::frontend::capture::mirror::stage::mark_as_wal;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::source::{Source, Target, View};
@@ -32,7 +33,10 @@ const BLANK_PAGE_SIZE: u32 = 4_096;
 ///
 /// A failure leaves nothing behind, since the disk may be full.
 pub(in crate::frontend::capture) fn upload(context: &Context, url: &str, source: &Source) -> Result<bool> {
-    assert!(!context.has_mirror()?, "a mirror is retired before another takes its place");
+    // A start retires a mirror before another takes its place, but the program can copy one here at any time.
+    if context.has_mirror()? {
+        return Err(OwnMirror::displaced(context).into());
+    }
     let bound = bind_copy(context, url, source);
     if !context.has_mirror()? {
         drop(fs::remove_file(&context.mirror.database));

@@ -13,8 +13,8 @@ use crate::remote::handover::standby::Standby;
 use crate::remote::handover::{self, CaughtUp, PrepareOptions, Prepared};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::Remote;
-use crate::remote::restore::RestoreProgress;
 use crate::remote::restore::outage::Outage;
+use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
 use std::time::{Duration, Instant};
 
 /// How long a database with a mirror waits for the server before it starts anyway.
@@ -133,13 +133,10 @@ pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> R
     }
 }
 
-/// Restores the mirror without waiting for an unfinished first commit.
-pub(in crate::frontend::capture) fn download_now(context: &Context, url: &str) -> Result<()> {
-    let options = PrepareOptions { timeout: server_timeout(context), ..PrepareOptions::default() };
-    handover::prepare_with(&context.disk, &context.mirror.database, url, options, &|| context.client(), &mut |at| {
-        context.progress("restoring", at.bytes, at.bytes_total);
-    })?;
-    Ok(())
+/// Restores the mirror without waiting for an unfinished first commit. Returns its commit.
+pub(in crate::frontend::capture) fn download_now(context: &Context, url: &str) -> Result<u64> {
+    let mut report = |at: RestoreProgress| context.progress("restoring", at.bytes, at.bytes_total);
+    Ok(restore_as(&context.disk, url, &context.mirror.database, RestoreMode::Bound, context.client(), &mut report)?.lsn)
 }
 
 /// Whether the stream had the last commit of a mirror that has caught up since. A server that was rolled back without

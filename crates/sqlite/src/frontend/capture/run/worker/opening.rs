@@ -5,12 +5,12 @@ use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::Result;
 use crate::frontend::capture::decide::machine::Outcome;
 use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::mirror::own::OwnMirror;
 use crate::frontend::capture::platform::os::Version;
 use crate::frontend::capture::run::follower;
 use crate::frontend::capture::run::succession;
 use crate::frontend::capture::source::{ReadError, Source};
 use crate::frontend::capture::start::rebuild::upload;
-use crate::local::bind::BindError;
 use crate::sys::guard::lock;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 const CREATION_GAP: Duration = Duration::from_millis(100);
 /// How long a new database may stay uncaptured while it is written without a gap.
 const CREATION_MAX: Duration = Duration::from_secs(2);
+const FIRST_COMMIT: u64 = 1;
 
 impl Worker {
     pub(super) fn open(&mut self, is_awaited: bool) -> Result<Outcome> {
@@ -47,18 +48,16 @@ impl Worker {
             return Ok(None);
         }
         let Some(source) = self.open_source()? else { return Ok(None) };
-        // A mirror that the program has copied here is behind its stream, or belongs to another one.
-        if self.context.root().is_some() && !self.has_begun_mirror && self.context.has_mirror()? {
-            return Err(BindError::Leftover { path: self.context.folder.display().to_string() }.into());
+        if self.context.root().is_some() && self.context.has_mirror()? != (self.own_mirror != OwnMirror::None) {
+            return Err(OwnMirror::displaced(&self.context).into());
         }
-        self.has_begun_mirror = true;
         if let Some(predecessor) = self.context.predecessor() {
             // Why an earlier attempt has failed stays in the status.
             let condition = self.saved_condition.as_ref().map(|condition| condition.message.clone());
             succession::record(&self.context, &predecessor, Some(source.database.id()), condition)?;
-            succession::download(&mut self.context, &self.url, &predecessor)?;
-            if self.context.has_mirror()? {
-                let mirror = Mirror::open(&self.context)?;
+            succession::download(&mut self.context, &self.url, &predecessor, &mut self.own_mirror)?;
+            if self.own_mirror != OwnMirror::None {
+                let mirror = self.own_mirror.open(&self.context, &self.url)?;
                 source.reader().state.miss();
                 succession::replace(&self.context, &mirror, &self.take_image(&mirror, &source)?)?;
                 return Ok(Some(mirror));
@@ -69,9 +68,13 @@ impl Worker {
             if uploaded.as_ref().map_or_else(|error| Code::NotADatabase.is(error), |has_commit| !has_commit) {
                 source.note_emptied();
             }
+            // A bind can fail after it has made the mirror.
+            if self.context.has_mirror()? {
+                self.own_mirror = OwnMirror::Made { lsn: FIRST_COMMIT };
+            }
             self.require_in_place().and(uploaded)?;
         }
-        let mirror = Mirror::open(&self.context)?;
+        let mirror = self.own_mirror.open(&self.context, &self.url)?;
         mirror.record(Vec::new());
         mirror.sync_history()?;
         Ok(Some(mirror))

@@ -184,13 +184,21 @@ impl Engine {
     pub(crate) fn verify_log(&self, from: LogPosition, bytes: &[u8]) -> io::Result<()> {
         let end = from.plus(bytes.len() as u64);
         let corrupt = |error: io::Error| self.fail("the log is corrupt and was not sent", error);
+        let logged = |lsn: u64| self.record_end(lsn).filter(|end| from < *end).and_then(|end| self.commit_at(end));
         let decode = |decoder: &mut Decoder, mut input: &[u8]| -> io::Result<()> {
             while let Some(event) = decoder.next(&mut input).map_err(|error| corrupt(error.into()))? {
-                let Event::Commit { header, checksum, .. } = event else { continue };
                 // A copy of another log has valid records too, and can have them at the same positions.
-                let logged = self.record_end(header.lsn).and_then(|end| self.commit_at(end));
-                let is_own =
-                    logged.is_some_and(|it| it.checksum == checksum && from < it.position && it.position <= end);
+                let is_own = match event {
+                    // A long record is sent in parts, and a wrong number in the first one would damage the stream.
+                    Event::Begin(header) => {
+                        let start = header.lsn.checked_sub(1).and_then(|previous| self.record_end(previous));
+                        start.is_some_and(|start| start < end) && logged(header.lsn).is_some()
+                    }
+                    Event::Pages { .. } => true,
+                    Event::Commit { header, checksum, .. } => {
+                        logged(header.lsn).is_some_and(|it| it.checksum == checksum && it.position <= end)
+                    }
+                };
                 if !is_own && self.record_start(from).is_some() {
                     return Err(corrupt(other_log()));
                 }

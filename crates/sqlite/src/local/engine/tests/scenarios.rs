@@ -58,6 +58,26 @@ fn full_disk_fails_only_the_current_commit() {
     assert!(read_database(&disk) == bytes_of(host.guarantees.latest()));
 }
 
+/// The log was overwritten with a copy of another one, and a batch holds only the start of a record.
+#[test]
+fn part_of_a_record_is_sent_only_from_its_own_position() {
+    const PART_BYTES: usize = 200;
+    for (position, record) in [(0, 0), (1, 1), (0, 1), (1, 0)] {
+        let disk = bound(1);
+        let mut host = Host::fresh(&disk, 1);
+        let pages: Vec<u32> = (1..=40).collect();
+        let mut starts = Vec::new();
+        for _ in 0..2 {
+            starts.push(host.engine.confirmed_end());
+            host.commit(40, &pages, true).expect("fits");
+        }
+        let mut part = Vec::new();
+        host.engine.read_log(starts[record], PART_BYTES, &mut part).expect("read");
+        let verified = host.engine.verify_log(starts[position], &part);
+        assert_eq!(verified.is_ok(), position == record, "record {record} at position {position}");
+    }
+}
+
 /// The process crashes with a full disk. The growth of the database file was reserved before the commit was logged, so
 /// recovery needs no free space.
 #[test]

@@ -1,6 +1,5 @@
 //! Gives the files in a database's folder the owner and mode of the database, as SQLite does for its `-wal`.
 
-use crate::formats::layout::captured_by;
 use highwater_disk::{Disk, File, OpenMode, OsDisk};
 use std::ffi::OsStr;
 use std::fs::{self, Metadata, Permissions};
@@ -29,10 +28,7 @@ fn database_of(path: &Path) -> Option<Metadata> {
 
 /// The capture directory of the mirror whose folder is, or contains, `path`.
 fn capture_folder_of(path: &Path) -> Option<&Path> {
-    let is_mirrors = |folder: &&Path| {
-        let database = folder.as_os_str().as_bytes().strip_suffix(b"-highwater");
-        database.is_some_and(|database| captured_by(OsStr::from_bytes(database).as_ref()).is_some())
-    };
+    let is_mirrors = |folder: &&Path| folder.as_os_str().as_bytes().ends_with(b"-capture/mirror-highwater");
     path.ancestors().find(is_mirrors)?.parent()
 }
 

@@ -166,7 +166,7 @@ fn simulate(seed: u64, modes: &[Mode]) -> Run {
         steps_max: pick(&[2, 10, 60]),
         late_percent: pick(&[0, 50, 95]),
         overflow_percent: pick(&[0, 0, 0, 0, 3, 100]),
-        has_leases: seed % 4 > 0,
+        has_leases: !seed.is_multiple_of(4),
     };
     kernel.world().schedule = schedule;
     kernel.world().program.modes = modes.to_vec();

@@ -3,7 +3,7 @@
 //! Source: SQLite, "Database File Format", section 1.3.
 
 use super::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
-use super::record::{header_page_size, is_page_size};
+use super::record::{header_page_size, is_page_size, is_zero};
 use highwater_disk::File;
 use std::io;
 use std::ops::Range;
@@ -20,6 +20,11 @@ const SCHEMA_COOKIE: Range<usize> = 40..44;
 
 fn field(page: &[u8], bytes: Range<usize>) -> u32 {
     u32::from_be_bytes(page[bytes].as_chunks().0[0])
+}
+
+/// Whether a file with these first bytes is a database, or can be a copy of one that is still being written.
+pub(crate) fn can_begin_database(start: &[u8]) -> bool {
+    start.starts_with(MAGIC) || MAGIC.starts_with(start) || is_zero(start)
 }
 
 /// Each commit in rollback mode adds one, unless its connection has kept the exclusive lock since its last commit.

@@ -3,7 +3,9 @@
 //! A program's folder can have that directory's name, as `screen-capture` has beside a database named `screen`.
 
 use super::context::Context;
+use crate::formats::first_page::{HEADER_BYTES, can_begin_database};
 use crate::formats::layout::MIRROR;
+use highwater_disk::OpenMode;
 use std::ffi::OsStr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::{fs, io};
@@ -66,6 +68,13 @@ fn remove_except(context: &Context, kept: &[&str]) -> io::Result<()> {
     }
 }
 
+/// Whether the name holds a file that is not plainly something other than a database.
+fn may_have_successor(context: &Context) -> bool {
+    let mut start = [0; HEADER_BYTES];
+    let mut read = || context.disk.open(&context.source.database, OpenMode::Read)?.read_at(&mut start, 0);
+    context.file_in_place().is_some() && read().ok().is_none_or(|length| can_begin_database(&start[..length]))
+}
+
 /// The capture directory of a database that has left its name.
 pub struct UnusedFolder(pub(super) Context);
 
@@ -77,7 +86,7 @@ impl UnusedFolder {
             return;
         }
         // Without its record, a start after a crash would take the name's next file for a stranger, and refuse it.
-        let kept = if context.file_in_place().is_some() { &["state.json", "lock"][..] } else { &[] };
+        let kept = if may_have_successor(&context) { &["state.json", "lock"][..] } else { &[] };
         // The application may have removed it already.
         drop(remove_except(&context, kept));
     }

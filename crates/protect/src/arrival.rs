@@ -54,11 +54,13 @@ fn changed_at(found: &Metadata) -> SystemTime {
 
 /// Examines the first paths at and below `folder`, level by level.
 pub(crate) fn has_changed_within(folder: &Path, time: Duration, is_ignored: impl Fn(&Path) -> bool) -> bool {
+    // Before the reads, so that a delay of this thread is not taken for a pause of the program.
+    let since = SystemTime::now() - time;
     let mut unread = std::collections::VecDeque::from([folder.to_owned()]);
     for _ in 0..PATHS_MAX {
         let Some(path) = unread.pop_front() else { break };
         let Ok(found) = path.symlink_metadata() else { continue };
-        if changed_at(&found).elapsed().is_ok_and(|age| age < time) {
+        if (since..=SystemTime::now()).contains(&changed_at(&found)) {
             return true;
         }
         if found.is_dir() && unread.len() < PATHS_MAX {

@@ -10,8 +10,9 @@ use crate::content::stock_write;
 use crate::fixture::{program, wait_for};
 use std::fs;
 use std::os::unix::process::CommandExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const FILE: &str = "data/acme/a.db";
 const FOLDER: &str = "data/acme/a.db-capture";
@@ -113,27 +114,55 @@ fn other_commands_reach_the_shared_memory_that_no_backup_holds() {
     assert_eq!(place.restored("URL/acme/a.db"), "1,2,3,4");
 }
 
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn folder_stays_while_its_program_deletes_the_entries_around_it() {
-    let place = Place::new(Kind::Folder);
-    let gated = backed_up(&place, "DELETE");
-    let is_done = std::sync::atomic::AtomicBool::new(false);
-    let has_stayed = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_done.load(std::sync::atomic::Ordering::SeqCst) {
-                let upload = place.path("data/acme/upload");
-                fs::write(&upload, "").and_then(|()| fs::remove_file(&upload)).unwrap();
+/// Deletes the database while its folder keeps changing. Returns whether capture's folder outlasted a response, or
+/// `None` if the scheduler paused the changes for so long that capture was right to take them for finished.
+fn stays_during_changes(place: &Place, gated: &Gated) -> Option<bool> {
+    const PAUSE_MAX: Duration = Duration::from_millis(30);
+    let upload = place.path("data/acme/upload");
+    let change = || {
+        let begun = Instant::now();
+        fs::write(&upload, "").and_then(|()| fs::remove_file(&upload)).unwrap();
+        begun
+    };
+    let is_done = AtomicBool::new(false);
+    let mut previous = change();
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(|| {
+            let mut longest_pause = Duration::ZERO;
+            loop {
+                let is_last = is_done.load(Ordering::SeqCst);
+                let begun = change();
+                longest_pause = longest_pause.max(previous.elapsed());
+                previous = begun;
+                if is_last {
+                    return longest_pause;
+                }
+                // A thread that sleeps is scheduled sooner than one that spins.
+                sleep(Duration::from_millis(1));
             }
         });
         fs::remove_file(place.path(FILE)).unwrap();
-        let response = super::gate::line(&super::gate::respond(&gated));
+        let response = super::gate::line(&super::gate::respond(gated));
         let has_stayed = place.path(FOLDER).exists();
-        is_done.store(true, std::sync::atomic::Ordering::SeqCst);
-        response.is_ok() && has_stayed
+        is_done.store(true, Ordering::SeqCst);
+        assert!(response.is_ok());
+        let was_steady = changes.join().unwrap() < PAUSE_MAX;
+        (has_stayed || was_steady).then_some(has_stayed)
+    })
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn folder_stays_while_its_program_deletes_the_entries_around_it() {
+    const ATTEMPTS: usize = 5;
+    let has_stayed = (0..ATTEMPTS).find_map(|_| {
+        let place = Place::new(Kind::Folder);
+        let gated = backed_up(&place, "DELETE");
+        let has_stayed = stays_during_changes(&place, &gated);
+        wait_for("its removal", || (!place.path(FOLDER).exists()).then_some(()));
+        has_stayed
     });
-    assert!(has_stayed);
-    wait_for("its removal", || (!place.path(FOLDER).exists()).then_some(()));
+    assert_eq!(has_stayed, Some(true));
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn stays_during_changes(place: &Place, gated: &Gated) -> Option<bool> {
     let upload = place.path("data/acme/upload");
     let change = || {
         let begun = Instant::now();
-        fs::write(&upload, "").and_then(|()| fs::remove_file(&upload)).unwrap();
+        fs::write(&upload, "").and_then(|()| fs::remove_file(&upload)).expect("a change");
         begun
     };
     let is_done = AtomicBool::new(false);
@@ -141,12 +141,12 @@ fn stays_during_changes(place: &Place, gated: &Gated) -> Option<bool> {
                 sleep(Duration::from_millis(1));
             }
         });
-        fs::remove_file(place.path(FILE)).unwrap();
+        fs::remove_file(place.path(FILE)).expect("the database");
         let response = super::gate::line(&super::gate::respond(gated));
         let has_stayed = place.path(FOLDER).exists();
         is_done.store(true, Ordering::SeqCst);
         assert!(response.is_ok());
-        let was_steady = changes.join().unwrap() < PAUSE_MAX;
+        let was_steady = changes.join().expect("no panic") < PAUSE_MAX;
         (has_stayed || was_steady).then_some(has_stayed)
     })
 }

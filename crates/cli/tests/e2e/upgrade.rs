@@ -203,3 +203,38 @@ fn restore_backups(release: &str) {
         assert_eq!(stock(&fixture.restore_database(), "SELECT * FROM notes"), "checkpointed\n");
     }
 }
+
+/// That release switched databases to WAL mode and kept their `-wal`, unless they were left alone.
+#[test]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn released_captures_continue_without_an_upload() {
+    const NAMES: [&str; 3] = ["rollback.db", "wal.db", "watched.db"];
+    const WRITE_VERSION: usize = 18;
+    let mut fixture = Fixture::unpack("36f2354");
+    fixture.server.restart();
+    for (site, rows) in [("stopped", "sent\nnew\n"), ("killed", "sent\nunsent\nnew\n")] {
+        let (url, folder) = (fixture.server.url(&format!("shop/{site}")), fixture.path(site));
+        let journal_modes = || NAMES.map(|name| fs::read(folder.join(name)).unwrap()[WRITE_VERSION]);
+        let modes_before = journal_modes();
+        let script = r#"for file in "$0"/*.db; do "$1" "$file" "INSERT INTO notes VALUES ('new')"; done"#;
+        let shell = crate::content::SHELL;
+        let protect = ["protect", "--files", "--leave-alone", "watched.db", &url, text(&folder)];
+        let run = fixture.run("admin", &[&protect[..], &["--", "sh", "-ec", script, text(&folder), shell]].concat());
+        for words in ["continued 3 database(s)", "restored 0, uploading 0", "To switch back"] {
+            assert!(run.status == 0 && run.stderr.contains(words), "{words}: {}", run.stderr);
+        }
+        assert_eq!(journal_modes(), modes_before);
+
+        let copies = fixture.path(&format!("{site}-copies"));
+        fixture.run("admin", &["db", "restore", &url, &format!("{}/", text(&copies))]).ok();
+        assert_eq!(fs::read_to_string(copies.join("upload.txt")).unwrap(), "upload\n");
+        for name in NAMES {
+            assert_eq!(stock(&copies.join(name), "SELECT * FROM notes"), rows, "{site}/{name}");
+            let history = fixture.run("admin", &["db", "history", "--json", &format!("{url}/{name}")]).json();
+            let (upload, later) = history["commits"].as_array().unwrap().split_first().unwrap();
+            assert_eq!((upload["pages"].as_u64(), later.len()), (Some(10), rows.lines().count()), "{history}");
+            assert!(later.iter().all(|commit| commit["pages"].as_u64().unwrap() <= 2), "{history}");
+        }
+    }
+}

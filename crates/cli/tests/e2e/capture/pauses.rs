@@ -2,7 +2,7 @@
 
 use super::closing::unseen;
 use super::directories::confirm;
-use super::gate::{assert_silent, line, respond};
+use super::gate::{Gated, assert_silent, line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{CREATE, insert};
@@ -19,6 +19,8 @@ use std::time::Duration;
 const FILE: &str = "data/a.db";
 /// Reading it takes far longer than a commit.
 const FILLER: &str = "CREATE TABLE filler AS SELECT zeroblob(30000000)";
+/// A transaction that outgrows its cache, and leaves a file whose structure is intact.
+const SPILL: &str = "BEGIN; UPDATE t SET n = 7; UPDATE u SET b = randomblob(3000)";
 
 /// Returns the errors.
 fn write_until(file: &Path, pragma: &str, reopens: bool, commits: &AtomicU64, is_done: &AtomicBool) -> Vec<String> {
@@ -73,13 +75,20 @@ fn writer_without_a_busy_timeout_waits_for_a_comparison_and_does_not_fail() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn copy_that_does_not_truncate_is_stored_only_when_it_is_complete() {
     const FIRST_TWO_PAGES: usize = 8_192;
-    for mode in ["DELETE", "WAL"] {
+    for (mode, is_newer) in [("DELETE", false), ("WAL", false), ("DELETE", true)] {
         let place = Place::new(Kind::Folder);
         let file = place.path(FILE);
         create(&place, FILE, 1);
         stock_write(&file, &format!("CREATE TABLE u AS SELECT 1; PRAGMA journal_mode = {mode}"));
-        let backup = fs::read(&file).unwrap();
+        let mut backup = fs::read(&file).unwrap();
         stock_write(&file, &format!("{}; INSERT INTO u VALUES (2)", insert(2)));
+        if is_newer {
+            // Its header looks like that of a commit without a journal.
+            let newer = place.path("newer.db");
+            fs::copy(&file, &newer).unwrap();
+            stock_write(&newer, "DELETE FROM t WHERE n = 2; INSERT INTO u VALUES (3)");
+            backup = fs::read(newer).unwrap();
+        }
         let gated = place.gated("URL data/");
         confirm(&gated);
         // Half of the copy is a sound database that no transaction has committed.
@@ -114,18 +123,63 @@ fn new_database_that_stays_locked_is_captured() {
     }
 }
 
+/// Protects `target`, and opens a database that [`SPILL`] can change, in the journal mode `MEMORY`.
+fn open_without_a_journal(place: &Place, target: &str, vfs: &str) -> (Gated, Connection) {
+    create(place, FILE, 1);
+    let rows = "WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 100) SELECT zeroblob(3000) AS b FROM c";
+    stock_write(&place.path(FILE), &format!("CREATE TABLE u AS {rows}"));
+    let gated = place.gated(&format!("URL {target}"));
+    confirm(&gated);
+    let open = Connection::open_with_flags_and_vfs(place.path(FILE), OpenFlags::default(), vfs).expect("a database");
+    open.execute_batch("PRAGMA journal_mode = MEMORY; PRAGMA cache_size = 2").expect("settings");
+    (gated, open)
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn transaction_without_a_journal_is_not_stored_while_it_holds_a_dot_lock() {
+    let place = Place::new(Kind::Folder);
+    let (mut gated, open) = open_without_a_journal(&place, "data/", "unix-dotfile");
+    open.execute_batch(SPILL).unwrap();
+    let client = respond(&gated);
+    gated.capture.wait_for("exclusive_lock");
+    assert_silent(&client);
+    assert_eq!(place.restored("URL/a.db"), "1");
+    open.execute_batch("COMMIT").unwrap();
+    assert_eq!(line(&client).as_deref(), Ok("saved\n"));
+    assert_eq!(place.restored("URL/a.db"), "7");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn writer_that_keeps_its_dot_lock_and_has_no_journal_is_replicated_but_not_called_protected() {
+    for (target, url) in [("data/", "URL/a.db"), (FILE, "URL")] {
+        let place = Place::new(Kind::Folder);
+        let (gated, open) = open_without_a_journal(&place, target, "unix-dotfile");
+        let check = || place.run(&format!("db status --check {target}"));
+        open.execute_batch("PRAGMA locking_mode = EXCLUSIVE").unwrap();
+        for row in [2, 3] {
+            open.execute_batch(&insert(row)).unwrap();
+            confirm(&gated);
+        }
+        assert_eq!(place.restored(url), "1,2,3");
+        check().fails(5, &["exclusive_lock"]);
+        unseen(&gated, || {
+            open.execute_batch(&insert(4)).unwrap();
+            drop(open);
+        });
+        confirm(&gated);
+        assert_eq!(place.restored(url), "1,2,3,4");
+        wait_for("the verdict", || (check().status == 0).then_some(()));
+    }
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn transaction_without_a_journal_is_not_stored_after_its_writer_has_lost_its_locks() {
     let place = Place::new(Kind::Folder);
-    create(&place, FILE, 1);
-    let rows = "WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 100) SELECT zeroblob(3000) AS b FROM c";
-    stock_write(&place.path(FILE), &format!("CREATE TABLE u AS {rows}"));
-    let gated = place.gated("URL data/");
-    confirm(&gated);
-    let open = Connection::open(place.path(FILE)).unwrap();
-    let spill = "PRAGMA journal_mode = MEMORY; PRAGMA cache_size = 2; BEGIN; UPDATE t SET n = 7; UPDATE u SET b = randomblob(3000)";
-    open.execute_batch(spill).unwrap();
+    let (gated, open) = open_without_a_journal(&place, "data/", "unix");
+    open.execute_batch(SPILL).unwrap();
     // Closing any descriptor of the file drops the locks of this process.
     fs::read(place.path(FILE)).unwrap();
     let client = respond(&gated);

@@ -1,7 +1,7 @@
 //! Decides whether a state that no log explains may be replicated. It does no I/O.
 
 use crate::formats::first_page::{HEADER_BYTES, change_counter, has_gone_back};
-use crate::frontend::capture::source::{Snapshot, Stray};
+use crate::frontend::capture::source::{Snapshot, Stray, StrayWriter};
 
 /// When something other than SQLite may write a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,13 +27,7 @@ pub(crate) enum Verdict {
 
 /// For a source with pages in use that differ from the mirror's, although no log has named them. `before` is the
 /// mirror's first page, and `after` the source's.
-pub(crate) fn decide(
-    allowed: Overwriting,
-    snapshot: &Snapshot,
-    has_dot_lock: bool,
-    before: &[u8],
-    after: &[u8],
-) -> Verdict {
+pub(crate) fn decide(allowed: Overwriting, snapshot: &Snapshot, before: &[u8], after: &[u8]) -> Verdict {
     let changes = &snapshot.changes;
     let is_allowed = match allowed {
         Overwriting::Never => changes.stray == Stray::None,
@@ -42,12 +36,16 @@ pub(crate) fn decide(
     };
     let has_committed = changes.stray == Stray::MayBeCommit && change_counter(after) != change_counter(before);
     // A commit without a journal raises the change counter, even if its writer has lost its locks. Pages that spill
-    // before it do not. Only a driver that keeps its `.lock` goes on committing under one value.
-    let is_commit = (has_committed && !has_gone_back(before, after)) || has_dot_lock;
-    let is_being_written = changes.stray != Stray::None && snapshot.has_open_stray_writer;
-    if is_allowed && is_being_written && !is_commit {
+    // before it do not. The first write of a copy can raise it too.
+    let is_forward = !has_gone_back(before, after);
+    let is_unfinished = match snapshot.stray_writer {
+        StrayWriter::None | StrayWriter::Done => false,
+        StrayWriter::Copying => is_allowed || (has_committed && is_forward),
+        StrayWriter::Unexamined | StrayWriter::Connected => is_allowed && !(has_committed && is_forward),
+    };
+    if changes.stray != Stray::None && is_unfinished {
         Verdict::Unfinished
-    } else if is_allowed || ((changes.has_miss || has_committed) && !has_gone_back(before, after)) {
+    } else if is_allowed || ((changes.has_miss || has_committed) && is_forward) {
         Verdict::Replicate
     } else if before[..HEADER_BYTES] == after[..HEADER_BYTES] {
         Verdict::Unexplained

@@ -7,6 +7,7 @@ use super::os::{Access, EXCLUSIVE, Identity, LockFile, Version, file_clock, if_f
 use super::processes;
 use highwater_disk::{Disk as _, File, OsDisk};
 use std::ffi::OsStr;
+use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::fd::AsRawFd as _;
@@ -114,6 +115,16 @@ impl Files for OsFiles {
 
     fn has_unlocked_user(&self) -> bool {
         processes::unlocked_user(&path_of(&self.database, Part::Wal), &path_of(&self.database, Part::Index)).is_some()
+    }
+
+    fn has_write_only_user(&self) -> bool {
+        processes::has_write_only_user(&self.database)
+    }
+
+    fn dot_lock(&self) -> Option<Identity> {
+        let mut path = self.database.as_os_str().to_owned();
+        path.push(".lock");
+        Path::new(&path).symlink_metadata().ok().filter(Metadata::is_dir).as_ref().map(Identity::of)
     }
 
     fn file_clock(&self) -> Duration {

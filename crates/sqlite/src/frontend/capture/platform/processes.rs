@@ -25,6 +25,13 @@ impl Descriptor {
         self.path.file_name() == name && self.link.metadata().is_ok_and(is_same)
     }
 
+    /// The permissions of its entry are its access mode. Source: `proc_pid_fd(5)`.
+    fn is_write_only(&self) -> bool {
+        const OWNER_READS: u32 = 0o400;
+        const OWNER_WRITES: u32 = 0o200;
+        self.link.symlink_metadata().is_ok_and(|link| link.mode() & (OWNER_READS | OWNER_WRITES) == OWNER_WRITES)
+    }
+
     fn is_database(&self) -> bool {
         let mut magic = [0; 16];
         let open = || fs::File::options().read(true).custom_flags(libc::O_NONBLOCK).open(&self.link);
@@ -70,6 +77,11 @@ pub(crate) fn unlocked_user(wal: &Path, shm: &Path) -> Option<u32> {
 
 pub(crate) fn is_open(path: &Path) -> bool {
     find_user(path, None).is_some()
+}
+
+pub(crate) fn has_write_only_user(path: &Path) -> bool {
+    let Ok(file) = path.metadata() else { return false };
+    others().into_iter().flat_map(descriptors).any(|open| open.is(path.file_name(), &file) && open.is_write_only())
 }
 
 fn parent_of(process: u32) -> Option<u32> {

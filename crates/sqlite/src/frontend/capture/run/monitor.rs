@@ -2,6 +2,7 @@
 //! trouble with replication, and a large `-wal`.
 
 use crate::formats::layout::captured_by;
+use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{Context, Options};
 use crate::frontend::capture::health::Condition;
 use crate::frontend::capture::mirror::Mirror;
@@ -39,6 +40,8 @@ pub(crate) struct Monitor {
     pub warning: Option<Condition>,
     /// A connection writes a `-wal` that capture cannot find.
     pub hidden_log: Option<Condition>,
+    /// States are logged that may hold part of a transaction.
+    pub kept_lock: Option<Condition>,
     /// Since when the file has been locked without a log, and how often it had been closed by then.
     locked_without_log: Option<(Instant, u64)>,
     /// Why commits do not reach the stream, although the replicator has no error.
@@ -59,6 +62,7 @@ impl Monitor {
             use_checked_at: None,
             warning: None,
             hidden_log: None,
+            kept_lock: None,
             locked_without_log: None,
             silence: None,
             waiting: None,
@@ -187,6 +191,16 @@ impl Monitor {
             let text = "a program has opened it through a link, and keeps its -wal there, so those commits are not \
                 replicated. Have every program open this path";
             context.notice(&self.hidden_log.insert(Condition::new("wal_elsewhere", text)).message);
+        }
+    }
+
+    pub fn check_kept_lock(&mut self, context: &Context, source: &Source) {
+        if !source.has_kept_dot_lock() {
+            self.kept_lock = None;
+        } else if self.kept_lock.is_none() {
+            let text = "its writer keeps its .lock and has no journal, so what is replicated can hold part of a \
+                transaction. Turn off exclusive locking, or use a journal mode other than MEMORY and OFF";
+            context.notice(&self.kept_lock.insert(Condition::new(Code::ExclusiveLock.as_str(), text)).message);
         }
     }
 

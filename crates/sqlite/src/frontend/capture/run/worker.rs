@@ -377,8 +377,11 @@ impl Worker {
     }
 
     fn save_condition(&mut self) {
-        let observed =
-            [&self.monitor.silence, &self.monitor.hidden_log, &self.monitor.warning].into_iter().flatten().next();
+        if let Some(source) = &self.source {
+            self.monitor.check_kept_lock(&self.context, source);
+        }
+        let Monitor { silence, hidden_log, kept_lock, warning, .. } = &self.monitor;
+        let observed = [silence, hidden_log, kept_lock, warning].into_iter().flatten().next();
         let condition = self.pause.as_ref().map(Condition::of).or_else(|| observed.cloned());
         let overwritten = self.is_overwritten();
         self.show_condition(condition.clone());

@@ -5,12 +5,12 @@
 
 use super::journal::Fate;
 use super::pause::{Pause, Sighting};
-use super::reader::{Depth, StrayWriter};
+use super::reader::Depth;
 use super::state::{Changes, State};
+use super::unjournaled::{LockProbe, StrayWriter};
 use super::view::View;
 use super::{ReadError, Source};
 use crate::formats::first_page::{change_counter, is_in_wal_mode};
-use crate::frontend::capture::platform::os::{Access, PENDING, SHARED};
 use crate::local::engine::PageNumber;
 use std::collections::BTreeSet;
 use std::io;
@@ -39,8 +39,7 @@ pub(crate) struct Snapshot {
     pub view: View,
     /// What the reader had seen since the last state that was logged.
     pub changes: Changes,
-    /// A write that no log covers is among those, and its writer had not closed the file.
-    pub has_open_stray_writer: bool,
+    pub stray_writer: StrayWriter,
 }
 
 struct Comparison<'a> {
@@ -85,6 +84,7 @@ impl Source {
 impl Comparison<'_> {
     fn run(&mut self) -> Result<Snapshot, ReadError> {
         let files = &self.source.files;
+        let dot_lock = files.dot_lock();
         let mut stalled_rounds = 0;
         loop {
             let (started, pages_before) = (files.now(), self.pages_read);
@@ -104,6 +104,9 @@ impl Comparison<'_> {
             stalled_rounds += 1;
             self.stalled_time += files.now() - started;
             if stalled_rounds >= ROUNDS_MAX && self.stalled_time >= TIME_MAX {
+                if matches!(obstacle, ReadError::Locked) && self.source.accept_kept_dot_lock(dot_lock) {
+                    continue;
+                }
                 self.source.reader().has_stalled = true;
                 return Err(obstacle);
             }
@@ -129,8 +132,17 @@ impl Comparison<'_> {
     }
 
     fn round(&mut self) -> Result<Round, ReadError> {
+        // Before the poll, which then has every write that was made under that lock.
+        let has_kept_dot_lock = self.source.has_kept_dot_lock();
         let mut reader = self.source.poll(Depth::Thorough)?;
-        let changes = reader.state.cut();
+        let mut changes = reader.state.cut();
+        if reader.kept_dot_lock.is_some() {
+            // Its holder commits without raising the change counter.
+            changes.has_miss = true;
+        }
+        if !has_kept_dot_lock {
+            reader.kept_dot_lock = None;
+        }
         reader.unlogged.add(&changes);
         self.unread.add(&changes);
         let mut view = View::of(self.source.database.clone(), &reader);
@@ -154,7 +166,7 @@ impl Comparison<'_> {
         reader.is_wal_mode = is_in_wal_mode(&view.header);
         let has_unjournaled_write = is_scan && reader.has_unjournaled_write;
         let has_log = reader.is_wal_mode || view.has_hot_journal();
-        let journal = reader.journal_file().cloned();
+        let lock_probe = LockProbe::of(self.source, &reader);
         if reader.wal.as_ref().is_some_and(|wal| wal.has_unreadable_commit) {
             return Ok(Round::Unreadable(ReadError::NoChecksums));
         }
@@ -171,17 +183,8 @@ impl Comparison<'_> {
         drop(reader);
 
         // In the journal modes `MEMORY` and `OFF`, only its lock shows that a writer is in the middle of a commit.
-        let database = view.database.clone();
         let is_excluding = matches!(self.pause, Some(Pause::ExclusiveLock { .. }));
-        let is_locked = || {
-            // The VFS `unix-excl` always holds the shared bytes, and never the pending one, so its lock shows nothing.
-            let is_exclusive = !has_log
-                && !is_excluding
-                && database.other_lock(SHARED)? == Access::Exclusive
-                && database.other_lock(PENDING)? == Access::Exclusive;
-            // A connection in exclusive locking mode keeps its journal open between its transactions.
-            io::Result::Ok(is_exclusive && journal.as_ref().is_none_or(|it| it.is_open_for_writing() == Some(false)))
-        };
+        let is_locked = || io::Result::Ok(!has_log && !is_excluding && lock_probe.is_locked()?);
         if has_unjournaled_write && is_locked()? {
             self.source.reader().state.miss();
             return Ok(Round::Unreadable(ReadError::Locked));
@@ -191,8 +194,14 @@ impl Comparison<'_> {
         let journaled = view.journaled_now()?;
         let is_wal_reset = view.is_wal_reset()?;
         let was_locked = is_locked()?;
+        // Before the poll, which then has every write of a copy that has ended unseen.
+        let is_unexamined = self.source.reader().stray_writer == StrayWriter::Unexamined;
+        let is_copying = is_unexamined && self.source.files.has_write_only_user();
 
         let mut reader = self.source.poll(Depth::Thorough)?;
+        if is_unexamined && reader.stray_writer == StrayWriter::Unexamined {
+            reader.stray_writer = if is_copying { StrayWriter::Copying } else { StrayWriter::Connected };
+        }
         let mut later = reader.state.changes();
         later.pages.extend(journaled);
         let was_read = |number: &PageNumber| pages.as_ref().is_none_or(|pages| pages.contains(number));
@@ -229,8 +238,9 @@ impl Comparison<'_> {
         if !self.unread.pages.is_empty() {
             reader.state.change(&self.unread);
         }
-        let has_open_stray_writer = reader.stray_writer == StrayWriter::Open;
-        Ok(Round::Whole(Box::new(Snapshot { view, changes: reader.unlogged.clone(), has_open_stray_writer })))
+        // A writer that keeps its lock never shows that it is done.
+        let stray_writer = if has_kept_dot_lock { StrayWriter::Done } else { reader.stray_writer };
+        Ok(Round::Whole(Box::new(Snapshot { view, changes: reader.unlogged.clone(), stray_writer })))
     }
 
     /// Returns the pages that it has read. `None` stands for all.

@@ -13,6 +13,7 @@ mod slots;
 mod state;
 #[cfg(test)]
 mod tests;
+mod unjournaled;
 mod view;
 mod wal;
 
@@ -23,13 +24,14 @@ pub(super) use index::Index;
 pub(super) use reader::Depth;
 pub(super) use slots::Slots;
 pub(super) use state::{Changes, Ending, Stray};
+pub(super) use unjournaled::StrayWriter;
 pub(super) use view::View;
 
 use super::platform::os::{Access, EXCLUSIVE, Identity};
 use super::platform::{Files, Handle, Part};
 use crate::formats::first_page::{change_counter, is_in_wal_mode};
 use crate::sys::guard::lock;
-use reader::{Reader, StrayWriter};
+use reader::Reader;
 use state::State;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -134,15 +136,17 @@ impl Source {
         }
         reader.state.cut();
         reader.counter = change_counter(&view.header);
+        reader.logged_counter = Some(reader.counter);
         reader.page_size = view.page_size;
         reader.is_wal_mode = is_in_wal_mode(&view.header);
-        Ok(Some(Snapshot { view, changes: Changes::default(), has_open_stray_writer: false }))
+        Ok(Some(Snapshot { view, changes: Changes::default(), stray_writer: StrayWriter::None }))
     }
 
     /// Records that the mirror has the last snapshot.
     pub fn mark_logged(&self) {
         let mut reader = self.reader();
         reader.unlogged = Changes::default();
+        reader.logged_counter = Some(reader.counter);
         if reader.stray_writer == StrayWriter::Done {
             reader.stray_writer = StrayWriter::None;
         }

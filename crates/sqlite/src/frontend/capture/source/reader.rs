@@ -6,9 +6,10 @@
 use super::frames::Span;
 use super::journal::Journal;
 use super::state::{Changes, Ending, State, Stray};
+use super::unjournaled::StrayWriter;
 use super::wal::{Pass, Wal};
 use crate::formats::first_page::{HEADER_BYTES, has_auto_vacuum};
-use crate::frontend::capture::platform::os::Version;
+use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::frontend::capture::platform::{Event, Files, Handle, Logs, Part};
 use std::io;
 use std::sync::Arc;
@@ -49,16 +50,6 @@ enum Last {
     Other,
 }
 
-/// The writer of the first write that no log covers, since the last state that was logged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum StrayWriter {
-    None,
-    /// It may be a copy that has not finished.
-    Open,
-    /// It has closed the file, or SQLite has used the file since.
-    Done,
-}
-
 /// A deleted `-wal` that a process still has open.
 struct Orphan {
     wal: Wal,
@@ -86,7 +77,9 @@ pub(crate) struct Reader {
     orphans: Vec<Orphan>,
     /// The change counter that the deleted journals have led to.
     pub(super) counter: u32,
-    /// A whole round of a comparison has found that value since it was last set.
+    /// Its value when a state was last logged.
+    pub(super) logged_counter: Option<u32>,
+    /// A whole round of a comparison has found `counter` since it was last set.
     pub(super) is_counter_checked: bool,
     /// SQLite truncates the file after it has deleted the journal. So a write that is the very next event counts as
     /// that, and the database must then turn out smaller than this many pages.
@@ -95,6 +88,8 @@ pub(crate) struct Reader {
     /// No journal has ended since the last write, which may therefore be of a transaction without one.
     pub(super) has_unjournaled_write: bool,
     pub(super) stray_writer: StrayWriter,
+    /// A `.lock` that its holder does not release between its transactions.
+    pub(super) kept_dot_lock: Option<Identity>,
     /// How often a descriptor that could write the database was closed.
     pub database_closes: u64,
     /// The database file has been written since the reader began.
@@ -131,11 +126,13 @@ impl Reader {
             has_shm: false,
             orphans: Vec::new(),
             counter: 0,
+            logged_counter: None,
             is_counter_checked: true,
             may_shrink_from: None,
             shrunk_from: None,
             has_unjournaled_write: true,
             stray_writer: StrayWriter::None,
+            kept_dot_lock: None,
             database_closes: 0,
             has_seen_write: false,
             has_stalled: false,
@@ -302,7 +299,7 @@ impl Reader {
             let is_log_written = matches!(event, Event::Written(Part::Wal | Part::Journal));
             let ends_copy =
                 is_log_written || matches!(event, Event::Closed(Part::Database) | Event::Created(_) | Event::Found(_));
-            if ends_copy && self.stray_writer == StrayWriter::Open {
+            if ends_copy && self.stray_writer.is_open() {
                 self.stray_writer = StrayWriter::Done;
             }
             match self.state.ending() {
@@ -429,7 +426,7 @@ impl Reader {
         let is_covered = self.assign_write();
         if !is_covered {
             if self.stray_writer == StrayWriter::None {
-                self.stray_writer = StrayWriter::Open;
+                self.stray_writer = StrayWriter::Unexamined;
             }
             // A connection that is still open may have left WAL mode.
             self.is_wal_mode &= self.last == Last::Closed || self.wal.is_some();

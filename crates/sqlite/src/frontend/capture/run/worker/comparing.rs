@@ -73,8 +73,7 @@ impl Worker {
             let uses = image.structure(context)?;
             // A rollback without a journal file leaves its traces in free pages.
             let is_free = |page| !image.is_resized() && uses.as_ref().is_some_and(|uses| uses.is_free(page));
-            let has_dot_lock = context.source.sidecar(".lock").is_dir();
-            match stray::decide(context.overwriting(), &image.snapshot, has_dot_lock, &before, &after) {
+            match stray::decide(context.overwriting(), &image.snapshot, &before, &after) {
                 _ if unnamed.iter().all(|page| is_free(**page)) => {}
                 Verdict::Replicate => {}
                 Verdict::Unfinished => {

@@ -39,6 +39,7 @@ pub struct Disk {
     pub names: BTreeMap<Part, usize>,
     pub synced_names: BTreeMap<Part, usize>,
     pub events: Vec<Event>,
+    pub dot_lock: Option<Identity>,
     /// Each step of the program and each call of capture, for the report of a failure.
     pub trace: Vec<String>,
     calls: u64,
@@ -180,7 +181,7 @@ impl Kernel {
     }
 }
 
-fn identity(inode: usize) -> Identity {
+pub fn identity(inode: usize) -> Identity {
     Identity { inode: inode as u64, created_ns: None }
 }
 
@@ -254,6 +255,14 @@ impl Files for Kernel {
 
     fn has_unlocked_user(&self) -> bool {
         false
+    }
+
+    fn has_write_only_user(&self) -> bool {
+        false
+    }
+
+    fn dot_lock(&self) -> Option<Identity> {
+        call(&self.world, "dot_lock").disk.dot_lock
     }
 
     fn file_clock(&self) -> Duration {

@@ -232,6 +232,11 @@ fn mixed_journal_modes_are_compared_in_any_interleaving() {
 }
 
 #[test]
+fn transactions_under_a_dot_lock_are_whole_in_any_interleaving() {
+    simulate_all(&[Mode::DotLockedMemory, Mode::Delete]);
+}
+
+#[test]
 fn rollbacks_cost_no_comparison_even_if_their_journals_are_missed() {
     for late_percent in [0, 100] {
         let mut run = Run::new(1, Mode::Delete);

@@ -3,7 +3,7 @@
 //! Source: SQLite, "Atomic Commit In SQLite" and "WAL-mode File Format".
 
 use super::bytes::*;
-use super::kernel::{Disk, Inode};
+use super::kernel::{Disk, Inode, identity};
 use crate::formats::wal_format::Frame;
 use crate::frontend::capture::platform::Event;
 use crate::frontend::capture::platform::Part::{self, Database as Main, Index, Journal, Wal};
@@ -20,6 +20,8 @@ pub enum Mode {
     Truncate,
     Persist,
     Memory,
+    /// The same with a `.lock` in place of the POSIX locks.
+    DotLockedMemory,
     /// A rollback journal with exclusive locking.
     Exclusive,
     Wal,
@@ -30,6 +32,10 @@ pub enum Mode {
 impl Mode {
     pub fn is_wal(self) -> bool {
         matches!(self, Self::Wal | Self::PrivateWal)
+    }
+
+    fn has_log(self) -> bool {
+        !matches!(self, Self::Memory | Self::DotLockedMemory)
     }
 }
 
@@ -138,7 +144,7 @@ impl Program {
 
     pub fn step(&mut self, disk: &mut Disk) {
         // Without a journal file, a kill corrupts the database.
-        let may_die = !self.modes.is_empty() && self.connection.is_some_and(|mode| mode != Mode::Memory);
+        let may_die = !self.modes.is_empty() && self.connection.is_some_and(Mode::has_log);
         if may_die && !matches!(self.steps.front(), Some(Step::Report(_))) && self.random.below(150) == 0 {
             return self.die(disk);
         }
@@ -182,6 +188,10 @@ impl Program {
             }
             Step::Remove(part) => event = disk.names.remove(&part).map(|_| Event::Removed(part)),
             Step::Lock(Index, ..) if self.connection == Some(Mode::PrivateWal) => {}
+            Step::Lock(Main, _, access) if self.connection == Some(Mode::DotLockedMemory) => {
+                let lock = disk.dot_lock.unwrap_or(identity(self.actions.len()));
+                disk.dot_lock = (access != Unlocked).then_some(lock);
+            }
             Step::Lock(_, byte, Unlocked) => disk.inodes.iter_mut().for_each(|inode| _ = inode.locks.remove(&byte)),
             Step::Lock(part, byte, access) => _ = disk.inode(part).locks.insert(byte, access),
             Step::Publish(index) => {
@@ -327,7 +337,7 @@ impl Program {
         let is_journaled = |page: &u32| *page <= before.pages() && !before.free_pages().contains(page);
         let nonce = self.random.next_u64() as u32;
         let is_synced = self.random.below(2) == 0;
-        if mode != Mode::Memory {
+        if mode.has_log() {
             self.create_if_missing(Journal, disk);
             let start = if is_synced { vec![0; 12] } else { [&JOURNAL_MAGIC[..], &[0xff; 4]].concat() };
             // SQLite records the length of the file, which can exceed the size in the database's header.
@@ -340,13 +350,13 @@ impl Program {
         let batch = if self.random.below(3) == 0 { 1 } else { pages.len() };
         let mut records = 0;
         for batch in Vec::from_iter(pages.iter().copied()).rchunks(batch) {
-            for page in batch.iter().copied().filter(|page| mode != Mode::Memory && is_journaled(page)) {
+            for page in batch.iter().copied().filter(|page| mode.has_log() && is_journaled(page)) {
                 let at = PAGE + records as usize * (PAGE + 8);
                 self.push([Step::Write(Journal, at, journal_record(nonce, page, before.page(page)))]);
                 records += 1;
             }
             if action != Action::Rollback {
-                if mode != Mode::Memory && is_synced {
+                if mode.has_log() && is_synced {
                     self.push([Step::Write(Journal, 0, [JOURNAL_MAGIC.into(), words(&[records])].concat())]);
                 }
                 self.push([Step::Lock(Main, SHARED.start, Exclusive)]);

@@ -1,0 +1,86 @@
+//! Finds out whether a writer that leaves no journal is in the middle of its work.
+//!
+//! That is SQLite in the journal modes `MEMORY` and `OFF`, where only a lock shows a transaction, or a program that copies
+//! another database over the file without truncating it.
+
+use super::Source;
+use super::reader::Reader;
+use crate::frontend::capture::platform::Handle;
+use crate::frontend::capture::platform::os::{Access, Identity, PENDING, SHARED};
+use std::io;
+use std::sync::Arc;
+
+/// The writer of the first write that no log covers, since the last state that was logged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StrayWriter {
+    None,
+    /// It has the file open, and nothing else is known yet.
+    Unexamined,
+    /// It has opened the file only for writing, which SQLite never does.
+    Copying,
+    /// It has the file open, as SQLite would.
+    Connected,
+    /// It has closed the file, or SQLite has used the file since.
+    Done,
+}
+
+impl StrayWriter {
+    pub fn is_open(self) -> bool {
+        matches!(self, Self::Unexamined | Self::Copying | Self::Connected)
+    }
+}
+
+/// Looks for the lock of a transaction that has no journal, as of one poll.
+pub(super) struct LockProbe<'a> {
+    source: &'a Source,
+    journal: Option<Arc<dyn Handle>>,
+    kept_dot_lock: Option<Identity>,
+}
+
+impl<'a> LockProbe<'a> {
+    pub fn of(source: &'a Source, reader: &Reader) -> Self {
+        Self { source, journal: reader.journal_file().cloned(), kept_dot_lock: reader.kept_dot_lock }
+    }
+
+    pub fn is_locked(&self) -> io::Result<bool> {
+        let database = &self.source.database;
+        // The VFS `unix-excl` always holds the shared bytes, and never the pending one, so its lock shows nothing.
+        let is_exclusive =
+            database.other_lock(SHARED)? == Access::Exclusive && database.other_lock(PENDING)? == Access::Exclusive;
+        Ok((is_exclusive || self.is_dot_locked()) && !self.has_open_journal())
+    }
+
+    fn is_dot_locked(&self) -> bool {
+        let Source { files, database, .. } = self.source;
+        // The `.lock` of a writer that has died stays behind.
+        files.dot_lock().is_some_and(|lock| Some(lock) != self.kept_dot_lock)
+            && database.is_open_for_writing() != Some(false)
+    }
+
+    /// A connection in exclusive locking mode keeps its journal open between its transactions.
+    fn has_open_journal(&self) -> bool {
+        self.journal.as_ref().is_some_and(|journal| journal.is_open_for_writing() != Some(false))
+    }
+}
+
+impl Source {
+    /// Stops waiting for a `.lock` that has outlasted a comparison, if its holder has committed. A driver in exclusive
+    /// locking mode keeps it for good. Returns whether it did.
+    pub(super) fn accept_kept_dot_lock(&self, found_at_start: Option<Identity>) -> bool {
+        let is_kept = found_at_start.is_some() && self.files.dot_lock() == found_at_start;
+        let mut reader = self.reader();
+        // The first commit under any lock raises the change counter, and pages that spill before it do not.
+        let has_committed = reader.logged_counter != Some(reader.counter);
+        let is_accepted = is_kept && has_committed && reader.kept_dot_lock != found_at_start;
+        if is_accepted {
+            reader.kept_dot_lock = found_at_start;
+        }
+        is_accepted
+    }
+
+    /// Whether states are logged although nothing shows that their transactions have ended.
+    pub fn has_kept_dot_lock(&self) -> bool {
+        let probe = LockProbe::of(self, &self.reader());
+        probe.kept_dot_lock.is_some() && self.files.dot_lock() == probe.kept_dot_lock && !probe.has_open_journal()
+    }
+}

@@ -8,6 +8,10 @@ use std::path::{Path, PathBuf};
 /// A captured `app.db` replicates through its mirror, the bound database `app.db-capture/mirror`.
 pub(crate) const CAPTURE_SUFFIX: &str = "-capture";
 pub(crate) const MIRROR: &str = "mirror";
+const FOLDER_SUFFIX: &str = "-highwater";
+/// For a name that leaves room for SQLite's `-journal`, but not for the usual suffix.
+const SHORT_FOLDER_SUFFIX: &str = "-hw";
+const NAME_BYTES_MAX: usize = 255;
 
 /// The captured database whose mirror has this path.
 pub(crate) fn captured_by(mirror: &Path) -> Option<&Path> {
@@ -48,7 +52,9 @@ impl Layout {
     #[must_use]
     pub fn of(path: &Path) -> Self {
         let database = resolve(path);
-        let folder = with_suffix(&database, "-highwater");
+        let name_bytes = database.file_name().map_or(0, OsStr::len);
+        let has_room = name_bytes + FOLDER_SUFFIX.len() <= NAME_BYTES_MAX;
+        let folder = with_suffix(&database, if has_room { FOLDER_SUFFIX } else { SHORT_FOLDER_SUFFIX });
         Self {
             log: folder.join("log"),
             meta: folder.join("meta"),

@@ -13,6 +13,9 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DatabaseDisk(OsDisk);
 
+/// The folder of a database whose name is too long for `-highwater` ends with `-hw`, and has at least this length.
+const SHORTENED_NAME_BYTES_MIN: usize = 249;
+
 /// The database whose folder is, or contains, `path`. Capture's private folder stands in for a database that may still
 /// have to be restored, so that a restore by root leaves nothing there that its owner cannot open.
 fn database_of(path: &Path) -> Option<Metadata> {
@@ -21,7 +24,8 @@ fn database_of(path: &Path) -> Option<Metadata> {
         if name.ends_with(b"-capture") {
             return fs::metadata(folder).ok().filter(|folder| folder.is_dir() && folder.mode() & 0o077 == 0);
         }
-        let database = name.strip_suffix(b"-highwater")?;
+        let is_shortened = folder.file_name()?.len() >= SHORTENED_NAME_BYTES_MIN;
+        let database = name.strip_suffix(b"-highwater").or(name.strip_suffix(b"-hw").filter(|_| is_shortened))?;
         fs::metadata(OsStr::from_bytes(database)).ok().filter(Metadata::is_file)
     })
 }

@@ -121,7 +121,7 @@ impl Captures {
     /// Records the end of first uploads. In a directory it also reports the databases, and notices another machine's
     /// start while no response asks for that.
     fn follow_streams(&self) {
-        std::thread::sleep(FIRST_REPORT);
+        self.record_renames_for(FIRST_REPORT);
         while self.report() {
             let has_responded = self.is_last_start(Duration::ZERO) && self.stream.is_some();
             if has_responded {
@@ -130,8 +130,21 @@ impl Captures {
                 }
             }
             self.record_transfers();
-            std::thread::sleep(DirectoryStream::REPORT_INTERVAL);
+            self.record_renames_for(DirectoryStream::REPORT_INTERVAL);
         }
+    }
+
+    fn record_renames_for(&self, time: Duration) {
+        let deadline = Instant::now() + time;
+        while self.registry.renames.await_work(deadline) {
+            // The next turn tries again.
+            drop(self.record_renames(Duration::ZERO));
+            std::thread::sleep(Duration::from_millis(TICK_MS));
+        }
+    }
+
+    pub fn record_renames(&self, timeout: Duration) -> Result<()> {
+        self.registry.renames.record(&self.ownerships[0], || self.list(), timeout)
     }
 
     /// Returns `false` once the run ends.
@@ -216,7 +229,9 @@ impl Captures {
                 Decision::AwaitOwnership(round, oldest) => {
                     let is_owner = self.is_last_start(timeout)
                         && oldest.is_none_or(|member| member.handle.capture.confirm_ownership(timeout));
-                    Input::Owned(round, is_owner)
+                    // A renamed database is a new one too, and the response confirms that its old name is gone.
+                    let is_recorded = is_owner && self.record_renames(timeout).is_ok();
+                    Input::Owned(round, is_recorded)
                 }
             };
         }

@@ -8,7 +8,8 @@
 //! - `run`: one run from its start to its end; `config`, `error`, `log`: what the executable passes in and gets back
 //! - `start`: what precedes the program; [`ownership`]: which deployment may claim a URL; [`names`]: a file's stream
 //! - `machine`: the state machine of the members and the gate's rounds; `driver` performs its outputs
-//! - `tree`: the one walker of a directory; `member`: one captured database; `captures`: the driver's threads
+//! - `tree`: the one walker of a directory; `member`: one captured database; `captures`: the driver's threads;
+//!   `renames`: the old names that no start restores
 //! - [`files`]: the rest of a directory, with `--files`
 //! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals; `notices`: progress and advice
 //! - [`verdict`]: protected or not, for `metrics` and for [`inventory`], which looks at a directory from outside
@@ -45,6 +46,7 @@ mod notices;
 pub mod ownership;
 pub mod platform;
 mod pool;
+mod renames;
 mod run;
 mod start;
 pub mod supervisor;
@@ -57,5 +59,6 @@ pub use config::{Address, Catalog, Config, Contact, FilesConfig, GateConfig, IfE
 pub use error::Error;
 pub use log::log_to;
 pub use notices::show_duration;
+pub use renames::still_renamed;
 pub use run::{Ending, run};
 pub use tree::Uncovered;

@@ -8,6 +8,7 @@ use crate::leftovers::{Leftovers, is_surrounded_by_changes};
 use crate::names::stream_url;
 use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
+use crate::renames::{Captured, Renames};
 use crate::tree::classify::{has_stream, is_database};
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
@@ -115,6 +116,16 @@ impl Database {
     }
 }
 
+impl Captured for Database {
+    fn relative(&self) -> &str {
+        &self.name.relative
+    }
+
+    fn capture(&self) -> &Capture {
+        &self.capture
+    }
+}
+
 /// The members as other threads see them. The driver's own lock can be held for a whole timeout.
 #[derive(Default)]
 pub(crate) struct Registry {
@@ -126,6 +137,8 @@ pub(crate) struct Registry {
     pub files: OnceLock<Arc<dyn FileGuard>>,
     /// The databases that have left since the last cut.
     pub departed: Mutex<Vec<PathBuf>>,
+    /// Used only without a catalog, which records every departure.
+    pub renames: Renames,
 }
 
 pub(crate) struct Launcher {
@@ -256,6 +269,7 @@ impl Host for Launcher {
         };
         log!("capturing {} to {}", file.display(), database.name.url);
         self.registry.databases.locked().push(database.clone());
+        self.registry.renames.note_arrival(&database.name.relative);
         Ok(Some(database))
     }
 
@@ -301,24 +315,22 @@ impl Host for Launcher {
             self.record_departure(database);
             return Ok(true);
         }
+        let Named { url, file, relative, .. } = &database.name;
+        if let Some(departure) = database.capture.departure().filter(|_| database.name.is_in_directory()) {
+            self.registry.renames.note_departure(relative, departure);
+        }
         // A start that failed may have left a stream without a database.
-        let Named { url, file, .. } = &database.name;
         let is_blank = database.capture.has_freed_name() && file.metadata().is_ok_and(|it| it.len() == 0);
         if self.directory.as_ref().is_some_and(|directory| directory.is_alias(file)) {
-            log!(
-                "warning: {} is now reached through a symbolic link, which is not replicated. Another machine gets its \
-                 old rows under that name, unless you run `highwater db delete {}{}`",
-                file.display(),
-                quoted(url),
-                key_flag(url)
-            );
+            log!("warning: {} is now reached through a symbolic link, which another machine lacks", file.display());
         } else if database.capture.has_existed() && !is_blank && !is_database(&OsFiles::default(), file) {
             if file.is_file() {
                 log!("{} is no longer a complete database. Its stream keeps the last one", file.display());
                 return Ok(true);
             }
             log!(
-                "{} was deleted or renamed. The next start restores it, unless you run `highwater db delete {}{}`",
+                "{} was deleted or renamed. The next start restores it, unless it is replicated under a new name, or you \
+                 run `highwater db delete {}{}`",
                 file.display(),
                 quoted(url),
                 key_flag(url)

@@ -181,6 +181,11 @@ fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
     let reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
     ending.stop_reason = reason.filter(|reason| !ending.errors.contains(reason));
     captures.record_transfers();
+    if !ending.is_fenced()
+        && let Err(error) = captures.record_renames(Duration::ZERO)
+    {
+        log!("warning: the next start restores the old names of renamed databases: {error}");
+    }
     if ending.is_fenced() {
         ending.last_host = captures.ownerships[0].last_host();
     }

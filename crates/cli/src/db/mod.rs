@@ -28,6 +28,7 @@ pub mod protect;
 mod push;
 mod relocate;
 mod remote;
+mod renamed;
 mod repair;
 mod restore;
 mod rollback;

@@ -106,6 +106,8 @@ pub(crate) struct Ownership {
     pub starts: OnceLock<Arc<DirectoryStream>>,
     /// Held during requests, so that a directory's databases share one.
     state: Mutex<State>,
+    /// Held from the read to the write of a change, so that this run's changes do not undo each other.
+    changing: Mutex<()>,
 }
 
 impl Ownership {
@@ -118,6 +120,7 @@ impl Ownership {
             ahead: ReadAhead::default(),
             starts: OnceLock::new(),
             state: Mutex::default(),
+            changing: Mutex::default(),
         }
     }
 
@@ -127,8 +130,12 @@ impl Ownership {
 
     /// For requests that the run can do without. They are tried once.
     fn quick_stream(&self) -> Result<WriterStream> {
+        self.stream_retrying_for(Duration::ZERO)
+    }
+
+    fn stream_retrying_for(&self, timeout: Duration) -> Result<WriterStream> {
         let patience = if self.has_responded() { 5 * QUICK_PATIENCE } else { QUICK_PATIENCE };
-        Ok(WriterStream::new(&self.url, &Options { timeout: Duration::ZERO, ..self.options.clone() }, patience)?)
+        Ok(WriterStream::new(&self.url, &Options { timeout, ..self.options.clone() }, patience)?)
     }
 
     pub fn read_record_ahead(&self) {
@@ -295,18 +302,23 @@ impl Ownership {
         if !transfers.is_disjoint(unsent) {
             return;
         }
-        let removed = self.quick_stream().and_then(|stream| {
-            let mut record = stream.read()?;
-            if !record.transfers.is_disjoint(&transfers) {
-                record.transfers.retain(|name| !transfers.contains(name));
-                stream.write(&record)?;
-            }
-            Ok(())
+        let removed = self.update_record(Duration::ZERO, |record| {
+            record.transfers.retain(|name| !transfers.contains(name));
         });
         // A name that stays refuses no start, as long as its database can be restored.
         if !removed.is_err_and(|error| error.is_outage()) {
             self.state.locked().transfers.clear();
         }
+    }
+
+    /// Failed requests are repeated for `timeout`.
+    pub fn update_record(&self, timeout: Duration, edit: impl FnOnce(&mut WriterRecord)) -> Result<()> {
+        let _changing = self.changing.locked();
+        let stream = self.stream_retrying_for(timeout)?;
+        let before = stream.read()?;
+        let mut record = before.clone();
+        edit(&mut record);
+        if record == before { Ok(()) } else { Ok(stream.write(&record)?) }
     }
 
     /// The host of the last start, which may have fenced this one.

@@ -1,7 +1,7 @@
 //! Finds the databases with which a directory starts: those that are here, and those that its URL has.
 
 use super::outage::outlast;
-use super::{Planned, Start, clashes, empty};
+use super::{Planned, Start, clashes, empty, vacated};
 use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
@@ -13,7 +13,7 @@ use crate::platform::Watcher;
 use crate::tree::Tree;
 use crate::tree::classify::has_stream;
 use crate::tree::files::OsFiles;
-use highwater_sqlite::capture::{DirectoryStream, Started, create_directories};
+use highwater_sqlite::capture::{DirectoryStream, Started, WriterRecord, create_directories};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
 use std::fs::ReadDir;
@@ -76,8 +76,13 @@ impl DirectoryStart<'_> {
         };
         let is_listed = listed.is_some();
         let mut files = listed.unwrap_or_default();
-        let transfers = self.check_ownership(is_listed, !files.is_empty())?;
+        let record = self.check_ownership(is_listed, !files.is_empty())?;
+        let transfers = self.transfers(&record);
         self.look_at_files(remembered, is_listed)?;
+        let mut displaced = BTreeSet::new();
+        if is_listed && self.files.is_none() {
+            displaced = vacated::leave_out_displaced(&mut files, &mut found, directory)?;
+        }
         if let Some(opening) = self.files {
             self.tree.stored.bytes_max = start.config.files.wait_bytes.unwrap_or(u64::MAX);
             self.tree.stored.databases.extend(files.iter().filter(|file| !opening.is_deleted(file)).cloned());
@@ -86,6 +91,8 @@ impl DirectoryStart<'_> {
         let local = found.databases.clone();
         // If the server is new, capture's copy may be the last one.
         files.extend(found.captured.iter().chain(&transfers).filter(|file| !self.tree.is_foreign(file)).cloned());
+        start.launcher.registry.renames.note_recorded(record.renamed.keys().cloned());
+        vacated::leave_out_renamed(&mut files, &record.renamed, directory, start.launcher, start.config)?;
         // A damaged database is restored, and so is covered.
         found.uncovered.retain(|path, _| !files.contains(path));
         files.extend(self.tree.account(&BTreeSet::new(), found));
@@ -115,7 +122,7 @@ impl DirectoryStart<'_> {
         }
         let stream = DirectoryStream::new(url, &start.config.options)?;
         if is_listed {
-            self.claim(&stream)?;
+            self.claim(&stream, &record, &displaced)?;
         }
         if let Some(opening) = self.files {
             let mut databases = start.databases();
@@ -155,7 +162,7 @@ impl DirectoryStart<'_> {
     }
 
     /// Follows the databases' claims, whose starts may be refused.
-    fn claim(&mut self, stream: &DirectoryStream) -> Result<()> {
+    fn claim(&mut self, stream: &DirectoryStream, record: &WriterRecord, displaced: &BTreeSet<PathBuf>) -> Result<()> {
         let ownership = &self.directory.ownership;
         // That stream holds no data, so one that has lost its root begins again.
         let claim_again = |error| {
@@ -181,28 +188,33 @@ impl DirectoryStart<'_> {
             ));
         }
         later.retain(|file| !self.files.as_ref().is_some_and(|opening| opening.is_deleted(file)));
-        later.retain(|file| !self.directory.is_alias(file));
+        later.retain(|file| !self.directory.is_alias(file) && !displaced.contains(file));
+        let Start { launcher, config, .. } = self.start;
+        vacated::leave_out_renamed(&mut later, &record.renamed, self.directory, launcher, config)?;
         // A name that is a database now is no folder, and the reverse.
         later.retain(|file| !started.iter().any(|other| other.starts_with(file) || file.starts_with(other)));
         self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?)
     }
 
-    /// Returns the files whose transfer has not finished.
-    fn check_ownership(&self, is_listed: bool, has_streams: bool) -> Result<BTreeSet<PathBuf>> {
+    fn check_ownership(&self, is_listed: bool, has_streams: bool) -> Result<WriterRecord> {
         let ownership = &self.directory.ownership;
         if !is_listed {
-            return Ok(BTreeSet::new());
+            return Ok(WriterRecord::default());
         }
         // Streams at a URL where no directory has started may be those of a directory above it.
         let is_new = || DirectoryStream::exists(&ownership.url, &self.start.config.options).is_ok_and(|exists| !exists);
-        let record = ownership.check(
+        ownership.check(
             self.start.catalog,
             if has_streams && !self.tree.has_catalog && is_new() { Nesting::NewDirectory } else { Nesting::Settled },
             true,
-        )?;
+        )
+    }
+
+    /// The files whose transfer has not finished.
+    fn transfers(&self, record: &WriterRecord) -> BTreeSet<PathBuf> {
         // The name becomes a file's, and must stay inside its directory.
         let names = record.transfers.iter().filter(|name| name.split('/').all(|part| !["", ".", ".."].contains(&part)));
-        Ok(names.map(|name| self.tree.root.join(name)).filter(|file| !self.tree.is_excluded(file)).collect())
+        names.map(|name| self.tree.root.join(name)).filter(|file| !self.tree.is_excluded(file)).collect()
     }
 
     /// The files of this directory's own streams, except the `known`. It also finds the owners of the `local` files.

@@ -7,6 +7,7 @@ mod directory;
 mod empty;
 mod outage;
 mod summary;
+mod vacated;
 
 pub(crate) use checks::{Checked, check};
 

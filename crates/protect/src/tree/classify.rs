@@ -12,6 +12,7 @@ const MAGIC: &[u8] = b"SQLite format 3\0";
 /// The fourth byte gives the byte order. Source: SQLite, "Database File Format", section 4.1.
 const WAL_MAGIC: &[u8] = &[0x37, 0x7f, 0x06];
 pub(super) const HEADER_BYTES: usize = 100;
+pub(super) const PAGE_BYTES_MIN: u64 = 512;
 /// Offsets of header fields. Source: the same, section 1.3.
 const PAGE_SIZE: usize = 16;
 const VERSIONS: std::ops::Range<usize> = 18..20;
@@ -53,7 +54,7 @@ pub enum Uncovered {
     Unreadable,
     /// A directory that this user cannot read, or such a file with a `-wal`.
     Hidden,
-    /// SQLite writes it, but its header is encrypted.
+    /// SQLite writes it, or it has taken the name of a database, but its header is encrypted.
     Encrypted,
     /// A database whose stream belongs to another application.
     OtherOwner,
@@ -132,10 +133,13 @@ fn classify(header: &[u8], file_bytes: u64, has_journal: impl FnOnce() -> bool) 
         size => u64::from(size),
     };
     // Other implementations of SQLite mark their own formats like that, and commit to files that capture cannot read.
-    if page_size >= 512 && page_size.is_power_of_two() && has_later_format(header) {
+    if page_size >= PAGE_BYTES_MIN && page_size.is_power_of_two() && has_later_format(header) {
         return Some(Uncovered::NoStream);
     }
-    if page_size < 512 || !page_size.is_power_of_two() || header[VERSIONS].iter().any(|it| !matches!(it, 1 | 2)) {
+    if page_size < PAGE_BYTES_MIN
+        || !page_size.is_power_of_two()
+        || header[VERSIONS].iter().any(|it| !matches!(it, 1 | 2))
+    {
         return Some(Uncovered::Damaged);
     }
     // A file that is being copied has its header before its end.

@@ -101,7 +101,8 @@ impl<F: Files> Tree<F> {
     }
 
     fn walk(&mut self, paths: Vec<PathBuf>, is_member: &dyn Fn(&Path) -> bool) -> Result<Found> {
-        Walk { files: &mut self.files, root: &self.root, excluded: &self.excluded, is_member }.run(paths)
+        let Self { files, root, excluded, has_catalog, .. } = self;
+        Walk { files, root, excluded, has_catalog: *has_catalog, is_member }.run(paths)
     }
 
     /// Makes [`Self::changes`] report the next change to any of a member's files. Returns whether it can.

@@ -2,12 +2,10 @@
 //!
 //! Such a file then gets no folder beside it, and keeps its mode and its time. It becomes a database once SQLite uses it.
 
-use super::classify::{HEADER_BYTES, SQLITE_SUFFIXES, has_stream, with_suffix};
+use super::classify::{HEADER_BYTES, PAGE_BYTES_MIN, SQLITE_SUFFIXES, has_stream, with_suffix};
 use super::files::{Files, Head};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-
-const PAGE_BYTES_MIN: u64 = 512;
 
 #[derive(Debug, Default)]
 pub(crate) struct StoredFiles {

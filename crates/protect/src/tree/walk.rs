@@ -23,6 +23,8 @@ pub(crate) struct Found {
     pub captured: BTreeSet<PathBuf>,
     /// The same for files that the extension replicates.
     pub bound: BTreeSet<PathBuf>,
+    /// Files that are no databases, although their names have a capture folder.
+    pub displacing: BTreeSet<PathBuf>,
     pub uncovered: BTreeMap<PathBuf, Uncovered>,
 }
 
@@ -30,6 +32,8 @@ pub(crate) struct Walk<'a, F> {
     pub files: &'a mut F,
     pub root: &'a Path,
     pub excluded: &'a [String],
+    /// The catalog covers what is no database.
+    pub has_catalog: bool,
     /// Whether a file is being captured, and so needs no examination.
     pub is_member: &'a dyn Fn(&Path) -> bool,
 }
@@ -150,6 +154,14 @@ impl<F: Files> Walk<'_, F> {
         }
         if content.is_none() && !self.can_capture(path) && !classify::has_stream(self.files, path) {
             return Ok(Some(Uncovered::Unsupported));
+        }
+        let is_plain = matches!(content, Some(Uncovered::Plain | Uncovered::Encrypted));
+        if is_plain && !self.has_catalog && self.files.exists(&with_suffix(path, CAPTURE_SUFFIX).join("state.json")) {
+            found.displacing.insert(path.to_owned());
+            // A program encrypts its database like that. A restore would bring the old rows, and lack every later one.
+            if self.files.head(path, 0)?.file_bytes.is_multiple_of(classify::PAGE_BYTES_MIN) {
+                return Ok(Some(Uncovered::Encrypted));
+            }
         }
         // Only the content decides, because a database can have a name such as `trade-journal`.
         if content.is_none() {

@@ -1,6 +1,6 @@
 //! Carries a URL's deployment name to the new one, and shows there that a move has not finished.
 
-use crate::db::{capture, list};
+use crate::db::{capture, list, renamed};
 use anyhow::Result;
 use highwater_protect::names::stream_url;
 use highwater_protect::ownership::{owners_below, record_at};
@@ -18,6 +18,10 @@ pub(super) fn covered(url: &str, options: &Options) -> Result<(Listing, Vec<Stri
             |name: &Path| name.strip_prefix(directory).is_ok_and(|it| stored.is_deleted(&it.to_string_lossy()));
         listing.databases.retain(|name| !is_deleted(name.as_ref()));
     }
+    if !listing.is_database {
+        let old_names = renamed::old_names(url, options)?;
+        listing.databases.retain(|name| !old_names.contains(name));
+    }
     let owners = owners_below(url, &listing, options).map_err(capture::failure)?;
     let others = Vec::from_iter(owners.into_iter().filter(|owner| owner.is_directory).map(|owner| owner.name));
     let mut own = listing.clone();
@@ -31,6 +35,9 @@ pub(super) fn begin(from: &str, to: &str, options: &Options) -> Result<()> {
     let (mut listing, others) = covered(from, options)?;
     for other in others {
         eprintln!("highwater: warning: {} is another protected directory, and is not moved", stream_url(from, &other));
+    }
+    for name in renamed::old_names(from, options)? {
+        eprintln!("highwater: the history of {name} stays at {from}, because the program has renamed that database");
     }
     let mut carry = || {
         if listing.is_database {

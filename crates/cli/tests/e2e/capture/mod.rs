@@ -35,3 +35,5 @@ mod running;
 mod site;
 mod starts;
 mod stress;
+#[cfg(target_os = "linux")]
+mod vacated;

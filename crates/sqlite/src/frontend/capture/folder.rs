@@ -2,12 +2,13 @@
 //!
 //! A program's folder can have that directory's name, as `screen-capture` has beside a database named `screen`.
 
-use super::context::Context;
+use super::context::{Context, Options};
 use crate::formats::first_page::{HEADER_BYTES, can_begin_database};
 use crate::formats::layout::MIRROR;
 use highwater_disk::OpenMode;
 use std::ffi::OsStr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
 use std::{fs, io};
 
 /// What capture keeps there, besides its mirror and unfinished files.
@@ -82,12 +83,22 @@ impl UnusedFolder {
     /// Removes it, unless another capture uses it by now, or it has files that were set aside.
     pub fn remove(self) {
         let Self(context) = self;
-        if context.mirror.lost().exists() || context.is_running() {
-            return;
-        }
-        // Without its record, a start after a crash would take the name's next file for a stranger, and refuse it.
-        let kept = if may_have_successor(&context) { &["state.json", "lock"][..] } else { &[] };
+        // The record tells a start that the program has put the file there. Otherwise it would take a database for a
+        // stranger, and any other file for a damaged database. A catalog says the same of its own files.
+        let has_other_file = context.file_in_place().is_some() && context.file_guard().is_none();
+        let kept = if has_other_file || may_have_successor(&context) { &["state.json", "lock"][..] } else { &[] };
+        remove_unless_needed(&context, kept);
+    }
+
+    /// Removes the one beside `file` whole, with the same exceptions. Its stream must have all its commits.
+    pub fn remove_beside(file: &Path) {
+        remove_unless_needed(&Context::new(file, Options::default()), &[]);
+    }
+}
+
+fn remove_unless_needed(context: &Context, kept: &[&str]) {
+    if !context.mirror.lost().exists() && !context.is_running() {
         // The application may have removed it already.
-        drop(remove_except(&context, kept));
+        drop(remove_except(context, kept));
     }
 }

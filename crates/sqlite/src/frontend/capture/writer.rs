@@ -1,9 +1,11 @@
-//! What a URL records of its writer: the host, the deployment, and unfinished transfers (`docs/formats/capture.md`).
+//! What a URL records of its writer: the host, the deployment, unfinished transfers and renamed databases
+//! (`docs/formats/capture.md`).
 
 use super::context::{CaptureError, Options};
+use super::departure::StreamEnd;
 use super::lines::LineStream;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const CONTENT_TYPE: &str = "application/vnd.highwater.writer.v1";
@@ -22,6 +24,10 @@ pub struct WriterRecord {
     pub transfers: BTreeSet<String>,
     /// Its databases belong to a protected directory above it, which takes them back at its next start.
     pub part: bool,
+    /// The old paths of databases that are replicated under a new one. An entry counts only while the stream of that
+    /// path still has this end.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub renamed: BTreeMap<String, StreamEnd>,
 }
 
 /// The stream that holds a [`WriterRecord`].
@@ -70,6 +76,14 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
         assert_eq!(record.deployment.as_deref(), Some("production"));
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_a_renamed_database_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-renamed.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(Vec::from_iter(record.renamed.keys()), ["import.db"]);
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 }

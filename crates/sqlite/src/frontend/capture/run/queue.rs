@@ -29,6 +29,8 @@ pub(crate) struct Queue {
     pub source: Option<Arc<Source>>,
     /// The mirror's. Frames of another size are compared instead.
     pub page_size: u32,
+    /// The commit with which a database that has appeared during the run was first logged.
+    pub opened_lsn: u64,
     spans: Vec<Span>,
     /// Counts the followers, so that an earlier one ends.
     pub generation: u64,
@@ -59,6 +61,7 @@ impl Shared {
             machine,
             source: None,
             page_size: 0,
+            opened_lsn: 0,
             spans: Vec::new(),
             generation: 0,
             responded_at: None,

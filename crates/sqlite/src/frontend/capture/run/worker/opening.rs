@@ -37,7 +37,10 @@ impl Worker {
         self.monitor.check_use(&self.context, None, responded_at);
         let Some(mirror) = mirror else { return Ok(Outcome::NoDatabase) };
         mirror.replication.push();
-        lock(&self.shared.queue).page_size = mirror.engine.page_size();
+        let mut queue = lock(&self.shared.queue);
+        queue.page_size = mirror.engine.page_size();
+        queue.opened_lsn = mirror.engine.last_lsn();
+        drop(queue);
         self.shared.mirror.get_or_init(|| mirror);
         self.publish_access();
         Ok(Outcome::Succeeded)

@@ -1,0 +1,157 @@
+//! Names whose database the program has renamed, or has replaced with another kind of file.
+
+use super::directories::confirm;
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::site::{ROWS, insert};
+use crate::content::{stock, stock_write};
+use crate::fixture::{text, wait_for};
+use std::fs;
+
+const LIVE: &str = "data/app.db";
+const STAGED: &str = "data/staged.db";
+
+fn rename(place: &Place, from: &str, to: &str) {
+    fs::rename(place.path(from), place.path(to)).expect("it can be renamed");
+}
+
+/// Each database of a folder with its rows.
+fn databases(place: &Place, folder: &str) -> Vec<String> {
+    let files = fs::read_dir(place.path(folder)).expect("a folder").map(|entry| entry.expect("an entry").path());
+    let describe = |file: std::path::PathBuf| {
+        format!("{} {}", text(file.file_name().expect("a name").as_ref()), stock(&file, ROWS).trim())
+    };
+    let mut found = Vec::from_iter(files.filter(|file| file.is_file()).map(describe));
+    found.sort();
+    found
+}
+
+/// The program applied its staged backup again at each start, and so overwrote confirmed writes.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn old_name_of_a_renamed_database_does_not_return_after_a_kill() {
+    for kind in [Kind::Folder, Kind::Server] {
+        let place = Place::new(kind);
+        create(&place, LIVE, 1);
+        create(&place, STAGED, 7);
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        rename(&place, STAGED, LIVE);
+        stock_write(&place.path(LIVE), &insert(8));
+        confirm(&gated);
+        drop(gated);
+        place.run("db restore URL copies/").ok();
+        for folder in ["data", "elsewhere"] {
+            place.run(&format!("protect URL {folder}/ -- true")).ok();
+        }
+        let moved = format!("file://{}", text(&place.path("moved")));
+        place.run(&format!("db move --yes URL {moved}")).ok();
+        place.run(&format!("protect {moved} after-move/ -- true")).ok();
+        for folder in ["copies", "data", "elsewhere", "after-move"] {
+            assert_eq!(databases(&place, folder), ["app.db 7,8"], "{kind:?}, {folder}");
+        }
+        assert_eq!(place.restored("URL/staged.db"), "7");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn old_name_stays_away_without_a_gate_and_can_be_used_again() {
+    let place = Place::new(Kind::Folder);
+    create(&place, STAGED, 7);
+    place.run(&format!("protect URL data/ -- /bin/mv {STAGED} {LIVE}")).ok();
+    let mut sidecar = place.sidecar("URL data/");
+    assert_eq!(databases(&place, "data"), ["app.db 7"]);
+    rename(&place, LIVE, "data/kept.db");
+    sidecar.wait_for("no start restores its old name");
+    drop(sidecar);
+    place.sql("URL elsewhere/", "elsewhere/staged.db", "CREATE TABLE t AS SELECT 9 AS n").ok();
+    place.run("protect URL third/ -- true").ok();
+    assert_eq!(databases(&place, "third"), ["kept.db 7", "staged.db 9"]);
+}
+
+/// Such a file adds nothing to the stream of its old name.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_that_returns_unchanged_to_its_name_is_restored_there() {
+    let place = Place::new(Kind::Folder);
+    create(&place, LIVE, 1);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    for (from, to) in [(LIVE, STAGED), (STAGED, LIVE)] {
+        rename(&place, from, to);
+        confirm(&gated);
+    }
+    drop(gated);
+    place.run("protect URL elsewhere/ -- true").ok();
+    assert_eq!(databases(&place, "elsewhere"), ["app.db 1"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_that_is_renamed_to_an_unprotected_path_is_restored() {
+    for to in ["outside.db", "data/excluded.db"] {
+        let place = Place::new(Kind::Folder);
+        create(&place, LIVE, 1);
+        create(&place, "data/other.db", 2);
+        let gated = place.gated("URL data/ --exclude excluded.db");
+        confirm(&gated);
+        rename(&place, LIVE, to);
+        confirm(&gated);
+        gated.capture.stop();
+        place.run("protect URL elsewhere/ -- true").ok();
+        assert_eq!(databases(&place, "elsewhere"), ["app.db 1", "other.db 2"], "{to}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn file_that_has_replaced_a_database_blocks_no_start_and_is_not_protected_if_it_may_be_encrypted() {
+    for (contents, status) in [(b"a,b\n".to_vec(), 0), (vec![0xa7; 8_192], 5)] {
+        let place = Place::new(Kind::Folder);
+        create(&place, LIVE, 1);
+        create(&place, "data/other.db", 1);
+        let check = || place.run("db status data/ --check").status;
+        let mut gated = place.gated("URL data/");
+        confirm(&gated);
+        fs::write(place.path("next"), &contents).unwrap();
+        rename(&place, "next", LIVE);
+        gated.capture.wait_for("is no longer a complete database");
+        wait_for("the mirror's removal", || (!place.path("data/app.db-capture/mirror").exists()).then_some(()));
+        confirm(&gated);
+        assert_eq!(check(), status);
+        gated.capture.stop();
+
+        let sidecar = place.sidecar("URL data/");
+        assert_eq!(check(), status);
+        let log = sidecar.stop();
+        assert!(fs::read(place.path(LIVE)).unwrap() == contents);
+        assert_eq!(place.restored("URL/app.db"), "1");
+        let advice = log.split('`').find_map(|quoted| quoted.strip_prefix("highwater db delete")).unwrap();
+        place.run(&format!("db delete --yes {advice}")).ok();
+        let _sidecar = place.sidecar("URL data/");
+        assert_eq!(check(), 0);
+        assert!(!place.path("data/app.db-capture").exists());
+    }
+}
+
+/// SQLite's `-journal` fits after these, but the suffix of Highwater's folder does not.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn longest_names_that_sqlite_allows_are_restored() {
+    let place = Place::new(Kind::Folder);
+    let names = [246, 247].map(|bytes| "n".repeat(bytes));
+    let gated = place.gated("URL data/");
+    for name in &names {
+        create(&place, &format!("data/{name}"), 1);
+    }
+    confirm(&gated);
+    drop(gated);
+    place.run("db restore URL copies/").ok();
+    for folder in ["data", "elsewhere"] {
+        place.run(&format!("protect URL {folder}/ -- true")).ok();
+    }
+    for folder in ["copies", "data", "elsewhere"] {
+        assert_eq!(databases(&place, folder), names.clone().map(|name| format!("{name} 1")), "{folder}");
+    }
+}

@@ -1,0 +1,167 @@
+//! Records the databases of a directory that the program has renamed, so that no start brings an old name back.
+//!
+//! A program that finds such a name again may act on it again, as by restoring the same backup over newer writes. An old
+//! name is left out only while its file is replicated under the new one, and its own stream has not changed since. In
+//! any doubt it is restored.
+
+use crate::config::DATABASES_MAX;
+use crate::error::{Error, Result};
+use crate::names::stream_url;
+use crate::ownership::Ownership;
+use crate::pool;
+use highwater_base::Lock as _;
+use highwater_sqlite::capture::{Capture, Departure, Options, StreamEnd};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// A file that no capture has found after this long has left what is protected.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
+const THREADS_MAX: usize = 16;
+
+/// The entries of a URL's record that still count, among the names that `is_wanted` selects.
+/// # Errors
+/// A stream could not be examined.
+pub fn still_renamed(
+    url: &str,
+    recorded: &BTreeMap<String, StreamEnd>,
+    is_wanted: impl Fn(&str) -> bool,
+    options: &Options,
+) -> std::result::Result<BTreeMap<String, StreamEnd>, Error> {
+    let wanted = Vec::from_iter(recorded.iter().filter(|(name, _)| is_wanted(name)));
+    let check = |(name, end): (&String, &StreamEnd)| end.is_current(&stream_url(url, name), options);
+    let mut renamed = BTreeMap::new();
+    for (is_current, (name, end)) in pool::map(THREADS_MAX, wanted.clone(), check).into_iter().zip(wanted) {
+        if is_current? {
+            renamed.insert(name.clone(), *end);
+        }
+    }
+    Ok(renamed)
+}
+
+/// A database that is being captured.
+pub(crate) trait Captured {
+    /// Its path in the directory.
+    fn relative(&self) -> &str;
+    fn capture(&self) -> &Capture;
+}
+
+#[derive(Default)]
+struct State {
+    /// The databases that have left these names, and when. Their new names may not be replicated yet.
+    departed: BTreeMap<String, (Departure, Instant)>,
+    /// The names that the record may have.
+    recorded: BTreeSet<String>,
+    /// A database has taken one of those.
+    has_reused_name: bool,
+}
+
+impl State {
+    fn has_work(&self) -> bool {
+        self.has_reused_name || !self.departed.is_empty()
+    }
+}
+
+/// One change of the record.
+#[derive(Default)]
+struct Update {
+    /// Each old name with the end of its stream, and the new name.
+    renamed: BTreeMap<String, (StreamEnd, String)>,
+    reused: BTreeSet<String>,
+}
+
+#[derive(Default)]
+pub(crate) struct Renames {
+    state: Mutex<State>,
+    has_work: Condvar,
+    /// Held during an update, so that a caller returns only once an earlier one is stored.
+    updating: Mutex<()>,
+}
+
+impl Renames {
+    pub fn note_recorded(&self, names: impl IntoIterator<Item = String>) {
+        self.state.locked().recorded.extend(names);
+    }
+
+    pub fn note_departure(&self, name: &str, departure: Departure) {
+        self.state.locked().departed.insert(name.to_owned(), (departure, Instant::now()));
+        self.has_work.notify_all();
+    }
+
+    /// The database must be among the members by now.
+    pub fn note_arrival(&self, name: &str) {
+        let mut state = self.state.locked();
+        state.departed.remove(name);
+        state.has_reused_name |= state.recorded.contains(name);
+        self.has_work.notify_all();
+    }
+
+    /// Returns `false` if there is nothing to record until the deadline.
+    pub fn await_work(&self, deadline: Instant) -> bool {
+        let Some(timeout) = deadline.checked_duration_since(Instant::now()) else { return false };
+        let waited = self.has_work.wait_timeout_while(self.state.locked(), timeout, |state| !state.has_work());
+        waited.unwrap_or_else(PoisonError::into_inner).0.has_work()
+    }
+
+    /// Brings the record up to date. Only an outage is an error, and leaves the work for the next call.
+    pub fn record<M: Captured>(
+        &self,
+        ownership: &Ownership,
+        members: impl FnOnce() -> Vec<Arc<M>>,
+        timeout: Duration,
+    ) -> Result<()> {
+        let _updating = self.updating.locked();
+        let Update { renamed, reused } = self.plan(members);
+        if renamed.is_empty() && reused.is_empty() {
+            return Ok(());
+        }
+        let stored = ownership.update_record(timeout, |record| {
+            // A file that returns unchanged adds nothing to its stream, so only this makes a start restore it again.
+            record.renamed.retain(|name, _| !reused.contains(name));
+            // A start could not have restored more names either.
+            let room = DATABASES_MAX.saturating_sub(record.renamed.len());
+            record.renamed.extend(renamed.iter().take(room).map(|(name, (end, _))| (name.clone(), *end)));
+        });
+        let mut state = self.state.locked();
+        match stored {
+            Err(error) if error.is_outage() => {
+                state.has_reused_name |= !reused.is_empty();
+                return Err(error);
+            }
+            Err(error) => log!("warning: a start may restore the old names of renamed databases: {error}"),
+            Ok(()) => {
+                state.recorded.retain(|name| !reused.contains(name));
+                for (old, (_, new)) in &renamed {
+                    log!("{old} is replicated as {new} now, so no start restores its old name");
+                }
+            }
+        }
+        state.departed.retain(|name, (departure, _)| renamed.get(name).is_none_or(|(end, _)| *end != departure.end));
+        Ok(())
+    }
+
+    fn plan<M: Captured>(&self, members: impl FnOnce() -> Vec<Arc<M>>) -> Update {
+        let mut state = self.state.locked();
+        let mut update = Update::default();
+        if !state.has_work() {
+            return update;
+        }
+        // Under the lock, so that a later arrival finds its name among the recorded ones.
+        let members = members();
+        let names = members.iter().map(|member| member.relative());
+        update.reused.extend(names.filter(|name| state.recorded.contains(*name)).map(str::to_owned));
+        state.has_reused_name = false;
+        state.departed.retain(|old, (departure, since)| {
+            let Some(member) = members.iter().find(|member| member.capture().follows(departure)) else {
+                return since.elapsed() < ARRIVAL_TIMEOUT;
+            };
+            // Until then, the old name's stream has the only copy.
+            if member.relative() != old && member.capture().is_file_replicated() {
+                update.renamed.insert(old.clone(), (departure.end, member.relative().to_owned()));
+            }
+            member.relative() != old
+        });
+        state.recorded.extend(update.renamed.keys().cloned());
+        update
+    }
+}

@@ -1,0 +1,78 @@
+//! What is left of a database whose file has moved to another name (`docs/formats/capture.md`).
+
+use super::context::{CaptureError, Options};
+use super::platform::os::Identity;
+use super::run::handle::Capture;
+use super::setup::{Predecessor, Setup};
+use crate::remote::replicator::connect::Remote;
+use crate::sys::guard::lock;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::time::Instant;
+
+/// Where a stream ended when its database left it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StreamEnd {
+    incarnation: u64,
+    offset: u64,
+    /// The database checksum of its last commit.
+    checksum: u64,
+}
+
+impl StreamEnd {
+    /// Whether nothing has been appended to the stream at `url` since, not even a claim.
+    /// # Errors
+    /// The stream could not be examined.
+    pub fn is_current(&self, url: &str, options: &Options) -> Result<bool, CaptureError> {
+        let remote = Remote::new(url, options.client())?.until(Instant::now().checked_add(options.timeout));
+        let head = remote.find()?.map(|found| found.head);
+        Ok(head.is_some_and(|head| head.incarnation.get() == self.incarnation && head.next.0 == self.offset))
+    }
+}
+
+/// A database whose capture has ended, although its file still exists somewhere.
+#[derive(Debug, Clone, Copy)]
+pub struct Departure {
+    file: Identity,
+    /// The end of the stream of its old name.
+    pub end: StreamEnd,
+}
+
+impl Capture {
+    /// For a capture that has finished. `None` if the file was deleted, or if its stream lacks commits.
+    #[must_use]
+    pub fn departure(&self) -> Option<Departure> {
+        let (source, mirror) = self.shared.source().zip(self.shared.mirror.get())?;
+        if source.database.is_deleted() || mirror.engine.pending_bytes() > 0 || self.has_lost_mirror() {
+            return None;
+        }
+        let end = StreamEnd {
+            incarnation: mirror.engine.binding().incarnation.get(),
+            offset: mirror.engine.progress().stream_end.0,
+            checksum: mirror.engine.last_commit().checksum,
+        };
+        Some(Departure { file: source.database.id(), end })
+    }
+
+    /// Whether it captures the file that has departed.
+    #[must_use]
+    pub fn follows(&self, departure: &Departure) -> bool {
+        self.shared.source().is_some_and(|source| source.database.id() == departure.file)
+    }
+
+    /// Whether its stream holds this file, and not only an earlier one of that name.
+    #[must_use]
+    pub fn is_file_replicated(&self) -> bool {
+        let Some(mirror) = self.shared.mirror.get() else { return false };
+        let opened_lsn = lock(&self.shared.queue).opened_lsn.max(self.first_lsn);
+        mirror.engine.progress().acknowledged_lsn >= opened_lsn
+    }
+}
+
+impl Setup {
+    /// Lets a new database under this name continue the stream that an earlier run has left at `end`.
+    pub fn add_predecessor(&self, file: &Path, end: StreamEnd) {
+        let predecessor = Predecessor { meta: None, checksums: vec![end.checksum], has_moved: false };
+        lock(&self.predecessors).insert(file.to_owned(), predecessor);
+    }
+}

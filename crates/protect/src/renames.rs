@@ -13,7 +13,7 @@ use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Capture, Departure, Options, StreamEnd};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// A file that no capture has found after this long has left what is protected.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,13 +50,17 @@ pub(crate) trait Captured {
 struct State {
     /// The databases that have left these names, and when. Their new names may not be replicated yet.
     departed: BTreeMap<String, (Departure, Instant)>,
-    /// The names that the record may have.
-    recorded: BTreeSet<String>,
+    /// The names that the record may have. `None` until it has been read.
+    recorded: Option<BTreeSet<String>>,
     /// A database has taken one of those.
     has_reused_name: bool,
 }
 
 impl State {
+    fn may_be_recorded(&self, name: &str) -> bool {
+        self.recorded.as_ref().is_none_or(|recorded| recorded.contains(name))
+    }
+
     fn has_work(&self) -> bool {
         self.has_reused_name || !self.departed.is_empty()
     }
@@ -80,7 +84,7 @@ pub(crate) struct Renames {
 
 impl Renames {
     pub fn note_recorded(&self, names: impl IntoIterator<Item = String>) {
-        self.state.locked().recorded.extend(names);
+        self.state.locked().recorded = Some(names.into_iter().collect());
     }
 
     pub fn note_departure(&self, name: &str, departure: Departure) {
@@ -92,7 +96,7 @@ impl Renames {
     pub fn note_arrival(&self, name: &str) {
         let mut state = self.state.locked();
         state.departed.remove(name);
-        state.has_reused_name |= state.recorded.contains(name);
+        state.has_reused_name |= state.may_be_recorded(name);
         self.has_work.notify_all();
     }
 
@@ -115,12 +119,19 @@ impl Renames {
         if renamed.is_empty() && reused.is_empty() {
             return Ok(());
         }
+        let recorded_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let mut recorded = BTreeSet::new();
         let stored = ownership.update_record(timeout, |record| {
             // A file that returns unchanged adds nothing to its stream, so only this makes a start restore it again.
             record.renamed.retain(|name, _| !reused.contains(name));
             // A start could not have restored more names either.
             let room = DATABASES_MAX.saturating_sub(record.renamed.len());
-            record.renamed.extend(renamed.iter().take(room).map(|(name, (end, _))| (name.clone(), *end)));
+            for (name, (end, _)) in renamed.iter().take(room) {
+                let mut entry = *end;
+                entry.recorded_ms = recorded_ms;
+                record.renamed.insert(name.clone(), entry);
+            }
+            recorded.extend(record.renamed.keys().cloned());
         });
         let mut state = self.state.locked();
         match stored {
@@ -130,10 +141,10 @@ impl Renames {
             }
             Err(error) => log!("warning: a start may restore the old names of renamed databases: {error}"),
             Ok(()) => {
-                state.recorded.retain(|name| !reused.contains(name));
-                for (old, (_, new)) in &renamed {
+                for (old, (_, new)) in renamed.iter().filter(|(old, _)| recorded.contains(*old)) {
                     log!("{old} is replicated as {new} now, so no start restores its old name");
                 }
+                state.recorded = Some(recorded);
             }
         }
         state.departed.retain(|name, (departure, _)| renamed.get(name).is_none_or(|(end, _)| *end != departure.end));
@@ -149,7 +160,7 @@ impl Renames {
         // Under the lock, so that a later arrival finds its name among the recorded ones.
         let members = members();
         let names = members.iter().map(|member| member.relative());
-        update.reused.extend(names.filter(|name| state.recorded.contains(*name)).map(str::to_owned));
+        update.reused.extend(names.filter(|name| state.may_be_recorded(name)).map(str::to_owned));
         state.has_reused_name = false;
         state.departed.retain(|old, (departure, since)| {
             let Some(member) = members.iter().find(|member| member.capture().follows(departure)) else {
@@ -161,7 +172,9 @@ impl Renames {
             }
             member.relative() != old
         });
-        state.recorded.extend(update.renamed.keys().cloned());
+        if let Some(recorded) = &mut state.recorded {
+            recorded.extend(update.renamed.keys().cloned());
+        }
         update
     }
 }

@@ -2,6 +2,7 @@
 
 use super::each::Page;
 use super::files;
+use super::renamed::without_old_names;
 use super::subject::{Member, Prefer, resolve};
 use super::times::Window;
 use super::{absolute, captured, connect_options, directory, each, history, remote, status, verify};
@@ -66,7 +67,7 @@ pub(super) fn retention(
         eprintln!("highwater: this covers the databases that exist now; `protect --retention` also covers later ones");
     }
     if subject.path.is_none() {
-        return remote::retention(&subject, window, yes, nodes, json);
+        return remote::retention(&without_old_names(subject, nodes)?, window, yes, nodes, json);
     }
     each::run(&subject, json, &|member, page| {
         history::retention(&captured::bound(file_of(member)), window, connect_options(nodes), page)
@@ -76,7 +77,7 @@ pub(super) fn retention(
 pub(super) fn snapshot(operand: &Operand, yes: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {
     let subject = resolve(operand, Prefer::Path, nodes)?;
     if subject.path.is_none() {
-        return remote::snapshot(&subject, yes, nodes, json);
+        return remote::snapshot(&without_old_names(subject, nodes)?, yes, nodes, json);
     }
     each::run(&subject, json, &|member, page| {
         history::snapshot(&captured::bound(file_of(member)), connect_options(nodes), page)

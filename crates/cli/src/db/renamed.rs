@@ -1,16 +1,22 @@
-//! The old names of a directory's renamed databases, which a restore and a move leave out.
+//! The old names of a directory's renamed databases. A command that wrote to their streams would bring them back.
 
 use super::capture::failure;
+use super::subject::Subject;
 use anyhow::Result;
+use highwater_base::Millis;
+use highwater_client::Nodes;
 use highwater_protect::ownership::record_at;
 use highwater_protect::{Error, still_renamed};
 use highwater_sqlite::capture::Options;
 use std::collections::BTreeSet;
 
-pub(super) fn old_names(url: &str, options: &Options) -> Result<BTreeSet<String>> {
+/// Those that were renamed by the time `at`, or else by now.
+pub(super) fn old_names(url: &str, at: Option<Millis>, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
+    let options = Options { nodes: nodes.cloned(), ..Options::default() };
     let read = || -> Result<_, Error> {
-        let record = record_at(url, options)?.read()?;
-        still_renamed(url, &record.renamed, |_| true, options)
+        let mut renamed = record_at(url, &options)?.read()?.renamed;
+        renamed.retain(|_, end| at.is_none_or(|at| end.recorded_ms <= at.0));
+        still_renamed(url, &renamed, |_| true, &options)
     };
     match read() {
         Ok(renamed) => Ok(renamed.into_keys().collect()),
@@ -18,4 +24,13 @@ pub(super) fn old_names(url: &str, options: &Options) -> Result<BTreeSet<String>
         // A key may allow only the databases' own streams. Nothing is left out then.
         Err(_) => Ok(BTreeSet::new()),
     }
+}
+
+/// Removes them from the members of a directory's URL.
+pub(super) fn without_old_names(mut subject: Subject, nodes: Option<&Nodes>) -> Result<Subject> {
+    if subject.is_directory {
+        let old_names = old_names(&subject.url, None, nodes)?;
+        subject.members.retain(|member| !old_names.contains(&member.name));
+    }
+    Ok(subject)
 }

@@ -108,14 +108,11 @@ pub fn directory(
     below.databases.retain(|(name, _)| {
         Path::new(name).starts_with(only) && !stored.as_ref().is_some_and(|it| it.is_deleted(name))
     });
-    if at.is_none() && !below.has_files() {
-        let options = highwater_sqlite::capture::Options { nodes: nodes.cloned(), ..Default::default() };
-        for name in super::renamed::old_names(url, &options)? {
-            // `--only` can still ask for it by name.
-            if only != Path::new(&name) && Path::new(&name).starts_with(only) {
-                eprintln!("highwater: {name} is left out, because the program has renamed it");
-                below.databases.retain(|(other, _)| *other != name);
-            }
+    for name in super::renamed::old_names(url, at, nodes)? {
+        // `--only` can still ask for it by name.
+        if only != Path::new(&name) && Path::new(&name).starts_with(only) {
+            eprintln!("highwater: {name} is left out, because the program has renamed it");
+            below.databases.retain(|(other, _)| *other != name);
         }
     }
     for name in displaced(&below, at) {

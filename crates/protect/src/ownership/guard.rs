@@ -5,7 +5,8 @@ use super::nested::owners_below;
 use crate::config::Listing;
 use crate::error::{Error, Result};
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{ClaimGuard, DirectoryStream};
+use highwater_client::exchange::PROGRESS_TIMEOUT;
+use highwater_sqlite::capture::{CaptureError, ClaimGuard, DirectoryStream, StreamEnd, WriterStream};
 use std::fmt;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -79,6 +80,11 @@ impl ClaimGuard for Guard {
 
     fn has_refused(&self) -> bool {
         self.refusal.get().is_some()
+    }
+
+    fn find_renamed(&self, name: &str) -> std::result::Result<Option<StreamEnd>, CaptureError> {
+        let Ownership { url, options, .. } = &*self.ownership;
+        Ok(WriterStream::new(url, options, PROGRESS_TIMEOUT)?.read()?.renamed.remove(name))
     }
 }
 

@@ -81,7 +81,7 @@ impl DirectoryStart<'_> {
         self.look_at_files(remembered, is_listed)?;
         let mut displaced = BTreeSet::new();
         if is_listed && self.files.is_none() {
-            displaced = vacated::leave_out_displaced(&mut files, &mut found, directory)?;
+            displaced = vacated::leave_out_displaced(&mut files, &mut found, directory, start.launcher)?;
         }
         if let Some(opening) = self.files {
             self.tree.stored.bytes_max = start.config.files.wait_bytes.unwrap_or(u64::MAX);
@@ -91,12 +91,14 @@ impl DirectoryStart<'_> {
         let local = found.databases.clone();
         // If the server is new, capture's copy may be the last one.
         files.extend(found.captured.iter().chain(&transfers).filter(|file| !self.tree.is_foreign(file)).cloned());
-        start.launcher.registry.renames.note_recorded(record.renamed.keys().cloned());
-        vacated::leave_out_renamed(&mut files, &record.renamed, directory, start.launcher, start.config)?;
         // A damaged database is restored, and so is covered.
         found.uncovered.retain(|path, _| !files.contains(path));
         files.extend(self.tree.account(&BTreeSet::new(), found));
         files.retain(|file| !named.contains(file));
+        if is_listed {
+            start.launcher.registry.renames.note_recorded(record.renamed.keys().cloned());
+        }
+        vacated::leave_out_renamed(&mut files, &record.renamed, directory, self.tree, start.launcher)?;
         let chosen = self.files.as_mut().map(|opening| opening.choose_databases(&mut files, &local));
         let successors = chosen.transpose()?.unwrap_or_default();
         // Their first upload needs the server, so they join like databases that the program has just created.
@@ -189,8 +191,7 @@ impl DirectoryStart<'_> {
         }
         later.retain(|file| !self.files.as_ref().is_some_and(|opening| opening.is_deleted(file)));
         later.retain(|file| !self.directory.is_alias(file) && !displaced.contains(file));
-        let Start { launcher, config, .. } = self.start;
-        vacated::leave_out_renamed(&mut later, &record.renamed, self.directory, launcher, config)?;
+        vacated::leave_out_renamed(&mut later, &record.renamed, self.directory, self.tree, self.start.launcher)?;
         // A name that is a database now is no folder, and the reverse.
         later.retain(|file| !started.iter().any(|other| other.starts_with(file) || file.starts_with(other)));
         self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?)

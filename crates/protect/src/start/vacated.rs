@@ -1,27 +1,31 @@
 //! Finds the streams of a directory that a start must not restore, because the program has taken their databases away.
 
-use crate::config::Config;
 use crate::error::Result;
 use crate::member::{Directory, Launcher};
 use crate::renames::still_renamed;
+use crate::tree::Tree;
+use crate::tree::classify::{has_stream, is_database};
+use crate::tree::files::OsFiles;
 use crate::tree::walk::Found;
 use highwater_sqlite::capture::{StreamEnd, UnusedFolder, key_flag, quoted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// Removes the old names of renamed databases from `files`, unless a file has taken one since.
+/// Removes the old names of renamed databases from `files`. Whatever has taken such a name since is examined as if the
+/// program had just put it there.
 pub(super) fn leave_out_renamed(
     files: &mut BTreeSet<PathBuf>,
     recorded: &BTreeMap<String, StreamEnd>,
     directory: &Directory,
+    tree: &mut Tree<OsFiles>,
     launcher: &Launcher,
-    config: &Config,
 ) -> Result<()> {
-    let is_absent = |name: &str| {
-        let file = directory.root.join(name);
-        files.contains(&file) && !file.symlink_metadata().is_ok_and(|found| found.is_file())
+    // A database that still has its mirror, as on an old volume, is left to its own start.
+    let is_vacated = |name: &str| {
+        let (disk, file) = (OsFiles::default(), directory.root.join(name));
+        files.contains(&file) && (directory.is_alias(&file) || !is_database(&disk, &file) || !has_stream(&disk, &file))
     };
-    for (name, end) in still_renamed(&directory.ownership.url, recorded, is_absent, &config.options)? {
+    for (name, end) in still_renamed(&directory.ownership.url, recorded, is_vacated, &launcher.options)? {
         let file = directory.root.join(name);
         // Behind a symbolic link, the folder is that of the new name.
         if !directory.is_alias(&file) {
@@ -29,6 +33,8 @@ pub(super) fn leave_out_renamed(
         }
         launcher.setup.add_predecessor(&file, end);
         files.remove(&file);
+        tree.freed.insert(file.clone());
+        tree.revisited.insert(file);
     }
     Ok(())
 }
@@ -40,6 +46,7 @@ pub(super) fn leave_out_displaced(
     listed: &mut BTreeSet<PathBuf>,
     found: &mut Found,
     directory: &Directory,
+    launcher: &Launcher,
 ) -> Result<BTreeSet<PathBuf>> {
     let mut displaced = BTreeSet::new();
     for file in found.displacing.difference(&found.captured) {
@@ -57,6 +64,7 @@ pub(super) fn leave_out_displaced(
             quoted(&url),
             key_flag(&url)
         );
+        launcher.setup.add_displaced_predecessor(file);
         displaced.insert(file.clone());
     }
     Ok(displaced)

@@ -19,7 +19,7 @@ pub(super) fn covered(url: &str, options: &Options) -> Result<(Listing, Vec<Stri
         listing.databases.retain(|name| !is_deleted(name.as_ref()));
     }
     if !listing.is_database {
-        let old_names = renamed::old_names(url, options)?;
+        let old_names = renamed::old_names(url, None, options.nodes.as_ref())?;
         listing.databases.retain(|name| !old_names.contains(name));
     }
     let owners = owners_below(url, &listing, options).map_err(capture::failure)?;
@@ -36,7 +36,7 @@ pub(super) fn begin(from: &str, to: &str, options: &Options) -> Result<()> {
     for other in others {
         eprintln!("highwater: warning: {} is another protected directory, and is not moved", stream_url(from, &other));
     }
-    for name in renamed::old_names(from, options)? {
+    for name in renamed::old_names(from, None, options.nodes.as_ref())? {
         eprintln!("highwater: the history of {name} stays at {from}, because the program has renamed that database");
     }
     let mut carry = || {

@@ -7,6 +7,7 @@ use super::{explain_jobs, explain_window, progress};
 use crate::db::capture::failure;
 use crate::db::described::Described;
 use crate::db::local::disk;
+use crate::db::renamed::old_names;
 use crate::db::restore::existed;
 use crate::db::subject::{Member, Subject};
 use crate::db::{connect_options, times};
@@ -108,8 +109,9 @@ impl<'a> Plan<'a> {
         let files = Files::read(subject, at, nodes)?;
         let mut plan = Self { subject, at, nodes, steps: Vec::new(), created_later: Vec::new(), files };
         let at = plan.files.as_ref().map_or(at, |files| files.databases_at);
+        let old_names = old_names(&subject.url, Some(at), nodes)?;
         let mut progress = progress();
-        for member in &subject.members {
+        for member in subject.members.iter().filter(|member| !old_names.contains(&member.name)) {
             if plan.files.as_ref().is_some_and(|files| files.past.is_deleted(&member.name)) {
                 continue;
             }

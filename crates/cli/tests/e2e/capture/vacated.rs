@@ -57,9 +57,7 @@ fn old_name_of_a_renamed_database_does_not_return_after_a_kill() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn old_name_stays_away_without_a_gate_and_can_be_used_again() {
-    let place = Place::new(Kind::Folder);
-    create(&place, STAGED, 7);
-    place.run(&format!("protect URL data/ -- /bin/mv {STAGED} {LIVE}")).ok();
+    let place = after_a_rename(Kind::Folder);
     let mut sidecar = place.sidecar("URL data/");
     assert_eq!(databases(&place, "data"), ["app.db 7"]);
     rename(&place, LIVE, "data/kept.db");
@@ -68,6 +66,92 @@ fn old_name_stays_away_without_a_gate_and_can_be_used_again() {
     place.sql("URL elsewhere/", "elsewhere/staged.db", "CREATE TABLE t AS SELECT 9 AS n").ok();
     place.run("protect URL third/ -- true").ok();
     assert_eq!(databases(&place, "third"), ["kept.db 7", "staged.db 9"]);
+}
+
+/// A place whose program has renamed a database with row 7 from [`STAGED`] to [`LIVE`], and has ended.
+fn after_a_rename(kind: Kind) -> Place {
+    let place = Place::new(kind);
+    create(&place, STAGED, 7);
+    place.run(&format!("protect URL data/ -- /bin/mv {STAGED} {LIVE}")).ok();
+    place
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn old_name_can_be_used_again_after_a_start_in_an_outage() {
+    for is_same_file in [false, true] {
+        let mut place = after_a_rename(Kind::Server);
+        place.set_down(true);
+        let gated = place.gated("URL data/");
+        place.set_down(false);
+        if is_same_file {
+            rename(&place, LIVE, STAGED);
+        } else {
+            create(&place, STAGED, 9);
+        }
+        confirm(&gated);
+        drop(gated);
+        place.run("protect URL elsewhere/ -- true").ok();
+        let expected: &[&str] = if is_same_file { &["staged.db 7"] } else { &["app.db 7", "staged.db 9"] };
+        assert_eq!(databases(&place, "elsewhere"), expected);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_keeps_whatever_has_taken_an_old_name() {
+    let scratch = Place::new(Kind::Folder);
+    create(&scratch, "other.db", 9);
+    for contents in [Vec::new(), b"a,b\n".to_vec(), fs::read(scratch.path("other.db")).unwrap()] {
+        let place = after_a_rename(Kind::Folder);
+        fs::write(place.path(STAGED), &contents).unwrap();
+        for _ in 0..2 {
+            place.run("protect URL data/ -- true").ok();
+        }
+        let found = fs::read(place.path(STAGED)).unwrap();
+        // An empty file is stored as a database without tables.
+        if contents.is_empty() {
+            assert_eq!(stock(&place.path(STAGED), "SELECT count(*) FROM sqlite_schema"), "0\n");
+        } else {
+            assert!(found == contents);
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn commands_on_the_directory_bring_an_old_name_back_only_for_an_earlier_time() {
+    let place = after_a_rename(Kind::Folder);
+    let time = |url: &str| {
+        let history = place.run(&format!("db history --json {url}")).json();
+        history["last"]["time"].as_str().unwrap().to_owned()
+    };
+    place.sql("URL data/", LIVE, &insert(8)).ok();
+    let (before, after) = (time("URL/staged.db"), time("URL/app.db"));
+    place.sql("URL data/", LIVE, &insert(9)).ok();
+    for (at, folder, expected) in [(&before, "before", "staged.db 7"), (&after, "after", "app.db 7,8")] {
+        place.run(&format!("db restore --at {at} URL {folder}/")).ok();
+        assert_eq!(databases(&place, folder), [expected]);
+    }
+    for command in ["retention URL 30d", "snapshot URL", &format!("rollback URL --at {after}")] {
+        place.run(&format!("db {command} --yes")).ok();
+    }
+    place.run("protect URL elsewhere/ -- true").ok();
+    assert_eq!(databases(&place, "elsewhere"), ["app.db 7,8"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn name_can_become_a_database_again_after_a_start_with_another_kind_of_file() {
+    let place = Place::new(Kind::Folder);
+    create(&place, LIVE, 1);
+    fs::write(place.path("next"), "a,b\n").unwrap();
+    place.run(&format!("protect URL data/ -- /bin/mv next {LIVE}")).ok();
+    let gated = place.gated("URL data/");
+    create(&place, "next", 7);
+    rename(&place, "next", LIVE);
+    confirm(&gated);
+    assert_eq!(place.restored("URL/app.db"), "7");
 }
 
 /// Such a file adds nothing to the stream of its old name.

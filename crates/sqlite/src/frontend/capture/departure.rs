@@ -1,6 +1,7 @@
 //! What is left of a database whose file has moved to another name (`docs/formats/capture.md`).
 
-use super::context::{CaptureError, Options};
+use super::context::{CaptureError, Context, Options};
+use super::mirror::state::State;
 use super::platform::os::Identity;
 use super::run::handle::Capture;
 use super::setup::{Predecessor, Setup};
@@ -17,6 +18,8 @@ pub struct StreamEnd {
     offset: u64,
     /// The database checksum of its last commit.
     checksum: u64,
+    /// The Unix milliseconds by which the database was replicated under its new name, or 0 until that is recorded.
+    pub recorded_ms: u64,
 }
 
 impl StreamEnd {
@@ -50,6 +53,7 @@ impl Capture {
             incarnation: mirror.engine.binding().incarnation.get(),
             offset: mirror.engine.progress().stream_end.0,
             checksum: mirror.engine.last_commit().checksum,
+            recorded_ms: 0,
         };
         Some(Departure { file: source.database.id(), end })
     }
@@ -72,7 +76,15 @@ impl Capture {
 impl Setup {
     /// Lets a new database under this name continue the stream that an earlier run has left at `end`.
     pub fn add_predecessor(&self, file: &Path, end: StreamEnd) {
-        let predecessor = Predecessor { meta: None, checksums: vec![end.checksum], has_moved: false };
+        let predecessor = Predecessor { meta: None, checksums: vec![end.checksum], has_moved: true };
         lock(&self.predecessors).insert(file.to_owned(), predecessor);
+    }
+
+    /// The same for a name under which an earlier run has seen another kind of file replace its database.
+    pub fn add_displaced_predecessor(&self, file: &Path) {
+        let checksums = State::load(&Context::new(file, Options::default())).unwrap_or_default().replaces;
+        if !checksums.is_empty() {
+            lock(&self.predecessors).insert(file.to_owned(), Predecessor { meta: None, checksums, has_moved: false });
+        }
     }
 }

@@ -71,6 +71,9 @@ impl Worker {
             if uploaded.as_ref().map_or_else(|error| Code::NotADatabase.is(error), |has_commit| !has_commit) {
                 source.note_emptied();
             }
+            if uploaded.as_ref().is_err_and(|error| Code::NotEmpty.is(error)) && self.find_renamed_predecessor()? {
+                return self.make_mirror(is_awaited);
+            }
             // A bind can fail after it has made the mirror.
             if self.context.has_mirror()? {
                 self.own_mirror = OwnMirror::Made { lsn: FIRST_COMMIT };
@@ -81,6 +84,23 @@ impl Worker {
         mirror.record(Vec::new());
         mirror.sync_history()?;
         Ok(Some(mirror))
+    }
+
+    /// A start during an outage has not read which databases were renamed. Returns whether this adds a predecessor.
+    fn find_renamed_predecessor(&self) -> Result<bool> {
+        let (context, file) = (&self.context, &self.context.source.database);
+        let name = context.root().and_then(|root| file.strip_prefix(root).ok()?.to_str());
+        let (Some(setup), Some(guard), Some(name), None) =
+            (&context.setup, context.claim_guard(), name, context.predecessor())
+        else {
+            return Ok(false);
+        };
+        let Some(end) = guard.find_renamed(name)? else { return Ok(false) };
+        let is_current = end.is_current(&self.url, &context.options)?;
+        if is_current {
+            setup.add_predecessor(file, end);
+        }
+        Ok(is_current)
     }
 
     /// `None` until the file has a commit.

@@ -108,6 +108,8 @@ export class QueueWorker {
   #onSlotFreed = (): void => {};
   #settings?: Settings;
   #settingsReadAt = 0;
+  /** Each doubles the time that the next one gets, in case all nodes are only slow. A success resets this. */
+  #failedExtensions = 0;
   #tickedAt = performance.now();
   #giveUpAt = performance.now() + STOP_MS;
   #fatal?: { error: unknown };
@@ -236,13 +238,15 @@ export class QueueWorker {
   }
 
   /** Resolves for each job whether its lease was still valid, or could be retaken. */
-  private async settleOrRetake(batch: Settlement[], retries: Retries): Promise<boolean[]> {
+  private async settleOrRetake(batch: Settlement[], given: Retries, failures = 0): Promise<boolean[]> {
+    const leaseSeconds = this.options.leaseSeconds ?? this.#settings?.leaseSeconds ?? Infinity;
+    // A node that hangs must leave time for another before the lease ends.
+    const retries = { ...given, failoverMs: this.extensionIntervalMs(leaseSeconds) * 2 ** failures };
     const messages = batch.map(({ message }) => message as LeasedMessage);
     // An extension may retake a message meanwhile. With the same old token, both get the same new one.
     const leases = messages.map(({ lease }) => lease);
     const results = await settle(this.transport, batch, retries);
     if (!this.#settings?.retakeSeconds) return results;
-    const leaseSeconds = this.options.leaseSeconds ?? this.#settings.leaseSeconds;
     for (const [index, message] of messages.entries()) {
       if (results[index] || this.#cancelled.has(message)) continue;
       const lease = await retake(this.transport, { ...message, lease: leases[index] }, leaseSeconds, retries);
@@ -409,7 +413,8 @@ export class QueueWorker {
     const extensions = jobs.map(({ message, leaseSeconds }): Settlement => ({ message, op: "extend", leaseSeconds }));
     try {
       // One attempt, so that no retry outlives the jobs. A later tick repeats it.
-      const results = await this.settleOrRetake(extensions, { signal: AbortSignal.abort(), cancel: this.#ended.signal });
+      const results = await this.settleOrRetake(extensions, { signal: AbortSignal.abort(), cancel: this.#ended.signal }, this.#failedExtensions);
+      this.#failedExtensions = 0;
       for (const [index, job] of jobs.entries()) {
         if (results[index]) {
           job.leasedUntil = requestedAt + job.leaseSeconds * 1000;
@@ -417,6 +422,7 @@ export class QueueWorker {
         } else if (this.#running.has(job)) this.cancel(job, "AbortError", "the lease was lost");
       }
     } catch (error) {
+      this.#failedExtensions += 1;
       if (jobs.some((job) => this.#running.has(job))) this.report(error);
       for (const job of jobs) job.extendAt = performance.now() + Math.min(job.leaseSeconds * 100, 1000);
     }

@@ -8,6 +8,8 @@ import { ADVICE, URL_SETTING, explainTls, readToken, trust } from "./settings.js
 /** How long the server may hold a write. A socket times out after twice that. */
 export const WAIT_SECONDS = 5;
 
+const TIMEOUT_MS = 2000 * WAIT_SECONDS;
+
 export const TOKENS = "/v1/tokens";
 
 /** The URLs of the running test servers. A client without a URL of its own uses the last, even if it is older. */
@@ -48,6 +50,8 @@ export interface Retries {
   cancel?: AbortSignal;
   /** Asked after an unknown outcome. */
   mayRepeat?: () => Promise<boolean>;
+  /** If there is another node, the first gets this long. That doubles, in case all are only slow. */
+  failoverMs?: number;
 }
 
 /** No connection was established, so the server got nothing. */
@@ -61,6 +65,8 @@ export class Transport {
   readonly #servers: string[];
   readonly #options: QueueOptions;
   readonly #wrongServers = new Set<string>();
+  /** For each node that has timed out, until when the others are preferred. */
+  readonly #hungUntil = new Map<number, number>();
   #hasSucceeded = false;
   #current = 0;
   #agent?: Promise<Agent>;
@@ -69,26 +75,43 @@ export class Transport {
     const first = server(options.url || process.env.HIGHWATER_URL || "http://127.0.0.1:4437");
     const others = (options.nodes ?? process.env.HIGHWATER_NODES?.match(/[^\s,]+/g) ?? []).map(server);
     // HTTPS never fails over to HTTP.
-    this.#servers = [first, ...others.filter((node) => first.startsWith("http:") || node.startsWith("https:"))];
+    this.#servers = distinct([first, ...others.filter((node) => first.startsWith("http:") || node.startsWith("https:"))]);
     this.#options = options;
   }
 
   async request<T>(method: string, path: string, body?: object, retries: Retries = {}): Promise<T> {
     const text = body && encodeBody(body);
-    return this.retry(() => this.attempt(method, path, text, retries.cancel), retries);
+    let nextTimeoutMs = this.#servers.length > 1 ? (retries.failoverMs ?? TIMEOUT_MS) : TIMEOUT_MS;
+    return this.retry(() => {
+      const timeoutMs = Math.min(nextTimeoutMs, TIMEOUT_MS);
+      nextTimeoutMs = 2 * timeoutMs;
+      return this.attempt(method, path, text, retries.cancel, timeoutMs);
+    }, retries);
   }
 
   /** One request to the current node. Later ones go to the next node if this one may be at fault. */
-  async attempt(method: string, path: string, body?: string, signal?: AbortSignal): Promise<unknown> {
+  async attempt(method: string, path: string, body?: string, signal?: AbortSignal, timeoutMs = TIMEOUT_MS): Promise<unknown> {
     const testServer = this.#options.url ? undefined : [...testServers].at(-1);
     if (testServer) return this.exchange(testServer, undefined, method, this.root + path, body, signal);
     const current = this.#current;
+    const server = this.#servers[current];
+    const began = performance.now();
+    const exchange = (signal?: AbortSignal): Promise<unknown> => this.exchange(server, readToken(this.#options.token), method, this.root + path, body, signal);
     try {
-      return await this.exchange(this.#servers[current], readToken(this.#options.token), method, this.root + path, body, signal);
+      return await (timeoutMs < TIMEOUT_MS ? within(timeoutMs, server, exchange, signal) : exchange(signal));
     } catch (error) {
-      if (error instanceof QueueError && error.transient && this.#current === current) this.#current = (current + 1) % this.#servers.length;
+      if (!(error instanceof QueueError && error.transient)) throw error;
+      const now = performance.now();
+      if (error.status === 0 && now - began > timeoutMs / 2) this.#hungUntil.set(current, now + TIMEOUT_MS);
+      if (this.#current === current) this.#current = this.nextAfter(current, now);
       throw error;
     }
+  }
+
+  /** Passes over the nodes that hang, even if the others fail too, as they do during an election. */
+  private nextAfter(current: number, now: number): number {
+    const following = this.#servers.map((_, step) => (current + step + 1) % this.#servers.length);
+    return following.find((index) => (this.#hungUntil.get(index) ?? 0) <= now) ?? following[0];
   }
 
   get retryForMs(): number {
@@ -154,14 +177,37 @@ export class Transport {
   }
 }
 
+/** Fails after `timeoutMs`. An abort alone would not do, because undici ignores it until it has a connection. */
+async function within(timeoutMs: number, server: string, exchange: (signal: AbortSignal) => Promise<unknown>, cancel?: AbortSignal): Promise<unknown> {
+  const ended = new AbortController();
+  const end = (): void => ended.abort();
+  if (cancel?.aborted) end();
+  cancel?.addEventListener("abort", end);
+  const timeOut = async (): Promise<never> => {
+    await pause(timeoutMs, ended.signal);
+    throw new QueueError("operation_unconfirmed", `${server}: no response within ${Math.round(timeoutMs)} ms`, 0, true);
+  };
+  try {
+    return await Promise.race([exchange(ended.signal), timeOut()]);
+  } finally {
+    cancel?.removeEventListener("abort", end);
+    end();
+  }
+}
+
+/** Each address once, however it is spelled. The list of nodes usually repeats the first URL. */
+function distinct(servers: string[]): string[] {
+  const addresses = servers.map((server) => new URL(server).href);
+  return servers.filter((_, index) => addresses.indexOf(addresses[index]) === index);
+}
+
 /** Loads undici on first use, so that programs which use only databases do not pay for it. */
 async function createAgent(secureContext?: tls.SecureContext): Promise<Agent> {
   const { Agent, buildConnector } = await import("undici");
-  const timeout = 2000 * WAIT_SECONDS;
-  const connector = buildConnector({ secureContext, timeout });
+  const connector = buildConnector({ secureContext, timeout: TIMEOUT_MS });
   return new Agent({
-    headersTimeout: timeout,
-    bodyTimeout: timeout,
+    headersTimeout: TIMEOUT_MS,
+    bodyTimeout: TIMEOUT_MS,
     connect(options, callback) {
       connector(options, (...result) => {
         if (result[0]) callback(new ConnectError(result[0], isTlsFailure(result[0])), null);

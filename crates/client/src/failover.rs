@@ -45,7 +45,8 @@ impl Failover {
     ) -> Result<Reply, Failure> {
         let (own, path) = split_origin(&request.url);
         // Never send a token meant for TLS over plain HTTP.
-        let usable = |node: &&str| *node != own && (node.starts_with("https:") || !own.starts_with("https:"));
+        let usable =
+            |node: &&str| !node.eq_ignore_ascii_case(own) && (node.starts_with("https:") || !own.starts_with("https:"));
         let further = self.nodes.as_slice().iter().map(String::as_str).filter(usable);
         let origins: Vec<&str> = std::iter::once(own).chain(further).collect();
         if origins.len() == 1 {
@@ -141,4 +142,24 @@ fn combine(failures: &[Failure], node_count: usize) -> Failure {
 /// `NO_LEADER` proves that the write was not proposed.
 fn has_no_leader(reply: &Reply) -> bool {
     reply.status == 503 && ErrorBody::parse(&reply.body).is_some_and(|body| body.code == Code::NoLeader.name())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::RefCell;
+
+    #[test]
+    fn own_address_is_tried_once_however_the_list_spells_it() {
+        let failover = Failover { nodes: "http://A:1,http://b:1".parse().expect("valid"), ..Failover::default() };
+        let url = "http://A:1/v1/queues".to_owned();
+        let request = Request { method: Method::GET, url, headers: Vec::new(), body: None, answer_bytes_max: 0 };
+        let tried = RefCell::new(Vec::new());
+        let send = |_: &Request<'_>, url: &str| {
+            tried.borrow_mut().push(url.to_owned());
+            Err(Failure::new(Why::Unknown, "no response".to_owned()))
+        };
+        assert!(failover.send(&request, |_| Ok(true), send).is_err());
+        assert_eq!(tried.into_inner(), ["http://A:1/v1/queues", "http://b:1/v1/queues"]);
+    }
 }

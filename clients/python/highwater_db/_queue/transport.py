@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import math
 import os
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -14,6 +15,7 @@ from .settings import ADVICE, URL, explain_tls, read_token
 
 # How long the server may hold a write. A socket times out after twice that.
 WAIT_SECONDS = 5
+_TIMEOUT_SECONDS = 2 * WAIT_SECONDS
 _RETRY_PAUSE_SECONDS = 0.2
 
 # The URLs of the running test servers. A client without a URL of its own uses the last, even if it is older.
@@ -53,7 +55,10 @@ class Transport:
         others = nodes.replace(",", " ").split() if isinstance(nodes, str) else nodes
         first = _server(url or os.environ.get("HIGHWATER_URL") or "http://127.0.0.1:4437")
         # HTTPS never fails over to HTTP.
-        self._servers = [first, *(node for node in map(_server, others) if node.scheme in (first.scheme, "https"))]
+        usable = [first, *(node for node in map(_server, others) if node.scheme in (first.scheme, "https"))]
+        self._servers = _distinct(usable)
+        # For each node that has timed out, until when the others are preferred.
+        self._hung_until = [-math.inf] * len(self._servers)
         self._path, self._token, self._retry_for = root + segment(name), token, retry_for
         self._has_url = bool(url)
         self._network = network
@@ -73,22 +78,42 @@ class Transport:
         *,
         may_repeat: Callable[[], Awaitable[bool]] | None = None,
         give_up: Callable[[], bool] = lambda: False,
+        failover: float = _TIMEOUT_SECONDS,
     ) -> dict[str, Any]:
-        return await self.retry(lambda: self.attempt(method, path, body), may_repeat, give_up)
+        """If there is another node, the first gets `failover` seconds. That doubles, in case all are only slow."""
+        timeout = failover if len(self._servers) > 1 else _TIMEOUT_SECONDS
 
-    async def attempt(self, method: str, path: str, body: object = None) -> dict[str, Any]:
+        def attempt() -> Awaitable[dict[str, Any]]:
+            nonlocal timeout
+            own_timeout = min(timeout, _TIMEOUT_SECONDS)
+            timeout = 2 * own_timeout
+            return self.attempt(method, path, body, own_timeout)
+
+        return await self.retry(attempt, may_repeat, give_up)
+
+    async def attempt(
+        self, method: str, path: str, body: object = None, timeout: float = _TIMEOUT_SECONDS
+    ) -> dict[str, Any]:
         """One request to the current node. Later ones go to the next node if this one may be at fault."""
         if test_servers and not self._has_url:
-            return await self._exchange(_server(test_servers[-1]), "", method, path, body)
+            return await self._exchange(_server(test_servers[-1]), "", method, path, body, _TIMEOUT_SECONDS)
         token = read_token(self._token, self._token_file)
-        current = self._current
+        current, began = self._current, time.monotonic()
         try:
-            return await self._exchange(self._servers[current], token, method, path, body)
+            return await self._exchange(self._servers[current], token, method, path, body, timeout)
         except BaseException as error:
+            if isinstance(error, QueueError) and error.status == 0 and time.monotonic() - began > timeout / 2:
+                self._hung_until[current] = time.monotonic() + _TIMEOUT_SECONDS
             # A caller's own time limit arrives as a cancellation, or as an exception from a signal handler.
             if self._current == current and (not isinstance(error, QueueError) or error.transient):
-                self._current = (current + 1) % len(self._servers)
+                self._current = self._next_after(current)
             raise
+
+    def _next_after(self, current: int) -> int:
+        """Passes over the nodes that hang, even if the others fail too, as they do during an election."""
+        count, now = len(self._servers), time.monotonic()
+        following = [(current + step) % count for step in range(1, count + 1)]
+        return next((index for index in following if self._hung_until[index] <= now), following[0])
 
     async def retry(
         self,
@@ -113,12 +138,14 @@ class Transport:
         # A later rejection says nothing about an earlier attempt.
         raise unconfirmed or failure
 
-    async def _exchange(self, server: SplitResult, token: str, method: str, path: str, body: object) -> dict[str, Any]:
+    async def _exchange(
+        self, server: SplitResult, token: str, method: str, path: str, body: object, timeout: float
+    ) -> dict[str, Any]:
         headers = {"Content-Type": "application/json", "Prefer": f"wait={WAIT_SECONDS}"}
         if token:
             headers["Authorization"] = f"Bearer {token}"
         data = None if body is None else json.dumps(body).encode()
-        request = Request(method, server.geturl() + self._path + path, headers, data, 2 * WAIT_SECONDS)
+        request = Request(method, server.geturl() + self._path + path, headers, data, timeout)
         try:
             response = await self._network.exchange(request)
         except NoResponse as error:
@@ -168,6 +195,15 @@ def _decode(status: int, data: bytes, retry_after: str, is_queue: bool) -> dict[
     if retry_after.isdecimal():
         error.retry_after = max(error.retry_after, int(retry_after))
     raise with_code(error, error.code) if error.code == "unauthorized" else error
+
+
+def _distinct(servers: Sequence[SplitResult]) -> list[SplitResult]:
+    """Each address once, however it is spelled. The list of nodes usually repeats the first URL."""
+    by_address: dict[object, SplitResult] = {}
+    for server in servers:
+        port = server.port or (443 if server.scheme == "https" else 80)
+        by_address.setdefault((server.scheme, server.hostname, port, server.path), server)
+    return list(by_address.values())
 
 
 def _server(url: str) -> SplitResult:

@@ -336,37 +336,40 @@ class Worker:
     def _settle_jobs(self, batch: list[tuple[Job, Settlement]], give_up: Callable[[], bool]) -> list[bool]:
         """Returns for each job whether its lease was still valid, or could be retaken."""
         sent = [replace(one, message=job.retaken_lease) if job.retaken_lease else one for job, one in batch]
-        results = self._settle(sent, give_up)
+        # A node that hangs must leave time for another before the lease ends.
+        timeout = self._extension_interval(min(job.lease_seconds for job, _ in batch))
+        results = self._settle(sent, give_up, timeout)
         if not self._settings.get("retakeSeconds"):
             return results
         for index, (job, _) in enumerate(batch):
             if results[index] or job.cancellation is not None:
                 continue
-            if lease := self._retake(job, encode_settlement(sent[index])["lease"], give_up):
+            if lease := self._retake(job, encode_settlement(sent[index])["lease"], give_up, timeout):
                 job.retaken_lease = lease
-                [results[index]] = self._settle([replace(sent[index], message=lease)], give_up)
+                [results[index]] = self._settle([replace(sent[index], message=lease)], give_up, timeout)
         return results
 
-    def _retake(self, job: Job, lease: str, give_up: Callable[[], bool]) -> str | None:
+    def _retake(self, job: Job, lease: str, give_up: Callable[[], bool], timeout: float) -> str | None:
         body = {"id": job.message.id, "sentAt": job.message.sent_at, "lease": lease, "leaseSeconds": job.lease_seconds}
         try:
-            return str(complete(self._transport.request("POST", "/retake", body, give_up=give_up))["lease"])
+            retaken = complete(self._transport.request("POST", "/retake", body, give_up=give_up, failover=timeout))
+            return str(retaken["lease"])
         except QueueError as error:
             if error.code != "stale_token":
                 raise
             return None
 
-    def _settle(self, settlements: list[Settlement], give_up: Callable[[], bool]) -> list[bool]:
+    def _settle(self, settlements: list[Settlement], give_up: Callable[[], bool], timeout: float) -> list[bool]:
         body = {"operations": [encode_settlement(settlement) for settlement in settlements]}
         try:
-            settled = complete(self._transport.request("POST", "/settle", body, give_up=give_up))
+            settled = complete(self._transport.request("POST", "/settle", body, give_up=give_up, failover=timeout))
         except QueueError as error:
             # An older server rejects the whole batch for one snooze.
             fallback = [replace(one, op="nack") if one.op == "snooze" else one for one in settlements]
             if error.status not in (400, 409) or fallback == settlements:
                 raise
             _log.warning("cannot snooze, so the attempt counts: %s", error)
-            return self._settle(fallback, give_up)
+            return self._settle(fallback, give_up, timeout)
         return [result["status"] == 204 for result in settled["results"]]
 
     def _settle_loop(self) -> None:

@@ -1,0 +1,58 @@
+// Workers whose node accepts connections and never responds.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { createServer, request } from "node:http";
+import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+import { Queue } from "highwater-db";
+
+const { TEST_TOKEN: token, HIGHWATER_URL } = process.env;
+const LEASE_SECONDS = 3;
+
+/** A node that rejects its first `rejections` requests, and counts those that arrive while it `hangs`. */
+async function startNode(context, rejections = 0) {
+  const node = { hangs: false, unanswered: 0, rejections };
+  const server = createServer((incoming, response) => {
+    if (node.hangs) {
+      node.unanswered += 1;
+    } else if (node.rejections > 0) {
+      node.rejections -= 1;
+      response.writeHead(503).end(JSON.stringify({ code: "no_primary", requestId: "1", detail: "an election" }));
+    } else {
+      const { method, headers } = incoming;
+      incoming.pipe(request(HIGHWATER_URL + incoming.url, { method, headers }, (reply) => reply.pipe(response.writeHead(reply.statusCode, reply.headers))));
+    }
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  context.after(() => server.close().closeAllConnections());
+  node.url = `http://127.0.0.1:${server.address().port}`;
+  return node;
+}
+
+/** The worker's node stops responding when its job starts. */
+async function workOnce(hung, other, jobMs) {
+  const name = randomUUID();
+  const direct = new Queue(name, { token });
+  await direct.create({ leaseSeconds: LEASE_SECONDS });
+  await direct.send("job");
+  const stop = new AbortController();
+  const cancellations = [];
+  const handle = async ({ signal }) => {
+    hung.hangs = true;
+    await setTimeout(jobMs);
+    cancellations.push(signal.aborted);
+    stop.abort();
+  };
+  await new Queue(name, { token, url: hung.url, nodes: [`${hung.url}/`, other.url] }).work(handle, { signal: stop.signal, onError() {} });
+  assert.deepEqual([cancellations, (await direct.stats()).acked, hung.unanswered], [[false], 1, 1]);
+}
+
+test("a lease is extended through another node", async (context) => {
+  await workOnce(await startNode(context), await startNode(context), 1000 * LEASE_SECONDS + 500);
+});
+
+test("an ack does not return to a hung node during an election", async (context) => {
+  await workOnce(await startNode(context), await startNode(context, 2), 0);
+});

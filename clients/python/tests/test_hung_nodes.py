@@ -1,0 +1,50 @@
+"""Clients and workers whose node accepts connections and never responds."""
+
+import threading
+
+from fixture import SERVER, TOKEN, Case
+from highwater_db import Message, Queue
+from proxy import Proxy
+
+LEASE_SECONDS = 3
+NO_PRIMARY = b'{"code": "no_primary", "requestId": "1", "detail": "an election"}'
+UNAVAILABLE = b"HTTP/1.1 503 Unavailable\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % len(NO_PRIMARY)
+
+
+class HungNodes(Case):
+    def proxy(self) -> Proxy:
+        proxy = Proxy()
+        self.addCleanup(proxy.close)
+        return proxy
+
+    def work_once(self, url: str, nodes: list[str], hung: Proxy, job_seconds: float) -> None:
+        """The node `hung` stops responding when the job starts."""
+        direct = self.enterContext(Queue(self.name, token=TOKEN))
+        direct.create(lease_seconds=LEASE_SECONDS)
+        direct.send("job")
+        cancellations: list[bool] = []
+        stop = threading.Event()
+
+        def handle(message: Message) -> None:
+            hung.requests = 0
+            hung.hold()
+            cancellations.append(message.cancelled.wait(job_seconds))
+            stop.set()
+
+        self.enterContext(Queue(self.name, url, token=TOKEN, nodes=nodes)).work(handle, stop=stop)
+        self.assertEqual((cancellations, direct.stats()["acked"], hung.requests), ([False], 1, 1))
+
+    def test_lease_is_extended_through_another_node(self) -> None:
+        hung = self.proxy()
+        self.work_once(hung.url, [hung.url.upper() + "/", SERVER], hung, LEASE_SECONDS + 0.5)
+
+    def test_ack_does_not_return_to_a_hung_node_during_an_election(self) -> None:
+        hung, other = self.proxy(), self.proxy()
+        seen: list[bytes] = []
+
+        def reject_twice(request: bytes) -> bytes | None:
+            seen.append(request)
+            return UNAVAILABLE + NO_PRIMARY if len(seen) <= 2 else None
+
+        other.intercept = reject_twice
+        self.work_once(hung.url, [hung.url, other.url], hung, 0)

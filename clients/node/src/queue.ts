@@ -109,7 +109,7 @@ export class Queue {
     this.#acks = new Batcher(this.#transport, ACK);
   }
 
-  /** Creates the queue. Repeating it with the same settings is harmless. */
+  /** Creates the queue, or accepts an existing one unless it differs in a setting that is given. */
   create(settings: Settings = {}): Promise<Description> {
     return this.#transport.request("PUT", "", settings);
   }

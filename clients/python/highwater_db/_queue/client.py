@@ -46,7 +46,7 @@ class Client:
         self._acks = batcher(transport, ACK)
 
     async def create(self, **settings: Unpack[Settings]) -> Json:
-        """Creates the queue. Repeating it with the same settings is harmless."""
+        """Creates the queue, or accepts an existing one unless it differs in a setting that is given."""
         return await self._request("PUT", "", encode_settings(settings))
 
     async def update(self, **settings: Unpack[Settings]) -> Json:

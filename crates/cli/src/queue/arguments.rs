@@ -26,12 +26,12 @@ pub struct Connection<C: Subcommand> {
 
 #[derive(Debug, Subcommand)]
 pub enum QueueCommand {
-    /// Create a queue
+    /// Create a queue, or accept an existing one that has the given settings
     Create {
         name: String,
-        /// The spool that stores it
-        #[arg(long, default_value = "default")]
-        spool: String,
+        /// The spool that stores it [default: default]
+        #[arg(long)]
+        spool: Option<String>,
         /// Deliver each group in order, one message at a time
         #[arg(long)]
         ordered: bool,

@@ -67,8 +67,9 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
     let result = match command {
         Command::Create { name, spool, ordered, settings } => {
             let mut body = json!(settings);
+            // What is left out may have any value in an existing queue.
             body["spool"] = spool.into();
-            body["ordered"] = ordered.into();
+            body["ordered"] = ordered.then_some(true).into();
             request(Method::PUT, &name, "", body)?
         }
         Command::Set { name, settings } => request(Method::PATCH, &name, "", json!(settings))?,

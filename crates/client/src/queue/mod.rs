@@ -100,7 +100,7 @@ impl Queues {
         &self.client
     }
 
-    /// Creates a queue with the default settings, or confirms that it exists.
+    /// Creates a queue with the default settings, or confirms that it exists with any.
     /// # Errors
     /// [`QueueError`].
     pub fn create(&self, queue: &str) -> Result<(), QueueError> {

@@ -103,7 +103,7 @@ endpoints! {
     DELETE "/v1/queues/{queue}/messages/{id}" [Manage] messages::delete_message(Empty) -> Empty, 204;
     /// List queues by name.
     GET "/v1/queues" [Send Receive Manage] manage::list_queues(manage::List) -> api::queues::QueuePage, 200;
-    /// Create a queue. Returns 200 if it exists with the same settings.
+    /// Create a queue. Returns 200 if it exists and has the settings that are given.
     PUT "/v1/queues/{queue}" [Manage] manage::create_queue(manage::QueueSettings) -> manage::QueueDetails, 201 200;
     /// Read a queue's settings and statistics.
     GET "/v1/queues/{queue}" [Send Receive Manage] manage::get_queue(Empty) -> manage::QueueDetails, 200;

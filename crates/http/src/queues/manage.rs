@@ -98,6 +98,15 @@ pub(super) struct Purge {
 }
 
 impl QueueSettings {
+    /// These settings, and those of `base` where none is given.
+    fn over(&self, base: &Settings, call: &Call<'_>) -> Result<Settings, Problem> {
+        let mut settings = Settings { ordered: self.ordered.unwrap_or(base.ordered), ..base.clone() };
+        for change in self.changes(call)? {
+            settings.set(change);
+        }
+        Ok(settings)
+    }
+
     fn retake_change(&self, call: &Call<'_>) -> Result<Option<Request>, Problem> {
         if self.retake_seconds.is_some() && !call.node.supports_retakes() {
             return Err(Error::UpgradeNeeded.into());
@@ -105,7 +114,7 @@ impl QueueSettings {
         Ok(self.retake_seconds.map(retake::set_seconds).transpose()?)
     }
 
-    fn changes(self, call: &Call<'_>) -> Result<Vec<Setting>, Problem> {
+    fn changes(&self, call: &Call<'_>) -> Result<Vec<Setting>, Problem> {
         self.dead_letter.iter().flatten().try_for_each(|name| call.require_name(name))?;
         let changes = [
             self.lease_seconds.map(Setting::LeaseSeconds),
@@ -113,8 +122,10 @@ impl QueueSettings {
             self.delay_seconds.map(Setting::DelaySeconds),
             self.max_attempts.map(Setting::MaxAttempts),
             self.dedup_window_seconds.map(Setting::DedupWindowSeconds),
-            self.dead_letter.map(Setting::DeadLetter),
-            self.retry_delay.map(|delay| Setting::RetryDelay(delay.map(|delay| (delay.min, delay.max)))),
+            self.dead_letter.clone().map(Setting::DeadLetter),
+            self.retry_delay
+                .as_ref()
+                .map(|delay| Setting::RetryDelay(delay.as_ref().map(|delay| (delay.min, delay.max)))),
             self.max_messages.map(Setting::MaxMessages),
             self.max_bytes.map(Setting::MaxBytes),
             self.max_in_flight.map(Setting::MaxInFlight),
@@ -198,39 +209,45 @@ async fn with_retake_seconds(
     Ok(QueueDetails { queue, retake_seconds: Some(retake::seconds(&tags)).filter(|seconds| *seconds > 0) })
 }
 
-pub(super) async fn create_queue(call: &mut Call<'_>, mut given: QueueSettings) -> Reply<QueueDetails> {
+pub(super) async fn create_queue(call: &mut Call<'_>, given: QueueSettings) -> Reply<QueueDetails> {
     let retake_change = given.retake_change(call)?;
-    let spool = given.spool.take().unwrap_or_else(|| DEFAULT_SPOOL.to_owned());
+    let spool = given.spool.clone().unwrap_or_else(|| DEFAULT_SPOOL.to_owned());
     call.require_spool(&spool)?;
-    let mut settings = Settings { ordered: given.ordered.unwrap_or(false), ..Settings::default() };
-    for change in given.changes(call)? {
-        settings.set(change);
-    }
-    let served = call.node.put_queue(call.account, call.name, &spool, settings.clone(), call.wait()).await;
-    let served = match served.map_err(Problem::from) {
-        Err(problem) if problem.kind == Kind::QueueExists => {
-            return Err(name_conflicts(call, problem, spool, settings).await);
+    let settings = given.over(&Settings::default(), call)?;
+    let served = call.node.put_queue(call.account, call.name, &spool, settings, call.wait()).await;
+    let (status, queue) = match served.map_err(Problem::from) {
+        Err(problem) if problem.kind == Kind::QueueExists => (200, accept_existing(call, &given, problem).await?),
+        served => {
+            let (_, Response::Queue(queue, created)) = call.served(served?) else { return Err(Problem::unexpected()) };
+            (if created { 201 } else { 200 }, render_queue(spool, *queue))
         }
-        served => served?,
     };
-    let (_, Response::Queue(queue, created)) = call.served(served) else { return Err(Problem::unexpected()) };
-    reply(if created { 201 } else { 200 }, with_retake_seconds(call, render_queue(spool, *queue), retake_change).await?)
+    reply(status, with_retake_seconds(call, queue, retake_change).await?)
 }
 
-/// Adds the settings in which the existing queue differs from the requested one.
-async fn name_conflicts(call: &mut Call<'_>, mut problem: Problem, spool: String, settings: Settings) -> Problem {
-    let Ok((number, Response::Queue(found, _))) = call.run_in_spool(Request::Describe).await else { return problem };
-    let requested = json!(render_queue(spool, Description { settings, ..(*found).clone() }));
-    let existing = json!(render_queue(call.spool_name(number), *found));
-    for (name, value) in existing
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(name, value)| *name != "stats" && requested[name] != **value)
-    {
-        problem.detail += &format!("; its {name} is {value}, not {}", requested[name]);
+/// The existing queue, unless it differs in a setting that is `given`. An operator may have tuned or moved it, which must
+/// not fail the application's next start. Otherwise `exists`, with the differences.
+async fn accept_existing(call: &mut Call<'_>, given: &QueueSettings, mut exists: Problem) -> Result<Queue, Problem> {
+    let (number, found) = match call.run_in_spool(Request::Describe).await {
+        Ok((number, Response::Queue(found, _))) => (number, *found),
+        Err(problem) if problem.kind.status() == 503 => return Err(problem),
+        _ => return Err(exists),
+    };
+    let spool = call.spool_name(number);
+    let requested = Description { settings: given.over(&found.settings, call)?, ..found.clone() };
+    let requested = json!(render_queue(given.spool.clone().unwrap_or_else(|| spool.clone()), requested));
+    let existing = render_queue(spool, found);
+    let mut conflicts = String::new();
+    for (name, value) in json!(existing).as_object().into_iter().flatten() {
+        if name != "stats" && requested[name] != *value {
+            conflicts += &format!("; its {name} is {value}, not {}", requested[name]);
+        }
     }
-    problem
+    if conflicts.is_empty() {
+        return Ok(existing);
+    }
+    exists.detail += &conflicts;
+    Err(exists)
 }
 
 pub(super) async fn get_queue(call: &mut Call<'_>, _: Empty) -> Reply<QueueDetails> {

@@ -87,3 +87,25 @@ fn the_tutorial_runs_against_a_lab() {
             .contains("\"duplicate\":true")
     );
 }
+
+/// Regression: an application that creates its queue at each start failed after an operator had tuned the queue.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn create_compares_only_the_settings_that_it_is_given() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let run = |words: &str| ProcessOutput::of(&mut queue(&server, words), b"");
+    let api = Api::of(&server);
+    api.call("POST spools", json!({"name": "other", "numReplicas": 1, "numSync": 0})).is(201);
+    run("create jobs --spool other --ordered --lease-seconds 60").ok();
+    run("set jobs --max-in-flight 5 --retake-seconds 15").ok();
+    let tuned = api.get("queues/jobs");
+    for flags in ["", " --ordered", " --spool other --lease-seconds 60"] {
+        run(&format!("create jobs{flags}")).ok();
+    }
+    run("create jobs --lease-seconds 30").fails(1, &["its leaseSeconds is 60, not 30"]);
+    for conflict in [json!({"spool": "default"}), json!({"ordered": false}), json!({"maxInFlight": null})] {
+        api.call("PUT queues/jobs", conflict).fails(409, "queue_exists");
+    }
+    assert_eq!(api.call("PUT queues/jobs", "").is(200), tuned);
+}

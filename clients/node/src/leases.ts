@@ -20,13 +20,15 @@ interface Received<T> {
   withheld: boolean;
   /** The IDs of the messages that may crash a worker. */
   runAlone: string[];
+  /** For how long the first of those runs alone. */
+  aloneSeconds?: number;
 }
 
-export async function receive(transport: Transport, options: ReceiveOptions, retries?: Retries): Promise<Received<LeasedMessage>> {
+export async function receive(transport: Transport, options: ReceiveOptions, retries?: Retries, idPrefix = ""): Promise<Received<LeasedMessage>> {
   // The ID lets a retry recover the leases of a lost response.
-  const body = { ...options, receiveId: randomUUID() };
-  const { messages, withheld = false, runAlone = [] } = await transport.request<Received<Encoded<LeasedMessage>>>("POST", "/receive", body, retries);
-  return { messages: messages.map((message) => decodeMessage<LeasedMessage>(message)), withheld, runAlone };
+  const body = { ...options, receiveId: idPrefix + randomUUID() };
+  const { messages, withheld = false, runAlone = [], aloneSeconds } = await transport.request<Received<Encoded<LeasedMessage>>>("POST", "/receive", body, retries);
+  return { messages: messages.map((message) => decodeMessage<LeasedMessage>(message)), withheld, runAlone, aloneSeconds };
 }
 
 export async function settle(transport: Transport, settlements: Settlement[], retries?: Retries): Promise<boolean[]> {

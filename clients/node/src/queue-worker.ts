@@ -1,6 +1,6 @@
 // Receives messages for free handlers, keeps their leases, and settles them in batches.
 
-import { randomInt } from "node:crypto";
+import { randomInt, randomUUID } from "node:crypto";
 import { once, setMaxListeners } from "node:events";
 import type { Replicated } from "./database.js";
 import type { Connection } from "./driver.js";
@@ -16,7 +16,7 @@ const POLL_SECONDS = 2;
 const GRACE_MS = 2000;
 /** How long a stopping worker waits for the server after its last handler has ended. */
 const STOP_MS = 5000;
-/** Jobs may wait for each other, so one waits to run alone, and then does, for one lease each, within these bounds. */
+/** If the server does not say for how long a job runs alone, it does so for one lease, within these bounds. */
 const ALONE_SECONDS_MIN = 5;
 const ALONE_SECONDS_MAX = 60;
 const TICK_MS = 100;
@@ -98,6 +98,8 @@ export class QueueWorker {
   readonly #running = new Set<Running>();
   /** The messages of cancelled jobs, which are not retaken. */
   readonly #cancelled = new WeakSet<LeasedMessage>();
+  /** Tells the server which leases would end in the same crash. */
+  readonly #receiveIdPrefix = `highwater-worker/${randomUUID()}/`;
   readonly #concurrency: number;
   readonly #inbox?: Inbox;
   #unsettled: Settlement[] = [];
@@ -327,7 +329,8 @@ export class QueueWorker {
     const { groups, untilEmpty, timeoutSeconds } = this.options;
     const leaseSeconds = this.options.leaseSeconds ?? this.#settings.leaseSeconds;
     const waitSeconds = untilEmpty ? 0 : POLL_SECONDS;
-    const { messages, withheld, runAlone } = await receive(this.transport, { max, waitSeconds, leaseSeconds, groups }, retries);
+    const request = { max, waitSeconds, leaseSeconds, groups };
+    const { messages, withheld, runAlone, aloneSeconds } = await receive(this.transport, request, retries, this.#receiveIdPrefix);
     const now = performance.now();
     let alone: Running | undefined;
     for (const message of messages) {
@@ -347,7 +350,7 @@ export class QueueWorker {
       else this.finish(job, { message, op: "release" });
     }
     this.#ranAlone = alone !== undefined;
-    if (alone) await this.runAlone(alone);
+    if (alone) await this.runAlone(alone, 1000 * (aloneSeconds ?? Math.min(Math.max(leaseSeconds, ALONE_SECONDS_MIN), ALONE_SECONDS_MAX)));
     return { received: messages.length, withheld };
   }
 
@@ -356,10 +359,12 @@ export class QueueWorker {
     else void this.handle(job);
   }
 
-  /** Starts a job that may crash the process once every other is settled, and resolves when it is settled too. */
-  private async runAlone(job: Running): Promise<void> {
+  /**
+   * Starts a job that may crash the process once every other is settled, and resolves when it is settled too.
+   * Each wait ends after `limitMs`, because jobs may wait for each other.
+   */
+  private async runAlone(job: Running, limitMs: number): Promise<void> {
     const progress = this.progressOf(job);
-    const limitMs = Math.min(Math.max(job.leaseSeconds, ALONE_SECONDS_MIN), ALONE_SECONDS_MAX) * 1000;
     const log = (state: string): void => {
       console.warn(`highwater: message ${job.message.id} ${state}`);
     };

@@ -179,6 +179,31 @@ test("a job whose lease expired twice is the only one that its worker holds", as
   await assertStats(queue, { acked: 3 });
 });
 
+test("a suspect that waits for its turn loses no attempt when its worker crashes", async () => {
+  const name = randomUUID();
+  const queue = await create(["suspect"], { leaseSeconds: 1, maxAttempts: 3 }, name);
+  const untilLeased = async (count) => {
+    while ((await queue.stats()).leased !== count) await setTimeout(50);
+  };
+  for (let crashes = 0; crashes < 2; crashes += 1) {
+    await queue.receive();
+    await untilLeased(0);
+  }
+  const [suspect] = await queue.receive({ leaseSeconds: 60 });
+  await queue.send("long");
+  const code = `import { Queue } from "highwater-db"; await new Queue("${name}").work(() => new Promise(() => {}), { concurrency: 2 });`;
+  const worker = spawn(process.execPath, ["--input-type=module", "-e", code], { env: { ...process.env, HIGHWATER_TOKEN: token }, stdio: "ignore" });
+  try {
+    await untilLeased(2);
+    await queue.release(suspect);
+    await untilLeased(2);
+  } finally {
+    worker.kill("SIGKILL");
+  }
+  await untilLeased(0);
+  await assertStats(queue, { ready: 2, dead: 0 });
+});
+
 test("jobs that should run alone can wait for each other", async () => {
   const queue = await create(["a", "b"], { leaseSeconds: 5, maxAttempts: 3 });
   for (let crashes = 0; crashes < 2; crashes += 1) {

@@ -285,6 +285,21 @@ class Isolation(QueueCase):
             eventually(lambda: queue.stats()["leased"] == 0)
         self.assert_stats(queue, acked=3, dead=1)
 
+    def test_suspect_that_waits_for_its_turn_loses_no_attempt(self) -> None:
+        queue = self.create("suspect", lease_seconds=1, max_attempts=3)
+        for _ in range(2):
+            queue.receive()
+            eventually(lambda: queue.stats()["leased"] == 0)
+        [suspect] = queue.receive(lease_seconds=60)
+        queue.send("long")
+        code = "Queue(NAME).work(lambda message: print(message.body) or time.sleep(60), concurrency=2)"
+        with self.process(code) as process:
+            self.assertEqual(process.stdout and process.stdout.readline(), "long\n")
+            queue.release(suspect)
+            eventually(lambda: queue.stats()["leased"] == 2)
+        eventually(lambda: queue.stats()["leased"] == 0)
+        self.assert_stats(queue, ready=2, dead=0)
+
     def test_jobs_that_should_run_alone_can_wait_for_each_other(self) -> None:
         queue = self.create("a", "b", lease_seconds=5, max_attempts=3)
         for _ in range(2):

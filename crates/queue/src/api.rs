@@ -242,7 +242,8 @@ pub enum Response {
     /// Each message's ID, and whether it is a duplicate. IDs rise within a queue, and survive a move. A message at
     /// or below its source's watermark has the ID 0.
     Sent(Vec<(u64, bool)>),
-    /// Messages, and where a browse continues. After a receive, the number only says that ready ones are withheld.
+    /// Messages, and where a browse continues. After a receive without messages, the number only says that ready
+    /// ones are withheld. With messages, it is the seconds for which the first that should run alone does so.
     Messages(Vec<Delivery>, Option<u64>),
     /// For each lease, `false` if it had ended.
     Settled(Vec<bool>),
@@ -398,15 +399,12 @@ impl Description {
     }
 }
 
-/// The reason of a failed attempt that no receiver settled. Checkpoints store it.
-pub(crate) const LEASE_EXPIRED: &str = "lease expired";
-
 impl Delivery {
     /// Whether a worker should run this received message with no other beside it: two attempts have failed, and the last
     /// logged one was never settled. It may crash its worker, which would cost every running job an attempt.
     #[must_use]
     pub fn should_run_alone(&self) -> bool {
-        self.attempts > 2 && self.reason.as_deref() == Some(LEASE_EXPIRED)
+        crate::crashes::is_suspect(self.attempts, self.reason.as_deref())
     }
 
     /// Takes the stored content. A merge may have raised the priority since that was written.

@@ -3,6 +3,7 @@
 //! A lease hides a received message from other receivers. Only the primary has leases. Every replica
 //! keeps the indexes current, so that it can take over without reading its backlog.
 
+use crate::crashes::{Blame, WorkerId};
 use crate::details::Detail;
 use crate::garbage::Garbage;
 use crate::packed_set::PackedSet;
@@ -50,6 +51,7 @@ pub(crate) struct Lease {
     pub deliveries: u32,
     /// Whether an ack is rejected once the lease has run out, as in an SQS FIFO queue.
     pub strict: bool,
+    pub blame: Blame,
 }
 
 impl Lease {
@@ -62,6 +64,7 @@ impl Lease {
         delivered_at: 0,
         deliveries: 0,
         strict: false,
+        blame: Blame::NONE,
     };
 }
 
@@ -95,6 +98,8 @@ pub(crate) struct DeliveryIndex {
     pub leased: usize,
     /// The unexpired leases, by their monotonic end. Their messages are *in flight*.
     pub deadlines: BTreeSet<(u64, u64)>,
+    /// Those of them whose receive named its worker, except for the ones that are known to share a crash.
+    pub by_worker: BTreeSet<(WorkerId, u64)>,
     /// How many messages of each ordered group are leased.
     pub leased_by_group: BTreeMap<Box<str>, usize>,
     /// Attempts that are not yet in the log, by message.
@@ -145,6 +150,21 @@ impl DeliveryIndex {
             index.discard(garbage);
         }
         garbage.add(self.leases);
+        garbage.add(self.by_worker);
+    }
+
+    /// Notes that a message's lease has expired, on the other leases of its worker, which may end a little later.
+    /// Returns whether there are any.
+    pub fn share_crash(&mut self, id: u64) -> bool {
+        let Some(worker) = self.leases[&id].blame.worker else { return false };
+        let held = self.by_worker.range((worker, 0)..=(worker, u64::MAX)).map(|(_, other)| *other);
+        let others = Vec::from_iter(held.filter(|other| *other != id));
+        for other in &others {
+            // Each is visited once, however many leases the worker held.
+            self.by_worker.remove(&(worker, *other));
+            self.leases.get_mut(other).expect("an indexed lease exists").blame.has_shared_crash = true;
+        }
+        !others.is_empty()
     }
 
     /// Replaces a message's lease, and returns the old one.
@@ -161,6 +181,17 @@ impl DeliveryIndex {
         }
         if let Hold::Until(end) = new_hold {
             self.deadlines.insert((end, id));
+        }
+        if let Some(worker) = old.and_then(|lease| lease.blame.worker) {
+            self.by_worker.remove(&(worker, id));
+        }
+        if let Some(Lease {
+            hold: Hold::Until(_),
+            blame: Blame { worker: Some(worker), has_shared_crash: false, .. },
+            ..
+        }) = lease
+        {
+            self.by_worker.insert((worker, id));
         }
         match (old_hold, new_hold) {
             (Hold::Until(_), Hold::Until(_)) => {}

@@ -29,6 +29,7 @@ pub mod api;
 mod chunk;
 mod compaction;
 pub mod cost;
+mod crashes;
 mod dedup;
 mod delivery;
 mod details;

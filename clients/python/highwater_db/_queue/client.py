@@ -28,14 +28,16 @@ async def _never() -> bool:
     return False
 
 
-def receive_request(count: int, wait_seconds: int, lease_seconds: int | None, groups: Sequence[str]) -> Json:
+def receive_request(
+    count: int, wait_seconds: int, lease_seconds: int | None, groups: Sequence[str], id_prefix: str = ""
+) -> Json:
     """Its ID lets a retry recover the leases of a lost response."""
     return json_fields(
         max=count,
         wait_seconds=wait_seconds,
         lease_seconds=lease_seconds,
         groups=[groups] if isinstance(groups, str) else list(groups),
-        receive_id=uuid.uuid4().hex,
+        receive_id=id_prefix + uuid.uuid4().hex,
     )
 
 

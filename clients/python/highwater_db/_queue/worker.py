@@ -9,6 +9,7 @@ import math
 import random
 import threading
 import time
+import uuid
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
@@ -35,7 +36,7 @@ _TICK_SECONDS = 0.1
 # After the process has stalled this long, an extension gets as long before its lease counts as lost.
 _STALL_SECONDS = 0.5
 _SETTINGS_AGE_SECONDS_MAX = 10
-# A job waits to run alone, and then does, for one lease each, within these bounds.
+# If the server does not say for how long a job runs alone, it does so for one lease, within these bounds.
 _ALONE_SECONDS_MIN = 5
 _ALONE_SECONDS_MAX = 60
 _BACKOFF_SECONDS_MAX = 600
@@ -112,6 +113,8 @@ class Worker:
         # Set by an inbox: whether a handler's write would take the database from the machine that serves requests.
         self.is_standby: Callable[[], bool] = lambda: False
         self._transport = transport
+        # Tells the server which leases would end in the same crash.
+        self._receive_id_prefix = f"highwater-worker/{uuid.uuid4().hex}/"
         self._settings: Json = {}
         self._settings_read_at = -math.inf
         self._stopped = False
@@ -276,7 +279,8 @@ class Worker:
             self._settings = complete(self._transport.request("GET", "", give_up=self.stopping))
             self._settings_read_at = time.monotonic()
         lease = self.options.lease_seconds or self._settings["leaseSeconds"]
-        body = receive_request(count, 0 if self.options.until_empty else _POLL_SECONDS, lease, self.options.groups)
+        wait = 0 if self.options.until_empty else _POLL_SECONDS
+        body = receive_request(count, wait, lease, self.options.groups, self._receive_id_prefix)
         response = complete(self._transport.request("POST", "/receive", body, give_up=self.stopping))
         received = response["messages"]
         alone_id = next(iter(response.get("runAlone", [])), None)
@@ -301,7 +305,8 @@ class Worker:
                     self._release(job)
             self._ran_alone = alone is not None
             if alone is not None:
-                self._run_alone(alone)
+                default_limit = min(max(lease, _ALONE_SECONDS_MIN), _ALONE_SECONDS_MAX)
+                self._run_alone(alone, response.get("aloneSeconds") or default_limit)
         return len(received), bool(response.get("withheld"))
 
     def _start(self, job: Job) -> None:
@@ -314,12 +319,11 @@ class Worker:
         job.cancellation = Settlement(job.message, "release")
         self.finish(job, None)
 
-    def _run_alone(self, job: Job) -> None:
+    def _run_alone(self, job: Job, limit: int) -> None:
         """Starts a job that may crash the process once every other is settled, and returns when it is settled too.
 
-        Both waits are bounded, because jobs may wait for each other.
+        Each wait ends after `limit` seconds, because jobs may wait for each other.
         """
-        limit = min(max(job.lease_seconds, _ALONE_SECONDS_MIN), _ALONE_SECONDS_MAX)
         _log.warning("message %s may have crashed a worker; pausing receives to run it alone", job.message.id)
         self.mark_waiting(job)
         if not self._slot_freed.wait_for(lambda: self._slots_used <= 1, limit):

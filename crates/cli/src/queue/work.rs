@@ -32,7 +32,7 @@ const WITHHELD_PAUSE: Duration = Duration::from_millis(100);
 
 const SETTINGS_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// Jobs may wait for each other, so one waits to run alone, and then does, for one lease each, within these bounds.
+/// If the server does not say for how long a job runs alone, it does so for one lease, within these bounds.
 const ALONE_SECONDS_MIN: u64 = 5;
 const ALONE_SECONDS_MAX: u64 = 60;
 
@@ -95,7 +95,7 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
     let retake_seconds = Mutex::new((read_retake_seconds(queues, &work.name)?, Instant::now()));
     let worker = Worker {
         work,
-        queues,
+        queues: &queues.for_worker(),
         lease_seconds: work.lease.lease_seconds.unwrap_or(default),
         slots: Slots::default(),
         retake_seconds,
@@ -160,7 +160,9 @@ impl Worker<'_> {
             }
             match self.queues.poll(name, &receive) {
                 Ok(polled) if !polled.messages.is_empty() => {
-                    self.handle(&polled.messages[0], !polled.run_alone.is_empty(), &mut slot)?;
+                    let default_seconds = self.lease_seconds.clamp(ALONE_SECONDS_MIN, ALONE_SECONDS_MAX);
+                    let limit = Duration::from_secs(polled.alone_seconds.unwrap_or(default_seconds));
+                    self.handle(&polled.messages[0], (!polled.run_alone.is_empty()).then_some(limit), &mut slot)?;
                     // The other jobs of the same crash probably come next.
                     if slot.has_reserved() {
                         reserved = Some(slot);
@@ -187,7 +189,9 @@ impl Worker<'_> {
         self.work.lease.group.is_empty() && settings(self.queues, &self.work.name).is_ok_and(is_limited)
     }
 
-    fn handle(&self, message: &Message, runs_alone: bool, slot: &mut Slot<'_>) -> Result<()> {
+    /// A message that runs alone waits `alone_for` the other jobs, and then holds up new ones for as long. Both waits
+    /// end, because jobs may wait for each other.
+    fn handle(&self, message: &Message, alone_for: Option<Duration>, slot: &mut Slot<'_>) -> Result<()> {
         let job = &Job {
             message,
             lease: Mutex::new(message.lease.clone()),
@@ -197,11 +201,10 @@ impl Worker<'_> {
         thread::scope(|scope| {
             let (running, finished) = mpsc::channel();
             scope.spawn(move || self.extend(job, &finished));
-            let is_admitted = slot.admit(runs_alone);
+            let is_admitted = slot.admit(alone_for.is_some());
             let (running_alone, finished_alone) = mpsc::channel::<()>();
-            if slot.has_reserved() {
+            if let Some(limit) = alone_for.filter(|_| slot.has_reserved()) {
                 let id = &message.id;
-                let limit = Duration::from_secs(self.lease_seconds.clamp(ALONE_SECONDS_MIN, ALONE_SECONDS_MAX));
                 eprintln!("highwater: message {id} may have crashed a worker; pausing receives to run it alone");
                 if !slot.wait_for_others(limit) {
                     eprintln!("highwater: message {id} starts beside jobs that are still running");

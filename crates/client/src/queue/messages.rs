@@ -139,6 +139,9 @@ pub struct Polled {
     pub is_withheld: bool,
     /// The IDs of the messages that may crash a worker, and so should run with no other beside them.
     pub run_alone: Vec<String>,
+    /// How long to wait for the other jobs before the first of those starts, and then to take no other. The server sets
+    /// it for a [worker](super::Queues::for_worker).
+    pub alone_seconds: Option<u64>,
 }
 
 /// A leased message.

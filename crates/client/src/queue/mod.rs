@@ -46,6 +46,8 @@ pub struct Queues {
     url: String,
     sends: Arc<Batcher<Sent>>,
     acks: Arc<Batcher<bool>>,
+    /// What its receive IDs begin with.
+    receive_id_prefix: String,
     /// The account that an admin key acts for.
     pub account: Option<String>,
     /// No retry starts later than this. Ten seconds by default.
@@ -63,6 +65,10 @@ pub fn segment(text: &str) -> String {
 #[must_use]
 pub fn path(queue: &str, rest: &str) -> String {
     format!("/v1/queues/{}{rest}", segment(queue))
+}
+
+fn random_id() -> u64 {
+    RandomState::new().hash_one(std::process::id())
 }
 
 fn decode<T: DeserializeOwned>(value: &Value) -> Result<T, QueueError> {
@@ -89,9 +95,17 @@ impl Queues {
             url: url.trim_end_matches('/').to_owned(),
             sends: Arc::default(),
             acks: Arc::default(),
+            receive_id_prefix: String::new(),
             account: None,
             retry_for: Duration::from_secs(10),
         }
+    }
+
+    /// A clone whose receives, and those of its own clones, tell the server that their jobs run in one process. A crash
+    /// of that process is then not blamed on a job that did not run alone.
+    #[must_use]
+    pub fn for_worker(&self) -> Self {
+        Self { receive_id_prefix: format!("highwater-worker/{}/", random_id()), ..self.clone() }
     }
 
     /// The underlying client.
@@ -142,7 +156,7 @@ impl Queues {
     /// [`QueueError`].
     pub fn poll(&self, queue: &str, receive: &Receive) -> Result<Polled, QueueError> {
         let (mut body, mut left) = (json!(receive), receive.wait_seconds);
-        body["receiveId"] = RandomState::new().hash_one(std::process::id()).to_string().into();
+        body["receiveId"] = format!("{}{}", self.receive_id_prefix, random_id()).into();
         loop {
             let wait = left.min(self.wait_seconds()).min(20);
             (body["waitSeconds"], left) = (wait.into(), left - wait);
@@ -152,7 +166,8 @@ impl Queues {
             if left == 0 || !messages.is_empty() {
                 let messages = messages.into_iter().map(leased).collect::<Result<_, _>>()?;
                 let run_alone = received.get("runAlone").map(decode).transpose()?.unwrap_or_default();
-                return Ok(Polled { messages, is_withheld: received["withheld"] == true, run_alone });
+                let alone_seconds = received["aloneSeconds"].as_u64();
+                return Ok(Polled { messages, is_withheld: received["withheld"] == true, run_alone, alone_seconds });
             }
         }
     }

@@ -44,6 +44,10 @@ pub(super) struct Received {
     #[serde(rename = "runAlone", skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(test, schema(required = false))]
     run_alone: Vec<String>,
+    /// For how long to run the first of those alone. Present if `receiveId` names the worker.
+    #[serde(rename = "aloneSeconds", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    alone_seconds: Option<u64>,
 }
 
 #[cfg(test)]
@@ -155,12 +159,13 @@ pub(super) async fn receive(call: &mut Call<'_>, requested: Receive) -> Reply<Re
     let wait_seconds = wait_seconds.unwrap_or(0);
     let request =
         Request::Receive(api::Receive { max, wait_seconds, lease_seconds, receive_id, groups, ..Default::default() });
-    let Response::Messages(found, withheld) = call.run(request).await? else { return Err(Problem::unexpected()) };
+    let Response::Messages(found, number) = call.run(request).await? else { return Err(Problem::unexpected()) };
+    let (withheld, alone_seconds) = if found.is_empty() { (number.is_some(), None) } else { (false, number) };
     let releases = releases(&found);
     let run_alone = found.iter().filter(|one| one.should_run_alone()).map(|one| one.id.to_string()).collect();
     let now = call.node.wall();
     let messages = found.into_iter().map(|one| render_message(one, now)).collect();
-    deliver(call, releases, Received { messages, withheld: withheld.is_some(), run_alone }).await
+    deliver(call, releases, Received { messages, withheld, run_alone, alone_seconds }).await
 }
 
 pub(crate) fn releases(found: &[api::Delivery]) -> Vec<(String, Settle)> {

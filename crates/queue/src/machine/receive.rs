@@ -4,6 +4,7 @@
 use super::tokens::{DeliveryId, EarlierReceive};
 use super::{Machine, STEP_MAX};
 use crate::api::{Delivery, Receive, Response, State};
+use crate::crashes::{self, Blame, WorkerId};
 use crate::delivery::{Hold, Lease};
 use crate::details::Detail;
 use crate::error::Error;
@@ -14,6 +15,10 @@ use std::num::NonZeroU64;
 
 /// How long an SQS receive can be repeated.
 const SQS_REPEAT_MS: u64 = 300_000;
+
+fn worker_of(receive: &Receive) -> Option<WorkerId> {
+    crashes::worker_of(receive.receive_id.as_deref().filter(|_| !receive.sqs)?)
+}
 
 impl Machine {
     /// A queue that may have something new to deliver.
@@ -40,6 +45,7 @@ impl Machine {
         let default_seconds = if receive.sqs && settings.sqs.zero_lease { 0 } else { settings.lease_seconds };
         let end = self.monotonic + receive.lease_seconds.unwrap_or(default_seconds) * 1_000;
         let strict = receive.sqs && settings.ordered;
+        let worker = worker_of(receive);
         if let Some(repeated) = self.repeat(number, receive, end) {
             return Ok(repeated);
         }
@@ -68,7 +74,7 @@ impl Machine {
             let Some((id, detail)) = next_in_group.take().or_else(|| self.take_next(number, &receive.groups)) else {
                 break;
             };
-            let lease = self.lease(id, &detail, end, strict);
+            let lease = self.lease(id, &detail, end, strict, worker);
             let delivery = self.leased(number, lease).expect("it was leased just now");
             response_bytes += delivery.stored_bytes();
             deliveries.push(delivery);
@@ -118,7 +124,7 @@ impl Machine {
             return Ok(None);
         }
         self.volatile(number).0.retaken.insert(id, claim);
-        Ok(Some(self.lease(id, &detail, end, false)))
+        Ok(Some(self.lease(id, &detail, end, false, None)))
     }
 
     /// The response to a receive that returns these messages. An empty one says whether ready messages are withheld.
@@ -126,7 +132,17 @@ impl Machine {
     pub fn receive_response(&self, number: u64, receive: &Receive, messages: Vec<Delivery>) -> Response {
         let withholds = |queue: &Queue| !queue.stored.paused && queue.has_deliverable(&self.chunks, &receive.groups);
         let is_withheld = messages.is_empty() && self.queues.get(&number).is_some_and(withholds);
-        Response::Messages(messages, is_withheld.then_some(0))
+        let alone_seconds = self.alone_seconds(number, receive, &messages);
+        Response::Messages(messages, alone_seconds.or(is_withheld.then_some(0)))
+    }
+
+    /// For how long a named worker runs the first suspect among these messages alone.
+    fn alone_seconds(&self, number: u64, receive: &Receive, messages: &[Delivery]) -> Option<u64> {
+        let suspect = messages.iter().find(|message| message.should_run_alone())?;
+        worker_of(receive)?;
+        let queue = self.queues.get(&number)?;
+        let lease = queue.delivery.leases.get(&self.find_message(number, suspect.id).ok()?)?;
+        Some(lease.blame.alone_seconds(receive.lease_seconds.unwrap_or(queue.stored.settings.lease_seconds)))
     }
 
     /// Notes the time if a receiver that would take more messages leaves some behind, which only a limit causes.
@@ -205,7 +221,7 @@ impl Machine {
         (is_free && detail.ttl_end().is_none_or(|end| self.now < end)).then_some((next, detail))
     }
 
-    fn lease(&mut self, id: u64, detail: &Detail, end: u64, strict: bool) -> DeliveryId {
+    fn lease(&mut self, id: u64, detail: &Detail, end: u64, strict: bool, worker: Option<WorkerId>) -> DeliveryId {
         self.revise();
         let delivery = self.tokens.next_delivery();
         let now = self.now;
@@ -224,6 +240,7 @@ impl Machine {
             delivered_at: monotonic,
             deliveries: previous.deliveries.saturating_add(1).max(attempts as u32),
             strict,
+            blame: Blame { worker, has_shared_crash: false, ..previous.blame },
         };
         queue.delivery.remove(id, detail);
         let old = queue.delivery.set_lease(id, detail, Some(lease));

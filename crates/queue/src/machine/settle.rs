@@ -2,7 +2,8 @@
 //! lease tokens, and every replica applies the logged outcomes.
 
 use super::{Handled, Machine};
-use crate::api::{LEASE_EXPIRED, Response, Settle};
+use crate::api::{Response, Settle};
+use crate::crashes::{self, Blame, LEASE_EXPIRED};
 use crate::delivery::{Hold, Lease};
 use crate::details::Detail;
 use crate::error::Error;
@@ -77,14 +78,32 @@ impl Machine {
             }
             Settle::Lapse | Settle::SetVisibility(0) => self.lapse(number, id),
             Settle::Extend(seconds) | Settle::SetVisibility(seconds) => {
-                self.set_hold(number, id, Hold::Until(self.monotonic + seconds * 1_000));
+                let hold = Hold::Until(self.monotonic + seconds * 1_000);
+                // Its worker is alive.
+                let blame = Blame { has_shared_crash: false, ..lease.blame };
+                self.change_lease(number, id, |lease| Lease { hold, blame, ..lease });
             }
             how => return Settlement::Logged { id, attempts: lease.attempts, how },
         }
         Settlement::Decided(true)
     }
 
-    /// Ends a lease as if its time had run out.
+    /// Ends a lease whose time has run out. That costs an attempt, unless another job may have crashed its worker.
+    pub(super) fn expire_lease(&mut self, number: u64, id: u64) {
+        let (queue, chunks) = self.volatile(number);
+        let Lease { attempts, blame, .. } = queue.delivery.leases[&id];
+        let has_company = queue.delivery.share_crash(id);
+        let is_suspect =
+            || chunks.detail(id).is_some_and(|detail| crashes::is_suspect(attempts, detail.reason.as_deref()));
+        if blame.is_excused(has_company) && is_suspect() {
+            let blame = Blame { excuses: blame.excuses + 1, ..blame };
+            self.change_lease(number, id, |lease| Lease { attempts: attempts - 1, hold: Hold::Lapsed, blame, ..lease });
+        } else {
+            self.lapse(number, id);
+        }
+    }
+
+    /// Ends a lease, and counts its attempt.
     pub(super) fn lapse(&mut self, number: u64, id: u64) {
         let queue = self.volatile(number).0;
         let attempts = queue.delivery.leases[&id].attempts;

@@ -161,7 +161,7 @@ impl Machine {
             if index.has_stale_leases {
                 self.drop_stale_lease(number);
             } else if let Some(&(_, id)) = index.deadlines.first().filter(|(end, _)| Some(*end) <= leases_end_by) {
-                self.lapse(number, id);
+                self.expire_lease(number, id);
             } else if let Some([_, id]) = index.delayed.first().filter(|[due, _]| *due <= now) {
                 let detail = chunks.detail(id).expect("an indexed message exists");
                 queue.reindex(id, &detail, now);

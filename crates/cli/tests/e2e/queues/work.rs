@@ -163,3 +163,29 @@ fn jobs_that_should_run_alone_can_wait_for_each_other() {
     ProcessOutput::of(work.arg(script), b"").ok();
     assert_eq!(api.get("queues/q/stats")["acked"], 2);
 }
+
+/// Regression: a job that outlasted the time for running alone lost its last attempt to another job's crash.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn crash_beside_another_job_makes_no_dead_letter() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"leaseSeconds": 2, "maxAttempts": 3})).is(201);
+    for body in ["a", "b"] {
+        api.send("q", body).is(201);
+    }
+    let expire = || api.until("queues/q/stats", |stats| stats["leased"] == 0);
+    for _ in 0..2 {
+        api.call("POST queues/q/receive", json!({"max": 2, "leaseSeconds": 1})).is(200);
+        expire();
+    }
+    let mut work = queue(&server, "work q --concurrency 2 -- sh -c");
+    let mut worker = work.arg("touch $(cat); sleep 60").spawn().expect("it runs");
+    wait_for("both jobs", || ["a", "b"].iter().all(|name| folder.path().join(name).exists()).then_some(()));
+    worker.kill().expect("killed");
+    worker.wait().expect("it has ended");
+    assert_eq!(expire()["ready"], 2);
+    let received = api.call("POST queues/q/receive", json!({"receiveId": "highwater-worker/own/1"})).is(200);
+    assert_eq!([&received["messages"][0]["attempts"], &received["aloneSeconds"]], [3, 40], "{received}");
+}

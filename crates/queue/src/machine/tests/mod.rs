@@ -3,6 +3,7 @@
 
 mod backlogs;
 mod compaction;
+mod crashes;
 mod dropped;
 mod expiry;
 mod fairness;

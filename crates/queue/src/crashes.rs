@@ -1,0 +1,68 @@
+//! Decides which job a worker's crash is blamed on.
+//!
+//! A crash shows only as expired leases, of every job that the worker held. A job whose lease has expired twice is a
+//! *suspect*, and its worker runs it alone. The worker cannot do that without a time limit, because jobs may wait for each
+//! other. So a suspect that was not alone in a crash is *excused*: it loses no attempt, and gets a longer limit. The
+//! limit thereby outgrows any job, and only one that crashes by itself becomes a dead letter.
+//!
+//! This needs to know which leases share a process. A receive that does not name its worker, such as one through SQS,
+//! has every expiry counted.
+
+use highwater_base::Digest;
+use std::num::NonZeroU64;
+
+/// The reason of a failed attempt that no receiver settled. Checkpoints store it.
+pub(crate) const LEASE_EXPIRED: &str = "lease expired";
+
+/// A worker's receive IDs are this, its own random name, `/`, and anything. Earlier releases take that for any other ID.
+const WORKER_PREFIX: &str = "highwater-worker/";
+
+/// The attempts that a job may lose before it is a suspect. One crash is as likely a deploy or a lost machine.
+const UNSUSPECTED_ATTEMPTS: u64 = 2;
+
+/// A suspect's first limit is its lease, within these bounds.
+const ALONE_SECONDS_MIN: u64 = 5;
+const ALONE_SECONDS_MAX: u64 = 60;
+
+/// Each excuse multiplies the limit by this. It is large, because each further try costs a crash.
+const ALONE_GROWTH: u64 = 8;
+
+/// By then the limit is over two weeks. A worker that still runs other jobs beside a suspect ignores it.
+const EXCUSES_MAX: u8 = 6;
+
+/// The hash of a worker's name.
+pub(crate) type WorkerId = NonZeroU64;
+
+/// What the primary knows of a message's part in crashes. Like its lease, this is not logged.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Blame {
+    /// Who received it last.
+    pub worker: Option<WorkerId>,
+    /// Whether another lease of that worker has expired since this one was last extended.
+    pub has_shared_crash: bool,
+    pub excuses: u8,
+}
+
+impl Blame {
+    pub const NONE: Self = Self { worker: None, has_shared_crash: false, excuses: 0 };
+
+    /// Whether the expiry of a suspect's lease costs no attempt. `has_company` is whether its worker holds other leases.
+    pub fn is_excused(&self, has_company: bool) -> bool {
+        (has_company || self.has_shared_crash) && self.excuses < EXCUSES_MAX
+    }
+
+    /// How long a worker waits for its other jobs before it starts this suspect, and then takes no other.
+    pub fn alone_seconds(&self, lease_seconds: u64) -> u64 {
+        lease_seconds.clamp(ALONE_SECONDS_MIN, ALONE_SECONDS_MAX) * ALONE_GROWTH.pow(self.excuses.into())
+    }
+}
+
+/// Whether a job on this attempt may crash its worker. `reason` is that of its last logged failure.
+pub(crate) fn is_suspect(attempt: u64, reason: Option<&str>) -> bool {
+    attempt > UNSUSPECTED_ATTEMPTS && reason == Some(LEASE_EXPIRED)
+}
+
+pub(crate) fn worker_of(receive_id: &str) -> Option<WorkerId> {
+    let (name, _) = receive_id.strip_prefix(WORKER_PREFIX)?.split_once('/')?;
+    WorkerId::new(u64::from_le_bytes(*Digest::of(name.as_bytes()).0.first_chunk()?))
+}

@@ -320,6 +320,11 @@ groups:
         for: 1h
         labels: {severity: info}
         annotations: {summary: "The loss of one zone would stop the listed services."}
+      - alert: HighwaterWitnessNeeded
+        expr: max by (job, code) (highwater_problems{code="witness_needed"}) > 0
+        for: 1h
+        labels: {severity: info}
+        annotations: {summary: "The loss of either of two nodes would stop replicated spools."}
       - alert: HighwaterSingleCopy
         expr: max by (job, code) (highwater_problems{code="single_copy"}) > 0
         for: 1h

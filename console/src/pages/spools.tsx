@@ -44,6 +44,8 @@ export function SpoolTable({ spools }: { spools: Loaded<{ spools: Spool[] }> }):
 function NewSpool({ like }: { like: Spool }): VNode {
   const [replicas, setReplicas] = useState(String(like.numReplicas));
   const [sync, setSync] = useState(String(like.numSync));
+  const cluster = useApi<{ problems?: { code: string }[] }>("/v1/admin/cluster");
+  const needsWitness = cluster.data?.problems?.some(({ code }) => code === "witness_needed") ?? false;
   return (
     <Card title="New spool">
       <Form submit="Create spool" action={(field) => api("POST", "/v1/spools", { name: field("name"), numReplicas: +replicas, numSync: +sync })}>
@@ -53,9 +55,9 @@ function NewSpool({ like }: { like: Spool }): VNode {
       </Form>
       <p class="muted">
         numReplicas nodes hold the data, and numSync of the other copies confirm each write. Neither can change later. Failover needs a
-        cluster of at least three nodes.
+        cluster of at least three nodes, one of which may be a witness.
       </p>
-      <div aria-live="polite"><Verdicts of={promises(+replicas, +sync)} /></div>
+      <div aria-live="polite"><Verdicts of={promises(+replicas, +sync, needsWitness)} /></div>
     </Card>
   );
 }

@@ -6,7 +6,9 @@ use crate::{output, response};
 use anyhow::{Context as _, Result};
 use highwater_client::queue::{Body, Method, NewMessage, Queues, segment};
 use highwater_disk::OsDisk;
+use highwater_node::handle::cluster::ClusterStatus;
 use highwater_node::handle::queues::DivergedCopy;
+use highwater_node::problems::ADD_WITNESS;
 use highwater_queue::Content;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -26,6 +28,9 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
             let body = json!({"name": name, "numReplicas": replicas, "numSync": sync});
             let created = queues.request(Method::POST, "/v1/spools", &body)?;
             eprintln!("If a node is lost, {}.", durability_guarantee(replicas, sync));
+            if replicas == 2 {
+                warn_of_missing_witness(queues);
+            }
             created
         }
         Command::List => return response::print(&queues.get("/v1/spools")?, json, print::spools),
@@ -44,6 +49,20 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
     };
     print::fields(&spool, json)?;
     if json { Ok(()) } else { print::copies_and_history(&response::parse(&spool)?) }
+}
+
+fn warn_of_missing_witness(queues: &Queues) {
+    // The status needs an admin key and listener. The spool exists, so a failure here is none of the command's.
+    let status = queues.get(crate::cluster::status::PATH).ok();
+    let subject = match status.and_then(|status| response::parse::<ClusterStatus>(&status).ok()) {
+        Some(status) if !status.needs_witness() => return,
+        Some(_) => "This cluster has only two nodes, so",
+        None => "If the cluster has only two nodes,",
+    };
+    eprintln!(
+        "That needs a majority of the control group. {subject} the spool rejects sends and receives while either is \
+         down. Add a witness on a third machine:\n  {ADD_WITNESS}"
+    );
 }
 
 fn durability_guarantee(replicas: u8, sync: u8) -> &'static str {

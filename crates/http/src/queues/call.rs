@@ -98,6 +98,13 @@ pub(crate) struct Call<'a> {
     admitted: Option<(Admission, Vec<Admission>)>,
 }
 
+/// A stuck shard must not hold up the error that it caused.
+const EXPLAIN_TIMEOUT: Duration = Duration::from_millis(200);
+
+const NO_MAJORITY: &str = "this node cannot reach a majority of the control group, without which a primary may not serve \
+                           even if it runs; nothing was done. Start the missing nodes. A queue that has \
+                           `receiveWithoutMajority` keeps delivering during such an outage";
+
 #[derive(Deserialize)]
 struct AccountQuery {
     #[serde(default)]
@@ -218,11 +225,11 @@ impl<'a> Call<'a> {
     /// As `run`, and also returns the spool's number.
     pub async fn run_in_spool(&mut self, request: Request) -> Result<(u32, Outcome), Problem> {
         if self.authority.is_stale && !Box::pin(self.allows_stale_key(&request)).await {
-            return Err(auth::unavailable().into());
+            return Err(Box::pin(self.explain(auth::unavailable().into())).await);
         }
         match self.node.queue(self.account, self.name, &request, self.wait()).await {
             Ok(served) => Ok(self.served(served)),
-            Err(error) => Err(Box::pin(self.explain(error)).await),
+            Err(error) => Err(Box::pin(self.explain(error.into())).await),
         }
     }
 
@@ -297,12 +304,18 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    async fn explain(&self, error: QueueError) -> Problem {
-        let mut problem = Problem::from(error);
+    /// Adds the cause of an outage, as far as this node knows it.
+    async fn explain(&self, mut problem: Problem) -> Problem {
+        if matches!(problem.kind, Kind::NoPrimary | Kind::ControlUnavailable)
+            && let Ok(Ok(false)) = tokio::time::timeout(EXPLAIN_TIMEOUT, self.node.hears_majority()).await
+        {
+            NO_MAJORITY.clone_into(&mut problem.detail);
+            return problem;
+        }
         if matches!(problem.kind, Kind::NoPrimary | Kind::OperationUnconfirmed)
             && let Ok(number) = self.node.spool_of(self.account, self.name)
-            // A stuck shard must not hold up the error that it caused.
-            && let Ok(Ok(Some(status))) = tokio::time::timeout(Duration::from_millis(200), self.known_spool(&self.stored_spool_name(number))).await
+            && let Ok(Ok(Some(status))) =
+                tokio::time::timeout(EXPLAIN_TIMEOUT, self.known_spool(&self.stored_spool_name(number))).await
             && status.have_copies < status.need_copies
         {
             problem.detail += &format!(" (waiting_for_copies: {} of {})", status.have_copies, status.need_copies);

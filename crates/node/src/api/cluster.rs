@@ -114,6 +114,12 @@ impl ClusterStatus {
         has_link_fault && !node.up && self.nodes.iter().any(|other| other.up && !other.unheard.contains(&node.id))
     }
 
+    /// Whether the control group has two voters and no third to come, so that the loss of either ends its majority.
+    #[must_use]
+    pub fn needs_witness(&self) -> bool {
+        self.control.voters.len() == 2 && self.control.placement.len() <= 2
+    }
+
     /// A node's replicas of the stream groups, the control group and the PDS.
     pub fn replicas(&self, node: u64) -> impl Iterator<Item = &ReplicaStatus> {
         let replicas = self.groups.iter().chain([&self.control]).chain(&self.pds).flat_map(|group| &group.replicas);

@@ -9,6 +9,9 @@ use highwater_base::planted::{Bug, active};
 use highwater_cluster::NodeState;
 use std::collections::BTreeSet;
 
+/// The command that adds a witness, on a third machine.
+pub const ADD_WITNESS: &str = "highwater cluster join --witness --url MEMBER_URL --data DIR --peer-address ADDRESS";
+
 /// The name, commit index and replicas of every group and spool.
 pub fn logs(status: &ClusterStatus) -> impl Iterator<Item = (String, u64, &[ReplicaStatus])> {
     let groups = status.groups.iter().chain([&status.control]);
@@ -77,6 +80,11 @@ pub(super) fn add_problems(status: &ClusterStatus, has_majority: bool, list: &mu
     }
     add_replica_problems(status, list);
     add_zone_risks(status, list);
+    if status.needs_witness() {
+        let message = "while either of the two nodes is down, the control group has no majority, and replicated spools \
+                       reject sends and receives, whatever their numSync. Add a witness on a third machine";
+        list.add(&kind::WITNESS_NEEDED, "control", message);
+    }
 }
 
 fn add_node_problems(status: &ClusterStatus, node: &NodeStatus, has_majority: bool, list: &mut List) {

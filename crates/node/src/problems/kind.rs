@@ -1,5 +1,6 @@
 //! The kinds of problem. Each has an alert in `packaging/monitoring/` and a section in `docs/operations/problems.md`.
 
+use super::cluster::ADD_WITNESS;
 use crate::api::Severity::{self, Degraded, Notice, Outage, Warning};
 
 /// One kind of problem.
@@ -113,6 +114,7 @@ kinds! {
     SEND_LIMIT_NEAR = Kind::new("send_limit_near", Notice, "highwater queue list").reported();
     DEAD_LETTERS = Kind::new("dead_letters", Notice, "highwater queue list").reported();
     ZONE_RISK = Kind::new("zone_risk", Notice, "highwater cluster join --zone NEW_ZONE");
+    WITNESS_NEEDED = Kind::new("witness_needed", Notice, ADD_WITNESS);
     SINGLE_COPY = Kind::new("single_copy", Notice, "highwater queue move --help");
 }
 

@@ -1,7 +1,7 @@
 //! Predicts what the permanent loss of some nodes would cost, for the data of all accounts.
 
-use super::cluster::{Service, services, spool_name};
-use crate::api::cluster::{ClusterStatus, ReplicaStatus, SpoolSummary};
+use super::cluster::{ADD_WITNESS, Service, services, spool_name};
+use crate::api::cluster::{ClusterStatus, PartitionStatus, ReplicaStatus, SpoolSummary};
 use crate::api::{Impairment, Loss, LossEffect};
 
 /// Further losses are left out, the least serious first.
@@ -44,6 +44,10 @@ impl Survivors<'_> {
         nodes.iter().filter(|node| !self.lost.contains(node) && works(**node)).count()
     }
 
+    fn lacks_majority(&self, group: &PartitionStatus) -> bool {
+        2 * self.count_working(&group.voters, &group.replicas) <= group.voters.len()
+    }
+
     /// The worst that would happen to any group of a service.
     fn of_groups(&self, service: &Service<'_>) -> Option<Loss> {
         let affected = service.groups.iter().filter(|group| self.count_lost(&group.voters) > 0);
@@ -53,7 +57,7 @@ impl Survivors<'_> {
                 Some((LossEffect::DataLost, "this is the only copy."))
             } else if self.count_lost(&group.voters) >= majority {
                 Some((LossEffect::RecentWritesLost, "no majority would be left, and the latest writes can be lost."))
-            } else if self.count_working(&group.voters, &group.replicas) < majority {
+            } else if self.lacks_majority(group) {
                 Some((LossEffect::Unavailable, "no majority would be left."))
             } else {
                 None
@@ -67,28 +71,39 @@ impl Survivors<'_> {
     fn of_spool(&self, spool: &SpoolSummary) -> Option<Loss> {
         let SpoolSummary { copies, replicas, num_sync: sync, .. } = spool;
         let lost = self.count_lost(copies);
-        if lost == 0 {
+        // The primary of a replicated spool serves under a lease from the control group, wherever its copies are.
+        let control = &self.status.control;
+        let lacks_lease = copies.len() > 1 && self.count_lost(&control.voters) > 0 && self.lacks_majority(control);
+        if lost == 0 && !lacks_lease {
             return None;
         }
         let working = self.count_working(copies, replicas);
-        let needs_election = spool.primary.is_none_or(|primary| self.lost.contains(&primary));
+        let needs_election = lost > 0 && spool.primary.is_none_or(|primary| self.lost.contains(&primary));
         // A spool without synchronous copies elects whichever copy is left.
         let voters_needed = if *sync == 0 { 1 } else { copies.len().saturating_sub(*sync) };
         let lacks_primary = needs_election && working < voters_needed;
-        let stops_writes = lacks_primary || working <= *sync;
+        let stops_writes = lacks_lease || lacks_primary || working <= *sync;
         let (effect, text) = if self.count_intact(copies, replicas) == 0 {
             (LossEffect::DataLost, "this is its only copy.")
         } else if needs_election && lost > *sync {
             (LossEffect::RecentWritesLost, "the latest writes can be lost.")
         } else if lacks_primary {
             (LossEffect::Unavailable, "nothing lost, but too few copies to elect a primary.")
+        } else if lacks_lease {
+            (LossEffect::Unavailable, "nothing lost.")
         } else if stops_writes {
             (LossEffect::WritesWait, "nothing lost, but writes would wait.")
         } else {
             return None;
         };
         let scope = spool_name(spool);
-        let message = format!("{}: {text}", scope.replacen("spool", "Spool", 1));
+        let mut message = format!("{}: {text}", scope.replacen("spool", "Spool", 1));
+        if lacks_lease {
+            message += " Sends and receives would fail, because the control group would have no majority.";
+        }
+        if lacks_lease && self.status.needs_witness() {
+            message += &format!(" Add a witness with `{ADD_WITNESS}`.");
+        }
         Some(Loss { effect, scope, stops_writes, message })
     }
 }

@@ -13,7 +13,7 @@ mod loss;
 mod offsite;
 mod queues;
 
-pub use cluster::{logs, members, spool_name};
+pub use cluster::{ADD_WITNESS, logs, members, spool_name};
 pub(crate) use history::{ProblemChange, ProblemHistory};
 pub(crate) use identity::IdentityFault;
 pub use limits::SendLimit;

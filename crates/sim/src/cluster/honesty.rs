@@ -254,10 +254,7 @@ fn check_prediction(cluster: &mut Cluster, probes: &mut Probes) -> Checked {
             let has_stopped = partitions().any(|other| {
                 scope_of(other) == scope_of(partition) && (newly_stopped.contains(&other) || stopped.contains(&other))
             });
-            // Spools depend on the control group, whose loss is predicted for itself.
-            if partition <= CONTROL_GROUP || !newly_stopped.contains(&CONTROL_GROUP) {
-                check_loss(cluster, probes, partition, loss, (has_stopped, newly_stopped.contains(&partition)))?;
-            }
+            check_loss(cluster, probes, partition, loss, (has_stopped, newly_stopped.contains(&partition)))?;
         }
         stopped.extend(newly_stopped);
     }

@@ -11,6 +11,7 @@ mod restore;
 mod sharing;
 mod space;
 mod sqs;
+mod witness;
 mod work;
 mod writers;
 

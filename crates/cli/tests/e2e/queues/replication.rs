@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 use std::thread;
 
 /// `numReplicas` and `numSync`.
-const PAIRS: [(usize, usize); 7] = [(1, 0), (2, 0), (2, 1), (3, 0), (3, 1), (3, 2), (5, 2)];
+pub(super) const PAIRS: [(usize, usize); 7] = [(1, 0), (2, 0), (2, 1), (3, 0), (3, 1), (3, 2), (5, 2)];
 
-struct Spool {
+pub(super) struct Spool {
     api: Api,
-    name: String,
+    pub name: String,
     sync: usize,
     /// The nodes that hold a replica, starting with the initial primary.
     nodes: Vec<u64>,
@@ -26,7 +26,7 @@ struct Spool {
 impl Spool {
     /// Creates a spool and stores the message "first". Then moves its replicas to the first `replicas` of `nodes`,
     /// which must lose nothing.
-    fn new(api: &Api, (replicas, sync): (usize, usize), nodes: &[u64]) -> Self {
+    pub fn new(api: &Api, (replicas, sync): (usize, usize), nodes: &[u64]) -> Self {
         let (name, nodes) = (format!("r{replicas}-s{sync}-on{}", nodes[0]), &nodes[..replicas]);
         api.retried("POST spools", json!({"name": name, "numReplicas": replicas, "numSync": sync})).is(201);
         api.retried(&format!("PUT queues/{name}"), json!({"spool": name, "dedupWindowSeconds": 600})).is(201);
@@ -57,7 +57,7 @@ impl Spool {
         self.caught_up();
     }
 
-    fn until(&self, holds: impl Fn(&Value) -> bool) -> Value {
+    pub fn until(&self, holds: impl Fn(&Value) -> bool) -> Value {
         self.api.until(&format!("spools/{}", self.name), holds)
     }
 
@@ -69,16 +69,16 @@ impl Spool {
         })
     }
 
-    fn reports_loss(&self) -> bool {
+    pub fn reports_loss(&self) -> bool {
         column(&self.until(|_| true)["history"], "possibleLoss").contains(&true.into())
     }
 
     /// The body is also the dedup key.
-    fn send(&self, body: &str, wait: u32) -> Reply {
+    pub fn send(&self, body: &str, wait: u32) -> Reply {
         self.api.with("prefer", &format!("wait={wait}")).with("idempotency-key", body).send(&self.name, body)
     }
 
-    fn bodies(&self) -> Vec<Value> {
+    pub fn bodies(&self) -> Vec<Value> {
         self.api.bodies(&self.name)
     }
 
@@ -94,7 +94,7 @@ impl Spool {
     }
 }
 
-fn parallel<T: Send, R: Send>(items: impl IntoIterator<Item = T>, run: impl Fn(T) -> R + Sync) -> Vec<R> {
+pub(super) fn parallel<T: Send, R: Send>(items: impl IntoIterator<Item = T>, run: impl Fn(T) -> R + Sync) -> Vec<R> {
     thread::scope(|scope| {
         let threads = Vec::from_iter(items.into_iter().map(|item| scope.spawn(|| run(item))));
         threads.into_iter().map(|thread| thread.join().expect("the case passes")).collect()

@@ -149,6 +149,18 @@ impl Handle {
         Ok(self.status_and_facts().await?.0)
     }
 
+    /// Whether this node hears a majority of the control group's voters. Needs no quorum.
+    /// # Errors
+    /// `GroupRestarting` after a shutdown.
+    pub async fn hears_majority(&self) -> Result<bool, Unavailable> {
+        self.query_core(|core| {
+            let voters = core.partition_status(core.number_of(PartitionId::Control)).voters;
+            let heard = voters.iter().filter(|node| core.routes().up.contains(node)).count();
+            !core.is_member() || voters.is_empty() || 2 * heard > voters.len()
+        })
+        .await
+    }
+
     pub(super) async fn status_and_facts(&self) -> Result<(ClusterStatus, problems::NodeFacts), Unavailable> {
         let cluster_id = self.identity().cluster_id.clone();
         let links = self.shared.network.get().map(|network| network.transport.status()).unwrap_or_default();

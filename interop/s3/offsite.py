@@ -120,7 +120,8 @@ def main(built: Path, folder: Path, processes: ExitStack) -> None:
         server.catch_up()
         requests = store.requests("backups")
         time.sleep(25)
-        check(0 < requests == store.requests("backups"), "an idle server sends nothing")
+        idle_requests = store.requests("backups") - requests
+        check(requests > 0 and idle_requests <= 1, "an idle server only looks for another writer, every 40 s")
 
 
 if __name__ == "__main__":

@@ -198,7 +198,7 @@ pub enum BackupCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Make a running cluster the one that its off-site backup restores; the last point of any other is kept
+    /// Make a running server or cluster the one that its off-site backup restores; the last point of any other is kept
     TakeOver {
         #[command(flatten)]
         target: crate::manage::arguments::Target,

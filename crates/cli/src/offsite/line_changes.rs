@@ -2,14 +2,14 @@
 
 use super::arguments::KeyArguments;
 use crate::output;
-use highwater_node::offsite::{Bucket, LineChange, Point, line_changes};
+use highwater_node::offsite::{Bucket, LineChange, Point, line_changes, other_writers};
 use highwater_sqlite::capture::quoted;
 use serde_json::{Value, json};
 
 /// Older changes get one line each, without a command.
 const EXPLAINED_MAX: usize = 3;
 
-/// Prints and returns the changes before a point that the user did not name.
+/// Prints the other writers beside a point that the user did not name. Prints and returns the changes before it.
 pub fn report(bucket: &Bucket, points: &[Point], chosen: &Point, key: &KeyArguments) -> Vec<LineChange> {
     let changes = line_changes(bucket, points, chosen).unwrap_or_else(|error| {
         eprintln!("highwater: warning: cannot tell whether a copy wrote the restore point {}: {error}", chosen.id());
@@ -18,6 +18,15 @@ pub fn report(bucket: &Bucket, points: &[Point], chosen: &Point, key: &KeyArgume
     let url = quoted(bucket.url());
     let key_file = key.offsite_key_file.as_ref();
     let key_flag = key_file.map_or(String::new(), |file| format!(" --offsite-key-file {}", quoted(file.display())));
+    for other in other_writers(points, chosen) {
+        eprintln!(
+            "highwater: warning: another server also backs up here, last at {}. This restore follows the backup's \
+             owner. To restore the other's data, run:\n  \
+             highwater restore {url}{key_flag} --point {} --data NEW_DIRECTORY",
+            output::time(other.time.0),
+            other.id()
+        );
+    }
     if !changes.is_empty() {
         eprintln!(
             "highwater: warning: the line of writes changed before the restore point {}. If the server that wrote it is \

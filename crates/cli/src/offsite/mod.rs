@@ -28,6 +28,8 @@ pub struct Selected {
     pub last_complete: Option<Point>,
     /// Those before it, unless the user named it.
     pub line_changes: Vec<LineChange>,
+    /// The newest points of the servers that back up beside its own, unless the user named it.
+    pub other_writers: Vec<Point>,
 }
 
 fn is_bucket(backup: &Path) -> bool {
@@ -82,7 +84,8 @@ pub fn select(backup: &Path, arguments: &PointArguments, except_damaged: bool) -
     let is_named = arguments.point.is_some();
     let line_changes =
         if is_named { Vec::new() } else { line_changes::report(&bucket, &points, &point, &arguments.key) };
-    Ok(Some(Selected { bucket, point, backup, last_complete, line_changes }))
+    let other_writers = if is_named { Vec::new() } else { offsite::other_writers(&points, &point) };
+    Ok(Some(Selected { bucket, point, backup, last_complete, line_changes, other_writers }))
 }
 
 impl Selected {

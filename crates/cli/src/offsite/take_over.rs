@@ -15,6 +15,6 @@ pub fn run(target: &Target) -> Result<()> {
     if target.json {
         return output::json(&response);
     }
-    println!("This cluster owns the off-site backup.");
+    println!("This server or cluster owns the off-site backup, and a restore returns its data.");
     Ok(())
 }

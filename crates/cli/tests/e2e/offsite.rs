@@ -1,6 +1,7 @@
 //! Tests the off-site backup on real processes, with a directory as the bucket. `interop/s3` does so over S3.
 
 mod items;
+mod owners;
 pub mod recovery;
 mod round_trips;
 mod s3;

@@ -86,7 +86,7 @@ pub struct OffsiteStatus {
     pub error: Option<String>,
     /// Why the last cleanup failed.
     pub cleanup_error: Option<String>,
-    /// Whether another server has recently written to the same prefix, or a restore has replaced this one.
+    /// Whether this server is not the backup's owner, or another one writes to the same prefix.
     pub shared: bool,
     /// Objects that the uploading node has written since its start.
     pub uploads: u64,

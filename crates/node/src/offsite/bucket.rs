@@ -2,8 +2,9 @@
 
 use super::cipher::{Cipher, Key, Salt, Version, draw_salt};
 use super::error::Error;
+use super::listing::Listing;
 use super::manifest::{Files, Manifest, PackId, Part, Range, are_valid};
-use super::point::{Point, history_name, parse_listing};
+use super::point::{Point, history_name};
 use super::timeout::WithTimeout;
 use crate::api::offsite::History;
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The object that names the cluster which owns the prefix.
+/// The object that names the prefix's cluster. Its copies and restores have the same ID.
 const OWNER: &str = "offsite-owner";
 const OWNER_BYTES_MAX: u64 = 4 << 10;
 /// Written and deleted to test the credentials.
@@ -128,7 +129,11 @@ impl Bucket {
     /// # Errors
     /// The bucket's.
     pub fn points(&self) -> Result<Vec<Point>, Error> {
-        Ok(parse_listing(self.list(POINTS)?))
+        Ok(self.listing()?.points)
+    }
+
+    pub(super) fn listing(&self) -> Result<Listing, Error> {
+        Ok(Listing::parse(self.list(POINTS)?))
     }
 
     /// Writes objects that say all by their names, unless they exist. A bucket with a retention policy refuses a second write.

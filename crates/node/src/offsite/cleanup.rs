@@ -3,7 +3,7 @@
 //! The delay spares running restores and another server's unfinished round. It is counted in uptime, so no clock
 //! shortens it. A pass makes few calls per step, so that rounds can run in between.
 
-use super::bucket::{Bucket, pack_name, point_name};
+use super::bucket::{Bucket, POINTS, pack_name, point_name};
 use super::cipher::Version;
 use super::drafts;
 use super::error::Error;
@@ -59,7 +59,10 @@ impl Cleanup {
         source: &dyn Source,
     ) -> Result<(), Error> {
         self.unused = self.bucket.packs(self.history)?.into_keys().filter(|pack| !in_use.contains(pack)).collect();
-        let points = self.bucket.points()?;
+        let listing = self.bucket.listing()?;
+        let markers = listing.unused_markers(run.writer());
+        let markers = markers.iter().map(|name| Task::Delete(format!("{POINTS}/{name}")));
+        let points = listing.points;
         let expired = retention::expired_for(run, &points, source.wall(), keep_ms);
         let expired_names = BTreeSet::from_iter(expired.iter().map(Point::name));
         let stays = |point: &Point| point.run.history == self.history && !expired_names.contains(&point.name());
@@ -69,7 +72,7 @@ impl Cleanup {
         // A pass follows a successful round, which has made them useless.
         let folder = drafts::folder(self.history);
         let drafts = self.bucket.list(&folder)?.into_iter().map(|(name, _)| Task::Delete(format!("{folder}/{name}")));
-        self.tasks = deletions.chain(drafts).chain(reads).chain([Task::AgePacks]).collect();
+        self.tasks = deletions.chain(markers).chain(drafts).chain(reads).chain([Task::AgePacks]).collect();
         self.pages_read.clear();
         Ok(())
     }

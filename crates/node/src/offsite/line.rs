@@ -1,8 +1,8 @@
-//! A *line* is the restore points of one cluster at one set of addresses. A history begins with one line.
+//! A *line* is the restore points of one server on one host, or of one cluster at one set of addresses. A history begins
+//! with one line.
 //!
-//! A cluster at new addresses has either moved or is a copy, and only its original's next write can show which. So it
-//! begins a new line, and *ends* the one that it continues. If that one gets another point, both are live, and a restore
-//! asks which is meant. Markers beside the manifests record this, so one listing shows it, and manifests keep their names.
+//! A new owner *ends* the lines that it replaces. One that gets another point is live again, which shows that its server
+//! still runs. Markers beside the manifests record this, so one listing shows it, and manifests keep their names.
 
 use super::point::{Kind, Point, history_name};
 use crate::api::offsite::History;
@@ -79,7 +79,7 @@ pub(super) fn heads(points: &[Point]) -> Vec<Point> {
     let rank = |point: &Point| (point.order(), point.kind == Kind::Kept);
     let mut heads = BTreeMap::new();
     for point in points {
-        let head = heads.entry((point.run.history, point.run.line)).or_insert(*point);
+        let head = heads.entry(point.writer()).or_insert(*point);
         if rank(point) >= rank(head) {
             *head = *point;
         }

@@ -8,6 +8,7 @@ use super::error::Error;
 use super::hosts::{self, Arrival};
 use super::line;
 use super::point::{Kind, Point};
+use super::record::Reason;
 use highwater_base::Millis;
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// A cluster at other addresses, or one that took the backup over.
+    /// A cluster at other addresses, or a server that took the backup over.
     Addresses,
     /// A single server with another host name or data directory.
     Host,
@@ -41,7 +42,7 @@ impl Cause {
     #[must_use]
     pub fn description(self) -> &'static str {
         match self {
-            Self::Addresses => "a cluster continued the backup from other addresses, or took it over",
+            Self::Addresses => "a cluster continued the backup from other addresses, or a server took it over",
             Self::Host => "a server continued the backup from another host or directory",
             Self::Rollback => "a server continued the backup from an older or copied data directory",
             Self::Restore => "a restored server continued the backup",
@@ -83,18 +84,34 @@ fn find(points: &[Point], arrivals: &[Arrival], chosen: &Point) -> Vec<LineChang
         };
         points.iter().filter(follows).map(|next| Millis(next.run.began_ms)).min().unwrap_or(chosen.time)
     };
+    let is_last_of_history = |last: &Point| {
+        let Some(end) = last.line_ended_at else { return true };
+        let outlives = |head: &Point| head.line_ended_at.is_none_or(|later| later > end) && !head.is_second();
+        !heads.iter().any(|head| head.run.history == last.run.history && outlives(head))
+    };
+    let has_changed_host = |last: &Point| {
+        let Some(own) = last.record.filter(|record| record.host.is_some()) else { return false };
+        let later = heads.iter().filter(|head| !head.is_second()).filter_map(|head| head.record);
+        let next = later.filter(|record| record.writer.history == history && *record > own).min();
+        next.is_some_and(|next| next.host.is_some() && next.reason != Reason::Takeover)
+    };
     let change_after = |last: &Point| {
+        // No owner continued a second writer.
+        if last.is_second() {
+            return None;
+        }
         if last.run.history != history {
-            let is_live_head = heads.contains(last) && last.line_ended_at.is_none();
             let is_earlier = last.run.history.restores < history.restores && last.kind != Kind::Manual;
-            return (is_live_head && is_earlier).then(|| (Cause::Restore, next_run_at(last)));
+            return (is_earlier && heads.contains(last) && is_last_of_history(last))
+                .then(|| (Cause::Restore, next_run_at(last)));
         }
         if last.number >= chosen.number {
             return None;
         }
         let ends_line = |head: &Point| head.run == last.run && head.number == last.number;
         if last.run.line != chosen.run.line && heads.iter().any(ends_line) {
-            return Some((Cause::Addresses, last.line_ended_at.unwrap_or_else(|| next_run_at(last))));
+            let cause = if has_changed_host(last) { Cause::Host } else { Cause::Addresses };
+            return Some((cause, last.line_ended_at.unwrap_or_else(|| next_run_at(last))));
         }
         match arrivals.iter().rfind(|arrival| arrival.after == last.number) {
             Some(arrival) => Some((Cause::Host, arrival.at)),

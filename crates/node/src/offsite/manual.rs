@@ -71,7 +71,7 @@ pub fn upload_backup(
     let backup::Manifest { cluster_id, node, groups, began_ms, .. } = backup;
     let run =
         Run { history, after: 0, began_ms: run_began_ms.unwrap_or(began_ms), id: draw() as u32, line: Line::FIRST };
-    let point = Point { run, number: 1, time: Millis(began_ms), kind: Kind::Manual, bytes: 0, line_ended_at: None };
+    let point = Point::new(run, 1, Millis(began_ms), Kind::Manual);
     let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
     bucket.put_manifest(&point, &draw_salt(&mut draw), &manifest)?;
     Ok(point.id())

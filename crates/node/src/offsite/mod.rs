@@ -7,7 +7,9 @@
 //! the production [`Service`] run the same code.
 
 mod bucket;
+mod choice;
 mod cleanup;
+mod comparison;
 mod databases;
 mod download;
 mod drafts;
@@ -15,6 +17,7 @@ mod error;
 mod hosts;
 mod line;
 mod line_changes;
+mod listing;
 mod live;
 mod manifest;
 mod manual;
@@ -22,6 +25,7 @@ mod ownership;
 mod packer;
 mod partition;
 mod point;
+mod record;
 mod restore;
 mod retention;
 mod round;
@@ -35,13 +39,14 @@ mod uploader;
 
 pub use crate::api::offsite::{OffsiteStatus, Position};
 pub use bucket::Bucket;
+pub use choice::{choose, other_writers};
 pub use error::Error;
 use highwater_objects::seal as cipher;
 pub use highwater_objects::seal::{Key, Sealer};
 pub use line_changes::{Cause, LineChange, line_changes};
 pub use manual::upload_backup;
 pub use packer::Sizes;
-pub use point::{Kind, Point, choose, lines_after};
+pub use point::{Kind, Point, lines_after};
 pub use restore::Backup;
 pub use service::Service;
 pub use source::Source;
@@ -60,5 +65,8 @@ pub fn fuzz(bytes: &[u8]) {
     }
     let names = String::from_utf8_lossy(bytes);
     drop(hosts::changes(names.lines()));
-    drop(choose(&point::parse_listing(names.lines().map(|name| (name.to_owned(), 0))), None));
+    let listing = listing::Listing::parse(names.lines().map(|name| (name.to_owned(), 0)));
+    if let Ok(chosen) = choose(&listing.points, None) {
+        drop((other_writers(&listing.points, &chosen), listing.unused_markers(chosen.writer())));
+    }
 }

@@ -1,24 +1,32 @@
-//! Decides which [line](super::line) a cluster backs up to, if any.
+//! Decides which [line](super::line) a server backs up to, and writes the [records](super::record) of who owns the backup.
 //!
-//! There are two kinds of evidence: the peer addresses that a line was written from, and the terms and checksums of the
-//! logs. How much a cluster has written is none.
+//! A server that runs where a line was written continues it, and changes no record. Anywhere else it begins a line, and
+//! becomes the owner only if it has the writes of the one before it.
 
 use super::bucket::{Bucket, POINTS};
+use super::choice::{live_heads_beside, owner, owner_record};
+use super::comparison::{Writes, compare, is_ahead};
 use super::error::Error;
 use super::line::{self, Line};
-use super::manifest::Part;
-use super::partition::{contains_log, export_meta};
+use super::listing::Listing;
 use super::point::{Kind, Point, Run, history_name};
+use super::record::{Reason, Record, Writer};
 use super::round::salt;
 use super::source::Source;
 use crate::api::offsite::History;
-use crate::backup::order::active_spools;
-use crate::backup::reader::store_folder;
-use crate::backup::unused_spool::is_unused_spool;
 use highwater_base::Digest;
-use highwater_cluster::PartitionId;
 use highwater_cluster::version::V10;
 use std::collections::BTreeSet;
+
+/// Why a run begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// A start or an election.
+    Term,
+    /// The same, after a partition has been unavailable for longer than a start takes.
+    Overdue,
+    Takeover,
+}
 
 /// Where a run begins.
 #[derive(Default)]
@@ -28,60 +36,211 @@ pub(super) struct Start {
     pub base: Option<Point>,
     /// Its points have higher numbers.
     pub after: u64,
+    /// Whether it needs a point even without a new write.
+    pub needs_point: bool,
 }
 
-/// Finds the cluster's line among the `points` of its history, or begins one. With `takes_over`, no other stays live.
+impl Start {
+    fn continuing(head: Point) -> Self {
+        Self { line: head.run.line, base: Some(head), after: head.number, needs_point: head.line_ended_at.is_some() }
+    }
+
+    /// A new line in the history of these heads.
+    fn new_line(listing: &Listing, heads: &[Point], base: Option<Point>, source: &mut dyn Source) -> Self {
+        let after = heads.iter().map(|head| head.number).fold(0, u64::max);
+        Self { line: Line::draw(&listing.points, &mut || source.draw()), base, after, needs_point: true }
+    }
+}
+
+/// Finds the server's line in its `history`, or begins one.
 /// # Errors
 /// `CopiedCluster`, in which case nothing was written.
 pub(super) fn settle(
     bucket: &Bucket,
-    points: &[Point],
-    takes_over: bool,
+    listing: &Listing,
+    history: History,
+    occasion: Occasion,
     source: &mut dyn Source,
 ) -> Result<Start, Error> {
-    let mut heads = line::heads(points);
-    heads.sort_by_key(|head| (head.line_ended_at.is_none(), head.order()));
-    let Some(&newest) = heads.last() else { return Ok(Start::default()) };
+    let mut heads = line::heads(&listing.points);
+    heads.retain(|head| head.run.history == history);
+    heads.sort_by_key(|head| (head.line_ended_at.is_none(), !head.is_second(), head.order()));
     let home = find_home(bucket, &heads, source)?;
-    // All lines have ended if the last one's successor has yet to write a point.
-    let is_live = |head: &&Point| head.line_ended_at.is_none() || **head == newest;
-    let mut replaced = Vec::new();
-    for head in heads.iter().filter(is_live).filter(|head| Some(**head) != home) {
-        if takes_over || has_writes_of(bucket, head, source)? {
-            // What looks like a move may be a copy. The original then needs this point, for its data and to find its line.
-            keep(bucket, head, source)?;
-            replaced.push(*head);
+    if occasion == Occasion::Takeover {
+        return take_over(bucket, listing, history, &heads, home, source);
+    }
+    let Some(&newest) = heads.last() else {
+        if history.restores > 0 {
+            replace_all(bucket, listing, Writer { history, line: Line::FIRST }, Reason::Restore, source)?;
+        }
+        return Ok(Start::default());
+    };
+    let is_single = source.host().is_some();
+    // All lines have ended if a restore has replaced them, or the last one's successor has yet to write a point.
+    let is_live = |head: &Point| head.line_ended_at.is_none() || *head == newest;
+    let mut continued = Vec::new();
+    for head in heads.iter().filter(|head| is_live(head) && Some(**head) != home) {
+        // A container has a new host name after each deploy, which must not stop its backup when something is damaged.
+        let passes_without_proof = is_single && home.is_none() && *head == newest;
+        let writes = match compare(bucket, head, source) {
+            Err(Error::Partition { .. }) if is_single && occasion == Occasion::Overdue => Writes::Unknown,
+            writes => writes?,
+        };
+        let has_writes = writes == Writes::All || (writes == Writes::Unknown && passes_without_proof);
+        if has_writes && !has_left_behind(bucket, home, head, source)? {
+            continued.push(*head);
         }
     }
-    if takes_over && source.topology().supports(V10) {
-        bucket.put_markers(POINTS, heads.iter().filter(|head| Some(**head) != home).map(line::takeover_marker))?;
+    if !continued.is_empty() {
+        return record_move(bucket, listing, &heads, home, continued, source);
     }
-    let continuing = |head: Point| Start { line: head.run.line, base: Some(head), after: head.number };
-    let Some(&last_replaced) = replaced.last() else {
-        return match home {
-            Some(home) if is_live(&&home) || !was_taken_over(bucket, &home)? => Ok(continuing(home)),
-            _ => Err(Error::CopiedCluster(bucket.url())),
-        };
-    };
-    // An uploader of an earlier release would add its points to the first line, and so revive it.
-    if !source.topology().supports(V10) {
-        return Ok(continuing(last_replaced));
+    match home {
+        Some(home) if is_single || is_live(&home) || !listing.has_marker(&line::takeover_marker(&home)) => {
+            Ok(Start::continuing(home))
+        }
+        // It may be a recovery from a snapshot, so it gets a backup. That shares no file with the owner's.
+        None if is_single => {
+            let start = Start::new_line(listing, &heads, None, source);
+            put_record(bucket, listing, Writer { history, line: start.line }, Reason::Second, &[], source)?;
+            Ok(start)
+        }
+        _ => Err(Error::CopiedCluster(bucket.url())),
     }
-    let now = source.wall();
-    let live_home = home.filter(|home| home.line_ended_at.is_none());
-    if let Some(home) = &live_home {
-        keep(bucket, home, source)?;
-    }
-    for head in replaced.iter().chain(&live_home).filter(|head| head.line_ended_at.is_none()) {
-        bucket.put_markers(POINTS, [line::end_marker(head, now)])?;
-    }
-    let after = heads.iter().map(|head| head.number).fold(0, u64::max);
-    Ok(Start { line: Line::draw(points, &mut || source.draw()), base: live_home.or(Some(last_replaced)), after })
 }
 
-fn was_taken_over(bucket: &Bucket, head: &Point) -> Result<bool, Error> {
-    let marker = line::takeover_marker(head);
-    Ok(bucket.list(POINTS)?.iter().any(|(name, _)| *name == marker))
+/// Whether the server continues its own line, which has gone beyond `other`. A copy has all the writes of an original that
+/// has been idle since, and its restart must not pass for a move.
+fn has_left_behind(
+    bucket: &Bucket,
+    home: Option<Point>,
+    other: &Point,
+    source: &mut dyn Source,
+) -> Result<bool, Error> {
+    let Some(home) = home else { return Ok(false) };
+    Ok(is_ahead(bucket, &home, other)? && compare(bucket, &home, source)? == Writes::All)
+}
+
+/// Begins a line after the `continued` ones, whose writes the server has.
+fn record_move(
+    bucket: &Bucket,
+    listing: &Listing,
+    heads: &[Point],
+    home: Option<Point>,
+    mut continued: Vec<Point>,
+    source: &mut dyn Source,
+) -> Result<Start, Error> {
+    continued.extend(home.filter(|home| home.line_ended_at.is_none()));
+    let base = *continued.last().expect("a move continues a line");
+    // What looks like a move may be a copy. The original then needs these points, for its data and to find its line.
+    // A single server moves with each deploy of a container, so its points stay only for the retention.
+    if source.host().is_none() {
+        for head in &continued {
+            keep(bucket, head, source)?;
+        }
+    }
+    // An uploader of an earlier release would add its points to the first line, and so revive it.
+    if !source.topology().supports(V10) {
+        return Ok(Start::continuing(base));
+    }
+    // Moving must not make an owner of a server that the records have already decided against.
+    let owner = owner_record(&listing.points);
+    let is_overruled = |head: &Point| owner.zip(head.record).is_some_and(|(owner, own)| owner.overrules(&own));
+    let is_second = continued.iter().all(|head| head.is_second() || is_overruled(head));
+    let reason = if is_second { Reason::Second } else { Reason::Move };
+    let start = Start::new_line(listing, heads, Some(base), source);
+    put_record(bucket, listing, Writer { history: base.run.history, line: start.line }, reason, &continued, source)?;
+    Ok(start)
+}
+
+/// Makes the server the owner, whatever it lacks. `heads` are those of its own history, in which it keeps the others'
+/// last points. No cleanup deletes the last point of another history.
+fn take_over(
+    bucket: &Bucket,
+    listing: &Listing,
+    history: History,
+    heads: &[Point],
+    home: Option<Point>,
+    source: &mut dyn Source,
+) -> Result<Start, Error> {
+    let others = Vec::from_iter(heads.iter().filter(|head| Some(**head) != home));
+    for head in others.iter().filter(|head| head.line_ended_at.is_none() || Some(**head) == heads.last()) {
+        keep(bucket, head, source)?;
+    }
+    bucket.put_markers(POINTS, others.into_iter().map(line::takeover_marker))?;
+    let mut start = match (home, heads.last()) {
+        (Some(home), _) => Start::continuing(home),
+        (None, Some(newest)) => Start::new_line(listing, heads, Some(*newest), source),
+        (None, None) => Start::default(),
+    };
+    let writer = Writer { history, line: start.line };
+    let is_repeated = listing.records.get(&writer).is_some_and(|own| {
+        let is_newest = listing.records.values().all(|other| other == own || own.overrules(other));
+        own.reason == Reason::Takeover && is_newest && rivals(listing, writer).is_empty()
+    });
+    if !is_repeated {
+        replace_all(bucket, listing, writer, Reason::Takeover, source)?;
+        start.needs_point = true;
+    }
+    Ok(start)
+}
+
+/// Records the owner of a backup that is new, was written by an earlier release, or has lost its records. Returns whether
+/// it did. A server that a restore would not follow records nothing, so that an upgrade decides no conflict.
+pub(super) fn adopt(bucket: &Bucket, listing: &Listing, own: Writer, source: &dyn Source) -> Result<bool, Error> {
+    let record = listing.records.get(&own);
+    if record.is_some_and(|record| record.reason != Reason::Second) {
+        return Ok(false);
+    }
+    let is_new = listing.points.iter().all(|point| point.kind == Kind::Manual);
+    let is_owner = is_new || owner(&listing.points) == Some(own);
+    if is_owner {
+        replace_all(bucket, listing, own, Reason::First, source)?;
+    }
+    Ok(is_owner)
+}
+
+/// Whether a restore would not take the points of `own`, or another server backs up beside it.
+pub(super) fn is_shared(listing: &Listing, own: Writer) -> bool {
+    let is_left_out = if listing.has_points_of(own) {
+        owner(&listing.points) != Some(own)
+    } else {
+        listing.records.get(&own).is_some_and(|record| record.reason == Reason::Second)
+    };
+    is_left_out || live_heads_beside(&listing.points, own).next().is_some()
+}
+
+/// The newest point of every other live line, in all histories.
+fn rivals(listing: &Listing, own: Writer) -> Vec<Point> {
+    let mut heads = line::heads(&listing.points);
+    heads.retain(|head| head.writer() != own && head.kind != Kind::Manual && head.line_ended_at.is_none());
+    heads
+}
+
+fn replace_all(
+    bucket: &Bucket,
+    listing: &Listing,
+    writer: Writer,
+    reason: Reason,
+    source: &dyn Source,
+) -> Result<(), Error> {
+    put_record(bucket, listing, writer, reason, &rivals(listing, writer), source)
+}
+
+/// Ends the lines of the `replaced` heads, and then writes a record. In the other order, an interruption would leave
+/// lines that seem to have been written to after they were replaced.
+fn put_record(
+    bucket: &Bucket,
+    listing: &Listing,
+    writer: Writer,
+    reason: Reason,
+    replaced: &[Point],
+    source: &dyn Source,
+) -> Result<(), Error> {
+    let at = source.wall();
+    let host = source.host().map(|host| hash(&host));
+    let record = Record { number: listing.next_record_number(), reason, writer, at, host };
+    let ends = replaced.iter().filter(|head| head.line_ended_at.is_none()).map(|head| line::end_marker(head, at));
+    bucket.put_markers(POINTS, ends.chain([record.name()]))
 }
 
 /// Keeps a point from expiring, unless it is damaged.
@@ -100,7 +259,7 @@ pub(super) fn keep(bucket: &Bucket, point: &Point, source: &mut dyn Source) -> R
 }
 
 /// Declares a run's line, and notes the addresses that it is written from.
-pub(super) fn record(bucket: &Bucket, run: &Run, addresses: &BTreeSet<String>) -> Result<(), Error> {
+pub(super) fn declare_line(bucket: &Bucket, run: &Run, addresses: &BTreeSet<String>) -> Result<(), Error> {
     if run.line != Line::FIRST {
         bucket.put_markers(POINTS, [run.line.marker(run.history)])?;
     }
@@ -114,68 +273,30 @@ fn addresses_folder(run: &Run) -> String {
     format!("{}/addresses-{:05x}", history_name(run.history), run.line.0)
 }
 
-pub(super) fn address_name(address: &str) -> String {
-    format!("{:016x}", Digest::of(address.as_bytes()).0.first_chunk().copied().map_or(0, u64::from_be_bytes))
+pub(super) fn hash(place: &str) -> u64 {
+    Digest::of(place.as_bytes()).0.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
-/// The last of these heads whose line was written from where the cluster runs now.
+fn address_name(address: &str) -> String {
+    format!("{:016x}", hash(address))
+}
+
+/// The last of these heads whose line was written from where the server runs now.
 fn find_home(bucket: &Bucket, heads: &[Point], source: &dyn Source) -> Result<Option<Point>, Error> {
     let own = BTreeSet::from_iter(source.peer_addresses().iter().map(|address| address_name(address)));
+    let own_host = source.host().map(|host| hash(&host));
     for head in heads.iter().rev() {
-        let recorded = if own.is_empty() { Vec::new() } else { bucket.list(&addresses_folder(&head.run))? };
-        let known = recorded.iter().filter(|(name, _)| own.contains(name)).count();
-        // Single servers and earlier releases record no addresses.
-        let is_home = if recorded.is_empty() { !source.has_moved() } else { 2 * known >= own.len() };
+        let addresses = if own.is_empty() { Vec::new() } else { bucket.list(&addresses_folder(&head.run))? };
+        let known = addresses.iter().filter(|(name, _)| own.contains(name)).count();
+        let is_home = match (own_host, head.record.and_then(|record| record.host)) {
+            (Some(own_host), Some(host)) => own_host == host,
+            // The line is from an earlier release, or from before the server became a cluster.
+            _ if addresses.is_empty() => !source.has_moved(),
+            _ => 2 * known >= own.len(),
+        };
         if is_home {
             return Ok(Some(*head));
         }
     }
     Ok(None)
-}
-
-/// Whether the cluster is shown to have every write of a point. A damaged point shows nothing.
-fn has_writes_of(bucket: &Bucket, point: &Point, source: &mut dyn Source) -> Result<bool, Error> {
-    let manifest = match bucket.manifest(point) {
-        Err(error) if error.is_damage() => return Ok(false),
-        manifest => manifest?,
-    };
-    let topology = source.topology();
-    let spools = active_spools(&topology).into_iter().map(PartitionId::Spool);
-    let mut result = Ok(true);
-    // The control group comes first. It has the creation of any spool that the cluster lacks.
-    for id in PartitionId::permanent(manifest.groups).rev().chain(spools).chain([PartitionId::Pds]) {
-        let Some(part) = manifest.parts.get(&id.owner().to_string()) else { continue };
-        match has_part(bucket, point.run.history, id, part, source) {
-            Ok(true) => {}
-            Ok(false) => return Ok(false),
-            Err(error) if error.is_damage() => return Ok(false),
-            Err(Error::Partition { .. }) if is_unused_spool(id, &topology) => {}
-            // Another partition may still show that writes are missing.
-            Err(error @ Error::Partition { .. }) => result = Err(error),
-            Err(error) => return Err(error),
-        }
-    }
-    result
-}
-
-fn has_part(
-    bucket: &Bucket,
-    history: History,
-    id: PartitionId,
-    part: &Part,
-    source: &mut dyn Source,
-) -> Result<bool, Error> {
-    let Some(position) = part.position.filter(|position| position.applied > 0) else { return Ok(true) };
-    let unavailable = |why: &dyn std::fmt::Display| {
-        let advice = "Nothing is uploaded until it can be compared with the backup, which was written from other \
-                      addresses. If this cluster is no copy, run `highwater backup take-over`";
-        Error::partition(&id.owner().to_string(), format!("{why}. {advice}"))
-    };
-    let Some(export) = source.pin(id).map_err(|why| unavailable(&why))? else {
-        return Ok(!source.position(id).map_err(|why| unavailable(&why))?.is_rolled_back_from(&position.to_actual()));
-    };
-    let own = export_meta(id, &*export).map_err(|why| unavailable(&why))?;
-    let files = bucket.files(history, part, &mut Vec::new())?;
-    let saved = bucket.with_index(history, &files, &store_folder(id), |store| store.read_index(id.owner()))?;
-    Ok(saved.is_ok_and(|saved| contains_log(id, saved.meta(), own)))
 }

@@ -1,10 +1,12 @@
-//! Restore points, and which one a restore takes. The names in one listing say all that this needs.
+//! Restore points, and how they follow each other. The names in one listing say all that this needs.
 
+use super::choice::choose;
 use super::error::Error;
-use super::line::{self, Line};
+use super::line::Line;
+use super::record::{Reason, Record, Writer};
 use crate::api::offsite::History;
 use highwater_base::Millis;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -22,6 +24,12 @@ pub(super) struct Run {
     pub began_ms: u64,
     pub id: u32,
     pub line: Line,
+}
+
+impl Run {
+    pub fn writer(&self) -> Writer {
+        Writer { history: self.history, line: self.line }
+    }
 }
 
 /// What a restore point is.
@@ -65,6 +73,8 @@ pub struct Point {
     pub(super) bytes: u64,
     /// When another line continued or replaced its own, if that has had no point since.
     pub(super) line_ended_at: Option<Millis>,
+    /// The newest ownership record of its writer. Earlier releases and manual backups write none.
+    pub(super) record: Option<Record>,
 }
 
 pub(super) fn history_name(history: History) -> String {
@@ -72,6 +82,20 @@ pub(super) fn history_name(history: History) -> String {
 }
 
 impl Point {
+    /// A point before its manifest is written, and before a listing has shown what became of its line.
+    pub(super) fn new(run: Run, number: u64, time: Millis, kind: Kind) -> Self {
+        Self { run, number, time, kind, bytes: 0, line_ended_at: None, record: None }
+    }
+
+    pub(super) fn writer(&self) -> Writer {
+        self.run.writer()
+    }
+
+    /// Whether its writer backs up beside the owner.
+    pub(super) fn is_second(&self) -> bool {
+        self.record.is_some_and(|record| record.reason == Reason::Second)
+    }
+
     /// What `--point` takes.
     #[must_use]
     pub fn id(&self) -> String {
@@ -84,14 +108,14 @@ impl Point {
         history_name(self.run.history)
     }
 
-    /// The name of its line within its history. A cluster begins a new one when it moves, or takes the backup over.
+    /// The name of its line within its history. A server or cluster begins a new one when it runs somewhere new.
     #[must_use]
     pub fn line(&self) -> String {
         format!("{:05x}", self.run.line.0)
     }
 
     pub(super) fn is_in_line_of(&self, run: &Run) -> bool {
-        self.run.history == run.history && self.run.line == run.line
+        self.writer() == run.writer()
     }
 
     pub(super) fn name(&self) -> String {
@@ -108,8 +132,7 @@ impl Point {
         let run = Run { history, after: decimal(after)?, began_ms: decimal(began_ms)?, id, line: Line::FIRST };
         let kinds = [Kind::Complete, Kind::Partial, Kind::Kept, Kind::Manual];
         let kind = kinds.into_iter().find(|known| known.name() == kind)?;
-        let point =
-            Self { run, number: decimal(number)?, time: Millis(decimal(time)?), kind, bytes, line_ended_at: None };
+        let point = Self { bytes, ..Self::new(run, decimal(number)?, Millis(decimal(time)?), kind) };
         (point.name() == name).then_some(point)
     }
 
@@ -121,7 +144,9 @@ impl Point {
     /// Whether `other` is an earlier point of the same server.
     pub(super) fn follows(&self, other: &Self) -> bool {
         let end = if other.run == self.run { self.number } else { self.run.after + 1 };
-        let may_lead_here = other.run.line == self.run.line || other.line_ended_at.is_some();
+        // A takeover also ends lines that ran beside this one, whose data must not be mixed into it.
+        let may_be_continued = other.line_ended_at.is_some() && other.is_second() == self.is_second();
+        let may_lead_here = other.run.line == self.run.line || (may_be_continued && self.run.line != Line::FIRST);
         other.run.history == self.run.history && may_lead_here && other.number < end
     }
 
@@ -144,24 +169,6 @@ impl fmt::Display for Point {
     }
 }
 
-/// The points among these names and sizes, by their time.
-pub(super) fn parse_listing(listing: impl IntoIterator<Item = (String, u64)>) -> Vec<Point> {
-    let mut points = Vec::new();
-    let mut markers = BTreeSet::new();
-    for (name, bytes) in listing {
-        if let Some(point) = Point::parse(&name, bytes) {
-            points.push(point);
-        } else {
-            markers.insert(name);
-        }
-    }
-    if !markers.is_empty() {
-        line::apply_markers(&mut points, &markers);
-    }
-    points.sort_by_key(|point| (point.time, point.number));
-    points
-}
-
 pub(super) fn last_of_each_run(points: &[Point]) -> BTreeMap<Run, Point> {
     let mut last = BTreeMap::new();
     for point in points {
@@ -179,7 +186,7 @@ pub(super) fn tips(points: &[Point]) -> Vec<Point> {
 }
 
 /// As [`tips`]. A line that ended after the time `at` was still live then.
-fn tips_at(points: &[Point], at: Option<Millis>) -> Vec<Point> {
+pub(super) fn tips_at(points: &[Point], at: Option<Millis>) -> Vec<Point> {
     let last = last_of_each_run(points);
     let is_continued = |point: &Point| {
         let first = Run {
@@ -204,18 +211,11 @@ fn tips_at(points: &[Point], at: Option<Millis>) -> Vec<Point> {
 }
 
 /// The name of a server's history in this bucket. A new one counts more restores than any other, even if it began with
-/// an old point, so that no clock is needed to order them.
+/// an old point. That orders the histories without a clock, also for a release that reads no ownership record.
 pub(super) fn ranked(points: &[Point], own: History) -> History {
     let all = || points.iter().map(|point| point.run.history);
     let next = all().filter(|_| own.restores > 0).map(|other| other.restores + 1).fold(own.restores, u64::max);
     all().filter(|other| other.nonce == own.nonce).max().unwrap_or(History { restores: next, ..own })
-}
-
-/// Whether a later restore has backed up here since the history `own` began.
-pub(super) fn is_replaced(points: &[Point], own: History) -> bool {
-    let began_ms = points.iter().filter(|point| point.run.history == own).map(|point| point.run.began_ms).min();
-    let is_later = |point: &Point| began_ms.is_some_and(|began_ms| point.time.0 > began_ms);
-    points.iter().any(|point| point.run.history.restores > own.restores && is_later(point))
 }
 
 /// The points after the time `at`, in order: those of the server that wrote the last one up to then, and the manual ones.
@@ -238,25 +238,4 @@ pub fn lines_after(points: &[Point], at: Millis) -> [Vec<Point>; 2] {
         line.sort_by_key(|point| point.time);
         line
     })
-}
-
-/// The newest restore point, or the newest up to the time `at`.
-/// # Errors
-/// `NoPoint`, or `Ambiguous` if two lines are live, two servers wrote at the same time, or the times contradict the order.
-pub fn choose(points: &[Point], at: Option<Millis>) -> Result<Point, Error> {
-    let candidates = Vec::from_iter(points.iter().filter(|point| at.is_none_or(|at| point.time <= at)).copied());
-    let tips = tips_at(&candidates, at);
-    let newest = *tips.iter().max_by_key(|point| point.time).ok_or(Error::NoPoint)?;
-    let is_rival = |other: &&Point| {
-        let is_further = other.run.history == newest.run.history && other.number > newest.number;
-        let is_other_line = other.run.history == newest.run.history && other.run.line != newest.run.line;
-        let is_restored_later = other.run.history.restores > newest.run.history.restores;
-        // A manual point has a history of its own. Its run overlaps only a point whose writes it lacks.
-        other.overlaps(&newest.run) || newest.kind != Kind::Manual && (is_further || is_other_line || is_restored_later)
-    };
-    let rivals = Vec::from_iter(tips.iter().filter(is_rival));
-    if rivals.is_empty() {
-        return Ok(newest);
-    }
-    Err(Error::Ambiguous([&newest].into_iter().chain(rivals).map(Point::to_string).collect()))
 }

@@ -17,11 +17,38 @@ pub(super) fn expired_for(run: &Run, all: &[Point], now: Millis, keep_ms: u64) -
     // Each line ages by itself. The points of two that ran side by side are in no order of time.
     for head in line::heads(&others).into_iter().filter(|head| head.line_ended_at.is_some()) {
         let is_ended = |point: &Point| point.is_in_line_of(&head.run);
-        let later = own.iter().copied().filter(|point| point.number > head.number);
-        let points = Vec::from_iter(others.iter().copied().filter(is_ended).chain(later));
-        found.extend(expired(&points, run.history, now, keep_ms).into_iter().filter(is_ended));
+        let ended = Vec::from_iter(others.iter().copied().filter(is_ended));
+        let points = [&ended[..], &successors(&head, &others, &own)].concat();
+        let mut of_line = expired(&points, run.history, now, keep_ms);
+        of_line.retain(is_ended);
+        // The end marker names the head. Without it, an earlier point that stays would make the line look live.
+        let last_staying = ended.iter().filter(|point| !of_line.contains(point)).map(|point| point.number).max();
+        if last_staying.is_some_and(|number| number < head.number) {
+            of_line.retain(|point| point.number < head.number);
+        }
+        found.extend(of_line);
     }
     found
+}
+
+/// The points by which an ended line ages: those of the lines between it and the run's own, and then the run's.
+fn successors(head: &Point, others: &[Point], own: &[Point]) -> Vec<Point> {
+    let is_later = |point: &Point| point.number > head.number;
+    let own = Vec::from_iter(own.iter().copied().filter(is_later));
+    let Some(first_own) = own.iter().min_by_key(|point| point.order()) else { return own };
+    let is_between =
+        |point: &Point| is_later(point) && point.number < first_own.number && point.line_ended_at.is_some();
+    let mut between = Vec::from_iter(others.iter().copied().filter(is_between));
+    between.sort_by_key(Point::order);
+    let mut successors = Vec::new();
+    for point in between {
+        // A step back in time would count the same period twice.
+        if successors.last().unwrap_or(head).time <= point.time && point.time <= first_own.time {
+            successors.push(point);
+        }
+    }
+    successors.extend(own);
+    successors
 }
 
 /// The points of `history` to delete, oldest first.

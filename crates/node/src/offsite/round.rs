@@ -4,12 +4,11 @@ use super::bucket::Bucket;
 use super::cipher::{Salt, draw_salt};
 use super::drafts;
 use super::error::Error;
-use super::hosts;
 use super::manifest::{Files, Manifest, PackId, Part, Range};
-use super::ownership::{self, Start};
+use super::ownership::{self, Occasion, Start};
 use super::packer::{Packer, Sizes};
 use super::partition::PartitionCopy;
-use super::point::{Kind, Point, Run, is_replaced, ranked, tips};
+use super::point::{Kind, Point, Run, ranked, tips};
 use super::retention::HOUR_MS;
 use super::source::Source;
 use crate::api::offsite::{History, Origin, Position};
@@ -29,14 +28,14 @@ use std::sync::atomic::Ordering;
 const AUDIT_MS: u64 = 480_000;
 /// The same while there are no rounds.
 const IDLE_AUDIT_MS: u64 = 3_000_000;
-/// How often rounds, and an idle cluster, look for another server's points.
+/// How often rounds, and an idle server, look for another server's points.
 const RIVAL_CHECK_MS: u64 = 40_000;
 /// A partition that uploads more packs than this in one round gets a draft.
 const DRAFT_PACKS_MIN: u64 = 2;
 /// Partitions that are checkpointed together. Each takes about six round trips between nodes.
 const CONCURRENT_PINS: usize = 16;
 /// How long a partition may be unavailable before rounds go on without it. Longer than an election.
-const FAULT_GRACE_MS: u64 = 10_000;
+pub(super) const FAULT_GRACE_MS: u64 = 10_000;
 
 /// At most one point in this time is kept for a deleted database, so that constant deletions do not keep them all.
 const DELETION_GAP_MS: u64 = 60_000;
@@ -118,14 +117,14 @@ impl Rounds {
         bucket: &Bucket,
         cluster: &ClusterFile,
         sizes: Sizes,
-        takes_over: bool,
+        occasion: Occasion,
         source: &mut dyn Source,
     ) -> Result<Self, Error> {
         bucket.claim(&cluster.cluster_id, &mut || source.draw())?;
-        let points = bucket.points()?;
-        let history = ranked(&points, history_of(cluster, source)?);
-        let own = Vec::from_iter(points.into_iter().filter(|point| point.run.history == history));
-        let Start { line, base: point, after } = ownership::settle(bucket, &own, takes_over, source)?;
+        let listing = bucket.listing()?;
+        let history = ranked(&listing.points, history_of(cluster, source)?);
+        let Start { line, base: point, after, needs_point } =
+            ownership::settle(bucket, &listing, history, occasion, source)?;
         let mut rounds = Self {
             bucket: bucket.clone(),
             run: Run { history, after, began_ms: source.wall().0, id: line.run_id(source.draw()), line },
@@ -152,9 +151,7 @@ impl Rounds {
             recorded: None,
         };
         if let Some(point) = point {
-            rounds.is_manifest_lost = is_damaged(rounds.load(point, source))?;
-            // A new or ended line needs a point even without a new write.
-            rounds.is_manifest_lost |= point.run.line != line || point.line_ended_at.is_some();
+            rounds.is_manifest_lost = is_damaged(rounds.load(point, source))? || needs_point;
         }
         for (id, files) in drafts::read(bucket, history, after)? {
             rounds.copies.insert(name_of(id), PartitionCopy::new(id, files));
@@ -211,10 +208,7 @@ impl Rounds {
         }
         let addresses = source.peer_addresses();
         if self.is_manifest_lost || self.recorded.as_ref() != Some(&addresses) {
-            ownership::record(&self.bucket, &self.run, &addresses)?;
-            if let Some(host) = source.host() {
-                hosts::record(&self.bucket, &self.run, &host)?;
-            }
+            ownership::declare_line(&self.bucket, &self.run, &addresses)?;
             self.recorded = Some(addresses);
         }
         Ok(())
@@ -226,25 +220,28 @@ impl Rounds {
 
     /// Looks for the newest manifest, and for those of other servers.
     fn audit_points(&mut self, source: &dyn Source) -> Result<(), Error> {
-        let points = self.bucket.points()?;
-        // It also differs if a copy has ended this line. The next point then shows that the original still runs.
-        self.is_manifest_lost |= self.point.is_some_and(|own| !points.contains(&own));
-        let is_recent = |point: &Point| source.wall().0.abs_diff(point.time.0) < HOUR_MS;
-        let is_other_line = |tip: &Point| tip.run.history == self.run.history && tip.run.line != self.run.line;
-        let is_rival = |tip: &Point| {
-            let is_concurrent = self.has_written() && tip.overlaps(&self.run) && is_recent(tip);
-            is_concurrent || (is_other_line(tip) && tip.line_ended_at.is_none())
+        let mut listing = self.bucket.listing()?;
+        if ownership::adopt(&self.bucket, &listing, self.run.writer(), source)? {
+            listing = self.bucket.listing()?;
+        }
+        // It also differs if another server has ended this line. The next point then shows that this one still runs.
+        let is_listed = |own: Point| listing.points.iter().any(|point| Point { record: own.record, ..*point } == own);
+        self.is_manifest_lost |= self.point.is_some_and(|own| !is_listed(own));
+        // A clone with the same host or addresses writes to the same line, so only the times of its points show it.
+        let is_clone = |tip: &Point| {
+            let is_recent = source.wall().0.abs_diff(tip.time.0) < HOUR_MS;
+            tip.is_in_line_of(&self.run) && tip.overlaps(&self.run) && is_recent
         };
-        let has_rival = tips(&points).iter().any(is_rival);
-        self.is_shared = has_rival || is_replaced(&points, self.run.history);
+        let has_clone = self.has_written() && tips(&listing.points).iter().any(is_clone);
+        self.is_shared = has_clone || ownership::is_shared(&listing, self.run.writer());
         self.rivals_checked_at = source.monotonic();
         Ok(())
     }
 
-    /// Looks between rounds for a copy that has ended this line. A restore takes its data until this run adds a point.
+    /// Looks between rounds for a server that has ended this line. A restore takes its data until this run adds a point.
     pub fn watch_line(&mut self, source: &dyn Source) {
         let now = source.monotonic();
-        if now < self.rivals_checked_at + RIVAL_CHECK_MS || source.peer_addresses().is_empty() {
+        if now < self.rivals_checked_at + RIVAL_CHECK_MS {
             return;
         }
         self.rivals_checked_at = now;
@@ -460,7 +457,7 @@ impl Rounds {
         self.end_run_before_deletion(time, source);
         let kind = if manifest.defects().is_empty() { Kind::Complete } else { Kind::Partial };
         let number = self.last_number() + 1;
-        let point = Point { run: self.run, number, time, kind, bytes: 0, line_ended_at: None };
+        let point = Point::new(self.run, number, time, kind);
         assert!(number > self.run.after, "a point's number is above those of the run that it continues");
         assert!(self.packer.is_flushed() || active(Bug::OffsiteManifestFirst), "a manifest is written after its packs");
         let written = self.bucket.put_manifest(&point, &salt(source), &manifest);

@@ -1,10 +1,12 @@
 //! Tests of the stored format, of retention and of the choice of a point. The simulator tests rounds.
 
 use super::cipher::{Cipher, Version};
+use super::listing::Listing;
 use super::manifest::{Manifest, Part, Range, version_of};
 use super::packer::Packer;
-use super::point::{Run, is_replaced, ranked};
-use super::retention::{DAY_MS, HOUR_MS, expired};
+use super::point::{Run, ranked};
+use super::record::{Reason, Record};
+use super::retention::{DAY_MS, HOUR_MS, expired, expired_for};
 use super::*;
 use crate::api::offsite::{History, Origin};
 use highwater_base::{Digest, Millis, wire};
@@ -149,7 +151,7 @@ fn run(after: u64, began_ms: u64) -> Run {
 }
 
 fn point(run: Run, number: u64, time_ms: u64) -> Point {
-    Point { run, number, time: Millis(time_ms), kind: Kind::Complete, bytes: 0, line_ended_at: None }
+    Point::new(run, number, Millis(time_ms), Kind::Complete)
 }
 
 #[test]
@@ -207,7 +209,7 @@ fn a_restore_of_an_old_point_outranks_every_earlier_restore() {
     points.push(first_of(history, 30));
     assert_eq!((ranked(&points, own), choose(&points, None).unwrap()), (history, points[3]));
     assert_eq!(
-        Vec::from_iter(points.iter().map(|point| is_replaced(&points, point.run.history))),
+        Vec::from_iter(points.iter().map(|point| choice::owner(&points) != Some(point.writer()))),
         [true, true, true, false]
     );
 }
@@ -236,7 +238,7 @@ fn ended_line_is_live_again_after_its_next_point() {
         "0-0000000000000000-3-50000-bbbbb001-4-51000-complete",
     ];
     let chosen = |count: usize, at_ms: Option<u64>| {
-        let points = point::parse_listing(names[..count].iter().map(|name| ((*name).to_owned(), 0)));
+        let points = listing_of(&names[..count]).points;
         choose(&points, at_ms.map(Millis)).ok().map(|point| point.line())
     };
     for (count, at_ms, expected) in [
@@ -264,10 +266,10 @@ fn markers_match_their_golden_file() {
     let line = line::Line(0xabcde);
     let runs = [run(0, 1_000), run(1, 20_000), Run { line, id: line.run_id(1), ..run(2, 40_000) }];
     let points = runs.map(|run| point(run, run.after + 1, run.began_ms + 500));
-    hosts::record(&bucket, &runs[0], "one:/data").unwrap();
-    hosts::record(&bucket, &runs[1], "two:/data").unwrap();
-    hosts::record(&bucket, &runs[2], "two:/data").unwrap();
-    ownership::record(&bucket, &runs[2], &["three:4439".to_owned()].into()).unwrap();
+    let arrivals = [("0-1000", "one:/data"), ("1-20000", "two:/data")];
+    let arrivals = arrivals.map(|(run, host)| format!("{run}-{:016x}", ownership::hash(host)));
+    bucket.put_markers(&hosts::folder(History::default()), arrivals).unwrap();
+    ownership::declare_line(&bucket, &runs[2], &["three:4439".to_owned()].into()).unwrap();
     let ends = [line::end_marker(&points[1], Millis(39_000)), line::takeover_marker(&points[1])];
     bucket.put_markers(bucket::POINTS, points.iter().map(Point::name).chain(ends)).unwrap();
     let mut written = Vec::new();
@@ -300,4 +302,88 @@ fn rollbacks_and_restores_are_line_changes_and_restarts_are_not() {
     assert_eq!(changes(25_000), []);
     assert_eq!(changes(35_000), [(Cause::Rollback, 2, 30_000)]);
     assert_eq!(changes(45_000), [(Cause::Restore, 3, 40_000)]);
+}
+
+fn listing_of(names: &[impl AsRef<str>]) -> Listing {
+    Listing::parse(names.iter().map(|name| (name.as_ref().to_owned(), 0)))
+}
+
+/// The golden file has the names in the order in which they were written.
+#[test]
+fn restore_follows_the_records_of_the_golden_file() {
+    let names = Vec::from_iter(include_str!("../../golden/offsite-owners-1.txt").lines());
+    for name in names.iter().filter(|name| name.starts_with("owner-")) {
+        assert_eq!(Record::parse(name).unwrap().name(), *name);
+        assert_eq!(Record::parse(&format!("{name}.tmp")), None);
+    }
+    for (count, at_ms, expected, other_count, what) in [
+        (2, None, Some("11111111-1"), 0, "the first owner"),
+        (5, None, Some("11111111-1"), 1, "a second writer"),
+        (8, None, Some("11111111-1"), 0, "a restored server without a point"),
+        (9, None, Some("22222222-1"), 0, "a restored server"),
+        (10, None, None, 0, "the original still runs"),
+        (11, None, None, 0, "the restored server restarts"),
+        (13, None, Some("11111111-2"), 0, "a takeover"),
+        (14, None, Some("11111111-2"), 1, "the restored server still runs"),
+        (14, Some(35_000), Some("11111111-1"), 1, "a time at which the other was the owner"),
+        (19, None, Some("bbbbb001-3"), 0, "a move"),
+    ] {
+        let listing = listing_of(&names[..count]);
+        let chosen = choose(&listing.points, at_ms.map(Millis)).ok();
+        assert_eq!(chosen.map(|point| point.id()).as_deref(), expected, "{what}");
+        let others = chosen.map_or(0, |chosen| other_writers(&listing.points, &chosen).len());
+        assert_eq!(others, other_count, "{what}");
+        let is_disputed = expected.is_none() || other_count > 0;
+        let owner = chosen.unwrap_or(listing.points[0]).writer();
+        assert_eq!(ownership::is_shared(&listing, owner), is_disputed, "{what}");
+    }
+}
+
+#[test]
+fn takeovers_at_the_same_moment_make_a_restore_ask() {
+    let listing = listing_of(&[
+        "0-0000000000000000-0-1000-11111111-1-10000-complete",
+        "1-0000000000000001-0-20000-22222222-1-21000-complete",
+        "owner-1-0-0000000000000000-00000-30000-takeover-0000000000000000",
+        "owner-1-1-0000000000000001-00000-30000-takeover-0000000000000000",
+    ]);
+    assert!(matches!(choose(&listing.points, None), Err(Error::Ambiguous(_))));
+}
+
+#[test]
+fn restore_by_a_release_without_records_replaces_the_recorded_owner() {
+    let listing = listing_of(&[
+        "owner-1-0-0000000000000000-00000-1000-takeover-0000000000000000",
+        "0-0000000000000000-0-1000-11111111-1-10000-complete",
+        "1-0000000000000001-0-20000-22222222-1-21000-complete",
+    ]);
+    assert_eq!(choose(&listing.points, None).unwrap().id(), "22222222-1");
+}
+
+/// A container has a new host name, and so a new line, after each deploy.
+#[test]
+fn daily_moves_leave_only_the_points_and_markers_of_the_retention() {
+    let mut names = Vec::<String>::new();
+    let mut previous = None;
+    for day in 1..=40 {
+        let line = line::Line(day as u32);
+        let run = Run { line, id: line.run_id(1), ..run(2 * (day - 1), day * DAY_MS) };
+        let [first, last] = [1, 2].map(|count| point(run, run.after + count, run.began_ms + count * HOUR_MS));
+        let at = Millis(run.began_ms);
+        let record = Record { number: day, reason: Reason::Move, writer: run.writer(), at, host: Some(day) };
+        names.extend(previous.replace(last).map(|head| line::end_marker(&head, at)));
+        names.extend([record.name(), line.marker(run.history), first.name(), last.name()]);
+        if day == 3 {
+            names.push(Point { kind: Kind::Kept, ..first }.name());
+        }
+        let listing = listing_of(&names);
+        let mut deleted = listing.unused_markers(run.writer());
+        deleted.extend(expired_for(&run, &listing.points, last.time, 7 * DAY_MS).iter().map(Point::name));
+        names.retain(|name| !deleted.contains(name));
+        let points = listing_of(&names).points;
+        assert_eq!(choose(&points, None).unwrap().id(), last.id());
+        let week_ago = last.time.0.saturating_sub(7 * DAY_MS).max(DAY_MS + 2 * HOUR_MS);
+        assert!(week_ago - choose(&points, Some(Millis(week_ago))).unwrap().time.0 < DAY_MS, "day {day}");
+    }
+    assert!(names.len() <= 5 * 11, "{names:#?}");
 }

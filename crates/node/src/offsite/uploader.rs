@@ -3,9 +3,10 @@
 use super::bucket::Bucket;
 use super::cleanup::Cleanup;
 use super::error::Error;
+use super::ownership::Occasion;
 use super::packer::Sizes;
 use super::retention::{DAY_MS, HOUR_MS};
-use super::round::Rounds;
+use super::round::{FAULT_GRACE_MS, Rounds};
 use super::scrub::Scrub;
 use super::source::Source;
 use crate::api::offsite::OffsiteStatus;
@@ -123,7 +124,7 @@ impl Uploader {
         }
     }
 
-    /// Makes this cluster the one that a restore returns, and runs a round. The last point of every other is kept.
+    /// Records this server as the owner, whose data a restore returns, and runs a round. The last point of every other is kept.
     /// # Errors
     /// That of the round, or `Deposed` if another node uploads.
     pub fn take_over(&mut self, source: &mut dyn Source) -> Result<(), Error> {
@@ -208,10 +209,15 @@ impl Uploader {
         }
         let Options { keep_ms, sizes, .. } = self.options;
         let now = source.monotonic();
+        let occasion = match self.failing_since {
+            _ if self.takes_over => Occasion::Takeover,
+            Some(since) if now >= since + FAULT_GRACE_MS => Occasion::Overdue,
+            _ => Occasion::Term,
+        };
         let session = match &mut self.session {
             Some(session) => session,
             empty => {
-                let rounds = Rounds::begin(&self.bucket, &self.cluster, sizes, self.takes_over, source)?;
+                let rounds = Rounds::begin(&self.bucket, &self.cluster, sizes, occasion, source)?;
                 let cleanup = Cleanup::new(self.bucket.clone(), rounds.run.history, now);
                 let scrub = Scrub::new(rounds.run.id, now);
                 empty.insert(Session { term, rounds, scrub, cleanup, cleanup_due: now + CLEANUP_DELAY_MS.min(keep_ms) })

@@ -19,7 +19,7 @@ pub(super) fn add_problems(status: &OffsiteStatus, list: &mut List) {
     }
     if status.shared {
         let message = format!(
-            "another server also backs up to {}, and may have replaced this one; stop one of them, or give it \
+            "another server also backs up to {}, and a restore may not return this one's data; stop one of them, or give it \
              another prefix. Then run `highwater backup take-over` on the one that stays",
             status.url
         );

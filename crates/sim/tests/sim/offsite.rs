@@ -35,7 +35,12 @@ fn every_restore_point_has_the_writes_before_its_round() {
 fn default_restore_never_returns_a_copy_of_a_cluster_that_wrote_later() {
     explore(
         OFFSITE_CLONES,
-        &["only a queue was written to", "a restore asked for the line", "a single server was copied"],
+        &[
+            "only a queue was written to",
+            "a restore asked for the line",
+            "a single server was copied",
+            "a test restore ran beside its original",
+        ],
     );
 }
 

@@ -103,8 +103,14 @@ impl Search<'_> {
 
     fn open(&self, point: Point) -> Result<Candidate> {
         let backup = Backup::open(self.bucket, point).map_err(offsite::failure)?;
-        let selected =
-            Selected { bucket: self.bucket.clone(), point, backup, last_complete: None, line_changes: Vec::new() };
+        let selected = Selected {
+            bucket: self.bucket.clone(),
+            point,
+            backup,
+            last_complete: None,
+            line_changes: Vec::new(),
+            other_writers: Vec::new(),
+        };
         let source = Source::Bucket(Box::new(selected));
         let folder = tempfile::tempdir_in(self.scratch)?;
         let data = folder.path().join("data");

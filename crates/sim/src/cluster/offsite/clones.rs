@@ -1,14 +1,14 @@
-//! Every volume is cloned, and the copies run at other addresses with the original's off-site backup.
+//! Every volume is cloned or the backup is restored, and the copy runs elsewhere with the original's off-site backup.
 
 use super::shop::{self, Item};
-use super::site::{Site, is_among};
+use super::site::{Site, is_among, server_on};
 use crate::cluster::recovery::NoClients;
 use crate::cluster::world::{Cluster, Event};
 use crate::cluster::{replay, run_workload};
 use crate::invariants::{Checked, Invariant, hold};
 use crate::report::{Failure, Report};
 use highwater_base::Random as _;
-use highwater_node::offsite::{Error, Kind, choose, line_changes};
+use highwater_node::offsite::{Error, Kind, choose, line_changes, other_writers};
 use std::sync::Arc;
 
 /// Runs one seed, whose remainder selects what the original does after it is cloned. The clusters of odd seeds have three nodes.
@@ -16,11 +16,14 @@ use std::sync::Arc;
 /// The first invariant that broke.
 pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let run = |cluster: &mut Cluster, _: &mut NoClients| {
-        let case = seed / 2 % 5;
+        let case = seed / 2 % 6;
         if case == 4 {
             return single_server(cluster, seed.is_multiple_of(2));
         }
         cluster.size = if seed.is_multiple_of(2) { 1 } else { 3 };
+        if case == 5 {
+            return test_restore(cluster);
+        }
         shop::set_up(cluster)?;
         let mut original = Site::new(cluster, Arc::default(), None);
         original.network = Some("production");
@@ -41,7 +44,7 @@ pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>
     run_workload(seed, print, run, replay(seed, "offsite::default"))
 }
 
-/// A single server has no addresses, so its copy continues the backup.
+/// A copy of a single server always gets a backup. It passes for a move if it lacks nothing.
 fn single_server(cluster: &mut Cluster, is_complete: bool) -> Checked {
     cluster.size = 1;
     shop::set_up(cluster)?;
@@ -58,11 +61,85 @@ fn single_server(cluster: &mut Cluster, is_complete: bool) -> Checked {
     copy.clocks.skipped_ms = original.now();
     for _ in 0..2 {
         copy.pass_days(2)?;
-        check_restore_names(&original)?;
+        if is_complete {
+            check_restore_names(&original)?;
+        } else {
+            check_restore_follows(&original, &copy)?;
+            // A deploy does not make it the owner.
+            copy.host = Some("staging, deployed again");
+        }
         restart(&mut copy)?;
     }
     original.cluster.trace.count("a single server was copied");
-    Ok(())
+    notice(&mut original, &mut copy)?;
+    if is_complete {
+        check_restore_asks(&original)?;
+    }
+    take_back(&mut original, &mut copy)
+}
+
+/// A restore that was meant as a test runs with the settings of production.
+fn test_restore(cluster: &mut Cluster) -> Checked {
+    let is_single = cluster.size == 1;
+    shop::set_up(cluster)?;
+    let mut original = Site::new(cluster, Arc::default(), None);
+    original.host = is_single.then_some("production");
+    original.network = (!is_single).then_some("production");
+    original.pass_days(1)?;
+    let disk = original.restored_disk(original.newest())?;
+    disk.power_loss();
+    original.pass_days(1)?;
+    let mut restored = server_on(disk, original.cluster.random.next_u64());
+    let mut copy = Site::new(&mut restored, Arc::clone(&original.store), None);
+    copy.host = Some("staging");
+    copy.clocks.skipped_ms = original.now();
+    copy.pass_days(1)?;
+    // So far it is a real restore.
+    copy.check_default_point()?;
+    check_restore_names(&original)?;
+    notice(&mut original, &mut copy)?;
+    restart(&mut copy)?;
+    copy.pass_days(1)?;
+    check_restore_asks(&original)?;
+    original.cluster.trace.count("a test restore ran beside its original");
+    take_back(&mut original, &mut copy)
+}
+
+/// Both report the other within a minute, without a write.
+fn notice(original: &mut Site<'_>, copy: &mut Site<'_>) -> Checked {
+    copy.catch_up()?;
+    original.clocks.skipped_ms += copy.now().saturating_sub(original.now());
+    check_shared(original, true)?;
+    check_shared(copy, true)
+}
+
+fn check_shared(site: &mut Site<'_>, expected: bool) -> Checked {
+    site.clocks.skipped_ms += 60_000;
+    site.step()?;
+    site.catch_up()?;
+    let status = site.step()?;
+    let is_right = status.as_ref().is_some_and(|status| status.shared == expected);
+    hold(Invariant::StatusIsHonest, is_right, || format!("shared should be {expected}: {status:?}"))
+}
+
+/// After a takeover a restore returns the original's data, even if the copy goes on.
+fn take_back(original: &mut Site<'_>, copy: &mut Site<'_>) -> Checked {
+    original.take_over()?;
+    original.check_default_point()?;
+    check_shared(original, false)?;
+    restart(copy)?;
+    copy.pass_days(1)?;
+    notice(original, copy)?;
+    check_restore_follows(original, copy)?;
+    original.check_bucket()?;
+    copy.check_bucket()
+}
+
+/// A restore takes the owner's newest point, and names that of the other.
+fn check_restore_follows(owner: &Site<'_>, other: &Site<'_>) -> Checked {
+    owner.check_default_point()?;
+    let others = other_writers(&owner.points(), &owner.newest());
+    hold(Invariant::CopyStaysApart, others == [other.newest()], || format!("a restore names {others:?}"))
 }
 
 /// A restore that takes the copy's point names the original's last one, and no other.

@@ -1,0 +1,88 @@
+//! Which server a restore follows when two have used one prefix.
+
+use super::{Bucket, append_and_wait, status};
+use crate::fixture::{ProcessOutput, Server, copy_folder, folder, highwater, text, wait_for};
+use crate::pds::base;
+use std::fs;
+
+/// What a restore without `--point` returns.
+fn restore(bucket: &Bucket) -> (ProcessOutput, String) {
+    let file = bucket.folder.with_file_name("restored");
+    drop(fs::remove_file(&file));
+    let output = bucket.run(&["restore", "--stream", "notes/one", "--to", text(&file)], &[]);
+    (output, fs::read_to_string(file).unwrap_or_default())
+}
+
+fn wait_until_shared(server: &Server, is_shared: bool) {
+    let is_reported = || status(&base(server))["details"].to_string().contains("offsite_shared");
+    wait_for("the status", || (is_reported() == is_shared).then_some(()));
+}
+
+/// A server with the settings of `original`, and no data yet.
+fn staging_for(original: &Server, bucket: &Bucket) -> Server {
+    let mut staging = crate::operations::server(bucket.folder.parent().expect("a parent"), "staging");
+    staging.options.clone_from(&original.options);
+    staging
+}
+
+/// Regression: the takeover reported success, and a restore went on returning the test's data.
+#[test]
+fn takeover_ends_a_test_restore() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut production = bucket.server(folder.path(), "100ms");
+    append_and_wait(&base(&production), "old ");
+    let mut staging = staging_for(&production, &bucket);
+    bucket.run(&["restore", "--data", text(&staging.data)], &[]).ok();
+    append_and_wait(&base(&production), "real");
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    staging.terminate();
+
+    highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+    let (output, notes) = restore(&bucket);
+    assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old real", false), "{}", output.stderr);
+    wait_until_shared(&production, false);
+
+    // The test server comes back, and does not win by writing last.
+    production.terminate();
+    staging.restart();
+    append_and_wait(&base(&staging), " again");
+    wait_until_shared(&staging, true);
+    let (output, notes) = restore(&bucket);
+    assert_eq!(notes, "old real");
+    output.fails(0, &["another server also backs up here"]);
+    production.restart();
+    wait_until_shared(&production, true);
+}
+
+/// Regression: a restore returned the copy's data, and neither server reported anything.
+#[test]
+fn older_copy_of_a_single_server_backs_up_beside_the_owner() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut production = bucket.server(folder.path(), "100ms");
+    append_and_wait(&base(&production), "old ");
+    production.terminate();
+    let mut staging = staging_for(&production, &bucket);
+    copy_folder(&production.data, &staging.data);
+    highwater(["mark-restored", "--moved", "--data", text(&staging.data)]).ok();
+    production.restart();
+    append_and_wait(&base(&production), "real");
+    production.terminate();
+
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    wait_until_shared(&staging, true);
+    assert_eq!(restore(&bucket).1, "old real");
+    let restored = bucket.run(&["restore", "--data", text(&folder.path().join("whole"))], &[]).json();
+    assert_eq!(restored["other_writers"].as_array().map(Vec::len), Some(1), "{restored}");
+    production.restart();
+    wait_until_shared(&production, true);
+    production.terminate();
+
+    // It was a recovery from a snapshot after all.
+    highwater(["backup", "take-over", "--url", &base(&staging)]).ok();
+    assert_eq!(restore(&bucket).1, "old test");
+    wait_until_shared(&staging, false);
+}

@@ -1,0 +1,86 @@
+//! Compares a server's logs with a restore point, by their terms and checksums. How much it has written is no evidence.
+
+use super::bucket::Bucket;
+use super::error::Error;
+use super::manifest::Part;
+use super::partition::{contains_log, export_meta};
+use super::point::Point;
+use super::source::Source;
+use crate::api::offsite::History;
+use crate::backup::order::active_spools;
+use crate::backup::reader::store_folder;
+use crate::backup::unused_spool::is_unused_spool;
+use highwater_cluster::PartitionId;
+
+/// Whether a server has the writes of a point.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Writes {
+    All,
+    /// The point is damaged, and the rest of it shows no missing write.
+    Unknown,
+    Lacking,
+}
+
+/// Compares every partition of a point.
+/// # Errors
+/// `Partition` if one does not serve, and no other lacks a write.
+pub(super) fn compare(bucket: &Bucket, point: &Point, source: &mut dyn Source) -> Result<Writes, Error> {
+    let manifest = match bucket.manifest(point) {
+        Err(error) if error.is_damage() => return Ok(Writes::Unknown),
+        manifest => manifest?,
+    };
+    let topology = source.topology();
+    let spools = active_spools(&topology).into_iter().map(PartitionId::Spool);
+    let mut writes = Writes::All;
+    let mut unavailable = None;
+    // The control group comes first. It has the creation of any spool that the cluster lacks.
+    for id in PartitionId::permanent(manifest.groups).rev().chain(spools).chain([PartitionId::Pds]) {
+        let Some(part) = manifest.parts.get(&id.owner().to_string()) else { continue };
+        match compare_part(bucket, point.run.history, id, part, source) {
+            Ok(Writes::All) => {}
+            Ok(Writes::Lacking) => return Ok(Writes::Lacking),
+            Ok(Writes::Unknown) => writes = Writes::Unknown,
+            Err(error) if error.is_damage() => writes = Writes::Unknown,
+            Err(Error::Partition { .. }) if is_unused_spool(id, &topology) => {}
+            // Another partition may still show that writes are missing.
+            Err(error @ Error::Partition { .. }) => unavailable = Some(error),
+            Err(error) => return Err(error),
+        }
+    }
+    unavailable.map_or(Ok(writes), Err)
+}
+
+/// Whether some log of `point` is longer than that of `other`. A damaged point shows nothing.
+pub(super) fn is_ahead(bucket: &Bucket, point: &Point, other: &Point) -> Result<bool, Error> {
+    let (parts, other_parts) = match bucket.manifest(point).and_then(|own| Ok((own, bucket.manifest(other)?))) {
+        Ok((own, other)) => (own.parts, other.parts),
+        Err(error) if error.is_damage() => return Ok(false),
+        Err(error) => return Err(error),
+    };
+    let applied = |part: &Part| part.position.map_or(0, |position| position.applied);
+    Ok(parts.iter().any(|(name, part)| applied(part) > other_parts.get(name).map_or(0, applied)))
+}
+
+fn compare_part(
+    bucket: &Bucket,
+    history: History,
+    id: PartitionId,
+    part: &Part,
+    source: &mut dyn Source,
+) -> Result<Writes, Error> {
+    let Some(position) = part.position.filter(|position| position.applied > 0) else { return Ok(Writes::All) };
+    let unavailable = |why: &dyn std::fmt::Display| {
+        let advice = "Nothing is uploaded until it can be compared with the backup, which was written from somewhere \
+                      else. If this is no copy, run `highwater backup take-over`";
+        Error::partition(&id.owner().to_string(), format!("{why}. {advice}"))
+    };
+    let Some(export) = source.pin(id).map_err(|why| unavailable(&why))? else {
+        let own = source.position(id).map_err(|why| unavailable(&why))?;
+        return Ok(if own.is_rolled_back_from(&position.to_actual()) { Writes::Lacking } else { Writes::All });
+    };
+    let own = export_meta(id, &*export).map_err(|why| unavailable(&why))?;
+    let files = bucket.files(history, part, &mut Vec::new())?;
+    let saved = bucket.with_index(history, &files, &store_folder(id), |store| store.read_index(id.owner()))?;
+    let Ok(saved) = saved else { return Ok(Writes::Unknown) };
+    Ok(if contains_log(id, saved.meta(), own) { Writes::All } else { Writes::Lacking })
+}

@@ -1,0 +1,71 @@
+//! What one listing of `points/` shows: the restore points, their lines and the ownership records.
+
+use super::line;
+use super::point::Point;
+use super::record::{Record, Writer};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) struct Listing {
+    /// By their time.
+    pub points: Vec<Point>,
+    /// The newest record of each writer, including those that have no point yet.
+    pub records: BTreeMap<Writer, Record>,
+    /// All names that are no points.
+    markers: BTreeSet<String>,
+}
+
+impl Listing {
+    /// Takes names and sizes.
+    pub fn parse(objects: impl IntoIterator<Item = (String, u64)>) -> Self {
+        let mut points = Vec::new();
+        let mut markers = BTreeSet::new();
+        for (name, bytes) in objects {
+            if let Some(point) = Point::parse(&name, bytes) {
+                points.push(point);
+            } else {
+                markers.insert(name);
+            }
+        }
+        line::apply_markers(&mut points, &markers);
+        let mut records = BTreeMap::new();
+        for record in markers.iter().filter_map(|name| Record::parse(name)) {
+            let newest = records.entry(record.writer).or_insert(record);
+            *newest = record.max(*newest);
+        }
+        for point in &mut points {
+            point.record = records.get(&point.writer()).copied();
+        }
+        points.sort_by_key(|point| (point.time, point.number));
+        Self { points, records, markers }
+    }
+
+    pub fn has_marker(&self, name: &str) -> bool {
+        self.markers.contains(name)
+    }
+
+    pub fn has_points_of(&self, writer: Writer) -> bool {
+        self.points.iter().any(|point| point.writer() == writer)
+    }
+
+    pub fn next_record_number(&self) -> u64 {
+        self.records.values().map(|record| record.number).fold(0, u64::max) + 1
+    }
+
+    /// The markers of the writers before `own` in its history whose points have all expired. A container begins a line
+    /// with each deploy. Records come last, so that an interrupted cleanup finds the rest again.
+    pub fn unused_markers(&self, own: Writer) -> Vec<String> {
+        let Some(own) = self.records.get(&own) else { return Vec::new() };
+        let is_earlier = |record: &&Record| record.writer.history == own.writer.history && record.number < own.number;
+        let mut unused = Vec::new();
+        for Record { writer, .. } in self.records.values().filter(is_earlier) {
+            if self.has_points_of(*writer) {
+                continue;
+            }
+            let prefix = writer.line.marker(writer.history);
+            let is_its_record = |name: &&String| Record::parse(name).is_some_and(|record| record.writer == *writer);
+            unused.extend(self.markers.iter().filter(|name| name.starts_with(&prefix)).cloned());
+            unused.extend(self.markers.iter().filter(is_its_record).cloned());
+        }
+        unused
+    }
+}

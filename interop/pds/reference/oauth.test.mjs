@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict"
 import { once } from "node:events"
-import { createServer } from "node:http"
+import { createServer, request as forward } from "node:http"
 import { after, test } from "node:test"
 import { MemoryStore, OAuthClient } from "@atcute/oauth-node-client"
 import { NodeOAuthClient, buildAtprotoLoopbackClientMetadata, requestLocalLock } from "@atproto/oauth-client-node"
@@ -167,4 +167,59 @@ test("a large set is summarized and outlasts its publisher, and the login takes 
   await page.waitForURL(/callback/)
   const { session } = await client.callback(new URL(page.url()).searchParams)
   assert.match((await session.getTokenInfo()).scope, /getNumber99/)
+})
+
+// A proxy that delays each response by 200 ms. Chromium's own throttling would keep the first click from the server.
+const slowLink = createServer((request, response) => {
+  const { port, pathname, search } = new URL(request.url)
+  const options = { host: "127.0.0.1", port, path: pathname + search, method: request.method, headers: request.headers }
+  const respond = (upstream) => setTimeout(() => upstream.pipe(response.writeHead(upstream.statusCode, upstream.headers)), 200)
+  if ([world.url, site].includes(new URL(request.url).origin)) request.pipe(forward(options, respond).on("error", () => response.destroy()))
+  else response.destroy()
+})
+
+/**
+ * Opens a page with 200 ms of latency, fills in fields by name, and clicks a button again before the response arrives.
+ * @param {URL | string} url
+ * @param {Record<string, string>} fields
+ * @param {string} button
+ * @returns {Promise<import("playwright-core").Page>}
+ */
+async function doubleClick(url, fields, button) {
+  if (!slowLink.listening) await once(slowLink.listen(0, "127.0.0.1").unref(), "listening")
+  const page = await browser.newPage({ proxy: { server: `http://127.0.0.1:${slowLink.address().port}` } })
+  await page.goto(String(url))
+  for (const [name, value] of Object.entries(fields)) await page.fill(`[name=${name}]`, value)
+  let posts = 0
+  page.on("request", (request) => (posts += Number(request.method() === "POST")))
+  const clickTwice = (element) => {
+    element.click()
+    setTimeout(() => element.click(), 150)
+  }
+  await Promise.all([page.waitForEvent("load"), page.getByRole("button", { name: button }).evaluate(clickTwice)])
+  assert.equal(posts, 2)
+  return page
+}
+
+test("a double click on Allow or on the sign-up returns to the app", async () => {
+  const client = official("atproto")
+  const signUp = { handle: "double", password: PASSWORD, invite_code: (await world.cli(["invite"])).json.code }
+  for (const [url, fields, button] of [
+    [await client.authorize(alice.handle), { password: PASSWORD }, "Allow"],
+    [await client.authorize(world.url, { prompt: "create" }), signUp, "Create account and allow"],
+  ]) {
+    const page = await doubleClick(url, fields, button)
+    assert.match(page.url(), /callback/, await page.innerText("body"))
+    const { session } = await client.callback(new URL(page.url()).searchParams)
+    assert.equal((await session.fetchHandler("/xrpc/com.atproto.server.getSession")).status, 200)
+    await page.close()
+  }
+})
+
+test("a double click on a password reset reports its success", async () => {
+  await world.signUp("forgetful")
+  const code = (await world.cli(["account", "token", "forgetful", "reset-password"])).json.token
+  const page = await doubleClick(`${world.url}/oauth/reset-password`, { code, password: "a new password" }, "Set password")
+  assert.match(await page.innerText("main"), /The password is changed/)
+  await page.close()
 })

@@ -9,6 +9,7 @@
 use crate::account::{Account, Position, StatusFlags};
 use crate::draft::{Draft, Part};
 use crate::frame;
+use crate::private::BROWSERS;
 use crate::record::Fact;
 use crate::time::Micros;
 use crate::transaction::{Refused, Signer, announce_commit, announce_fresh, announce_status, head_of};
@@ -71,7 +72,11 @@ pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) ->
     if !changed && !missed {
         return Ok(None);
     }
-    let row = if changed { Draft::new(at).fact(Fact::Standing(account.id, flags)) } else { Draft::new(at) };
+    let mut row = if changed { Draft::new(at).fact(Fact::Standing(account.id, flags)) } else { Draft::new(at) };
+    // A takedown signs every browser out. So does its reversal, which covers a takedown by an older release.
+    if flags.taken_down != account.standing.taken_down {
+        row = row.fact(Fact::Private(account.id, BROWSERS.to_owned(), bytes::Bytes::new()));
+    }
     let (mut draft, mut fallback) = (row.clone(), row);
     let begins = flags.activated && !account.standing.activated;
     if begins && position.is_some() {

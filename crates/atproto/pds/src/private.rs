@@ -7,6 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const VERSION: u16 = 1;
 
+/// The name of the value that lists the IDs of the browsers in which the account is signed in, oldest first.
+pub const BROWSERS: &str = "oauth.browsers";
+
 /// The private values of all accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PrivateValues {
@@ -32,6 +35,9 @@ impl PrivateValues {
     }
 
     pub(crate) fn set(&mut self, account: AccountId, name: &str, value: &[u8]) {
+        if value.is_empty() && self.get(account, name).is_empty() {
+            return;
+        }
         self.changed.insert(account);
         let values = self.values.entry(account).or_default();
         match value {

@@ -17,6 +17,7 @@
 //! - `invites`, `tokens`, `email`, [`mail`]: invite codes, emailed tokens, their methods and SMTP
 //! - `two_factor`: emailed login codes; `holder`: the owner, app password or client that a limit is charged to
 //! - `oauth`, `scope`, `dpop`: the authorization server with the account page, its scopes and proofs of possession
+//! - `resubmissions`: the responses to recent forms, for a double click
 //! - `moderator`, `appeal`: access for a moderation service, and for the owner of a taken-down account
 //! - `takedown`, `read_after_write`: hidden records and blobs, and unindexed writes in AppView responses
 //! - `firehose`: the `subscribeRepos` WebSocket; [`gateway`]: forwarding to the node that leads the PDS
@@ -79,6 +80,7 @@ mod request;
 mod reserved_keys;
 mod response;
 mod response_budget;
+mod resubmissions;
 pub mod router;
 mod scope;
 mod server;

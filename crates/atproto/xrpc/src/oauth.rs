@@ -6,6 +6,7 @@
 //! Source: atproto OAuth specification; RFC 6749, 7009, 7523, 7636, 9126, 9207.
 
 mod account;
+mod approval;
 mod browser;
 mod client;
 mod consent;

@@ -41,6 +41,14 @@ pub(super) async fn show(call: Call) -> Outcome {
 pub(super) async fn submit(mut call: Call) -> Outcome {
     let form = call.form().await?;
     let call = call.received();
+    // A download is streamed, and changes nothing.
+    if form.optional("action")? == Some("download") {
+        return handle(call, form).await;
+    }
+    page::submit_once(call, form, handle).await
+}
+
+async fn handle(call: Received, form: Query) -> Outcome {
     let identifier = form.optional("identifier")?.unwrap_or_default();
     let mut visitor = match authenticate(&call, identifier, &form).await {
         Ok(visitor) => visitor,
@@ -68,7 +76,7 @@ async fn authenticate(call: &Received, identifier: &str, form: &Query) -> std::r
         Some(ticket) => {
             Ok(Visitor { caller: login::verify_ticket(&call.context, TICKET, ticket)?, ticket: ticket.to_owned() })
         }
-        None => Ok(Visitor::new(&call.context, login::submit(call, identifier, form).await?)?),
+        None => Ok(Visitor::new(&call.context, login::submit(call, identifier, form, None).await?)?),
     }
 }
 
@@ -76,6 +84,7 @@ fn login_form(call: &Received, identifier: &str, attempt: Option<&Incomplete>) -
     let values = json!({
         "title": format!("Your account at {}", call.context.host.zone().host()),
         "action": call.head.uri.path(),
+        "page_id": page::new_id(&call.context),
         "identifier": identifier,
         "error": attempt.map(|why| why.error.message()),
         "password_ticket": attempt.and_then(|why| why.password_ticket.as_ref()),
@@ -85,7 +94,7 @@ fn login_form(call: &Received, identifier: &str, attempt: Option<&Incomplete>) -
 
 fn overview(context: &Context, visitor: &Visitor, outcome: Outcome<String>) -> Outcome {
     let row = context.account(visitor.caller.account)?;
-    let mut sessions = sessions::list(&row);
+    let mut sessions = sessions::list(context, &row);
     sessions.sort_by(|a, b| b.refreshed.cmp(&a.refreshed));
     let app_passwords = row.credentials.app_passwords.iter();
     let app_passwords =
@@ -96,6 +105,7 @@ fn overview(context: &Context, visitor: &Visitor, outcome: Outcome<String>) -> O
         "notice": outcome.as_ref().ok(),
         "error": failure.map(|failure| &failure.description),
         "ticket": visitor.ticket,
+        "page_id": page::new_id(context),
         "domain": context.host.zone().offered_domains().first(),
         "did": row.did.as_str(),
         "deactivated": row.standing.deactivated && !context.is_active_after_wait(&row),
@@ -202,7 +212,11 @@ async fn leave(call: &Received, visitor: &Visitor, action: &str, form: &Query) -
         "The account is deleted."
     };
     let title = format!("Your account at {}", call.context.host.zone().host());
-    Ok(page::render(StatusCode::OK, &json!({ "title": title, "action": "/account", "notice": notice })))
+    let page_id = page::new_id(&call.context);
+    Ok(page::render(
+        StatusCode::OK,
+        &json!({ "title": title, "action": "/account", "page_id": page_id, "notice": notice }),
+    ))
 }
 
 async fn change_password(call: &Received, visitor: &mut Visitor, form: &Query) -> Result<String> {

@@ -6,14 +6,20 @@ use super::login;
 use crate::call::Received;
 use crate::context::Context;
 use crate::error::Result;
+use crate::passwords::inherited::short_digest;
 use crate::{jose, response, two_factor};
 use axum::http::{HeaderValue, header};
-use highwater_pds::{AccountId, Authority, Caller, Fact};
+use highwater_pds::private::BROWSERS;
+use highwater_pds::{Account, AccountId, Authority, Caller, Fact, Micros};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const PURPOSE: &str = "browser";
-/// The private value that lists the IDs of an account's browsers, oldest first.
-const BROWSERS: &str = "oauth.browsers";
+/// The private value with the [`SignIn`] of each browser, by ID. They are signed so that a restore voids them with the
+/// cookies, and under this other purpose so that none is a cookie.
+const DETAILS: &str = "oauth.browser-details";
 const BROWSERS_MAX: usize = 20;
 const SIGNED_IN_SECONDS: u64 = 7 * 86_400;
 
@@ -25,6 +31,22 @@ struct SignIn {
     password: String,
     has_second_factor: bool,
     expires: u64,
+}
+
+impl SignIn {
+    /// The account's password hash, unless time, a new password or two-factor login has ended this sign-in.
+    fn password_hash(&self, context: &Context, row: &Account) -> Option<String> {
+        let is_valid = context.is_unexpired(self.expires, SIGNED_IN_SECONDS)
+            && (self.has_second_factor || !two_factor::is_on(context, row.id));
+        row.credentials.password.clone().filter(|hash| is_valid && jose::digest(hash) == self.password)
+    }
+}
+
+/// A browser that is signed in.
+pub(super) struct Browser {
+    pub id: u64,
+    /// Unknown if an older release signed it in.
+    pub since: Option<Micros>,
 }
 
 pub(super) fn cookie<'a>(call: &'a Received, name: &str) -> Option<&'a str> {
@@ -49,20 +71,28 @@ fn listed(context: &Context, account: AccountId) -> Vec<u64> {
     context.private_text(account, BROWSERS).and_then(|ids| serde_json::from_str(&ids).ok()).unwrap_or_default()
 }
 
+fn details(context: &Context, account: AccountId) -> BTreeMap<u64, String> {
+    context.private_text(account, DETAILS).and_then(|all| serde_json::from_str(&all).ok()).unwrap_or_default()
+}
+
+/// Changes the IDs and details of an account's browsers. Details without an ID are dropped.
 async fn edit_list(
-    call: &Received,
+    context: &Arc<Context>,
     account: AccountId,
-    edit: impl FnOnce(&mut Vec<u64>) + Send + 'static,
+    edit: impl FnOnce(&mut Vec<u64>, &mut BTreeMap<u64, String>) + Send + 'static,
 ) -> Result<()> {
-    let editing = call.context.exclusively(move |context| {
-        let before = listed(context, account);
-        let mut ids = before.clone();
-        edit(&mut ids);
-        if ids == before {
+    let editing = context.exclusively(move |context| {
+        let before = (listed(context, account), details(context, account));
+        let (mut ids, mut details) = before.clone();
+        edit(&mut ids, &mut details);
+        if ids == before.0 && details == before.1 {
             return Ok(());
         }
-        let newest = serde_json::json!(ids[ids.len().saturating_sub(BROWSERS_MAX)..]).to_string();
-        Ok(context.host.fact(account, Fact::Private(account, BROWSERS.into(), newest.into())).wait()?)
+        let newest = &ids[ids.len().saturating_sub(BROWSERS_MAX)..];
+        details.retain(|id, _| newest.contains(id));
+        let values = [(BROWSERS, json!(newest)), (DETAILS, json!(details))];
+        let facts = values.map(|(name, value)| Fact::Private(account, name.into(), value.to_string().into()));
+        Ok(context.host.facts(account, facts.into()).wait()?)
     });
     editing.await
 }
@@ -72,18 +102,30 @@ pub(super) fn signed_in(call: &Received) -> Option<Caller> {
     let context = &call.context;
     let sign_in = presented(call)?;
     let row = context.account(AccountId(sign_in.account)).ok()?;
-    let is_valid = context.is_unexpired(sign_in.expires, SIGNED_IN_SECONDS)
-        && row.may_have_sessions().is_ok()
-        && listed(context, row.id).contains(&sign_in.id)
-        && (sign_in.has_second_factor || !two_factor::is_on(context, row.id));
-    let hash = row.credentials.password.filter(|hash| is_valid && jose::digest(hash) == sign_in.password)?;
+    let is_allowed = row.may_have_sessions().is_ok() && listed(context, row.id).contains(&sign_in.id);
+    let hash = sign_in.password_hash(context, &row).filter(|_| is_allowed)?;
     Some(Caller { account: row.id, authority: Authority::Password(hash) })
 }
 
+/// The browsers in which the account is signed in, oldest first.
+pub(super) fn list(context: &Context, row: &Account) -> Vec<Browser> {
+    let details = details(context, row.id);
+    let describe = |id| {
+        let Some(signed) = details.get(&id) else { return Some(Browser { id, since: None }) };
+        let sign_in: SignIn = context.verified(DETAILS, signed)?;
+        sign_in.password_hash(context, row)?;
+        let since = Micros::default().plus_seconds(sign_in.expires.saturating_sub(SIGNED_IN_SECONDS));
+        Some(Browser { id, since: Some(since) })
+    };
+    listed(context, row.id).into_iter().filter_map(describe).collect()
+}
+
 /// Signs in a person who has just logged in, in place of any other. Returns the `Set-Cookie` header.
-pub(super) async fn sign_in(call: &Received, caller: &Caller) -> Result<HeaderValue> {
+///
+/// The ID comes from the form's `csrf` token, so that a repeated submission lists no second browser.
+pub(super) async fn sign_in(call: &Received, caller: &Caller, csrf: &str) -> Result<HeaderValue> {
     let context = &call.context;
-    let id = context.draw();
+    let id = u128::from_be_bytes(short_digest(csrf)) as u64;
     let sign_in = SignIn {
         account: caller.account.0,
         id,
@@ -92,7 +134,13 @@ pub(super) async fn sign_in(call: &Received, caller: &Caller) -> Result<HeaderVa
         expires: context.seconds() + SIGNED_IN_SECONDS,
     };
     sign_out(call).await?;
-    edit_list(call, caller.account, move |ids| ids.push(id)).await?;
+    let signed = context.sign(DETAILS, &sign_in)?;
+    let adding = edit_list(context, caller.account, move |ids, details| {
+        ids.retain(|other| *other != id);
+        ids.push(id);
+        details.insert(id, signed);
+    });
+    adding.await?;
     let (name, value) = (cookie_name(context), context.sign(PURPOSE, &sign_in)?);
     let secure = if is_secure(context) { "; Secure" } else { "" };
     let cookie = format!("{name}={value}; Path=/; Max-Age={SIGNED_IN_SECONDS}; HttpOnly; SameSite=Lax{secure}");
@@ -101,9 +149,13 @@ pub(super) async fn sign_in(call: &Received, caller: &Caller) -> Result<HeaderVa
 
 pub(super) async fn sign_out(call: &Received) -> Result<()> {
     let Some(SignIn { account, id, .. }) = presented(call) else { return Ok(()) };
-    edit_list(call, AccountId(account), move |ids| ids.retain(|other| *other != id)).await
+    revoke(&call.context, AccountId(account), id).await
+}
+
+pub(super) async fn revoke(context: &Arc<Context>, account: AccountId, id: u64) -> Result<()> {
+    edit_list(context, account, move |ids, _| ids.retain(|other| *other != id)).await
 }
 
 pub(super) async fn sign_out_everywhere(call: &Received, account: AccountId) -> Result<()> {
-    edit_list(call, account, Vec::clear).await
+    edit_list(&call.context, account, |ids, _| ids.clear()).await
 }

@@ -1,23 +1,20 @@
 //! The OAuth consent page, where a person logs in or signs up, and grants or denies a client's authorization request.
 
+use super::approval::{self, Code};
 use super::login::{self, Incomplete};
-use super::push::Pushed;
-use super::token::{self, Code};
+use super::push::{Pushed, expired_or_used};
 use super::{Outcome, browser, failure, page, sets};
 use crate::call::{Call, Received};
 use crate::error::{Error, Result};
 use crate::limits::Requester;
 use crate::query::Query;
-use crate::request::values;
-use crate::{jose, server};
+use crate::{jose, server, two_factor};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
-use highwater_pds::{Account, Caller, Fact};
+use highwater_pds::{Account, Caller};
 use serde_json::json;
 
 const COOKIE: &str = "oauth_csrf";
-/// How long a granted request's PKCE challenge cannot be used again.
-const CHALLENGE_SECONDS: u64 = 24 * 3_600;
 
 /// How the page identifies the person.
 enum Form {
@@ -38,6 +35,13 @@ fn signed_in(call: &Received, request: &Pushed) -> Option<(Caller, Account)> {
         None => call.context.account(caller.account).ok()?,
     };
     (row.id == caller.account).then_some((caller, row))
+}
+
+/// What the form shows for a login hint. People and password managers know the handle, not the DID. An email address
+/// stays as it is, because its handle is not public.
+fn shown_hint(call: &Received, hint: &str) -> String {
+    let row = call.context.host.state(|state| state.by_did(hint).filter(|row| !row.standing.erased).cloned());
+    row.map_or_else(|| hint.to_owned(), |row| row.handle.to_string())
 }
 
 /// Sends the browser back to the client.
@@ -69,6 +73,7 @@ async fn form(
     let permissions = sets::describe(call, &request.scope).await?;
     let drawn = || format!("{:032x}", u128::from_be_bytes(call.context.random_16_bytes()));
     let secret = cookie(call).map_or_else(drawn, str::to_owned);
+    let hint = request.login_hint.as_deref().map(|hint| shown_hint(call, hint));
     let mut values = json!({
         "title": format!("Log in to {}", zone.host()),
         "error": attempt.map(|(_, why)| why.error.message()),
@@ -77,7 +82,7 @@ async fn form(
         "permissions": permissions,
         "action": "/oauth/authorize",
         "hidden": [["request_uri", uri], ["csrf", jose::digest(&format!("{secret} {uri}"))]],
-        "identifier": request.login_hint.as_deref().unwrap_or(typed("identifier")),
+        "identifier": hint.as_deref().unwrap_or(typed("identifier")),
         "remember": typed("remember"),
         "fixed": request.login_hint.is_some(),
     });
@@ -111,6 +116,9 @@ pub(super) async fn show(call: Call) -> Outcome {
     let uri = call.query.optional("request_uri")?;
     let uri = uri.ok_or_else(|| failure("invalid_request", "The app must push its authorization request first."))?;
     let request = Pushed::open(&call.context, uri)?;
+    if request.was_granted(&call.context) {
+        return Err(expired_or_used());
+    }
     if call.query.required("client_id")? != request.client_id {
         return Err(failure("invalid_request", "This request belongs to another app."));
     }
@@ -125,26 +133,34 @@ pub(super) async fn show(call: Call) -> Outcome {
     form(&call, uri, &request, first, None).await
 }
 
+/// Checks that the form came from the page of this request in this browser, and returns its CSRF token.
+fn verify_form<'a>(call: &Received, uri: &str, fields: &'a Query) -> Outcome<&'a str> {
+    let expected = cookie(call).map(|secret| jose::digest(&format!("{secret} {uri}")));
+    let origin = call.head.headers.get(header::ORIGIN);
+    let is_same_origin = origin.is_none_or(|origin| *origin == call.context.options.public_url);
+    let token = fields.optional("csrf")?.filter(|token| is_same_origin && Some(*token) == expected.as_deref());
+    token.ok_or_else(|| {
+        failure("invalid_request", "This form did not come from the login page. Allow cookies and start again.")
+    })
+}
+
 /// `POST /oauth/authorize`
 pub(super) async fn decide(mut call: Call) -> Outcome {
     let fields = call.form().await?;
     let call = call.received();
     let uri = fields.required("request_uri")?;
     let request = Pushed::open(&call.context, uri)?;
-    let expected = cookie(&call).map(|secret| jose::digest(&format!("{secret} {uri}")));
-    let origin = call.head.headers.get(header::ORIGIN);
-    if expected.is_none()
-        || expected.as_deref() != fields.optional("csrf")?
-        || origin.is_some_and(|origin| *origin != call.context.options.public_url)
+    let csrf = verify_form(&call, uri, &fields)?;
+    let decision = fields.optional("decision")?.unwrap_or_default();
+    let is_repeat = request.was_granted(&call.context);
+    if is_repeat && !(matches!(decision, "allow" | "create") && approval::is_repeatable(&call.context, &request, csrf))
     {
-        return Err(failure(
-            "invalid_request",
-            "This form did not come from the login page. Allow cookies and start again.",
-        ));
+        return Err(expired_or_used());
     }
-    let (shown, caller) = match fields.optional("decision")?.unwrap_or_default() {
-        "allow" => (Form::LogIn, log_in(&call, &request, &fields).await),
-        "create" => (Form::SignUp, sign_up(&call, &fields).await.map_err(Incomplete::from)),
+    let (shown, caller) = match decision {
+        "allow" => (Form::LogIn, log_in(&call, &request, &fields, csrf).await),
+        "create" if is_repeat => (Form::SignUp, repeat_sign_up(&call, &fields).await.map_err(Incomplete::from)),
+        "create" => (Form::SignUp, sign_up(&call, &fields, csrf).await.map_err(Incomplete::from)),
         "show-sign-up" => return form(&call, uri, &request, Form::SignUp, None).await,
         "show-login" => return form(&call, uri, &request, Form::LogIn, None).await,
         "sign-out" => {
@@ -157,21 +173,26 @@ pub(super) async fn decide(mut call: Call) -> Outcome {
         Ok(caller) => caller,
         Err(incomplete) => return form(&call, uri, &request, shown, Some((&fields, &incomplete))).await,
     };
-    // Only the password starts a sign-in, so that a cookie cannot renew itself.
-    let stays = fields.optional("remember")?.is_some() && fields.optional("account")?.is_none();
-    let cookie = if stays { Some(browser::sign_in(&call, &caller).await?) } else { None };
-    let mut response = match grant(&call, &request, caller).await {
+    let mut response = match grant(&call, &request, caller.clone(), csrf).await {
         Ok(code) => redirect(&call, &request, "code", &code)?,
         Err(error) => return form(&call, uri, &request, Form::LogIn, Some((&fields, &error.into()))).await,
     };
-    response.headers_mut().extend(cookie.map(|cookie| (header::SET_COOKIE, cookie)));
+    // Only the password starts a sign-in, so that a cookie cannot renew itself.
+    if fields.optional("remember")?.is_some() && fields.optional("account")?.is_none() {
+        response.headers_mut().append(header::SET_COOKIE, browser::sign_in(&call, &caller, csrf).await?);
+    }
     Ok(response)
 }
 
-async fn log_in(call: &Received, request: &Pushed, fields: &Query) -> std::result::Result<Caller, Incomplete> {
+async fn log_in(
+    call: &Received,
+    request: &Pushed,
+    fields: &Query,
+    csrf: &str,
+) -> std::result::Result<Caller, Incomplete> {
     let Some(shown) = fields.optional("account")? else {
         let identifier = request.login_hint.as_deref().or(fields.optional("identifier")?).unwrap_or_default();
-        return login::submit(call, identifier, fields).await;
+        return login::submit(call, identifier, fields, Some(csrf)).await;
     };
     // Another tab may have signed in to another account since the page was shown.
     let current = signed_in(call, request).filter(|(_, row)| row.did.as_str() == shown);
@@ -180,37 +201,41 @@ async fn log_in(call: &Received, request: &Pushed, fields: &Query) -> std::resul
     Ok(caller)
 }
 
-async fn sign_up(call: &Received, fields: &Query) -> Result<Caller> {
-    let filled = |name| fields.all(name).map(str::trim).find(|value| !value.is_empty()).map(str::to_owned);
+fn chosen_handle(call: &Received, fields: &Query) -> Result<String> {
     let name = fields.required("handle")?.trim().trim_start_matches('@').to_lowercase();
-    let handle = match call.context.host.zone().offered_domains().first() {
+    Ok(match call.context.host.zone().offered_domains().first() {
         Some(domain) if !name.contains('.') => format!("{name}.{domain}"),
         _ => name,
-    };
+    })
+}
+
+async fn sign_up(call: &Received, fields: &Query, csrf: &str) -> Result<Caller> {
+    let filled = |name| fields.all(name).map(str::trim).find(|value| !value.is_empty()).map(str::to_owned);
     let password = fields.required("password")?;
     let new = server::New {
-        handle,
+        handle: chosen_handle(call, fields)?,
         password: Some(password.to_owned()),
         email: filled("email"),
         invite_code: filled("invite_code"),
+        form: Some(csrf.to_owned()),
         ..server::New::default()
     };
     let row = server::register(call, new, false).await?;
     call.verify_password(row.did.as_str(), password).await
 }
 
+/// A granted request creates no further account. [`approval::grant`] checks that this is the one that approved it.
+async fn repeat_sign_up(call: &Received, fields: &Query) -> Result<Caller> {
+    let caller = call.verify_password(&chosen_handle(call, fields)?, fields.required("password")?).await?;
+    if two_factor::is_on(&call.context, caller.account) {
+        return Err(Error::invalid("This account exists, and needs a login code. Start again in the app."));
+    }
+    Ok(caller)
+}
+
 /// Stores an authorization code.
-async fn grant(call: &Received, request: &Pushed, caller: Caller) -> Result<String> {
+async fn grant(call: &Received, request: &Pushed, caller: Caller, csrf: &str) -> Result<String> {
     let code = Code { request: request.clone(), password: login::password_digest(&caller)? };
-    let (text, stored) = token::new_code(&call.context, caller.account, &code)?;
-    let granting = call.context.exclusively(move |context| {
-        if code.request.was_granted(context) {
-            return Err(Error::invalid("This request was already used. Start again in the app."));
-        }
-        let until = context.host.now().plus_seconds(CHALLENGE_SECONDS);
-        let granted = values::stored(code.request.granted_name(), &true, Some(until));
-        Ok(context.host.facts(caller, vec![Fact::ServerValue(stored), Fact::ServerValue(granted)]).wait()?)
-    });
-    granting.await?;
-    Ok(text)
+    let csrf = csrf.to_owned();
+    call.context.exclusively(move |context| approval::grant(context, caller, &csrf, &code)).await
 }

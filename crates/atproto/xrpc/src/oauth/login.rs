@@ -78,11 +78,12 @@ impl From<Error> for Incomplete {
     }
 }
 
-/// Checks a submitted login form.
+/// Checks a submitted login form. With its `csrf` token, the form can repeat a login code.
 pub(super) async fn submit(
     call: &Received,
     identifier: &str,
     fields: &Query,
+    csrf: Option<&str>,
 ) -> std::result::Result<Caller, Incomplete> {
     let context = &call.context;
     let purpose = format!("password {}", jose::digest(identifier));
@@ -98,7 +99,7 @@ pub(super) async fn submit(
             (caller, ticket)
         }
     };
-    match two_factor::verify(context, caller.clone(), fields.optional("code")?).await {
+    match two_factor::verify_on_form(context, caller.clone(), fields.optional("code")?, csrf).await {
         Ok(()) => Ok(caller),
         Err(error) => Err(Incomplete { error, password_ticket: Some(ticket) }),
     }

@@ -4,7 +4,7 @@
 
 use super::client::{Client, Endpoint};
 use super::long_scopes::{self, LongScope};
-use super::{Outcome, failure, json_response, proof_key, sets};
+use super::{Failure, Outcome, failure, json_response, proof_key, sets};
 use crate::call::{Call, Received};
 use crate::context::Context;
 use crate::dpop;
@@ -20,7 +20,7 @@ const PURPOSE: &str = "request";
 /// The purpose of a request without its client ID and scope, which are stored.
 const SHORTENED_PURPOSE: &str = "shortened request";
 const SCOPE_BYTES_MAX: usize = 16 << 10;
-const REQUEST_SECONDS: u64 = 600;
+pub(super) const REQUEST_SECONDS: u64 = 600;
 /// The authorization URL must fit in the 8 KiB request line that common proxies allow.
 const URI_BYTES_MAX: usize = 6_000;
 
@@ -48,14 +48,15 @@ pub(super) struct Pushed {
     expires: u64,
 }
 
+pub(super) fn expired_or_used() -> Failure {
+    failure("invalid_request", "This request has expired or was already used. Start again in the app.")
+}
+
 impl Pushed {
-    /// Reads a `request_uri` that has not expired or been granted.
+    /// Reads a `request_uri` that has not expired. It may have been granted.
     pub fn open(context: &Context, uri: &str) -> Outcome<Self> {
         let request = uri.strip_prefix(PREFIX).and_then(|signed| Self::decode(context, signed));
-        let request = request.filter(|request| context.seconds() < request.expires && !request.was_granted(context));
-        request.ok_or_else(|| {
-            failure("invalid_request", "This request has expired or was already used. Start again in the app.")
-        })
+        request.filter(|request| context.seconds() < request.expires).ok_or_else(expired_or_used)
     }
 
     fn decode(context: &Context, signed: &str) -> Option<Self> {

@@ -1,5 +1,6 @@
 //! The OAuth token and revocation endpoints.
 
+use super::approval::{self, CODE, Code, code_name};
 use super::client::{Client, Endpoint};
 use super::push::Pushed;
 use super::sets::Expanded;
@@ -10,44 +11,15 @@ use crate::error::{Error, Name, Result};
 use crate::passwords::inherited::short_digest;
 use crate::query::Query;
 use crate::request::oauth::{ACCESS_SECONDS, ACCESS_TOKEN, ClientKey, Consent, Handle};
-use crate::request::values;
 use crate::{holder, jose};
 use axum::http::StatusCode;
 use highwater_pds::credentials::{Change, REFRESH_GRACE_SECONDS, REFRESH_SECONDS, Session, SessionId};
-use highwater_pds::values::{SINGLE_USE, ServerValue};
 use highwater_pds::{AccountId, Authority, Caller, Fact, Micros};
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-const CODE: &str = "code";
 const REFRESH_TOKEN: &str = "refresh";
-const CODE_SECONDS: u64 = 300;
 /// The total lifetime of a public client's session. A confidential client's session lasts as long as it is refreshed.
 const PUBLIC_SESSION_SECONDS: u64 = 14 * 86_400;
-
-/// The stored state of an authorization code: a granted request that the client has not yet exchanged for tokens.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Code {
-    pub request: Pushed,
-    /// A digest of the password hash. The code is void once the password changes.
-    pub password: String,
-}
-
-fn code_name(handle: &Handle) -> String {
-    format!("{SINGLE_USE}code.{}", SessionId(handle.session))
-}
-
-/// A new code and the value to store. The code names its future session, so that a second use can end that session.
-pub(super) fn new_code(context: &Context, account: AccountId, code: &Code) -> Result<(String, ServerValue)> {
-    let expires = context.host.now().plus_seconds(CODE_SECONDS);
-    let handle = Handle {
-        account: account.0,
-        session: context.random_16_bytes(),
-        generation: 0,
-        expires: expires.0 / 1_000_000,
-    };
-    Ok((context.sign(CODE, &handle)?, values::stored(code_name(&handle), code, Some(expires))))
-}
 
 fn invalid_grant(why: &'static str) -> Failure {
     failure("invalid_grant", why)
@@ -115,15 +87,15 @@ async fn redeem(call: &Received, form: &Query, dpop_key: String) -> Outcome {
     let consent = Consent { client_id, client_key, dpop_key, scope, permissions, inherited_token: None };
     let grant = consent.grant();
     let opening = context.exclusively(move |context| {
-        if context.value::<Code>(&code_name(&handle)).is_none() {
+        let Some(code) = context.value::<Code>(&code_name(&handle)) else {
             end(context, &handle)?;
             return Err(reused());
-        }
+        };
         let account = AccountId(handle.account);
         let hash = context.account(account)?.credentials.password.filter(|hash| jose::digest(hash) == password);
         let caller = Caller { account, authority: Authority::Password(hash.ok_or_else(reused)?) };
         let mut facts = stored_sets::store(context, account, &sets);
-        facts.push(Fact::ServerValue(values::deleted(code_name(&handle))));
+        facts.extend(approval::spend(context, &code.request, &handle));
         let now = context.host.now();
         let storing = context.host.facts_from(caller, |row| {
             facts.extend(holder::open_session(row, SessionId(handle.session), grant, now));

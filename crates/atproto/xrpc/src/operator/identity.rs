@@ -86,7 +86,7 @@ pub(super) async fn list_sessions(
     Path(name): Path<String>,
 ) -> Outcome {
     let row = context.account(find(&context.host, &name)?)?;
-    Ok(json_response(&api::Sessions { sessions: sessions::list(&row) }))
+    Ok(json_response(&api::Sessions { sessions: sessions::list(&context, &row) }))
 }
 
 /// `POST /v1/pds/accounts/{account}/revoke`

@@ -8,6 +8,7 @@ use crate::identity::Cache;
 use crate::limits::Limits;
 use crate::options::Options;
 use crate::quota::Pool;
+use crate::resubmissions::Resubmissions;
 use crate::services::Services;
 use highwater_base::{Clock, Lock as _, Random};
 use highwater_host::Host;
@@ -87,6 +88,7 @@ pub struct Context {
     /// The PKCE challenges of recent requests. Those of granted requests are also in the PDS state.
     pub(crate) challenges: Seen,
     pub(crate) findings: Findings,
+    pub(crate) resubmissions: Resubmissions,
     random: Mutex<Box<dyn Random>>,
     closing: watch::Sender<bool>,
 }
@@ -104,6 +106,7 @@ impl Context {
             assertions: Seen::new(2 * dpop::SKEW_SECONDS * 1_000),
             challenges: Seen::new(DAY_MS),
             findings: Findings::default(),
+            resubmissions: Resubmissions::default(),
             host,
             permits: Permits::new(options.stream.subscribers_max, options.stream.subscribers_per_address_max),
             subscriber_addresses: SubscriberAddresses::default(),

@@ -7,20 +7,24 @@ use crate::directory::lost::{self, LostAccount};
 use crate::error::{Error, Name, Result};
 use crate::jose::{ServiceExpected, parse_service};
 use crate::plc::{self, Document};
-use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
+use crate::request::values::{self, EMAIL, EMAIL_CONFIRMED};
 use crate::request::waiting::GENESIS;
 use crate::sessions::bearer;
 use crate::{directory, email, handles, invites, reserved_keys, response, two_factor};
 use highwater_host::identity::SignUp;
 use highwater_pds::credentials::{Change, Grant};
 use highwater_pds::identity::Update;
+use highwater_pds::values::SINGLE_USE;
 use highwater_pds::{Account, AccountId, Authority, Fact};
 use highwater_repo::key::PublicKey;
 use highwater_repo::syntax::{Did, Handle};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-#[derive(Default, Deserialize)]
+/// How long a form's sign-up is recorded, which is longer than the form can be submitted.
+const FORM_SECONDS: u64 = 15 * 60;
+
+#[derive(Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct New {
     pub handle: String,
@@ -30,6 +34,20 @@ pub(crate) struct New {
     pub did: Option<String>,
     pub recovery_key: Option<String>,
     pub plc_op: Option<Value>,
+    /// Identifies the browser's form, if the request came from one.
+    #[serde(skip)]
+    pub form: Option<String>,
+}
+
+/// The name of the server value with the handle that a form has signed up.
+fn form_name(form: &str) -> String {
+    format!("{SINGLE_USE}signup.{form}")
+}
+
+/// Whether the same form has already created this account.
+fn was_created_by_form(context: &Context, new: &New) -> bool {
+    let created = new.form.as_ref().and_then(|form| context.value::<String>(&form_name(form)));
+    created.as_ref() == Some(&new.handle)
 }
 
 /// `com.atproto.server.createAccount`. Requires an invite code or the admin password.
@@ -58,7 +76,11 @@ pub(crate) async fn register(call: &Received, new: New, is_operator: bool) -> Re
         None if is_operator && new.plc_op.is_none() && new.did.as_deref().is_some_and(plc::is_plc) => {
             recover(call, new).await?
         }
-        None => create(call, new).await?,
+        None => match create(call, new.clone()).await {
+            // The other submission of a double click was faster.
+            Err(error) if was_created_by_form(&call.context, &new) => earlier_attempt(call, &new).await.ok_or(error)?,
+            created => created?,
+        },
     };
     directory::reconcile(&call.context, id).await?;
     let row = call.context.account(id)?;
@@ -92,7 +114,7 @@ async fn earlier_attempt(call: &Received, new: &New) -> Option<AccountId> {
     let is_repeat = match &new.did {
         // An account that has been active here is returning instead, and must be deactivated.
         Some(did) => is_admitted && did == row.did.as_str() && directory::is_copy(context, &row),
-        None => has_used_code || context.private_text(row.id, GENESIS).is_some(),
+        None => has_used_code || was_created_by_form(context, new) || context.private_text(row.id, GENESIS).is_some(),
     };
     // A repeat is a login with the password alone.
     if !is_repeat || two_factor::is_on(context, row.id) {
@@ -159,6 +181,8 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
     }
     let (code, address) = (new.invite_code, new.email.filter(|email| !email.is_empty()));
     let operation = new.plc_op;
+    let until = context.host.now().plus_seconds(FORM_SECONDS);
+    let form = new.form.map(|form| values::stored(form_name(&form), &new.handle, Some(until)));
     let creating = context.exclusively(move |context| {
         let returning =
             did.as_ref().and_then(|did| context.find_account(did.as_str())).filter(|row| !row.standing.erased);
@@ -179,7 +203,7 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
             check_operation(context, operation, &handle, &key.public)?;
         }
         let Some(row) = returning else {
-            let values = invite.into_iter().chain(spent).collect();
+            let values = invite.into_iter().chain(spent).chain(form).collect();
             return Ok(context.host.sign_up(SignUp { did, handle, key, password_hash, private, values })?);
         };
         // The caller controls the DID, which is hosted elsewhere now. It gets its old account back, deactivated.

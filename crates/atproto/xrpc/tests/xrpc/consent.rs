@@ -118,7 +118,7 @@ fn browser_is_signed_in_only_by_choice_and_for_its_account() {
 
 #[test]
 fn sign_in_ends() {
-    for cause in ["sign-out", "log-out", "revoke-all", "change-password", "two-factor", "lock", "age"] {
+    for cause in ["sign-out", "log-out", "revoke-all", "change-password", "two-factor", "lock", "takedown", "age"] {
         let network = Network::start();
         let home = network.server();
         let alice = home.sign_up("alice");
@@ -128,6 +128,10 @@ fn sign_in_ends() {
         match cause {
             "sign-out" => assert_eq!(submit(&home, &cookie, &Value::Null, &json!({ "decision": cause })), 200),
             "lock" => home.change(&home.row(&alice.did), Change::Lock),
+            "takedown" => {
+                home.change(&home.row(&alice.did), Change::TakeDown);
+                home.change(&home.row(&alice.did), Change::Restore);
+            }
             "age" => home.clock.advance_seconds(7 * 86_400),
             "two-factor" => {
                 let id = home.row(&alice.did).id;

@@ -29,6 +29,7 @@ mod reference;
 mod repair;
 mod repositories;
 mod restore;
+mod resubmission;
 mod revocation;
 mod server;
 mod sessions;

@@ -46,8 +46,8 @@ fn mail_sink(drops_at: DropsAt) -> (Mailer, Receiver<String>) {
     (Mailer::new(&url, "pds@mail.test").expect("a mailer"), codes)
 }
 
-struct Fixture {
-    home: AuthServer,
+pub struct Fixture {
+    pub home: AuthServer,
     alice: Person,
     invite: String,
     codes: Receiver<String>,
@@ -56,7 +56,7 @@ struct Fixture {
 
 impl Fixture {
     /// An account with two-factor login on.
-    fn new() -> Self {
+    pub fn new() -> Self {
         let drops_at = Arc::default();
         let (mailer, codes) = mail_sink(Arc::clone(&drops_at));
         let home = AuthServer::with_options_and_services(
@@ -81,12 +81,12 @@ impl Fixture {
         self.home.send("com.atproto.server.createSession", &[], Some(input))
     }
 
-    fn code(&self) -> String {
+    pub fn code(&self) -> String {
         self.codes.try_recv().expect("an email")
     }
 }
 
-fn field(page: &Response, name: &str) -> Option<String> {
+pub fn field(page: &Response, name: &str) -> Option<String> {
     let html = String::from_utf8_lossy(&page.body);
     Some(html.split(&format!(r#"name="{name}" value=""#)).nth(1)?.split('"').next()?.to_owned())
 }

@@ -310,6 +310,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "The PDS disagrees with DID documents, or has revisions ahead of the clock."}
+      - alert: HighwaterPdsAccountLimit
+        expr: max by (job, code) (highwater_problems{code="pds_account_limit"}) > 0
+        for: 1h
+        labels: {severity: info}
+        annotations: {summary: "The PDS has more accounts than a relay may accept."}
       - alert: HighwaterRehearsal
         expr: max by (job, code) (highwater_problems{code="rehearsal"}) > 0
         for: 1h

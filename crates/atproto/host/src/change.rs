@@ -15,7 +15,7 @@ use bytes::Bytes;
 use highwater_pds::account::StoredKey;
 use highwater_pds::lifecycle::{self, Change, Transition};
 use highwater_pds::names::{NameError, Names, is_taken};
-use highwater_pds::{Account, AccountId, Caller, Draft, Fact, Signer, boot, credentials, transaction};
+use highwater_pds::{Account, AccountId, Caller, Draft, Fact, Micros, Signer, boot, credentials, transaction};
 use highwater_repo::Tree;
 use highwater_repo::key::{Curve, SigningKey};
 use std::cell::RefCell;
@@ -202,11 +202,24 @@ impl Host {
 
     /// Sends `#account` and `#sync` again for an active account's latest commit. No new commit is signed.
     pub fn resync(&self, account: AccountId) -> PendingResult<()> {
+        self.announce_again(account, boot::resync)
+    }
+
+    /// Like [`Self::resync`], with `#identity` first.
+    pub fn introduce(&self, account: AccountId) -> PendingResult<()> {
+        self.announce_again(account, boot::introduce)
+    }
+
+    fn announce_again(
+        &self,
+        account: AccountId,
+        build: fn(&Account, &Bytes, Micros) -> Result<Draft, highwater_pds::Refused>,
+    ) -> PendingResult<()> {
         run_transaction(&self.shared, &account.into(), Refused::NoAccount, |open_transaction| {
             transaction::may_write(open_transaction.row())?;
             let head = open_transaction.row().head.ok_or(highwater_pds::Refused::NotActivated)?;
             let block = open_transaction.blocks()?.get(&head.commit)?;
-            let draft = boot::resync(open_transaction.row(), &block, open_transaction.at)?;
+            let draft = build(open_transaction.row(), &block, open_transaction.at)?;
             Ok(Built { draft, submission: Submission::default(), output: () })
         })
     }

@@ -51,6 +51,15 @@ pub fn resync(account: &Account, head_block: &Bytes, at: Micros) -> Result<Draft
     announce_head(draft, account, head.commit, Some(head_block))
 }
 
+/// Builds `#identity` and then the events of [`resync`], for a relay that has never heard of the account.
+/// # Errors
+/// As [`resync`].
+pub fn introduce(account: &Account, head_block: &Bytes, at: Micros) -> Result<Draft, Refused> {
+    let mut draft = Draft::new(at).frame(account.id, crate::frame::identity(&account.did, &account.handle, at));
+    draft.parts.extend(resync(account, head_block, at)?.parts);
+    Ok(draft)
+}
+
 /// Skips sequence numbers up to `side_file`, the floor file's value, if that is ahead of the WAL. The skipped range
 /// becomes a gap.
 #[must_use]

@@ -37,3 +37,10 @@ impl Fact {
         self.check(account)
     }
 }
+
+#[doc(hidden)]
+impl crate::relay::health::Health {
+    pub fn crawled(&mut self, local: crate::relay::Local, result: crate::relay::Crawl, _joins: u64) {
+        self.crawl_requested(local.now, result);
+    }
+}

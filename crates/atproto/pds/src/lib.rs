@@ -17,7 +17,7 @@
 //! - [`names`]: allocation of DIDs and handles
 //! - [`sequence`], [`cursor`], [`events`]: sequence numbers, subscriber cursors and the event index
 //! - [`state`]: the state that results from applying the WAL
-//! - [`time`]: timestamps; [`relay`]: when to request a crawl, and the relays' event budget
+//! - [`time`]: timestamps; [`relay`]: crawl requests, each relay's health, and their event budget
 //!
 //! # Invariants
 //! A WAL record is applied atomically. A sequence number is never reused. An account's announced status changes in the

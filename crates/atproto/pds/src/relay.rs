@@ -5,6 +5,7 @@
 //! `cmd/relay/handlers.go` of indigo, Bluesky's relay implementation.
 
 pub mod health;
+pub mod introduction;
 #[cfg(test)]
 mod tests;
 

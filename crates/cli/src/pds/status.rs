@@ -5,7 +5,7 @@ use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, text};
 use crate::{output, response};
 use anyhow::Result;
-use highwater_api::pds_status::{RelayBudget, Restore, Status, Witness};
+use highwater_api::pds_status::{Firehose, RelayBudget, Restore, Status, Witness};
 
 const PATH: &str = "/v1/pds/status";
 
@@ -65,7 +65,7 @@ fn crawl_advice(status: &Status) -> &'static str {
     }
 }
 
-fn list<T>(items: &[T], heading: &[&str], row: fn(&T) -> Vec<String>) -> Result<()> {
+fn list<T>(items: &[T], heading: &[&str], row: impl Fn(&T) -> Vec<String>) -> Result<()> {
     if items.is_empty() {
         return Ok(());
     }
@@ -73,19 +73,30 @@ fn list<T>(items: &[T], heading: &[&str], row: fn(&T) -> Vec<String>) -> Result<
     columns(heading, &Vec::from_iter(items.iter().map(row)))
 }
 
+/// The number of events after a cursor. Numbers that a restore skipped are not events.
+fn events_after(stream: &Firehose, cursor: u64) -> u64 {
+    let skipped = stream.gaps.iter().map(|[below, end]| stream.newest.min(*end).saturating_sub(cursor.max(*below)));
+    stream.newest.saturating_sub(cursor).saturating_sub(skipped.sum())
+}
+
 /// Prints the relays, unannounced accounts and subscribers below the status table.
 fn print_status_lists(status: &Status) -> Result<()> {
-    list(&status.relays, &["RELAY", "SAYS", "CHECKED", "AT", "ACCOUNTS", "LAST ASKED", "MESSAGE"], |relay| {
-        vec![
-            text(&relay.url),
-            text(&relay.status),
-            text(&relay.checked_ms.map(output::time)),
-            text(&relay.seq),
-            text(&relay.accounts),
-            text(&relay.asked_ms.map(output::time)),
-            text(&relay.message),
-        ]
-    })?;
+    list(
+        &status.relays,
+        &["RELAY", "SAYS", "CHECKED", "AT", "BEHIND", "ACCOUNTS", "LAST ASKED", "MESSAGE"],
+        |relay| {
+            vec![
+                text(&relay.url),
+                text(&relay.status),
+                text(&relay.checked_ms.map(output::time)),
+                text(&relay.seq),
+                text(&relay.seq.map(|cursor| events_after(&status.stream, cursor))),
+                text(&relay.accounts),
+                text(&relay.asked_ms.map(output::time)),
+                text(&relay.message),
+            ]
+        },
+    )?;
     list(&status.accounts.unannounced_listed, &["UNANNOUNCED ACCOUNT", "POSITION", "ANNOUNCED"], |one| {
         vec![text(&one.handle), account_api::position(&one.position), account_api::position(&one.announced)]
     })?;

@@ -69,6 +69,14 @@ fn node_facts(status: &Value) -> NodeFacts {
     facts
 }
 
+/// The announced accounts that are not erased, or a relay's own count if that is higher.
+fn relay_accounts(pds: &pds_status::Status) -> u64 {
+    let counted =
+        pds.accounts.by_position.iter().filter(|(position, _)| !matches!(position.as_str(), "none" | "deleted"));
+    let own: u64 = counted.map(|(_, count)| count).sum();
+    pds.relays.iter().map(|relay| relay.accounts.unwrap_or(0).max(own)).max().unwrap_or(0)
+}
+
 /// Reads the parts `http`, `subscriptions` and `pds` of a status.
 pub(crate) fn service_facts(status: &Value) -> ServiceFacts {
     let mut facts = ServiceFacts::default();
@@ -82,6 +90,8 @@ pub(crate) fn service_facts(status: &Value) -> ServiceFacts {
         facts.subscriptions.push(SubscriptionFault { id, state: state.replace('_', " its "), reason });
     }
     if let Ok(pds) = pds_status::Status::deserialize(&status["pds"]) {
+        facts.pds.relay_accounts = relay_accounts(&pds);
+        facts.pds.account_limit = pds.accounts.limit;
         facts.pds.unavailable = pds.failed;
         facts.pds.write_error = pds.store.checkpoint_error.or(pds.witness.error);
         facts.pds.email_error = pds.email_error;

@@ -110,6 +110,7 @@ kinds! {
     CAPTURE_VANISHED = Kind::new("capture_vanished", Notice, "highwater db status FILE").reported();
     QUEUE_STALLED = Kind::new("queue_stalled", Notice, "highwater queue list").reported();
     MESSAGES_EXPIRED = Kind::new("messages_expired", Notice, "highwater queue list").reported();
+    PDS_ACCOUNT_LIMIT = Kind::new("pds_account_limit", Notice, "highwater pds check-relay").reported();
     REHEARSAL = Kind::new("rehearsal", Notice, "highwater restore --help");
     SEND_LIMIT_NEAR = Kind::new("send_limit_near", Notice, "highwater queue list").reported();
     DEAD_LETTERS = Kind::new("dead_letters", Notice, "highwater queue list").reported();

@@ -143,6 +143,10 @@ pub struct PdsFacts {
     pub identity_warnings: Vec<String>,
     /// Why configured relays do not read it. Each message has its relay's URL.
     pub relay_problems: Vec<String>,
+    /// The accounts that configured relays count. It is 0 without any relay.
+    pub relay_accounts: u64,
+    /// The setting `pds.account_limit`.
+    pub account_limit: u64,
 }
 
 impl NodeFacts {
@@ -381,6 +385,14 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
         // The list keeps one problem per kind and scope, so each relay needs its own scope.
         let url = message.split(' ').find(|word| word.contains("://")).unwrap_or(message.as_str());
         list.add(&kind::PDS_RELAY, format!("relay {url}"), message);
+    }
+    if pds.relay_accounts > pds.account_limit {
+        let message = format!(
+            "the PDS has {} accounts, and pds.account_limit says that a relay accepts {}. A relay drops the posts of \
+             further accounts. Ask its operator for a higher limit, and then raise the setting",
+            pds.relay_accounts, pds.account_limit
+        );
+        list.add(&kind::PDS_ACCOUNT_LIMIT, "pds", message);
     }
     if let Some(first) = pds.identity_warnings.first() {
         list.add(&kind::PDS_IDENTITY, "pds", first);

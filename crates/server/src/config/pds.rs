@@ -145,7 +145,7 @@ pub const KEYS: [Key; 38] = [
     Key {
         name: "pds.account_limit",
         default: "100",
-        help: "The relays' limit on accounts per host; the server logs a warning above it",
+        help: "The relays' limit on accounts per host; the status has a notice above it",
     },
     Key {
         name: "pds.rate_limits",

@@ -1,12 +1,16 @@
-//! Decides from a configured relay's reports whether it reads the firehose, and when a new one has connected.
+//! Decides from a configured relay's cursor whether it reads the firehose.
 //!
-//! Source: `cmd/relay/relay/slurper.go` of indigo. It dials a new host without a cursor, so it misses the events that
-//! led to the crawl request. After `FutureCursor` it keeps its cursor, and so fails again at each crawl request.
+//! Source: `cmd/relay/relay/slurper.go` of indigo. At its rate limit it stops reading, but stays connected and `active`.
+//! After `FutureCursor` it keeps its cursor, and so fails again at each crawl request.
 
+use super::introduction::Introduction;
 use super::{BUSY_MS, Crawl, Local, Report, SETTLE_MS};
 use crate::state::State;
 use crate::values::{SINGLE_USE, ServerValue};
 use thiserror::Error;
+
+/// How long a cursor that is behind may stand still.
+const STALL_MS: u64 = 60_000;
 
 /// A restore deletes the value, and is the remedy: it announces every account above the relay's cursor.
 fn ahead_name(url: &str) -> String {
@@ -22,21 +26,41 @@ fn stored_ahead(state: &State, url: &str) -> Option<u64> {
 #[non_exhaustive]
 pub enum Fault {
     /// Its cursor was above every number that this server had issued, so it skips the events up to that cursor.
-    #[error(
-        "was found ahead of this PDS, and misses every event up to {0}. Stop the server, run `highwater pds \
-         mark-restored --min-seq {0}`, start it, and run `highwater pds announce`. For a cluster, see \
-         docs/operations/problems.md"
-    )]
+    #[error("was found ahead of this PDS, and misses every event up to {0}")]
     Ahead(u64),
     /// It reports this host as banned.
-    #[error("has banned this PDS. Ask its operator to lift the ban, and run `highwater pds announce --force`")]
+    #[error("has banned this PDS")]
     Banned,
-    /// It has read nothing in the minute after a crawl request.
-    #[error(
-        "leaves events unread after a crawl request. Check that WebSocket connections reach this PDS at its public \
-         URL, and run `highwater pds announce --force`"
-    )]
+    /// Its cursor is behind, and has not moved for a minute.
+    #[error("has left events unread for over a minute")]
     Unread,
+}
+
+impl Fault {
+    /// The likely cause and the remedy. `data` is the data directory as a word of a shell command, and `events` the
+    /// count of the current hour.
+    #[must_use]
+    pub fn advice(self, data: &str, subscribed: bool, events: u64, account_limit: u64) -> String {
+        let limit = super::events_per_hour(account_limit);
+        match self {
+            Self::Ahead(cursor) => format!(
+                "Stop the server, run `highwater pds mark-restored --data {data} --min-seq {cursor}`, start it, and \
+                 run `highwater pds announce`. For a cluster, see docs/operations/problems.md"
+            ),
+            Self::Banned => "Ask its operator to lift the ban, and run `highwater pds announce --force`".to_owned(),
+            Self::Unread if events >= limit => format!(
+                "This PDS has sent {events} events this hour, and a relay's hourly limit is about {limit}. It \
+                 continues as the hour passes. Find the busiest account with `highwater pds status`, or ask the \
+                 relay's operator for a higher limit"
+            ),
+            Self::Unread if !subscribed => "The firehose has no subscriber. Check that WebSocket connections reach \
+                 this PDS at its public URL, and run `highwater pds announce --force`"
+                .to_owned(),
+            Self::Unread => "It may be disconnected, or at a limit that earlier hours have used up. Run `highwater \
+                 pds announce --force`, and see which accounts are affected with `highwater pds check-relay`"
+                .to_owned(),
+        }
+    }
 }
 
 /// The outcome of `getHostStatus`.
@@ -55,18 +79,19 @@ pub enum Check<'a> {
 #[derive(Debug, Clone, Default)]
 pub struct Health {
     fault: Option<Fault>,
-    cursor: Option<u64>,
     /// Its highest cursor that was above the sequence. No report clears it, because reading later events does not
     /// bring back the skipped ones.
     ahead_at: Option<u64>,
-    /// Whether it had no cursor when it first responded, and has not been told of the accounts since.
-    is_new: Option<bool>,
-    is_active: bool,
-    /// The state at the first crawl request since it last read.
-    asked: Option<Local>,
-    /// The count of subscriptions without a cursor, before it first accepted a crawl request.
-    joins_before: Option<u64>,
+    /// The last cursor that it reported, which is 0 before it has read anything.
+    cursor: Option<u64>,
+    /// When that cursor was first found behind.
+    behind_since: Option<u64>,
+    /// The newest event that has been checked, or that was there at startup.
+    newest: u64,
+    /// Whether frequent checks would tell nothing new.
+    is_slow: bool,
     check_at: Option<u64>,
+    introduction: Introduction,
 }
 
 impl Health {
@@ -74,7 +99,13 @@ impl Health {
     #[must_use]
     pub fn load(state: &State, url: &str) -> Self {
         let ahead_at = stored_ahead(state, url);
-        Self { ahead_at, fault: ahead_at.map(Fault::Ahead), ..Self::default() }
+        Self {
+            ahead_at,
+            fault: ahead_at.map(Fault::Ahead),
+            newest: state.sequence.durable,
+            introduction: Introduction::load(state, url),
+            ..Self::default()
+        }
     }
 
     /// What must still be stored for [`Self::load`]. Once the sequence has passed a cursor, no check finds it ahead.
@@ -90,64 +121,76 @@ impl Health {
         self.fault
     }
 
-    /// Whether to call `getHostStatus` now. Never before the first check or crawl request.
+    /// Whether to call `getHostStatus` now. Never before the first event, check or crawl request.
     #[must_use]
     pub fn is_check_due(&self, now: u64) -> bool {
         self.check_at.is_some_and(|at| now >= at)
     }
 
-    /// Takes the result of a crawl request. `joins` counts the subscriptions without a cursor before it was sent.
-    pub fn crawled(&mut self, local: Local, result: Crawl, joins: u64) {
-        self.asked.get_or_insert(local);
+    fn next_check(&self, now: u64) -> u64 {
+        now + if self.is_slow { BUSY_MS } else { SETTLE_MS }
+    }
+
+    /// Takes the newest event's number, and schedules a check if it has not had one.
+    pub fn note_newest(&mut self, now: u64, newest: u64) {
+        if newest > self.newest && self.check_at.is_none() {
+            self.check_at = Some(self.next_check(now));
+        }
+    }
+
+    /// Takes the result of a crawl request. The operator may have applied a remedy, so it is checked soon.
+    pub fn crawl_requested(&mut self, now: u64, result: Crawl) {
         if result == Crawl::Accepted {
-            self.joins_before.get_or_insert(joins);
-            // Only an early check can tell that the relay is new.
-            self.check_at = Some(if self.is_new.is_none() { local.now } else { local.now + SETTLE_MS });
+            self.check_at = Some(now + SETTLE_MS);
         }
     }
 
     /// Takes a check. `local` must be from after the response, or a relay that keeps up would seem to be ahead.
     /// `newest` is the last event's number, which is below `local.seq` if a restore has skipped numbers since.
     pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
+        self.introduction.checked(local, newest, check);
+        self.newest = newest;
         let (status, cursor) = match check {
-            Check::Reported(report) => (report.status.as_deref(), report.seq.filter(|seq| *seq > 0)),
-            Check::HostNotFound | Check::Failed => (None, None),
+            Check::Reported(report) => (report.status.as_deref(), report.seq),
+            Check::HostNotFound => (None, Some(0)),
+            Check::Failed => (None, None),
         };
-        self.is_active = matches!(status, Some("active" | "throttled"));
-        let is_reading = match (cursor, check) {
-            (Some(cursor), _) => cursor >= newest || self.cursor.is_some_and(|before| cursor > before),
-            (None, Check::HostNotFound) => false,
-            (None, _) => local.subscribed && (self.is_active || status.is_none()),
+        let has_failed = matches!(check, Check::Failed);
+        let is_behind = match cursor {
+            Some(cursor) => cursor < newest,
+            // A relay that does not respond keeps its last verdict, unless it is plainly not connected.
+            None if has_failed && local.subscribed => self.fault == Some(Fault::Unread),
+            None if has_failed => self.cursor.unwrap_or(0) < newest,
+            // It reports no cursors, which leaves only weaker evidence.
+            None => newest > 0 && !(local.subscribed && matches!(status, None | Some("active" | "throttled"))),
         };
-        if is_reading || newest == 0 {
-            self.asked = None;
-        }
-        let is_overdue = self.asked.is_some_and(|asked| local.now >= asked.now + BUSY_MS);
-        let unread = is_overdue.then_some(Fault::Unread);
-        if matches!(check, Check::Failed) {
+        let has_moved = cursor.is_some() && cursor != self.cursor;
+        self.cursor = cursor.or(self.cursor);
+        let since = self.behind_since.filter(|_| !has_moved).unwrap_or(local.now);
+        self.behind_since = is_behind.then_some(since);
+        let unread = (is_behind && local.now >= since + STALL_MS).then_some(Fault::Unread);
+        if has_failed {
             self.fault = self.fault.or(unread);
         } else {
             let banned = (status == Some("banned")).then_some(Fault::Banned);
             self.ahead_at = self.ahead_at.max(cursor.filter(|cursor| *cursor > local.seq));
             self.fault = banned.or(self.ahead_at.map(Fault::Ahead)).or(unread);
-            self.cursor = cursor;
-            self.is_new.get_or_insert(cursor.is_none());
         }
-        self.check_at = match self.asked {
-            Some(_) if !is_overdue => Some(local.now + 2 * SETTLE_MS),
-            _ => self.fault.map(|_| local.now + BUSY_MS),
-        };
+        self.is_slow = self.fault.is_some() || cursor.is_none();
+        // A failed check may have hidden a cursor that is behind.
+        let is_open = is_behind || self.fault.is_some() || has_failed;
+        self.check_at = is_open.then(|| self.next_check(local.now));
     }
 
-    /// Whether to announce the accounts again, because a new relay has connected. It is true at most once, and only
-    /// on the relay's own word, so that no other subscriber can spend the relay's budget of events.
+    /// The announcement of the accounts to this relay.
+    pub fn introduction(&mut self) -> &mut Introduction {
+        &mut self.introduction
+    }
+
+    /// Whether to announce the accounts now, because the relay is new and has connected. `joins` counts the
+    /// subscriptions without a cursor.
     pub fn take_introduction(&mut self, joins: u64) -> bool {
-        let has_joined = self.joins_before.is_some_and(|before| joins > before);
-        let is_due = self.is_new == Some(true) && self.is_active && has_joined;
-        if is_due {
-            self.is_new = Some(false);
-        }
-        is_due
+        self.introduction.begin(joins)
     }
 }
 
@@ -164,18 +207,54 @@ mod tests {
         health.fault()
     }
 
+    /// Regression: a relay at its rate limit stays connected and active, and was healthy until a crawl request.
     #[test]
-    fn unread_events_are_a_fault_from_a_minute_after_a_crawl_request_until_the_cursor_moves() {
-        for (status, seq) in [("active", Some(4)), ("offline", None)] {
+    fn cursor_that_is_behind_and_still_for_a_minute_is_a_fault_until_it_moves() {
+        for (status, seq) in [("active", Some(4)), ("active", Some(0)), ("offline", None)] {
             let mut health = Health::default();
-            assert!(!health.is_check_due(u64::MAX));
             assert_eq!(check(&mut health, 100, status, seq), None);
-            health.crawled(at(100), Crawl::Accepted, 0);
             assert_eq!(check(&mut health, 159, status, seq), None);
             assert_eq!(check(&mut health, 160, status, seq), Some(Fault::Unread));
             health.checked(at(220), 10, Check::Failed);
             assert!(health.fault().is_some() && health.is_check_due(280_000));
             assert_eq!(check(&mut health, 280, "active", Some(seq.map_or(10, |seq| seq + 1))), None);
+        }
+    }
+
+    #[test]
+    fn slow_relay_and_quiet_pds_are_healthy() {
+        let mut health = Health::default();
+        for (second, cursor) in [(0, 1), (59, 2), (118, 2), (119, 10), (900, 10)] {
+            assert_eq!(check(&mut health, second, "active", Some(cursor)), None, "{second}");
+        }
+        assert!(!health.is_check_due(u64::MAX));
+    }
+
+    /// Ticks once a second, with one event a second, against a relay that stops at event 100.
+    #[test]
+    fn stall_is_found_within_70_seconds_and_startup_checks_nothing() {
+        let mut health = Health::default();
+        health.note_newest(0, 0);
+        assert!(!health.is_check_due(u64::MAX));
+        let found = (1..300).find(|&second| {
+            let local = Local { seq: second, ..at(second) };
+            health.note_newest(local.now, second);
+            if health.is_check_due(local.now) {
+                let report = Report { status: Some("active".into()), seq: Some(second.min(100)), accounts: None };
+                health.checked(local, second, Check::Reported(&report));
+            }
+            health.fault().is_some()
+        });
+        assert!(found.is_some_and(|second| (160..=170).contains(&second)), "{found:?}");
+    }
+
+    #[test]
+    fn advice_names_the_cause_from_the_counts() {
+        for (subscribed, events, cause) in
+            [(true, 2_600, "hourly limit is about 2600"), (false, 9, "no subscriber"), (true, 9, "check-relay")]
+        {
+            let advice = Fault::Unread.advice("/data", subscribed, events, 100);
+            assert!(advice.contains(cause), "{advice}");
         }
     }
 
@@ -186,7 +265,6 @@ mod tests {
         let ahead = Some(Fault::Ahead(12));
         assert_eq!(check(&mut health, 0, "idle", Some(12)), ahead);
         let later = Local { seq: 30, ..at(100) };
-        health.crawled(at(0), Crawl::Accepted, 0);
         for (status, seq, fault) in [("idle", 12, ahead), ("banned", 12, Some(Fault::Banned)), ("active", 30, ahead)] {
             let report = Report { status: Some(status.into()), seq: Some(seq), accounts: None };
             health.checked(later, 30, Check::Reported(&report));
@@ -209,18 +287,8 @@ mod tests {
     #[test]
     fn another_subscriber_does_not_stand_in_for_the_relay() {
         let mut health = Health::default();
-        health.crawled(at(0), Crawl::Accepted, 0);
+        health.checked(at(0), 10, Check::HostNotFound);
         health.checked(at(60), 10, Check::HostNotFound);
         assert_eq!((health.fault(), health.take_introduction(1)), (Some(Fault::Unread), false));
-    }
-
-    #[test]
-    fn only_a_new_relay_gets_an_introduction_once() {
-        for (seq, is_new) in [(None, true), (Some(0), true), (Some(4), false)] {
-            let mut health = Health::default();
-            health.crawled(at(0), Crawl::Accepted, 3);
-            check(&mut health, 1, "active", seq);
-            assert_eq!([3, 4, 5].map(|joins| health.take_introduction(joins)), [false, is_new, false]);
-        }
     }
 }

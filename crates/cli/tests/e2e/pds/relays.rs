@@ -70,11 +70,10 @@ impl Relay {
         let text = String::from_utf8_lossy(&bytes).into_owned();
         let crawl = text.starts_with("POST");
         let crawled = (*self.crawls_with.lock().expect("intact"), r#"{"error":"MockError"}"#.to_owned());
-        let (status, body) = if crawl { crawled } else { self.canned_response.lock().expect("intact").clone() };
-        let request = if crawl {
-            format!("crawl {}", text.split("\r\n\r\n").nth(1).unwrap_or_default())
+        let (request, (status, body)) = if crawl {
+            (format!("crawl {}", text.split("\r\n\r\n").nth(1).unwrap_or_default()), crawled)
         } else {
-            "status".to_owned()
+            ("status".to_owned(), self.canned_response.lock().expect("intact").clone())
         };
         self.requests.lock().expect("intact").push(request);
         let head = format!(
@@ -297,7 +296,7 @@ fn relay_that_is_ahead_reads_after_the_advised_commands() {
     let mut commands = advice.split('`').filter_map(|part| part.strip_prefix("highwater pds "));
     server.terminate();
     let mark = commands.next().expect("a command").split(' ');
-    highwater(["pds"].into_iter().chain(mark).chain(["--data", text(&server.data)])).ok();
+    highwater(["pds"].into_iter().chain(mark)).ok();
     server.restart();
     operate(&server, &[commands.next().expect("a second command")]);
     read_until(&mut subscribe(&server, "?cursor=5000"), &account.did);
@@ -350,4 +349,37 @@ fn new_relay_hears_of_the_first_account() {
     wait_for("a crawl request", || (relay.crawls() == 1).then_some(()));
     relay.respond_with(200, r#"{"status":"active","seq":-1}"#);
     read_until(&mut subscribe(&server, ""), &account.did);
+}
+
+/// Regression: a relay that connected after a restart heard nothing, and no relay got the identities.
+#[test]
+fn new_relay_hears_of_every_account_once() {
+    let (folder, relay) = (folder(), Relay::start());
+    let mut server = Server::new(folder.path());
+    server.restart();
+    let accounts = [create(&server, &[]), create(&server, &[])];
+    server.terminate();
+    server.options = ["--pds-relays", &relay.url, "--pds-account-limit", "1"].map(str::to_owned).to_vec();
+    server.restart();
+    assert!(status(&server).ok().contains("pds_account_limit"), "a notice leaves the exit status at 0");
+    assert_eq!(relay.requests(0), Some(Vec::new()), "a startup dials no relay");
+
+    relay.respond_with(200, r#"{"status":"active","seq":-1}"#);
+    let mut socket = subscribe(&server, "");
+    for account in accounts.iter().rev() {
+        for wanted in [account.handle.as_str(), "#account", "#sync"] {
+            read_until(&mut socket, wanted);
+        }
+    }
+    relay.respond_with(200, r#"{"status":"active","seq":12}"#);
+    let wait_for_check = |server: &Server| {
+        wait_for("a check", || (operate(server, &["status"])["relays"][0]["seq"] == 12).then_some(()));
+    };
+    wait_for_check(&server);
+    server.kill();
+    server.restart();
+    let _socket = subscribe(&server, "");
+    operate(&server, &["announce", "--force"]);
+    wait_for_check(&server);
+    assert_eq!(super::newest(&server), 12);
 }

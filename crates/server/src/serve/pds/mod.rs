@@ -259,7 +259,9 @@ impl PdsNode {
                 return Err(error.into());
             }
         };
-        let relays = Arc::new(Relays::new(settings, host.clone(), xrpc_options(settings, zone).public_url));
+        relays::start_tracking(&host);
+        let relays =
+            Arc::new(Relays::new(settings, host.clone(), &xrpc_options(settings, zone).public_url, &self.config.data));
         let dependencies = highwater_xrpc::Dependencies {
             clock: host.clock(),
             random: Box::new(SystemRandom),

@@ -9,15 +9,17 @@ use highwater_base::Clock as _;
 use highwater_base::Lock as _;
 use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Verb};
 use highwater_disk::SystemClock;
-use highwater_host::Host;
+use highwater_host::{Host, Refused};
 use highwater_pds::relay::health::{Check, Health};
-use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, is_transient};
+use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, introduction, is_transient};
+use highwater_pds::values::ServerValue;
 use highwater_pds::{Fact, boot};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
 use serde_json::{Value, json};
 use std::panic::resume_unwind;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -65,10 +67,8 @@ impl Relay {
 pub struct Relays {
     relays: Vec<Relay>,
     host: Host,
-    /// Set once the relays are watched.
-    context: OnceLock<Weak<Context>>,
-    /// The highest sequence number at startup.
-    boot_seq: u64,
+    /// The data directory, as a word of a shell command.
+    data: String,
     /// This server's host name, as relays know it.
     hostname: String,
     pub check_on_boot: bool,
@@ -80,8 +80,36 @@ fn text(value: &Value) -> Option<String> {
     value.as_str().map(|text| text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect())
 }
 
+/// Records, before the first event, that no relay has read from an earlier release.
+pub(super) fn start_tracking(host: &Host) {
+    let Some(value) = host.state(introduction::start_tracking) else { return };
+    if let Err(error) = host.store_values(vec![value]) {
+        tracing::warn!(event = "relay_new", %error, "cannot record that every relay is new");
+    }
+}
+
+/// A relay's response to `getHostStatus`.
+struct HostStatus {
+    /// For the status page and the monitor.
+    report: Result<Report, RelayError>,
+    /// The same, but with 0 for the cursor -1, which indigo reports until it has read an event.
+    judged: Report,
+    is_unknown: bool,
+}
+
+impl HostStatus {
+    fn check(&self) -> Check<'_> {
+        match &self.report {
+            Ok(_) if self.is_unknown => Check::HostNotFound,
+            Ok(_) => Check::Reported(&self.judged),
+            Err(_) => Check::Failed,
+        }
+    }
+}
+
 impl Relays {
-    pub fn new(settings: &PdsSettings, host: Host, public_url: String) -> Self {
+    pub fn new(settings: &PdsSettings, host: Host, public_url: &str, data: &Path) -> Self {
+        let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
         let monitor =
             host.state(|state| Monitor::new(state.sequence.ceiling(), settings.check_on_boot, state.poke_pending));
         let relay = |url: &String| Relay {
@@ -96,8 +124,7 @@ impl Relays {
         let options = Options { token: TokenSource::none(), patience: RELAY_TIMEOUT, ..Options::from_environment() };
         Self {
             relays: settings.relays.iter().map(relay).collect(),
-            context: OnceLock::new(),
-            boot_seq: host.state(|state| state.sequence.ceiling()),
+            data: highwater_sqlite::capture::quoted(data.display()),
             host,
             hostname: public_url.rsplit('/').next().unwrap_or_default().to_owned(),
             check_on_boot: settings.check_on_boot && !settings.relays.is_empty(),
@@ -108,7 +135,6 @@ impl Relays {
 
     /// Watches each relay on its own thread, so a slow one delays neither the others nor shutdown.
     pub fn watch(self: &Arc<Self>, context: &Arc<Context>) {
-        self.context.get_or_init(|| Arc::downgrade(context));
         for index in 0..self.relays.len() {
             let (this, context) = (Arc::clone(self), Arc::clone(context));
             std::thread::spawn(move || {
@@ -122,35 +148,56 @@ impl Relays {
     }
 
     fn tick(&self, relay: &Relay, context: &Context) {
+        // Read first, so that every counted subscription is already among the subscribers.
+        let joins = context.joins_without_cursor();
         let local = self.local(context.subscribers() > 0);
-        let is_scheduled = relay.lock_state().monitor.tick(local);
-        if is_scheduled || relay.lock_state().health.is_check_due(local.now) {
+        let newest = self.host.state(|state| state.sequence.durable);
+        let mut state = relay.lock_state();
+        state.health.note_newest(local.now, newest);
+        let is_scheduled = state.monitor.tick(local);
+        let is_health_due = state.health.is_check_due(local.now);
+        let is_introduction_due = state.health.introduction().tick(local.now, joins);
+        drop(state);
+        if is_scheduled || is_health_due {
             let needs_crawl = self.check(relay, local, is_scheduled);
             if needs_crawl {
                 self.request_crawl(relay, local);
             }
+        } else if is_introduction_due {
+            // Any subscriber can prompt this check, so it must not affect the relay's health.
+            let response = self.host_status(relay);
+            let (afterwards, newest) = self.after_response(local, &response);
+            relay.lock_state().health.introduction().checked(afterwards, newest, response.check());
+        } else {
+            return;
         }
-        // A startup alone sends nothing that is unchanged.
-        if local.seq > self.boot_seq {
-            let is_new = relay.lock_state().health.take_introduction(context.joins_without_cursor());
-            if is_new {
-                self.introduce_accounts(relay);
-            }
+        let is_new = relay.lock_state().health.take_introduction(joins);
+        if is_new && let Err(error) = self.introduce_accounts(relay) {
+            tracing::warn!(event = "resync_failed", relay = relay.url, %error, "cannot announce the accounts; retrying");
+            relay.lock_state().health.introduction().failed(self.clock.monotonic());
         }
+        let introduction = relay.lock_state().health.introduction().clone();
+        self.store(&relay.url, self.host.state(|state| introduction.unstored(state, &relay.url)));
     }
 
-    /// Announces as many accounts as a relay accepts, the most recently written first.
-    fn introduce_accounts(&self, relay: &Relay) {
+    /// Announces every active account. The most recently written go first, because a relay accepts only so many.
+    fn introduce_accounts(&self, relay: &Relay) -> Result<(), Refused> {
         let mut accounts = self
             .host
             .state(|state| Vec::from_iter(boot::live(state).map(|row| (row.head.map(|head| head.rev), row.id))));
         accounts.sort_unstable();
         tracing::info!(event = "relay_new", relay = relay.url, "a new relay has connected; announcing the accounts");
-        for (_, account) in accounts.into_iter().rev().take(self.host.options().account_limit as usize) {
-            if let Err(refused) = self.host.resync(account).wait() {
-                tracing::warn!(event = "resync_failed", account = account.0, %refused, "cannot announce this account again");
+        for (_, account) in accounts.into_iter().rev() {
+            match self.host.introduce(account).wait() {
+                Ok(()) => {}
+                Err(refused @ Refused::Unsettled(_)) => return Err(refused),
+                // One corrupt account must not make the others be announced over and over.
+                Err(refused) => {
+                    tracing::warn!(event = "resync_failed", account = account.0, %refused, "cannot announce this account again");
+                }
             }
         }
+        Ok(())
     }
 
     fn local(&self, subscribed: bool) -> Local {
@@ -168,11 +215,11 @@ impl Relays {
         Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
     }
 
-    /// Calls `getHostStatus`. Returns whether to request a crawl, which only a check that the monitor scheduled does.
-    fn check(&self, relay: &Relay, local: Local, is_scheduled: bool) -> bool {
+    fn host_status(&self, relay: &Relay) -> HostStatus {
         let method = format!("getHostStatus?hostname={}", self.hostname.replace(':', "%3A"));
         let response = self.call(relay, &method, None);
         let is_unknown = response.as_ref().is_ok_and(|(_, body)| body["error"] == "HostNotFound");
+        let has_read_nothing = response.as_ref().is_ok_and(|(_, body)| body["seq"].as_i64().is_some_and(|seq| seq < 0));
         let report = response.and_then(|(status, body)| match status {
             200 => Ok(Report {
                 status: text(&body["status"]),
@@ -182,19 +229,36 @@ impl Relays {
             _ if is_transient(status) => Err(RelayError::Status(status)),
             _ => Ok(Report::default()),
         });
-        let check = match &report {
-            Ok(_) if is_unknown => Check::HostNotFound,
-            Ok(report) => Check::Reported(report),
-            Err(_) => Check::Failed,
-        };
-        let afterwards = self.local(local.subscribed);
-        let newest = self.host.state(|state| state.sequence.durable);
+        let mut judged = report.as_ref().cloned().unwrap_or_default();
+        if has_read_nothing {
+            judged.seq = Some(0);
+        }
+        HostStatus { report, judged, is_unknown }
+    }
+
+    /// This server's state after a relay's response, and the newest event that the relay should reach.
+    fn after_response(&self, before: Local, response: &HostStatus) -> (Local, u64) {
+        let afterwards = self.local(before.subscribed);
+        let has_no_cursor = response.judged.seq == Some(0);
+        let newest = self.host.state(|state| {
+            // A new relay gets no events, and so no cursor, until an account is active.
+            if has_no_cursor && boot::live(state).next().is_none() { 0 } else { state.sequence.durable }
+        });
+        (afterwards, newest)
+    }
+
+    /// Calls `getHostStatus`. Returns whether to request a crawl, which only a check that the monitor scheduled does.
+    fn check(&self, relay: &Relay, local: Local, is_scheduled: bool) -> bool {
+        let response = self.host_status(relay);
+        let (afterwards, newest) = self.after_response(local, &response);
+        let check = response.check();
         // Stored before it shows, so that no restart clears a reported problem. The status does not wait for the write.
         let mut health = relay.lock_state().health.clone();
         health.checked(afterwards, newest, check);
-        self.store_health(&relay.url, &health);
+        self.store(&relay.url, self.host.state(|state| health.unstored(state, &relay.url)));
         let mut state = relay.lock_state();
         state.health.checked(afterwards, newest, check);
+        let report = response.report;
         match &report {
             Ok(report) => self.log_changes(&relay.url, &state.report, report),
             Err(why) => {
@@ -216,11 +280,19 @@ impl Relays {
         crawl
     }
 
-    fn store_health(&self, relay: &str, health: &Health) {
-        let Some(value) = self.host.state(|state| health.unstored(state, relay)) else { return };
+    fn store(&self, relay: &str, value: Option<ServerValue>) {
+        let Some(value) = value else { return };
         if let Err(error) = self.host.store_values(vec![value]) {
-            tracing::warn!(event = "relay_inactive", relay, %error, "cannot record that the relay is ahead; retrying at its next check");
+            tracing::warn!(event = "relay_inactive", relay, %error, "cannot record the relay's state; retrying at its next check");
         }
+    }
+
+    /// The relay's fault, with its cause and remedy.
+    fn describe_fault(&self, relay: &Relay) -> Option<String> {
+        let fault = relay.lock_state().health.fault()?;
+        let subscribed = !self.host.status().subscribers.is_empty();
+        let (events, _) = self.host.hourly_events();
+        Some(format!("{fault}. {}", fault.advice(&self.data, subscribed, events, self.host.options().account_limit)))
     }
 
     fn log_changes(&self, relay: &str, before: &Report, report: &Report) {
@@ -245,7 +317,6 @@ impl Relays {
     }
 
     fn request_crawl(&self, relay: &Relay, local: Local) -> CrawlOutcome {
-        let joins = self.context.get().and_then(Weak::upgrade).map_or(0, |context| context.joins_without_cursor());
         let (result, message) =
             match self.call(relay, "requestCrawl", Some(json!({ "hostname": self.hostname }).to_string())) {
                 Ok((status, body)) => {
@@ -264,7 +335,7 @@ impl Relays {
         let mut state = relay.lock_state();
         let local = Local { now: self.clock.monotonic(), ..local };
         state.monitor.crawled(local, result);
-        state.health.crawled(local, result, joins);
+        state.health.crawl_requested(local.now, result);
         state.outcome = Some(crawl_outcome.clone());
         state.unreachable = None;
         if result == Crawl::Accepted {
@@ -309,16 +380,16 @@ impl Announcer for Relays {
     }
 
     fn problems(&self) -> Vec<String> {
-        let describe = |relay: &Relay| Some(format!("the relay {} {}", relay.url, relay.lock_state().health.fault()?));
+        let describe = |relay: &Relay| Some(format!("the relay {} {}", relay.url, self.describe_fault(relay)?));
         self.relays.iter().filter_map(describe).collect()
     }
 
     fn relays(&self) -> Value {
         let describe = |relay: &Relay| {
             let absent = self.host.status().subscribers.is_empty().then(|| "not connected".to_owned());
+            let fault = self.describe_fault(relay);
             let state = relay.lock_state();
             let failure = state.outcome.as_ref().and_then(|last| last.message.clone());
-            let fault = state.health.fault().map(|fault| fault.to_string());
             pds_status::Relay {
                 url: relay.url.clone(),
                 status: state.report.status.clone(),

@@ -4,6 +4,7 @@
 //! as in its other management routes: `{"error":{"code","message"}}`.
 
 mod accounts;
+mod check_relay;
 mod identity;
 mod import;
 mod status;
@@ -22,6 +23,7 @@ use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
 use highwater_api::Code;
 use highwater_host::{BackupError, CommitError, Host, ReadError, Refused};
+use highwater_pds::relay::delivery::Lookup;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -54,6 +56,11 @@ pub trait Announcer: Send + Sync + 'static {
     fn problems(&self) -> Vec<String> {
         Vec::new()
     }
+
+    /// Asks the relay with this URL about an account, and waits for the response. `None` if it is not configured.
+    fn look_up(&self, _relay: &str, _did: &str) -> Option<Lookup> {
+        None
+    }
 }
 
 /// The state shared by these handlers.
@@ -69,6 +76,7 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/accounts", allow_only("GET, POST", get(accounts::list).post(accounts::create)))
         .route("/v1/pds/accounts/{account}", allow_only("GET", get(accounts::one)))
         .route("/v1/pds/accounts/{account}/{what}", allow_only("POST", post(accounts::change)))
+        .route("/v1/pds/accounts/{account}/check-relay", allow_only("POST", post(check_relay::check)))
         .route("/v1/pds/accounts/{account}/disable-2fa", allow_only("POST", post(identity::disable_two_factor)))
         .route("/v1/pds/accounts/{account}/document", allow_only("GET", get(identity::document)))
         .route("/v1/pds/accounts/{account}/handle", allow_only("POST", post(identity::handle)))

@@ -30,6 +30,17 @@ pub enum PdsCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Ask the relays in pds.relays whether they have each account's latest commit and status
+    ///
+    /// It changes nothing. Exit status: 0 if every relay is current, 4 if one differs, otherwise 5 if one did not
+    /// respond, 3 if there is no such account, 2 if no relays are configured.
+    CheckRelay {
+        /// Handle or DID; all accounts by default
+        account: Option<String>,
+        /// Which server.
+        #[command(flatten)]
+        target: Target,
+    },
     /// Compare every did:plc account with its DID document, and repair the differences
     ///
     /// It is safe to repeat. Exit status: 0 if all accounts agree with their documents afterwards, 6 if some do not.

@@ -4,6 +4,7 @@ mod account;
 mod account_api;
 pub mod arguments;
 mod backups;
+mod check_relay;
 mod follow;
 mod identity;
 mod import;
@@ -37,6 +38,7 @@ pub fn run(command: PdsCommand) -> Result<()> {
         PdsCommand::Invite { uses, target } => identity::invite(uses, &target),
         PdsCommand::Repair { from, dry_run, target } => repair::run(from.as_deref(), dry_run, &target),
         PdsCommand::Status { target } => status::run(&target),
+        PdsCommand::CheckRelay { account, target } => check_relay::run(account, &target),
         PdsCommand::Announce { resync, force, yes, target } => announce(resync, force, yes, &target),
         PdsCommand::MarkRestored { data, min_rev, min_seq, json } => {
             restored::run(&data, &restored::lost(min_rev.as_deref(), min_seq)?, json)

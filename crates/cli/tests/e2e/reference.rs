@@ -200,6 +200,7 @@ fn accounts(check: &mut Check, folder: &Path, server: &Server) {
     check.run("pds account show", &[did, "--url", &url], b"").ok();
     check.run("pds account lock", &[did, "--url", &url], b"").ok();
     check.run("pds status", &url_flags, b"").ok();
+    check.run("pds check-relay", &url_flags, b"").fails(2, &["pds.relays"]);
     check.run("pds announce", &url_flags, b"").ok();
     check.run("pds backup", &[text(&folder.join("pds-backup")), "--url", &url], b"").ok();
     check.run("pds follow", &[&url, "--cursor", "0", "--until", "4"], b"").ok();

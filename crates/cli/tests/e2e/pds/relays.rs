@@ -15,6 +15,8 @@ struct Relay {
     url: String,
     /// The status and body of its `getHostStatus` response.
     canned_response: Arc<Mutex<(u16, String)>>,
+    /// The status and body of its `getRepoStatus` response.
+    repo_response: Arc<Mutex<(u16, String)>>,
     /// The status of its `requestCrawl` response.
     crawls_with: Arc<Mutex<u16>>,
     requests: Arc<Mutex<Vec<String>>>,
@@ -27,6 +29,7 @@ impl Relay {
         let relay = Self {
             url,
             canned_response: Arc::default(),
+            repo_response: Arc::default(),
             crawls_with: Arc::new(Mutex::new(200)),
             requests: Arc::default(),
         };
@@ -72,6 +75,9 @@ impl Relay {
         let crawled = (*self.crawls_with.lock().expect("intact"), r#"{"error":"MockError"}"#.to_owned());
         let (request, (status, body)) = if crawl {
             (format!("crawl {}", text.split("\r\n\r\n").nth(1).unwrap_or_default()), crawled)
+        } else if let Some((_, query)) = text.split_once("getRepoStatus?") {
+            let request = format!("repo {}", query.split(' ').next().unwrap_or_default());
+            (request, self.repo_response.lock().expect("intact").clone())
         } else {
             ("status".to_owned(), self.canned_response.lock().expect("intact").clone())
         };
@@ -382,4 +388,36 @@ fn new_relay_hears_of_every_account_once() {
     operate(&server, &["announce", "--force"]);
     wait_for_check(&server);
     assert_eq!(super::newest(&server), 12);
+}
+
+#[test]
+fn check_relay_compares_revisions_and_statuses() {
+    let (folder, relay) = (folder(), Relay::start());
+    let mut server = start_with_relay(folder.path(), &relay, false);
+    server.restart();
+    let account = create(&server, &[]);
+    let rev = operate(&server, &["account", "show", &account.did])["rev"].clone();
+    let url = super::base(&server);
+    let check = |more: &[&str]| highwater([&["pds", "check-relay", "--url", &url], more].concat());
+    let respond = |status, body: serde_json::Value| {
+        *relay.repo_response.lock().expect("intact") = (status, body.to_string());
+    };
+    for (status, body, verdict, exit) in [
+        (200, serde_json::json!({ "active": true, "rev": "2222222222223" }), "behind", 4),
+        (200, serde_json::json!({ "active": false, "status": "throttled" }), "status-differs", 4),
+        (404, serde_json::json!({ "error": "RepoNotFound" }), "missing", 4),
+        (200, serde_json::json!({ "active": true, "rev": "not a revision" }), "unknown", 5),
+        (404, serde_json::json!("no such method"), "unknown", 5),
+    ] {
+        respond(status, body);
+        let output = check(&[&account.handle, "--json"]);
+        output.fails(exit, &[]);
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        assert_eq!(report["results"][0]["verdict"], verdict, "{report}");
+    }
+    respond(200, serde_json::json!({ "active": true, "rev": rev }));
+    assert!(check(&[]).ok().contains("current"));
+    check(&["nobody"]).fails(3, &["no account"]);
+    assert!(relay.requests(0).is_some_and(|requests| requests.contains(&format!("repo did={}", account.query()))));
+    assert_eq!(super::newest(&server), 3);
 }

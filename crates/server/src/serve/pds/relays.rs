@@ -10,6 +10,7 @@ use highwater_base::Lock as _;
 use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Verb};
 use highwater_disk::SystemClock;
 use highwater_host::{Host, Refused};
+use highwater_pds::relay::delivery::Lookup;
 use highwater_pds::relay::health::{Check, Health};
 use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, introduction, is_transient};
 use highwater_pds::values::ServerValue;
@@ -382,6 +383,25 @@ impl Announcer for Relays {
     fn problems(&self) -> Vec<String> {
         let describe = |relay: &Relay| Some(format!("the relay {} {}", relay.url, self.describe_fault(relay)?));
         self.relays.iter().filter_map(describe).collect()
+    }
+
+    fn look_up(&self, url: &str, did: &str) -> Option<Lookup> {
+        let relay = self.relays.iter().find(|relay| relay.url == url)?;
+        // A did:web with a port contains a percent sign.
+        let method = format!("getRepoStatus?did={}", did.replace('%', "%25"));
+        let (status, body) = match self.call(relay, &method, None) {
+            Ok(response) => response,
+            Err(why) => return Some(Lookup::Failed(why.to_string())),
+        };
+        Some(match (status, body["active"].as_bool()) {
+            (200, Some(true)) => match body["rev"].as_str().filter(|rev| !rev.is_empty()).map(str::parse).transpose() {
+                Ok(rev) => Lookup::Active(rev),
+                Err(_) => Lookup::Failed("its revision is not valid".to_owned()),
+            },
+            (200, Some(false)) => Lookup::Inactive(text(&body["status"])),
+            _ if body["error"] == "RepoNotFound" => Lookup::NotFound,
+            _ => Lookup::Failed(format!("status {status} is not a repository's status")),
+        })
     }
 
     fn relays(&self) -> Value {

@@ -1,0 +1,94 @@
+//! Compares an account with what a relay has of it.
+//!
+//! Source: the lexicon `com.atproto.sync.getRepoStatus`, and `cmd/relay/handlers.go` of indigo.
+
+use crate::account::Position;
+use highwater_repo::Tid;
+
+/// The outcome of `getRepoStatus` at a relay.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lookup {
+    /// The relay passes on the account's commits. It has no revision before the first `#commit` or `#sync`.
+    Active(Option<Tid>),
+    /// The relay drops the account's commits, and may say why.
+    Inactive(Option<String>),
+    /// The relay does not know the account.
+    NotFound,
+    /// The relay gave no usable response, for this reason.
+    Failed(String),
+}
+
+/// How a relay's view of an account differs from this server's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// It has the latest revision, or agrees that the account is not active.
+    Current,
+    /// It has an earlier revision.
+    Behind,
+    /// It has a later revision than this server.
+    Ahead,
+    /// It does not know an active account.
+    Missing,
+    /// The account is active in only one of the two places.
+    StatusDiffers,
+    /// The lookup failed.
+    Unknown,
+}
+
+impl Verdict {
+    /// Compares a lookup with the account's status, and with its revisions before and after the lookup. A write during
+    /// the lookup therefore makes the relay neither behind nor ahead.
+    #[must_use]
+    pub fn of(position: Option<Position>, [before, after]: [Option<Tid>; 2], lookup: &Lookup) -> Self {
+        match (position == Some(Position::Active), lookup) {
+            (_, Lookup::Failed(_)) => Self::Unknown,
+            (true, Lookup::NotFound) => Self::Missing,
+            (true, Lookup::Inactive(_)) | (false, Lookup::Active(_)) => Self::StatusDiffers,
+            (true, Lookup::Active(rev)) if *rev < before => Self::Behind,
+            (true, Lookup::Active(rev)) if *rev > after => Self::Ahead,
+            (true, Lookup::Active(_)) | (false, Lookup::Inactive(_) | Lookup::NotFound) => Self::Current,
+        }
+    }
+
+    /// Its name in the management API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Current => "current",
+            Self::Behind => "behind",
+            Self::Ahead => "ahead",
+            Self::Missing => "missing",
+            Self::StatusDiffers => "status-differs",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::account::Status;
+
+    #[test]
+    fn verdict_compares_the_status_and_then_the_revision() {
+        let rev = |micros| Some(Tid::after(None, micros, 0));
+        let (active, deactivated) = (Some(Position::Active), Some(Position::Inactive(Status::Deactivated)));
+        for (position, lookup, verdict) in [
+            (active, Lookup::Active(None), Verdict::Behind),
+            (active, Lookup::Active(rev(1)), Verdict::Behind),
+            (active, Lookup::Active(rev(2)), Verdict::Current),
+            (active, Lookup::Active(rev(3)), Verdict::Current),
+            (active, Lookup::Active(rev(4)), Verdict::Ahead),
+            (active, Lookup::Inactive(Some("throttled".into())), Verdict::StatusDiffers),
+            (active, Lookup::NotFound, Verdict::Missing),
+            (deactivated, Lookup::Active(rev(2)), Verdict::StatusDiffers),
+            (deactivated, Lookup::Inactive(None), Verdict::Current),
+            (None, Lookup::NotFound, Verdict::Current),
+            (None, Lookup::Failed("status 500".into()), Verdict::Unknown),
+        ] {
+            assert_eq!(Verdict::of(position, [rev(2), rev(3)], &lookup), verdict, "{position:?} {lookup:?}");
+        }
+    }
+}

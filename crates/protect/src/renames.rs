@@ -159,15 +159,25 @@ impl Renames {
         }
         // Under the lock, so that a later arrival finds its name among the recorded ones.
         let members = members();
-        let names = members.iter().map(|member| member.relative());
-        update.reused.extend(names.filter(|name| state.may_be_recorded(name)).map(str::to_owned));
+        // Examined once, so that a file which returns to its old name is never left out under both.
+        let members = Vec::from_iter(members.iter().map(|member| (member, member.capture().is_file_replicated())));
         state.has_reused_name = false;
+        for (member, is_replicated) in &members {
+            if !state.may_be_recorded(member.relative()) {
+                continue;
+            }
+            // Until it is replicated, the new database needs the entry to continue the stream.
+            if *is_replicated {
+                update.reused.insert(member.relative().to_owned());
+            } else {
+                state.has_reused_name = true;
+            }
+        }
         state.departed.retain(|old, (departure, since)| {
-            let Some(member) = members.iter().find(|member| member.capture().follows(departure)) else {
-                return since.elapsed() < ARRIVAL_TIMEOUT;
-            };
+            let follower = members.iter().find(|(member, _)| member.capture().follows(departure));
+            let Some((member, is_replicated)) = follower else { return since.elapsed() < ARRIVAL_TIMEOUT };
             // Until then, the old name's stream has the only copy.
-            if member.relative() != old && member.capture().is_file_replicated() {
+            if member.relative() != old && *is_replicated {
                 update.renamed.insert(old.clone(), (departure.end, member.relative().to_owned()));
             }
             member.relative() != old

@@ -19,9 +19,15 @@ fn protocol(lab: &Lab, node: u64) -> Option<u64> {
     lab.run(node, &["cluster", "status", "--json"]).json()["protocol"].as_u64()
 }
 
+fn newest_protocol() -> Option<u64> {
+    let folder = folder();
+    protocol(&Lab::start(folder.path()), 1)
+}
+
 /// `old` is the previous release's executable.
 pub fn check(old: &Path) {
     let new = Path::new(env!("CARGO_BIN_EXE_highwater"));
+    let newest = newest_protocol();
     let folder = folder();
     let installed = folder.path().join("highwater");
     install(old, &installed);
@@ -34,8 +40,8 @@ pub fn check(old: &Path) {
     // While versions are mixed, a node can go back, and each version can rebuild a replica from the other.
     let steps =
         [(2, new, "stop"), (2, old, "stop"), (1, new, "stop"), (2, new, "wipe"), (3, old, "wipe"), (3, new, "stop")];
+    let mut previous = None;
     let failed = check_during(folder.path(), &lab, Extras::default(), |clients| {
-        let mut previous = None;
         for (step, (node, executable, action)) in steps.into_iter().enumerate() {
             sleep(Duration::from_secs(3));
             if step > 0 {
@@ -53,7 +59,7 @@ pub fn check(old: &Path) {
             lab.healthy();
             clients.avoid(None);
         }
-        wait_for("the new protocol", || (1..=3).all(|node| Some(protocol(&lab, node)) > previous).then_some(()));
+        wait_for("the new protocol", || (1..=3).all(|node| protocol(&lab, node) == newest).then_some(()));
         sleep(Duration::from_secs(3));
     });
     assert!(failed.is_empty(), "{failed:#?}");
@@ -68,11 +74,15 @@ pub fn check(old: &Path) {
     lab.act("start", 1);
     lab.healthy();
 
-    // Once every node is upgraded, the previous release is locked out.
+    // Once every node is upgraded, the previous release is locked out, unless it has the same protocol.
     lab.act("stop", 3);
     install(old, &installed);
     lab.act("start", 3);
-    wait_for("the rejection", || lab.run(1, &["cluster", "status"]).ok().contains("wrong version").then_some(()));
+    if previous == Some(newest) {
+        lab.healthy();
+    } else {
+        wait_for("the rejection", || lab.run(1, &["cluster", "status"]).ok().contains("wrong version").then_some(()));
+    }
     lab.act("kill", 3);
     install(new, &installed);
     lab.act("start", 3);

@@ -59,7 +59,7 @@ fn is_contender(point: &Point, owner: &Record, at: Option<Millis>) -> bool {
     }
     let was_live = point.line_ended_at.is_none_or(|ended_at| at.is_some_and(|at| at < ended_at));
     // An earlier release restores and moves without a record.
-    was_live && !point.is_second() && point.record.is_none_or(|record| !owner.overrules(&record))
+    was_live && !point.is_left_out_by(owner)
 }
 
 /// The point to take, followed by any that may be meant instead.

@@ -50,15 +50,18 @@ pub(super) fn compare(bucket: &Bucket, point: &Point, source: &mut dyn Source) -
     unavailable.map_or(Ok(writes), Err)
 }
 
-/// Whether some log of `point` is longer than that of `other`. A damaged point shows nothing.
+/// Whether some log of `point` is longer than that of `other`. A damaged point shows nothing, and neither does a
+/// log that `other` lacks, as after the deletion of a spool.
 pub(super) fn is_ahead(bucket: &Bucket, point: &Point, other: &Point) -> Result<bool, Error> {
     let (parts, other_parts) = match bucket.manifest(point).and_then(|own| Ok((own, bucket.manifest(other)?))) {
         Ok((own, other)) => (own.parts, other.parts),
         Err(error) if error.is_damage() => return Ok(false),
         Err(error) => return Err(error),
     };
-    let applied = |part: &Part| part.position.map_or(0, |position| position.applied);
-    Ok(parts.iter().any(|(name, part)| applied(part) > other_parts.get(name).map_or(0, applied)))
+    let applied = |part: &Part| part.position.map(|position| position.applied);
+    let is_longer =
+        |(name, part)| other_parts.get(name).and_then(applied).is_some_and(|other| applied(part) > Some(other));
+    Ok(parts.iter().any(is_longer))
 }
 
 fn compare_part(

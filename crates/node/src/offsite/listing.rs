@@ -2,7 +2,7 @@
 
 use super::line;
 use super::point::Point;
-use super::record::{Record, Writer};
+use super::record::{Reason, Record, Writer};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Listing {
@@ -28,7 +28,10 @@ impl Listing {
         }
         line::apply_markers(&mut points, &markers);
         let mut records = BTreeMap::new();
-        for record in markers.iter().filter_map(|name| Record::parse(name)) {
+        let all = Vec::from_iter(markers.iter().filter_map(|name| Record::parse(name)));
+        let takeovers = BTreeSet::from_iter(all.iter().filter(|it| it.reason == Reason::Takeover).map(|it| it.number));
+        for mut record in all {
+            record.next_takeover = takeovers.range(record.number + 1..).next().copied();
             let newest = records.entry(record.writer).or_insert(record);
             *newest = record.max(*newest);
         }
@@ -57,8 +60,9 @@ impl Listing {
         let Some(own) = self.records.get(&own) else { return Vec::new() };
         let is_earlier = |record: &&Record| record.writer.history == own.writer.history && record.number < own.number;
         let mut unused = Vec::new();
-        for Record { writer, .. } in self.records.values().filter(is_earlier) {
-            if self.has_points_of(*writer) {
+        for Record { writer, reason, .. } in self.records.values().filter(is_earlier) {
+            // A takeover stays, because it also speaks for the owners after it.
+            if self.has_points_of(*writer) || *reason == Reason::Takeover {
                 continue;
             }
             let prefix = writer.line.marker(writer.history);

@@ -21,6 +21,7 @@ mod listing;
 mod live;
 mod manifest;
 mod manual;
+mod origin;
 mod ownership;
 mod packer;
 mod partition;

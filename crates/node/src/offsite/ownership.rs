@@ -9,6 +9,7 @@ use super::comparison::{Writes, compare, is_ahead};
 use super::error::Error;
 use super::line::{self, Line};
 use super::listing::Listing;
+use super::origin::{find_forked_line, find_left_out_line};
 use super::point::{Kind, Point, Run, history_name};
 use super::record::{Reason, Record, Writer};
 use super::round::salt;
@@ -76,12 +77,21 @@ pub(super) fn settle(
         return Ok(Start::default());
     };
     let is_single = source.host().is_some();
+    let is_on_new_host = is_single && home.is_none();
+    // A partition that stays down must not stop the backup of the others.
+    let unless_overdue = |found| match found {
+        Err(Error::Partition { .. }) if occasion == Occasion::Overdue => Ok(None),
+        found => found,
+    };
+    if is_on_new_host && let Some(head) = unless_overdue(find_left_out_line(bucket, listing, &heads, source))? {
+        return record_move(bucket, listing, &heads, None, vec![head], source);
+    }
     // All lines have ended if a restore has replaced them, or the last one's successor has yet to write a point.
     let is_live = |head: &Point| head.line_ended_at.is_none() || *head == newest;
     let mut continued = Vec::new();
     for head in heads.iter().filter(|head| is_live(head) && Some(**head) != home) {
         // A container has a new host name after each deploy, which must not stop its backup when something is damaged.
-        let passes_without_proof = is_single && home.is_none() && *head == newest;
+        let passes_without_proof = is_on_new_host && *head == newest;
         let writes = match compare(bucket, head, source) {
             Err(Error::Partition { .. }) if is_single && occasion == Occasion::Overdue => Writes::Unknown,
             writes => writes?,
@@ -90,6 +100,9 @@ pub(super) fn settle(
         if has_writes && !has_left_behind(bucket, home, head, source)? {
             continued.push(*head);
         }
+    }
+    if continued.is_empty() && is_on_new_host {
+        continued.extend(unless_overdue(find_forked_line(bucket, listing, &heads, source))?);
     }
     if !continued.is_empty() {
         return record_move(bucket, listing, &heads, home, continued, source);
@@ -144,8 +157,7 @@ fn record_move(
     }
     // Moving must not make an owner of a server that the records have already decided against.
     let owner = owner_record(&listing.points);
-    let is_overruled = |head: &Point| owner.zip(head.record).is_some_and(|(owner, own)| owner.overrules(&own));
-    let is_second = continued.iter().all(|head| head.is_second() || is_overruled(head));
+    let is_second = continued.iter().all(|head| owner.map_or(head.is_second(), |owner| head.is_left_out_by(&owner)));
     let reason = if is_second { Reason::Second } else { Reason::Move };
     let start = Start::new_line(listing, heads, Some(base), source);
     put_record(bucket, listing, Writer { history: base.run.history, line: start.line }, reason, &continued, source)?;
@@ -238,7 +250,7 @@ fn put_record(
 ) -> Result<(), Error> {
     let at = source.wall();
     let host = source.host().map(|host| hash(&host));
-    let record = Record { number: listing.next_record_number(), reason, writer, at, host };
+    let record = Record { number: listing.next_record_number(), reason, writer, at, host, next_takeover: None };
     let ends = replaced.iter().filter(|head| head.line_ended_at.is_none()).map(|head| line::end_marker(head, at));
     bucket.put_markers(POINTS, ends.chain([record.name()]))
 }

@@ -96,6 +96,11 @@ impl Point {
         self.record.is_some_and(|record| record.reason == Reason::Second)
     }
 
+    /// Whether a restore takes it only with `--point`, while `owner` names the owner.
+    pub(super) fn is_left_out_by(&self, owner: &Record) -> bool {
+        self.is_second() || self.record.is_some_and(|record| owner.overrules(&record))
+    }
+
     /// What `--point` takes.
     #[must_use]
     pub fn id(&self) -> String {

@@ -55,11 +55,13 @@ pub(super) struct Record {
     pub at: Millis,
     /// The hash of a single server's host name and data directory. A cluster's addresses change, and are stored apart.
     pub host: Option<u64>,
+    /// The number of the first takeover after it. That is not stored, but found in the listing.
+    pub next_takeover: Option<u64>,
 }
 
 impl Record {
     pub fn name(&self) -> String {
-        let Self { number, reason, writer: Writer { history, line }, at, host } = *self;
+        let Self { number, reason, writer: Writer { history, line }, at, host, .. } = *self;
         let host = host.unwrap_or(0);
         format!("owner-{number}-{}-{:05x}-{}-{}-{host:016x}", history_name(history), line.0, at.0, reason.name())
     }
@@ -75,12 +77,13 @@ impl Record {
             writer: Writer { history, line: Line(u32::from_str_radix(line, 16).ok()?) },
             at: Millis(decimal(at_ms)?),
             host: Some(u64::from_str_radix(host, 16).ok()?).filter(|host| *host != 0),
+            next_takeover: None,
         };
         (record.name() == name).then_some(record)
     }
 
-    /// Whether the operator has chosen this record's writer over that of `other`.
+    /// Whether the operator has chosen this record's writer, or an owner before it, over that of `other`.
     pub fn overrules(&self, other: &Self) -> bool {
-        self.reason == Reason::Takeover && self.number > other.number
+        other.next_takeover.is_some_and(|takeover| takeover <= self.number)
     }
 }

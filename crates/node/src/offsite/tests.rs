@@ -370,7 +370,14 @@ fn daily_moves_leave_only_the_points_and_markers_of_the_retention() {
         let run = Run { line, id: line.run_id(1), ..run(2 * (day - 1), day * DAY_MS) };
         let [first, last] = [1, 2].map(|count| point(run, run.after + count, run.began_ms + count * HOUR_MS));
         let at = Millis(run.began_ms);
-        let record = Record { number: day, reason: Reason::Move, writer: run.writer(), at, host: Some(day) };
+        let record = Record {
+            number: day,
+            reason: Reason::Move,
+            writer: run.writer(),
+            at,
+            host: Some(day),
+            next_takeover: None,
+        };
         names.extend(previous.replace(last).map(|head| line::end_marker(&head, at)));
         names.extend([record.name(), line.marker(run.history), first.name(), last.name()]);
         if day == 3 {

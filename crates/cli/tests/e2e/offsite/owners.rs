@@ -25,6 +25,62 @@ fn staging_for(original: &Server, bucket: &Bucket) -> Server {
     staging
 }
 
+/// Starts a stopped server in another directory. That gives it another host, as a deploy gives a container.
+fn deploy(server: &mut Server) {
+    let mut moved = server.data.clone().into_os_string();
+    moved.push("-next");
+    fs::rename(&server.data, &moved).expect("it can be renamed");
+    server.data = moved.into();
+    highwater(["mark-restored", "--moved", "--data", text(&server.data)]).ok();
+    server.restart();
+}
+
+/// A stopped production server with the note "old ", and a running copy of it that has added "test".
+fn with_complete_copy(bucket: &Bucket) -> [Server; 2] {
+    let mut production = bucket.server(bucket.folder.parent().expect("a parent"), "100ms");
+    append_and_wait(&base(&production), "old ");
+    production.terminate();
+    let mut staging = staging_for(&production, bucket);
+    copy_folder(&production.data, &staging.data);
+    deploy(&mut staging);
+    append_and_wait(&base(&staging), "test");
+    [production, staging]
+}
+
+#[test]
+fn original_on_a_new_host_is_not_left_out_in_favor_of_its_copy() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    deploy(&mut production);
+    append_and_wait(&base(&production), "real");
+    restore(&bucket).0.fails(2, &["--point"]);
+    wait_until_shared(&production, true);
+}
+
+#[test]
+fn takeover_outlasts_the_deploys_of_both_servers() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    production.restart();
+    highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+    append_and_wait(&base(&staging), " again");
+    let mut expected = "old ".to_owned();
+    for _ in 0..2 {
+        production.terminate();
+        staging.terminate();
+        deploy(&mut staging);
+        append_and_wait(&base(&staging), " and again");
+        assert_eq!(restore(&bucket).1, expected);
+        deploy(&mut production);
+        append_and_wait(&base(&production), "real");
+        expected += "real";
+        assert_eq!(restore(&bucket).1, expected);
+    }
+}
+
 /// Regression: the takeover reported success, and a restore went on returning the test's data.
 #[test]
 fn takeover_ends_a_test_restore() {
@@ -52,8 +108,10 @@ fn takeover_ends_a_test_restore() {
     let (output, notes) = restore(&bucket);
     assert_eq!(notes, "old real");
     output.fails(0, &["another server also backs up here"]);
-    production.restart();
+    deploy(&mut production);
+    append_and_wait(&base(&production), " too");
     wait_until_shared(&production, true);
+    assert_eq!(restore(&bucket).1, "old real too");
 }
 
 /// Regression: a restore returned the copy's data, and neither server reported anything.

@@ -49,6 +49,11 @@ impl Resubmissions {
         }
     }
 
+    /// Forgets every response so far. A repeat of another person's form is then handled again, which is safe.
+    pub fn forget_finished(&self) {
+        self.0.locked().retain(|submission| submission.page.borrow().is_none());
+    }
+
     fn find_or_start(
         &self,
         key: String,

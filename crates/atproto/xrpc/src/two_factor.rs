@@ -4,14 +4,14 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::jose;
 use crate::limits::EmailCause;
-use crate::request::values;
-use crate::tokens::{self, Purpose, TOKEN_MINUTES};
-use highwater_pds::values::SINGLE_USE;
+use crate::tokens::{self, Purpose};
 use highwater_pds::{AccountId, Caller, Fact};
 use std::sync::Arc;
 
 /// The private value that is set while two-factor login is on.
 pub(crate) const FACTOR: &str = "email.factor";
+/// The private value with a digest of the last code that a form has spent, and of that form.
+const RECEIPT: &str = "login.receipt";
 
 pub(crate) fn is_on(context: &Context, id: AccountId) -> bool {
     context.private_text(id, FACTOR).is_some()
@@ -19,6 +19,11 @@ pub(crate) fn is_on(context: &Context, id: AccountId) -> bool {
 
 pub(crate) fn set(id: AccountId, is_on: bool) -> Fact {
     Fact::Private(id, FACTOR.into(), if is_on { "yes" } else { "" }.into())
+}
+
+/// Keeps every form from submitting its spent code again.
+pub(crate) fn forget_receipt(id: AccountId) -> Fact {
+    Fact::Private(id, RECEIPT.into(), "".into())
 }
 
 /// Completes a login whose password was verified. Spends the code, or else emails one and fails.
@@ -44,14 +49,13 @@ pub(crate) async fn verify_on_form(
             "Enter the login code that was sent to your email address",
         ));
     };
-    let receipt = form.map(|form| jose::digest(&format!("{form} {} {code}", caller.account.0)));
-    let receipt = receipt.map(|digest| format!("{SINGLE_USE}login.{digest}"));
+    let account = caller.account;
+    let receipt = form.map(|form| jose::digest(&format!("{form} {code}")));
     let spending = context.exclusively(move |context| {
-        if receipt.as_ref().is_some_and(|name| context.value::<bool>(name).is_some()) {
+        if receipt.is_some() && context.private_text(account, RECEIPT) == receipt {
             return Ok(());
         }
-        let until = context.host.now().plus_seconds(TOKEN_MINUTES * 60);
-        let receipt = receipt.map(|name| Fact::ServerValue(values::stored(name, &true, Some(until))));
+        let receipt = receipt.map(|digest| Fact::Private(account, RECEIPT.into(), digest.into()));
         tokens::spend(context, caller, Purpose::Login, &code, Vec::from_iter(receipt))
     });
     spending.await

@@ -129,6 +129,9 @@ async fn act(call: &Received, caller: Caller, action: &str, form: &Query) -> Res
                 Vec::from_iter(context.account(id)?.credentials.sessions.into_keys().map(Change::SessionClosed));
             context.commit_credentials(caller, closed).await?;
             browser::sign_out_everywhere(call, id).await?;
+            context
+                .exclusively(move |context| Ok(context.host.fact(id, two_factor::forget_receipt(id)).wait()?))
+                .await?;
             "All sessions have ended. App passwords can still log in.".into()
         }
         "create-app-password" => {
@@ -211,6 +214,8 @@ async fn leave(call: &Received, visitor: &Visitor, action: &str, form: &Query) -
         email::erase(call, did.as_str(), form.required("password")?, form.required("code")?).await?;
         "The account is deleted."
     };
+    // The browser's history can submit earlier forms again, whose responses show secrets.
+    call.context.resubmissions.forget_finished();
     let title = format!("Your account at {}", call.context.host.zone().host());
     let page_id = page::new_id(&call.context);
     Ok(page::render(

@@ -121,6 +121,12 @@ fn login_code_can_be_repeated_only_on_its_own_form() {
     assert_eq!([first.status, second.status], [303, 303]);
     assert_eq!(form.submit(home, &with(fields.clone(), &json!({ "code": "AAAAA-AAAAA" }))).status, 403);
     assert_eq!(ConsentForm::new(home).submit(home, &fields).status, 403);
+    let (client, login) =
+        (Client::local(home, "atproto"), json!({ "identifier": "alice.pds.test", "password": PASSWORD }));
+    client.form("/account", &[], &login);
+    let ending = with(login, &json!({ "code": fixture.code(), "action": "revoke-all" }));
+    assert_eq!(client.form("/account", &[], &ending).status, 200);
+    assert_eq!(form.submit(home, &fields).status, 403, "ending all sessions voids the spent code");
     form.redeem(home, &second).ok();
 }
 
@@ -177,6 +183,7 @@ fn account_and_reset_pages_repeat_their_response() {
     };
     let mut page = home.server.get("/account");
     let create = json!({ "action": "create-app-password", "name": "bot" });
+    let mut submitted = Vec::new();
     for (fields, status, shown) in [
         (json!({ "identifier": alice.did, "password": PASSWORD }), 200, "Sessions and apps"),
         (create.clone(), 200, "Copy the app password now"),
@@ -185,9 +192,11 @@ fn account_and_reset_pages_repeat_their_response() {
         (json!({ "action": "change-password", "password": PASSWORD, "new_password": "a new one" }), 200, "is changed"),
         (json!({ "action": "log-out" }), 200, "logged out"),
     ] {
+        submitted.push(with(json!({ "ticket": field(&page, "ticket"), "page_id": field(&page, "page_id") }), &fields));
         page = submit("/account", &page, fields);
         assert!(page.status == status && html(&page).contains(shown), "{shown}: {}", html(&page));
     }
+    assert_eq!(client.form("/account", &[], &submitted[1]).status, 403, "a logout hides the new app password");
     const RESET: &str = "/oauth/reset-password";
     let page = home.server.get(RESET);
     let fields = json!({ "code": home.token(&alice.did, "reset-password"), "password": PASSWORD });

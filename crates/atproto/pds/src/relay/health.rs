@@ -88,6 +88,10 @@ pub struct Health {
     behind_since: Option<u64>,
     /// The newest event that has been checked, or that was there at startup.
     newest: u64,
+    /// The value of `newest` before the latest events. `None` until there has been one.
+    batch_start: Option<u64>,
+    /// This server has sent more events in this hour than a relay is expected to read.
+    is_over_limit: bool,
     /// Whether frequent checks would tell nothing new.
     is_slow: bool,
     check_at: Option<u64>,
@@ -133,15 +137,31 @@ impl Health {
 
     /// Takes the newest event's number, and schedules a check if it has not had one.
     pub fn note_newest(&mut self, now: u64, newest: u64) {
-        if newest > self.newest && self.check_at.is_none() {
-            self.check_at = Some(self.next_check(now));
+        if newest > self.newest {
+            self.batch_start = Some(self.newest);
+            self.check_at = self.check_at.or(Some(self.next_check(now)));
         }
+    }
+
+    /// Takes the count of this hour's events.
+    pub fn note_hourly_events(&mut self, events: u64, account_limit: u64) {
+        self.is_over_limit = events >= super::events_per_hour(account_limit);
+    }
+
+    /// Whether a cursor that is behind may belong to a relay that has every event.
+    ///
+    /// indigo handles accounts in parallel, and stores the number of the oldest event in flight when that one ends. So its
+    /// cursor can rest anywhere in the latest events. If it has really stopped there, the next event shows that.
+    fn may_be_resting(&self, local: Local, status: Option<&str>, cursor: Option<u64>) -> bool {
+        let is_in_latest_batch = cursor.zip(self.batch_start).is_some_and(|(cursor, start)| cursor > start);
+        is_in_latest_batch && status == Some("active") && local.subscribed && !self.is_over_limit
     }
 
     /// Takes the result of a crawl request. The operator may have applied a remedy, so it is checked soon.
     pub fn crawl_requested(&mut self, now: u64, result: Crawl) {
         if result == Crawl::Accepted {
             self.check_at = Some(now + SETTLE_MS);
+            self.introduction.expect_connection();
         }
     }
 
@@ -167,8 +187,11 @@ impl Health {
         let has_moved = cursor.is_some() && cursor != self.cursor;
         self.cursor = cursor.or(self.cursor);
         let since = self.behind_since.filter(|_| !has_moved).unwrap_or(local.now);
+        let is_overdue = local.now >= since + STALL_MS;
+        let is_behind =
+            is_behind && !(is_overdue && self.fault.is_none() && self.may_be_resting(local, status, cursor));
         self.behind_since = is_behind.then_some(since);
-        let unread = (is_behind && local.now >= since + STALL_MS).then_some(Fault::Unread);
+        let unread = (is_behind && is_overdue).then_some(Fault::Unread);
         if has_failed {
             self.fault = self.fault.or(unread);
         } else {
@@ -246,6 +269,23 @@ mod tests {
             health.fault().is_some()
         });
         assert!(found.is_some_and(|second| (160..=170).contains(&second)), "{found:?}");
+    }
+
+    #[test]
+    fn cursor_may_rest_among_the_latest_events_unless_the_hourly_limit_is_reached() {
+        for (events, fault) in [(10, None), (2_600, Some(Fault::Unread))] {
+            let mut health = Health::default();
+            health.note_newest(0, 10);
+            health.note_hourly_events(events, 100);
+            assert_eq!([5, 65].map(|second| check(&mut health, second, "active", Some(9))), [None, fault]);
+            // It does not read the next event.
+            health.note_newest(100_000, 11);
+            let report = Report { status: Some("active".into()), seq: Some(9), accounts: None };
+            for (second, expected) in [(105, fault), (165, Some(Fault::Unread))] {
+                health.checked(Local { seq: 11, ..at(second) }, 11, Check::Reported(&report));
+                assert_eq!(health.fault(), expected);
+            }
+        }
     }
 
     #[test]

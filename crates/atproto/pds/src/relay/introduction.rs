@@ -12,7 +12,7 @@ use crate::values::ServerValue;
 const TRACKED: &str = "relays.tracked";
 /// How long a relay may take to report its first cursor.
 const CONFIRM_MS: u64 = 3 * SETTLE_MS;
-/// The most announcements, for each startup or leader, before the relay has a cursor. The subscriber that prompts one
+/// The most announcements, before the relay has a cursor. The subscriber that prompts one
 /// may be a stranger, and the events count against the limits of the other relays.
 const UNCONFIRMED_MAX: u32 = 3;
 
@@ -30,6 +30,8 @@ enum Stage {
     New,
     /// The accounts were announced, and it has yet to report a cursor.
     Announced,
+    /// It has missed an announcement, or may have.
+    Missed,
     /// It needs no announcement.
     Known,
 }
@@ -39,6 +41,7 @@ impl Stage {
         match self {
             Self::New => r#""new""#,
             Self::Announced => r#""announced""#,
+            Self::Missed => r#""missed""#,
             Self::Known => r#""known""#,
         }
     }
@@ -49,7 +52,7 @@ impl Stage {
 
     fn stored(state: &State, url: &str) -> Option<Self> {
         let bytes = state.values.get(&Self::name(url), state.newest)?;
-        [Self::New, Self::Announced, Self::Known].into_iter().find(|stage| bytes == stage.as_json())
+        [Self::New, Self::Announced, Self::Missed, Self::Known].into_iter().find(|stage| bytes == stage.as_json())
     }
 }
 
@@ -86,8 +89,15 @@ impl Introduction {
         let is_tracked = state.values.get(TRACKED, state.newest).is_some() || state.sequence.ceiling() == 0;
         let has_no_past = is_tracked && crate::takeover::last_account(state).is_none();
         let stage = Stage::stored(state, url).or(has_no_past.then_some(Stage::New));
+        // Otherwise a stranger could have the accounts announced again after each startup.
+        let unconfirmed = if matches!(stage, Some(Stage::Announced | Stage::Missed)) { UNCONFIRMED_MAX } else { 0 };
         // A relay stores its cursor when the connection ends, so it has had its time.
-        Self { stage, confirm_by: Some(0), ..Self::default() }
+        Self { stage, unconfirmed, confirm_by: Some(0), ..Self::default() }
+    }
+
+    /// The relay has accepted a crawl request, so the next subscriber is likely to be the relay.
+    pub(super) fn expect_connection(&mut self) {
+        self.unconfirmed = self.unconfirmed.min(UNCONFIRMED_MAX - 1);
     }
 
     /// What must still be stored for the next startup or leader.
@@ -100,7 +110,7 @@ impl Introduction {
     /// Whether to call `getHostStatus` now. `joins` counts the subscriptions without a cursor, any of which may be the
     /// relay's first.
     pub fn tick(&mut self, now: u64, joins: u64) -> bool {
-        self.wants_check |= joins > self.joins_seen;
+        self.wants_check |= joins > self.joins_seen && self.unconfirmed < UNCONFIRMED_MAX;
         self.joins_seen = joins;
         self.wants_check && now >= self.check_from && self.stage != Some(Stage::Known)
     }
@@ -136,6 +146,10 @@ impl Introduction {
 
     /// The stage after a check that follows an announcement. A relay that never reports cursors is trusted.
     fn confirm(&mut self, now: u64, newest: u64, cursor: Option<u64>) -> Stage {
+        // A relay that has connected after the announcement gets its cursor from a later event.
+        if cursor > Some(0) && self.joins_seen > self.joins_announced {
+            return Stage::Missed;
+        }
         if cursor != Some(0) {
             return Stage::Known;
         }
@@ -144,7 +158,7 @@ impl Introduction {
             return Stage::Announced;
         }
         if now >= *self.confirm_by.get_or_insert(now + CONFIRM_MS) {
-            return Stage::New;
+            return Stage::Missed;
         }
         self.wants_check = true;
         Stage::Announced
@@ -152,7 +166,7 @@ impl Introduction {
 
     /// Whether to announce the accounts now. Store [`Self::unstored`] only afterwards, so that a crash repeats them.
     pub(super) fn begin(&mut self, joins: u64) -> bool {
-        if self.stage != Some(Stage::New) {
+        if !matches!(self.stage, Some(Stage::New | Stage::Missed)) {
             return false;
         }
         match self.reach {
@@ -242,6 +256,28 @@ mod tests {
     }
 
     #[test]
+    fn cursor_does_not_confirm_an_announcement_that_preceded_a_subscription() {
+        let mut introduction = Introduction::load(&pds(true), URL);
+        assert!(check(&mut introduction, 0, 0, 1), "another subscriber prompts it");
+        introduction.tick(4_000, 2);
+        assert!(check(&mut introduction, 5, 10, 2));
+        assert!(!check(&mut introduction, 10, 10, 2));
+    }
+
+    #[test]
+    fn stranger_prompts_nothing_after_a_restart_until_a_crawl_request() {
+        let mut state = pds(true);
+        let mut introduction = Introduction::load(&state, URL);
+        assert!(check(&mut introduction, 0, 0, 1));
+        for _ in 0..2 {
+            introduction = restart(&mut state, &introduction);
+            assert!(!introduction.tick(0, 1) && !check(&mut introduction, 0, 0, 1));
+        }
+        introduction.expect_connection();
+        assert!(introduction.tick(10_000, 2) && check(&mut introduction, 10, 0, 2));
+    }
+
+    #[test]
     fn announcement_that_was_not_logged_is_retried() {
         let mut introduction = Introduction::load(&pds(true), URL);
         assert!(check(&mut introduction, 0, 0, 1));
@@ -254,7 +290,7 @@ mod tests {
     #[test]
     fn stored_values_match_the_golden_file() {
         let tracked = start_tracking(&State::default());
-        let stages = [Stage::New, Stage::Announced, Stage::Known].map(|stage| {
+        let stages = [Stage::New, Stage::Announced, Stage::Missed, Stage::Known].map(|stage| {
             Introduction { stage: Some(stage), ..Introduction::default() }.unstored(&State::default(), URL)
         });
         let values = [tracked].into_iter().chain(stages).flatten();

@@ -153,8 +153,10 @@ impl Relays {
         let joins = context.joins_without_cursor();
         let local = self.local(context.subscribers() > 0);
         let newest = self.host.state(|state| state.sequence.durable);
+        let (events, _) = self.host.hourly_events();
         let mut state = relay.lock_state();
         state.health.note_newest(local.now, newest);
+        state.health.note_hourly_events(events, self.host.options().account_limit);
         let is_scheduled = state.monitor.tick(local);
         let is_health_due = state.health.is_check_due(local.now);
         let is_introduction_due = state.health.introduction().tick(local.now, joins);

@@ -1,37 +1,13 @@
-//! What is left of a database whose file has moved to another name (`docs/formats/capture.md`).
+//! What is left of a database whose file has moved to another name.
 
-use super::context::{CaptureError, Context, Options};
+use super::context::{Context, Options};
 use super::mirror::state::State;
 use super::platform::os::Identity;
 use super::run::handle::Capture;
 use super::setup::{Predecessor, Setup};
-use crate::remote::replicator::connect::Remote;
+use super::stream_end::StreamEnd;
 use crate::sys::guard::lock;
-use serde::{Deserialize, Serialize};
 use std::path::Path;
-use std::time::Instant;
-
-/// Where a stream ended when its database left it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StreamEnd {
-    incarnation: u64,
-    offset: u64,
-    /// The database checksum of its last commit.
-    checksum: u64,
-    /// The Unix milliseconds by which the database was replicated under its new name, or 0 until that is recorded.
-    pub recorded_ms: u64,
-}
-
-impl StreamEnd {
-    /// Whether nothing has been appended to the stream at `url` since, not even a claim.
-    /// # Errors
-    /// The stream could not be examined.
-    pub fn is_current(&self, url: &str, options: &Options) -> Result<bool, CaptureError> {
-        let remote = Remote::new(url, options.client())?.until(Instant::now().checked_add(options.timeout));
-        let head = remote.find()?.map(|found| found.head);
-        Ok(head.is_some_and(|head| head.incarnation.get() == self.incarnation && head.next.0 == self.offset))
-    }
-}
 
 /// A database whose capture has ended, although its file still exists somewhere.
 #[derive(Debug, Clone, Copy)]

@@ -1,5 +1,7 @@
 //! How a capture is used, besides its options.
 
+use super::context::CaptureError;
+use super::stream_end::StreamEnd;
 use crate::formats::meta::Meta;
 use crate::local::bind::BoundStream;
 use highwater_api::copies::{CAPTURED_SUFFIX, PROTECTED_SUFFIX};
@@ -71,7 +73,7 @@ pub trait ClaimGuard: std::fmt::Debug + Send + Sync {
     /// Reads where the stream of this path in the directory ended, if its database was renamed.
     /// # Errors
     /// The record could not be read.
-    fn find_renamed(&self, _name: &str) -> Result<Option<super::StreamEnd>, super::CaptureError> {
+    fn find_renamed(&self, _name: &str) -> Result<Option<StreamEnd>, CaptureError> {
         Ok(None)
     }
 }

@@ -2,8 +2,8 @@
 //! (`docs/formats/capture.md`).
 
 use super::context::{CaptureError, Options};
-use super::departure::StreamEnd;
 use super::lines::LineStream;
+use super::stream_end::StreamEnd;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

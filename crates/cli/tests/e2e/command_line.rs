@@ -54,7 +54,7 @@ fn queue_commands_name_a_mistake() {
     let folder = folder();
     let server = Server::start(folder.path());
     at(&server, "queue create jobs --max-attempts 3", "").ok();
-    at(&server, "queue create jobs --ordered", "")
+    at(&server, "queue create jobs --ordered --max-attempts 10", "")
         .fails(1, &["maxAttempts is 3, not 10", "ordered is false, not true"]);
     at(&server, "queue send 'resize it' jobs", "").fails(3, &["swapped", "jobs is a queue"]);
     at(&server, "queue send jobs --lines", "a\rb\r\nc\n\rd").ok();

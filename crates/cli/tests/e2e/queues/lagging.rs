@@ -60,7 +60,9 @@ fn lagging_node_creates_no_second_queue_and_reports_nothing_as_missing() {
             assert!(!is_served(&list, 200) || column(&list.body["queues"], "name") == ["moved", "new"], "{list:?}");
         });
         // The queue is no longer in the default spool.
-        is_served(&lagging.call("PUT queues/moved", "{}"), 409);
+        is_served(&lagging.call("PUT queues/moved", json!({"spool": "default"})), 409);
+        let existing = lagging.call("PUT queues/moved", "{}");
+        assert!(!is_served(&existing, 200) || existing.body["spool"] == "other", "{existing:?}");
         is_served(&lagging.call("POST queues/moved/messages", json!({"body": "kept"})), 201)
     });
 

@@ -94,7 +94,7 @@ struct HostStatus {
     /// For the status page and the monitor.
     report: Result<Report, RelayError>,
     /// The same, but with 0 for the cursor -1, which indigo reports until it has read an event.
-    judged: Report,
+    normalized: Report,
     is_unknown: bool,
 }
 
@@ -102,7 +102,7 @@ impl HostStatus {
     fn check(&self) -> Check<'_> {
         match &self.report {
             Ok(_) if self.is_unknown => Check::HostNotFound,
-            Ok(_) => Check::Reported(&self.judged),
+            Ok(_) => Check::Reported(&self.normalized),
             Err(_) => Check::Failed,
         }
     }
@@ -232,17 +232,17 @@ impl Relays {
             _ if is_transient(status) => Err(RelayError::Status(status)),
             _ => Ok(Report::default()),
         });
-        let mut judged = report.as_ref().cloned().unwrap_or_default();
+        let mut normalized = report.as_ref().cloned().unwrap_or_default();
         if has_read_nothing {
-            judged.seq = Some(0);
+            normalized.seq = Some(0);
         }
-        HostStatus { report, judged, is_unknown }
+        HostStatus { report, normalized, is_unknown }
     }
 
     /// This server's state after a relay's response, and the newest event that the relay should reach.
     fn after_response(&self, before: Local, response: &HostStatus) -> (Local, u64) {
         let afterwards = self.local(before.subscribed);
-        let has_no_cursor = response.judged.seq == Some(0);
+        let has_no_cursor = response.normalized.seq == Some(0);
         let newest = self.host.state(|state| {
             // A new relay gets no events, and so no cursor, until an account is active.
             if has_no_cursor && boot::live(state).next().is_none() { 0 } else { state.sequence.durable }

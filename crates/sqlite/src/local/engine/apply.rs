@@ -34,9 +34,12 @@ impl Applier {
 
     /// Takes the next event of a decoder.
     /// # Errors
-    /// Any I/O error.
+    /// Any I/O error, or `InvalidData` for a record of another page size.
     pub fn event(&mut self, event: &Event<'_>) -> io::Result<()> {
         match event {
+            Event::Begin(header) if header.page_size != self.page_size => {
+                Err(io::Error::new(io::ErrorKind::InvalidData, "a record has another page size than its database"))
+            }
             Event::Begin(_) => {
                 self.next = self.pages.saturating_add(1);
                 Ok(())

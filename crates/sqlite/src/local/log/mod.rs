@@ -17,7 +17,7 @@ pub use segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use crate::formats::layout::Layout;
 use crate::formats::meta::Checkpoint;
-use crate::formats::record::{Event, PreviousPage};
+use crate::formats::record::{Decoder, Event, PreviousPage};
 use crate::formats::types::LogPosition;
 use crate::local::shared::{Lock, Position, Shared, Word};
 use crate::sys::guard::lock;
@@ -394,12 +394,25 @@ impl Log {
     /// Decodes the records between two boundaries. The last one may be unconfirmed.
     pub(crate) fn decode(
         &self,
-        range: (LogPosition, LogPosition),
+        (mut at, end): (LogPosition, LogPosition),
         previous: PreviousPage<'_>,
         each: &mut dyn FnMut(Event<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let segments = lock(&self.view).segments(&self.shared)?.clone();
-        read_records_onto(&*self.disk, &self.layout, &segments, range, previous, each)
+        let mut decoder = Decoder::new()?;
+        let mut block = Vec::new();
+        while at < end {
+            // The view keeps the newest segment open. After a rename, its path can lead to another database's log.
+            let block_end = end.min(at.plus(scan::BLOCK_BYTES as u64));
+            let (file, offset, length) = lock(&self.view).locate(&self.shared, at, block_end)?;
+            block.resize(length as usize, 0);
+            file.read_exact_at(&mut block, offset)?;
+            let mut input = block.as_slice();
+            while let Some(event) = decoder.next_onto(&mut input, previous)? {
+                each(event)?;
+            }
+            at = at.plus(length);
+        }
+        Ok(())
     }
 
     /// Whether a segment ends below `needed`, so that [`Log::release`] would remove it.

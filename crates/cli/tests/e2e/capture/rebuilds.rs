@@ -1,8 +1,9 @@
 //! Capture's private files are a cache: a start rebuilds them from the application's file and the stream.
 
+use super::place::{Kind, Place};
 use super::site::{ROWS, Site, insert, replace_folder};
 use crate::content::stock_write;
-use crate::fixture::{highwater, text};
+use crate::fixture::{copy_folder, highwater, text};
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -123,4 +124,18 @@ fn later_commit_in_the_wal_is_kept_without_the_directory() {
     fs::remove_dir_all(site.private("")).unwrap();
     site.sql(&site.file, &[], ROWS).fails(1, &["not_empty"]);
     assert_eq!(site.restored(ROWS), "1,2,3,5");
+}
+
+/// A run that ended between its first claim and the response left a mirror with which no start could claim again.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn claim_that_the_mirror_has_not_recorded_blocks_no_start() {
+    let place = Place::new(Kind::Server);
+    place.sql("URL first.db", "first.db", "CREATE TABLE t AS SELECT 1 AS n").ok();
+    fs::create_dir(place.path("unclaimed")).unwrap();
+    place.run("db restore URL unclaimed/a.db").ok();
+    copy_folder(&place.path("unclaimed"), &place.path("claimed"));
+    place.run("protect URL claimed/a.db -- true").ok();
+    place.sql("URL unclaimed/a.db --timeout-s 10", "unclaimed/a.db", &insert(2)).ok();
+    assert_eq!(place.restored("URL"), "1,2");
 }

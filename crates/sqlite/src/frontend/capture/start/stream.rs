@@ -8,7 +8,7 @@ use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::state::State;
 use crate::local::bind::BoundStream;
 use crate::local::engine::StopCode;
-use crate::local::engine::open::open_meta;
+use crate::local::engine::open::{Recovery, open_meta};
 use crate::remote::handover::standby::Standby;
 use crate::remote::handover::{self, CaughtUp, PrepareOptions, Prepared};
 use crate::remote::replicator::StreamError;
@@ -155,6 +155,19 @@ fn stream_has(context: &Context, before: &Meta) -> Result<bool> {
     })
 }
 
+/// Whether only the mirror's own claims follow its end in the stream, as when a run has ended before their response.
+/// Catching up leaves those to the replicator, whereas a standby takes them for another writer's.
+fn has_unrecorded_claim(context: &Context, mirror: &Mirror) -> bool {
+    let meta = mirror.engine.meta().clone();
+    let check = || -> Result<bool> {
+        let remote = remote(context, &meta.binding.url)?;
+        let has_grown = remote.find()?.is_some_and(|found| found.head.next > meta.stream_end);
+        let recovery = Recovery { disk: &*context.disk, layout: &context.mirror };
+        Ok(has_grown && !handover::has_other_writer(&remote, &meta, &recovery)?)
+    };
+    check().unwrap_or(false)
+}
+
 /// Returns `false` if the mirror has to catch up again. Without a server, the replicator claims later; if another
 /// machine has written by then, that fences this one.
 pub(super) fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> bool {
@@ -162,7 +175,7 @@ pub(super) fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> b
     // A standby claims without the replicator, which would ask the guard.
     let is_reachable = is_reachable && context.claim_guard().is_none_or(|guard| guard.check().is_ok());
     let standby = Standby::new(engine.clone(), Box::new(highwater_client::Options::from_environment));
-    if is_reachable && engine.is_standby() && standby.take_over().is_err() {
+    if is_reachable && engine.is_standby() && standby.take_over().is_err() && !has_unrecorded_claim(context, mirror) {
         return false;
     }
     engine.leave_standby();

@@ -2,10 +2,13 @@
 
 use crate::error::Error;
 use crate::files::Status;
+use crate::names::stream_url;
 use crate::tree::classify::{CAPTURE_SUFFIX, DIRECTORY_RECORD, with_suffix};
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, Uncovered};
+use highwater_disk::OsDisk;
+use highwater_sqlite::bind::bound_to;
 use highwater_sqlite::capture;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +31,11 @@ impl DirectoryRecord {
 
     fn load(file: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(Self::path(file)).ok()?).ok()
+    }
+
+    /// The depth at which the mirror beside `file` was last captured. `None` outside a directory.
+    pub fn depth_of(file: &Path) -> Option<usize> {
+        Self::load(file).map(|record| record.depth)
     }
 
     pub fn store(file: &Path, root: &Path, excluded: &[String]) {
@@ -70,7 +78,8 @@ impl Inventory {
     /// # Errors
     /// It cannot be read.
     pub fn of(directory: &Path) -> Result<Self, Error> {
-        let found = Tree::new(OsFiles::default(), directory.canonicalize()?, &[]).scan(&|_| false)?;
+        let mut found = Tree::new(OsFiles::default(), directory.canonicalize()?, &[]).scan(&|_| false)?;
+        found.captured.retain(|file| !is_left_by_move(file));
         let roots = protected_roots(found.captured.union(&found.databases));
         // `None` outside any protected directory.
         let is_left_out = |path: &Path| {
@@ -108,6 +117,21 @@ impl Inventory {
         let databases = self.uncovered.iter().filter(|(_, it)| matches!(it, Uncovered::NoStream | Uncovered::NotNamed));
         databases.map(|(file, _)| file)
     }
+}
+
+/// The stream of the mirror beside `file`.
+pub(crate) fn bound_url(file: &Path) -> Option<String> {
+    Some(bound_to(&OsDisk::default(), &capture::mirror_of(file)?).ok()??.url)
+}
+
+/// Whether `file` is missing, and its mirror has come from another name. The next start discards that mirror.
+fn is_left_by_move(file: &Path) -> bool {
+    let has_other_name = || {
+        let root = file.ancestors().nth(DirectoryRecord::depth_of(file)?)?;
+        let name = file.strip_prefix(root).ok()?.to_str()?;
+        Some(!bound_url(file)?.ends_with(&stream_url("", name)))
+    };
+    !file.exists() && has_other_name() == Some(true)
 }
 
 fn is_running(file: &Path) -> bool {

@@ -59,6 +59,6 @@ pub use config::{Address, Catalog, Config, Contact, FilesConfig, GateConfig, IfE
 pub use error::Error;
 pub use log::log_to;
 pub use notices::show_duration;
-pub use renames::still_renamed;
+pub use renames::still_vacated;
 pub use run::{Ending, run};
 pub use tree::Uncovered;

@@ -316,7 +316,12 @@ impl Host for Launcher {
             return Ok(true);
         }
         let Named { url, file, relative, .. } = &database.name;
-        if let Some(departure) = database.capture.departure().filter(|_| database.name.is_in_directory()) {
+        if database.name.is_in_directory()
+            && let Some(departure) = database.capture.departure()
+        {
+            if !file.exists() {
+                self.registry.renames.note_vacancy(relative, departure.end);
+            }
             self.registry.renames.note_departure(relative, departure);
         }
         // A start that failed may have left a stream without a database.

@@ -3,6 +3,9 @@
 //! A program that finds such a name again may act on it again, as by restoring the same backup over newer writes. An old
 //! name is left out only while its file is replicated under the new one, and its own stream has not changed since. In
 //! any doubt it is restored.
+//!
+//! The names of deleted databases are recorded too, because their capture directories are gone. A start would otherwise
+//! take the program's next file of such a name for another application's, and refuse to run.
 
 use crate::config::DATABASES_MAX;
 use crate::error::{Error, Result};
@@ -10,19 +13,21 @@ use crate::names::stream_url;
 use crate::ownership::Ownership;
 use crate::pool;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Capture, Departure, Options, StreamEnd};
+use highwater_sqlite::capture::{Capture, Departure, Options, StreamEnd, WriterRecord};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// A file that no capture has found after this long has left what is protected.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Each update writes the whole record, so only this many of the latest deletions stay in it.
+const DELETED_MAX: usize = 100;
 const THREADS_MAX: usize = 16;
 
 /// The entries of a URL's record that still count, among the names that `is_wanted` selects.
 /// # Errors
 /// A stream could not be examined.
-pub fn still_renamed(
+pub fn still_vacated(
     url: &str,
     recorded: &BTreeMap<String, StreamEnd>,
     is_wanted: impl Fn(&str) -> bool,
@@ -50,7 +55,9 @@ pub(crate) trait Captured {
 struct State {
     /// The databases that have left these names, and when. Their new names may not be replicated yet.
     departed: BTreeMap<String, (Departure, Instant)>,
-    /// The names that the record may have. `None` until it has been read.
+    /// The departures that the record does not mention yet.
+    unrecorded: BTreeMap<String, StreamEnd>,
+    /// The names that the record may have as renamed. `None` until it has been read.
     recorded: Option<BTreeSet<String>>,
     /// A database has taken one of those.
     has_reused_name: bool,
@@ -62,7 +69,7 @@ impl State {
     }
 
     fn has_work(&self) -> bool {
-        self.has_reused_name || !self.departed.is_empty()
+        self.has_reused_name || !self.departed.is_empty() || !self.unrecorded.is_empty()
     }
 }
 
@@ -72,6 +79,28 @@ struct Update {
     /// Each old name with the end of its stream, and the new name.
     renamed: BTreeMap<String, (StreamEnd, String)>,
     reused: BTreeSet<String>,
+    deleted: BTreeMap<String, StreamEnd>,
+}
+
+impl Update {
+    fn apply(&self, record: &mut WriterRecord, now_ms: u64) {
+        let entry = |mut end: StreamEnd| {
+            end.recorded_ms = now_ms;
+            end
+        };
+        // A file that returns unchanged adds nothing to its stream, so only this makes a start restore it again.
+        record.renamed.retain(|name, _| !self.reused.contains(name));
+        record.deleted.extend(self.deleted.iter().map(|(name, end)| (name.clone(), entry(*end))));
+        // A start could not have restored more names either.
+        let room = DATABASES_MAX.saturating_sub(record.renamed.len());
+        for (name, (end, _)) in self.renamed.iter().take(room) {
+            record.deleted.remove(name);
+            record.renamed.insert(name.clone(), entry(*end));
+        }
+        let mut deleted = Vec::from_iter(std::mem::take(&mut record.deleted));
+        deleted.sort_by_key(|(_, end)| end.recorded_ms);
+        record.deleted.extend(deleted.into_iter().rev().take(DELETED_MAX));
+    }
 }
 
 #[derive(Default)]
@@ -88,7 +117,15 @@ impl Renames {
     }
 
     pub fn note_departure(&self, name: &str, departure: Departure) {
-        self.state.locked().departed.insert(name.to_owned(), (departure, Instant::now()));
+        if departure.may_be_rename() {
+            self.state.locked().departed.insert(name.to_owned(), (departure, Instant::now()));
+            self.has_work.notify_all();
+        }
+    }
+
+    /// Notes a name that holds no file now.
+    pub fn note_vacancy(&self, name: &str, end: StreamEnd) {
+        self.state.locked().unrecorded.insert(name.to_owned(), end);
         self.has_work.notify_all();
     }
 
@@ -115,22 +152,15 @@ impl Renames {
         timeout: Duration,
     ) -> Result<()> {
         let _updating = self.updating.locked();
-        let Update { renamed, reused } = self.plan(members);
-        if renamed.is_empty() && reused.is_empty() {
+        let update = self.plan(members);
+        let Update { renamed, reused, deleted } = &update;
+        if renamed.is_empty() && reused.is_empty() && deleted.is_empty() {
             return Ok(());
         }
-        let recorded_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let mut recorded = BTreeSet::new();
         let stored = ownership.update_record(timeout, |record| {
-            // A file that returns unchanged adds nothing to its stream, so only this makes a start restore it again.
-            record.renamed.retain(|name, _| !reused.contains(name));
-            // A start could not have restored more names either.
-            let room = DATABASES_MAX.saturating_sub(record.renamed.len());
-            for (name, (end, _)) in renamed.iter().take(room) {
-                let mut entry = *end;
-                entry.recorded_ms = recorded_ms;
-                record.renamed.insert(name.clone(), entry);
-            }
+            update.apply(record, now_ms);
             recorded.extend(record.renamed.keys().cloned());
         });
         let mut state = self.state.locked();
@@ -148,12 +178,13 @@ impl Renames {
             }
         }
         state.departed.retain(|name, (departure, _)| renamed.get(name).is_none_or(|(end, _)| *end != departure.end));
+        state.unrecorded.retain(|name, end| deleted.get(name) != Some(end));
         Ok(())
     }
 
     fn plan<M: Captured>(&self, members: impl FnOnce() -> Vec<Arc<M>>) -> Update {
         let mut state = self.state.locked();
-        let mut update = Update::default();
+        let mut update = Update { deleted: state.unrecorded.clone(), ..Update::default() };
         if !state.has_work() {
             return update;
         }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_protect::ownership::record_at;
-use highwater_protect::{Error, still_renamed};
+use highwater_protect::{Error, still_vacated};
 use highwater_sqlite::capture::Options;
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ pub(super) fn old_names(url: &str, at: Option<Millis>, nodes: Option<&Nodes>) ->
     let read = || -> Result<_, Error> {
         let mut renamed = record_at(url, &options)?.read()?.renamed;
         renamed.retain(|_, end| at.is_none_or(|at| end.recorded_ms <= at.0));
-        still_renamed(url, &renamed, |_| true, &options)
+        still_vacated(url, &renamed, |_| true, &options)
     };
     match read() {
         Ok(renamed) => Ok(renamed.into_keys().collect()),

@@ -1,7 +1,7 @@
 //! Finds the databases with which a directory starts: those that are here, and those that its URL has.
 
 use super::outage::outlast;
-use super::{Planned, Start, clashes, empty, vacated};
+use super::{Planned, Start, clashes, empty, moved, vacated};
 use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
@@ -79,8 +79,10 @@ impl DirectoryStart<'_> {
         let record = self.check_ownership(is_listed, !files.is_empty())?;
         let transfers = self.transfers(&record);
         self.look_at_files(remembered, is_listed)?;
+        moved::discard_mirrors(&mut found, directory, &start.config.options)?;
         let mut displaced = BTreeSet::new();
         if is_listed && self.files.is_none() {
+            vacated::mark_reused_names(&record.deleted, &mut found, directory, &start.config.options)?;
             displaced = vacated::leave_out_displaced(&mut files, &mut found, directory, start.launcher)?;
         }
         if let Some(opening) = self.files {
@@ -106,6 +108,7 @@ impl DirectoryStart<'_> {
             self.tree.revisited.extend(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)));
         }
         clashes::resolve(&mut files, directory, &start.config.options)?;
+        vacated::warn_of_deleted(&files, &record.deleted, directory, &start.config.options)?;
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
         for it in &mut planned {
             it.is_successor = successors.contains(&it.name.file);

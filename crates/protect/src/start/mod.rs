@@ -5,6 +5,7 @@ mod checks;
 mod clashes;
 mod directory;
 mod empty;
+mod moved;
 mod outage;
 mod summary;
 mod vacated;

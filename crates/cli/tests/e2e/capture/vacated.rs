@@ -1,5 +1,6 @@
 //! Names whose database the program has renamed, or has replaced with another kind of file.
 
+use super::closing::unseen;
 use super::directories::confirm;
 use super::place::{Kind, Place};
 use super::programs::create;
@@ -183,7 +184,9 @@ fn database_that_is_renamed_to_an_unprotected_path_is_restored() {
         rename(&place, LIVE, to);
         confirm(&gated);
         gated.capture.stop();
-        place.run("protect URL elsewhere/ -- true").ok();
+        let start = place.run("protect URL elsewhere/ -- true");
+        assert!(start.stderr.contains("are restored: app.db."), "{}", start.stderr);
+        start.ok();
         assert_eq!(databases(&place, "elsewhere"), ["app.db 1", "other.db 2"], "{to}");
     }
 }
@@ -238,4 +241,47 @@ fn longest_names_that_sqlite_allows_are_restored() {
     for folder in ["copies", "data", "elsewhere"] {
         assert_eq!(databases(&place, folder), names.clone().map(|name| format!("{name} 1")), "{folder}");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn file_that_takes_a_deleted_name_unseen_blocks_no_start_and_displaces_nothing() {
+    for (removal, is_database) in [("rm data/app.db", true), ("mv data/app.db out.db", true), ("rm data/app.db", false)]
+    {
+        let place = Place::new(Kind::Folder);
+        create(&place, LIVE, 1);
+        place.run(&format!("protect URL data/ -- /bin/{removal}")).ok();
+        if is_database {
+            create(&place, LIVE, 9);
+        } else {
+            fs::write(place.path(LIVE), "a,b\n").unwrap();
+        }
+        let contents = fs::read(place.path(LIVE)).unwrap();
+        place.run("protect URL data/ -- true").ok();
+        assert_eq!(place.restored("URL/app.db"), "1");
+        let mut kept = place.path(LIVE);
+        if is_database {
+            kept = place.run(&format!("db status --json {LIVE}")).json()["lost"][0]["path"].as_str().unwrap().into();
+        }
+        assert!(fs::read(kept).unwrap() == contents, "{removal}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn old_name_does_not_return_if_the_renamed_file_is_compacted_at_once() {
+    let place = Place::new(Kind::Folder);
+    create(&place, LIVE, 1);
+    create(&place, STAGED, 7);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    unseen(&gated, || {
+        rename(&place, STAGED, LIVE);
+        stock_write(&place.path(LIVE), &format!("VACUUM INTO '{}'", text(&place.path("data/compact"))));
+        rename(&place, "data/compact", LIVE);
+    });
+    confirm(&gated);
+    drop(gated);
+    place.run("protect URL data/ -- true").ok();
+    assert_eq!(databases(&place, "data"), ["app.db 7"]);
 }

@@ -1,43 +1,95 @@
-//! What is left of a database whose file has moved to another name.
+//! What is left of a database whose file was renamed or deleted.
 
-use super::context::{Context, Options};
+use super::context::{CaptureError, Context, Options};
 use super::mirror::state::State;
 use super::platform::os::Identity;
 use super::run::handle::Capture;
+use super::run::succession;
 use super::setup::{Predecessor, Setup};
+use super::start::rebuild;
 use super::stream_end::StreamEnd;
 use crate::sys::guard::lock;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// A database whose capture has ended, although its file still exists somewhere.
-#[derive(Debug, Clone, Copy)]
+/// A database whose capture has ended, because its file has left its name.
+#[derive(Debug, Clone)]
 pub struct Departure {
-    file: Identity,
+    fate: Fate,
     /// The end of the stream of its old name.
     pub end: StreamEnd,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Fate {
+    /// The file exists somewhere.
+    Moved(Identity),
+    /// It was renamed to this path, and has been replaced or deleted there.
+    Superseded(PathBuf),
+    Deleted,
+}
+
+impl Departure {
+    /// Whether the file may have been renamed.
+    #[must_use]
+    pub fn may_be_rename(&self) -> bool {
+        self.fate != Fate::Deleted
+    }
+}
+
+/// Discards the mirror beside `file`, which was moved or copied there from another name. Unsent commits stay in `lost/`.
+/// # Errors
+/// The capture directory is in use, or cannot be changed.
+pub fn discard_moved_mirror(file: &Path, options: Options) -> Result<(), CaptureError> {
+    let context = Context::new(file, options);
+    succession::discard_hard_links(&context)?;
+    let _lock = context.lock()?;
+    // The file does not continue whatever the stream of its new name holds.
+    State::update(&context, |state| state.overwritten = true)?;
+    if context.has_mirror()? {
+        rebuild::retire(&context, false)?.delete_if_sent(&context);
+    }
+    Ok(())
+}
+
+/// Tells a start that `file` has taken the name of the database which left its stream at `end`. A file that is known to
+/// have replaced it keeps that record.
+/// # Errors
+/// The capture directory is in use, or cannot be created.
+pub fn record_reused_name(file: &Path, end: StreamEnd, options: Options) -> Result<(), CaptureError> {
+    let context = Context::new(file, options);
+    let _lock = context.lock()?;
+    State::update(&context, |state| {
+        if state.replaces.is_empty() {
+            state.source = None;
+            state.replaces.push(end.checksum);
+        }
+    })
+}
+
 impl Capture {
-    /// For a capture that has finished. `None` if the file was deleted, or if its stream lacks commits.
+    /// For a capture that has finished. `None` if its stream lacks commits.
     #[must_use]
     pub fn departure(&self) -> Option<Departure> {
         let (source, mirror) = self.shared.source().zip(self.shared.mirror.get())?;
-        if source.database.is_deleted() || mirror.engine.pending_bytes() > 0 || self.has_lost_mirror() {
-            return None;
-        }
-        let end = StreamEnd {
-            incarnation: mirror.engine.binding().incarnation.get(),
-            offset: mirror.engine.progress().stream_end.0,
-            checksum: mirror.engine.last_commit().checksum,
-            recorded_ms: 0,
+        let last = mirror.engine.last_commit();
+        let end = StreamEnd::of(&mirror.engine.meta(), last)?;
+        let fate = match source.database.path_at_deletion() {
+            _ if !source.database.is_deleted() => Fate::Moved(source.database.id()),
+            Some(last) if last != self.context.source.database => Fate::Superseded(last),
+            _ => Fate::Deleted,
         };
-        Some(Departure { file: source.database.id(), end })
+        Some(Departure { fate, end })
     }
 
-    /// Whether it captures the file that has departed.
+    /// Whether it captures the file that has departed, or the one that has replaced it under its new name.
     #[must_use]
     pub fn follows(&self, departure: &Departure) -> bool {
-        self.shared.source().is_some_and(|source| source.database.id() == departure.file)
+        let Some(source) = self.shared.source() else { return false };
+        match &departure.fate {
+            Fate::Moved(file) => source.database.id() == *file,
+            Fate::Superseded(path) => *path == self.context.source.database && !self.has_left(),
+            Fate::Deleted => false,
+        }
     }
 
     /// Whether its stream holds this file, and not only an earlier one of that name.

@@ -1,6 +1,7 @@
-//! Tells whether a stream has changed since its database was renamed (`docs/formats/capture.md`).
+//! Tells whether a stream has changed since its database was renamed or deleted (`docs/formats/capture.md`).
 
 use super::context::{CaptureError, Options};
+use crate::formats::meta::{Checkpoint, Meta};
 use crate::remote::replicator::connect::Remote;
 use serde::{Deserialize, Serialize};
 use std::time::Instant;
@@ -12,11 +13,18 @@ pub struct StreamEnd {
     pub(super) offset: u64,
     /// The database checksum of its last commit.
     pub(super) checksum: u64,
-    /// The Unix milliseconds by which the database was replicated under its new name, or 0 until that is recorded.
+    /// The Unix milliseconds at which the entry was recorded, or 0 before that.
     pub recorded_ms: u64,
 }
 
 impl StreamEnd {
+    /// The end of a mirror's stream. `None` unless the stream has the mirror's `last` commit.
+    pub(super) fn of(meta: &Meta, last: Checkpoint) -> Option<Self> {
+        let incarnation = meta.binding.incarnation.get();
+        let end = Self { incarnation, offset: meta.stream_end.0, checksum: last.checksum, recorded_ms: 0 };
+        (meta.acknowledged_lsn == last.lsn).then_some(end)
+    }
+
     /// Whether nothing has been appended to the stream at `url` since, not even a claim.
     /// # Errors
     /// The stream could not be examined.

@@ -28,6 +28,9 @@ pub struct WriterRecord {
     /// path still has this end.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub renamed: BTreeMap<String, StreamEnd>,
+    /// The same for the paths that databases have left most recently in any other way. A start restores these.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub deleted: BTreeMap<String, StreamEnd>,
 }
 
 /// The stream that holds a [`WriterRecord`].
@@ -76,6 +79,14 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
         assert_eq!(record.deployment.as_deref(), Some("production"));
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_a_deleted_database_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-deleted.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(Vec::from_iter(record.deleted.keys()), ["import.db"]);
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

@@ -69,6 +69,11 @@ pub(crate) trait Handle: File {
         None
     }
 
+    /// Where a deleted file was last. Source: `proc_pid_exe(5)`, whose suffix the links of descriptors get too.
+    fn path_at_deletion(&self) -> Option<std::path::PathBuf> {
+        Some(self.path()?.to_str()?.strip_suffix(" (deleted)")?.into())
+    }
+
     fn has_writer(&self) -> bool {
         self.is_open_for_writing() == Some(true)
     }

@@ -206,3 +206,22 @@ fn idle_connection_without_a_journal_holds_no_other_commit_back() {
     }
     assert_eq!(place.restored("URL/a.db"), "1,2,3,4");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn hot_journal_that_arrives_after_its_database_is_applied() {
+    for is_renamed in [true, false] {
+        let place = Place::new(Kind::Folder);
+        let (gated, open) = open_without_a_journal(&place, "data/", "unix");
+        open.execute_batch(&format!("PRAGMA journal_mode = DELETE; {SPILL}")).unwrap();
+        let [crashed, arrived] = ["crashed-journal", "data/b.db-journal"].map(|name| place.path(name));
+        fs::copy(place.path("data/a.db-journal"), &crashed).unwrap();
+        fs::copy(place.path(FILE), place.path("data/b.db")).unwrap();
+        drop(open);
+        confirm(&gated);
+        assert_eq!(place.restored("URL/b.db"), "7", "SQLite would read the same without the journal");
+        if is_renamed { fs::rename(crashed, arrived) } else { fs::copy(crashed, arrived).map(drop) }.unwrap();
+        confirm(&gated);
+        assert_eq!(place.restored("URL/b.db"), "1", "renamed: {is_renamed}");
+    }
+}

@@ -70,8 +70,13 @@ impl Admission {
 /// # Errors
 /// If it cannot be read, or has files that a node did not write.
 pub fn stored_stage(disk: &dyn Disk, data: &Path) -> Result<Stage, OpenError> {
-    let Some(ClusterFile { cluster_id, .. }) = ClusterFile::read(disk, data)? else {
-        return open::check_joinable(disk, data).map(|()| Stage::Empty);
+    let ClusterFile { cluster_id, .. } = match ClusterFile::read(disk, data)? {
+        Some(file) => file,
+        None => match open::check_joinable(disk, data) {
+            Ok(()) => return Ok(Stage::Empty),
+            // `cluster replace` may have written the file since the first read.
+            Err(error) => ClusterFile::read(disk, data)?.ok_or(error)?,
+        },
     };
     let is_member = disk.exists(&data.join(member::NAME)).map_err(failed(data))?;
     Ok(if is_member { Stage::Member { cluster_id, leads: false } } else { Stage::Single })

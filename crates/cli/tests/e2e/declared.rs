@@ -1,7 +1,9 @@
 //! Tests clusters that form from `serve --peers`.
 
 use crate::cluster::{get, send};
-use crate::fixture::{ProcessOutput, Server, copy_folder, folder, free_port, highwater, program, text, wait_for};
+use crate::fixture::{
+    ProcessOutput, Server, copy_folder, folder, free_port, highwater, program, text, wait_for, wait_for_ok,
+};
 use crate::pds::base;
 use std::fs;
 use std::path::Path;
@@ -181,8 +183,9 @@ fn single_node_adopts_the_settings_and_its_only_copy_is_not_displaced() {
     let (listen, data) = (format!("--peer-listen={}", site.addresses[3]), text(&site.nodes[2].data));
     site.run(0, &["cluster", "replace", "1", "--peer-address", &site.addresses[2], &listen, "--data", data]).ok();
     // The election begins only once the replacement runs.
-    wait_for("the promotion", || {
-        (site.run(0, &["spool", "promote", "own", "--accept-loss"]).status == 0).then_some(())
+    wait_for_ok("the promotion", || match site.run(0, &["spool", "promote", "own", "--accept-loss"]) {
+        output if output.status == 0 => Ok(()),
+        output => Err(format!("{}The replacement's log:\n{}", output.stderr, site.nodes[2].log())),
     });
     site.run(0, &["cluster", "status", "--wait", "30"]).ok();
     site.await_ready(THREE);

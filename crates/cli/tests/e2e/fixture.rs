@@ -84,12 +84,18 @@ pub fn program(path: impl AsRef<OsStr>) -> Command {
 
 /// Polls until `found` returns a value. Panics with `what` after [`WAIT_TIMEOUT`].
 pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+    wait_for_ok(what, || found().ok_or_else(String::new))
+}
+
+/// As [`wait_for`], and the panic includes the last error.
+pub fn wait_for_ok<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let started = Instant::now();
     loop {
-        if let Some(found) = found() {
-            return found;
-        }
-        assert!(started.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} in vain for {what}");
+        let error = match attempt() {
+            Ok(found) => return found,
+            Err(error) => error,
+        };
+        assert!(started.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} in vain for {what}\n{error}");
         // Many conditions start a process, so long waits poll less often.
         std::thread::sleep((started.elapsed() / 10).clamp(Duration::from_millis(20), Duration::from_millis(100)));
     }

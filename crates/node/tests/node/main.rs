@@ -8,6 +8,7 @@ mod crash;
 mod directory;
 mod expiry;
 mod faults;
+mod formation;
 mod harness;
 mod history;
 mod hot;

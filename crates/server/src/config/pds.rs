@@ -1,170 +1,27 @@
 //! The `[pds]` settings and their validation.
 
-use super::{Key, Settings};
+mod keys;
+mod services;
+
+pub(super) use keys::KEYS;
+
+use super::Settings;
 use anyhow::{Context as _, Result, bail};
 use highwater_client::settings_file;
 use highwater_disk::OsDisk;
 use highwater_host::SecretCipher;
 use highwater_host::key_file::KeyFile;
-use highwater_http::outbound::Outbound;
 use highwater_pds::names::Zone;
-use highwater_repo::key::{Curve, PublicKey, SigningKey};
-use highwater_xrpc::dns::Dns;
-use highwater_xrpc::mail::Mailer;
-use highwater_xrpc::{AppView, Services, lexicons};
+use highwater_xrpc::Services;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Reads the key that encrypts the signing keys, from the file that `pds.encryption_file` names.
 pub fn load_cipher(path: &Path) -> Result<Arc<dyn SecretCipher>> {
     let key = KeyFile::read(&OsDisk::new(), path).context("pds.encryption_file")?;
     Ok(Arc::new(key))
 }
-
-/// The settings of the table `[pds]`.
-pub const KEYS: [Key; 38] = [
-    Key { name: "pds.enabled", default: "true", help: "Enable the AT Protocol PDS: true or false" },
-    Key {
-        name: "pds.zone",
-        default: "",
-        help: "DNS zone for account names, such as pds.example.com; needs a wildcard DNS record and certificate. \
-             Defaults to localhost with the listener's port. Fixed once the first account exists",
-    },
-    Key {
-        name: "pds.public_url",
-        default: "",
-        help: "External URL of the PDS; defaults to https:// followed by the zone",
-    },
-    Key {
-        name: "pds.handle_domains",
-        default: "",
-        help: "Comma-separated domains to offer for handles, such as example.com; defaults to the zone",
-    },
-    Key { name: "pds.invite_required", default: "true", help: "Require an invite code to sign up: true or false" },
-    Key { name: "pds.privacy_policy_url", default: "", help: "Privacy policy that apps show at sign-up" },
-    Key { name: "pds.terms_of_service_url", default: "", help: "Terms of service that apps show at sign-up" },
-    Key { name: "pds.contact", default: "", help: "Operator's email address, published by describeServer" },
-    Key {
-        name: "pds.admin_password_file",
-        default: "",
-        help: "File with the password of the user admin for com.atproto.admin methods, which are disabled without it",
-    },
-    Key {
-        name: "pds.announce",
-        default: "on-activation",
-        help: "When to announce a new account to relays: on-activation or on-first-write",
-    },
-    Key { name: "pds.events_hours", default: "72", help: "Hours to retain firehose events for replay" },
-    Key {
-        name: "pds.events_bytes_max",
-        default: "17179869184",
-        help: "Maximum bytes of retained firehose events; events from a restore are exempt",
-    },
-    Key { name: "pds.blob_bytes_max", default: "314572800", help: "Maximum blob size in bytes" },
-    Key {
-        name: "pds.blob_quota_bytes",
-        default: "0",
-        help: "Maximum total size of one account's blobs; 0 for no limit",
-    },
-    Key { name: "pds.lexicons", default: "", help: "Folder of additional lexicon files to validate records against" },
-    Key {
-        name: "pds.appview_url",
-        default: "",
-        help: "AppView that app.bsky requests are proxied to, such as https://api.bsky.app",
-    },
-    Key { name: "pds.appview_did", default: "", help: "DID of the AppView; defaults to did:web: followed by its host" },
-    Key {
-        name: "pds.plc_url",
-        default: "https://plc.directory",
-        help: "Directory that resolves and stores did:plc documents",
-    },
-    Key {
-        name: "pds.plc_rotation_key_file",
-        default: "",
-        help: "File with the server's did:plc rotation key as 64 hexadecimal digits, then any retired keys, one per \
-               line. Nothing is published to the directory without it",
-    },
-    Key {
-        name: "pds.plc_recovery_key",
-        default: "",
-        help: "did:key of the operator's offline key, which new did:plc documents rank above the server's",
-    },
-    Key {
-        name: "pds.smtp_url_file",
-        default: "",
-        help: "File with the SMTP server's URL, such as smtps://user:password@mail.example.com; without it the \
-               operator prints tokens",
-    },
-    Key { name: "pds.email_from", default: "", help: "Sender of emails; defaults to pds.contact" },
-    Key {
-        name: "pds.moderation_service",
-        default: "",
-        help: "DID of a moderation service, such as Ozone, that may inspect and take down accounts",
-    },
-    Key { name: "pds.report_service", default: "", help: "DID of the moderation service for reports that name none" },
-    Key {
-        name: "pds.name_servers",
-        default: "",
-        help: "Comma-separated DNS servers for handles, did:web and proxied services; defaults to the system's",
-    },
-    Key {
-        name: "pds.outbound_allow",
-        default: "",
-        help: "Comma-separated private networks that lookups and proxied requests may reach, such as 10.1.0.0/16",
-    },
-    Key { name: "pds.proxy_timeout_seconds", default: "30", help: "Time limit of a proxied request" },
-    Key {
-        name: "pds.proxy_bytes_max",
-        default: "16777216",
-        help: "Maximum size of a proxied request or response body",
-    },
-    Key {
-        name: "pds.encryption_file",
-        default: "",
-        help: "Key file for encrypting signing keys and secrets; keep it outside the data volume. Fixed when the data \
-             directory is created",
-    },
-    Key {
-        name: "pds.witness_path",
-        default: "",
-        help: "File that records the highest sequence number and revision issued, so that a restore never reuses them; \
-             keep it outside the data volume",
-    },
-    Key {
-        name: "pds.relays",
-        default: "",
-        help: "Comma-separated relays to keep connected, such as https://bsky.network",
-    },
-    Key {
-        name: "pds.check_on_boot",
-        default: "false",
-        help: "At startup, request a crawl from any relay that is not subscribed: true or false",
-    },
-    Key {
-        name: "pds.account_limit",
-        default: "100",
-        help: "The relays' limit on accounts per host; the status has a notice above it",
-    },
-    Key {
-        name: "pds.rate_limits",
-        default: "true",
-        help: "Enforce the request, write and login rate limits: true or false",
-    },
-    Key { name: "pds.requests_per_5_min", default: "3000", help: "Requests per address or IPv6 /64 in five minutes" },
-    Key {
-        name: "pds.points_per_hour",
-        default: "5000",
-        help: "Write points per hour, for an account's owner and for each of its apps: a create costs 3, an update 2, a delete 1",
-    },
-    Key { name: "pds.points_per_day", default: "35000", help: "Write points per day, counted in the same way" },
-    Key {
-        name: "pds.sessions_per_5_min",
-        default: "30",
-        help: "Login attempts per address and account in five minutes",
-    },
-];
 
 /// The minimum event retention size, which must hold the events of one restore.
 const EVENTS_BYTES_MIN: u64 = 64 << 20;
@@ -377,106 +234,6 @@ impl Settings {
         self.text(name).split(',').map(str::trim).filter(|text| !text.is_empty())
     }
 
-    fn pds_appview(&self) -> Result<Option<AppView>> {
-        let (url, did) = match (self.pds_url("pds.appview_url")?, self.text("pds.appview_did")) {
-            (None, "") => return Ok(None),
-            (None, _) => bail!("pds.appview_did is set, but pds.appview_url is not"),
-            (Some(url), "") => {
-                let did = format!("did:web:{}", url.rsplit('/').next().unwrap_or_default().replace(':', "%3A"));
-                (url, did)
-            }
-            (Some(url), did) => (url, did.trim_end_matches("#bsky_appview").to_owned()),
-        };
-        if !highwater_repo::syntax::is_did(&did) {
-            bail!("pds.appview_did = {did:?} is not a DID such as did:web:api.bsky.app");
-        }
-        Ok(Some(AppView { url, did }))
-    }
-
-    fn pds_services(&self) -> Result<Services> {
-        let mut services = Services::default();
-        (services.appview, services.plc_url) = (self.pds_appview()?, self.pds_url("pds.plc_url")?);
-        let allow = self
-            .pds_list("pds.outbound_allow")
-            .map(str::parse)
-            .collect::<Result<_, _>>()
-            .context("pds.outbound_allow")?;
-        let servers = self.pds_list("pds.name_servers").map(|text| {
-            let address = text.parse().or_else(|_| text.parse().map(|address| SocketAddr::new(address, 53)));
-            address.with_context(|| format!("pds.name_servers: {text:?} is not an IP address with an optional port"))
-        });
-        (services.dns, services.outbound) = match servers.collect::<Result<Vec<_>>>()? {
-            servers if servers.is_empty() => (Dns::system(), Outbound::new(allow)),
-            servers => (Dns::new(servers.clone()), Outbound::with_resolver(allow, Arc::new(Dns::new(servers)))),
-        };
-        services.proxy.timeout = match self.number("pds.proxy_timeout_seconds")? {
-            seconds @ 1..=3_600 => Duration::from_secs(seconds),
-            seconds => bail!("pds.proxy_timeout_seconds = {seconds} is not between 1 and 3600"),
-        };
-        services.proxy.response_bytes_max = match self.number("pds.proxy_bytes_max")? {
-            0 => bail!("pds.proxy_bytes_max = 0 would reject every response"),
-            bytes => bytes,
-        };
-        if let bytes @ 1.. = self.number("pds.blob_quota_bytes")? {
-            services.blob_quota_bytes = bytes;
-        }
-        if !self.text("pds.lexicons").is_empty() {
-            services.lexicons = lexicons::load(self.text("pds.lexicons").as_ref()).context("pds.lexicons")?;
-        }
-        self.pds_identity(&mut services)?;
-        services.invite_required = self.boolean("pds.invite_required")?;
-        for (link, name) in
-            [("privacyPolicy", "pds.privacy_policy_url"), ("termsOfService", "pds.terms_of_service_url")]
-        {
-            let url = self.text(name);
-            if url.starts_with("https://") || url.starts_with("http://") {
-                services.links.insert(link, url.to_owned());
-            } else if !url.is_empty() {
-                bail!("{name} = {url:?} is not a URL such as https://example.com/terms");
-            }
-        }
-        Ok(services)
-    }
-
-    /// The text of the file that a setting names, if it is set.
-    fn pds_file(&self, name: &str) -> Result<Option<String>> {
-        let Some(path) = Some(self.text(name)).filter(|path| !path.is_empty()) else { return Ok(None) };
-        let text = settings_file::read(path).and_then(highwater_base::text::decode);
-        text.map(Some).with_context(|| format!("{name} = {path} cannot be read"))
-    }
-
-    fn pds_identity(&self, services: &mut Services) -> Result<()> {
-        let set = |name: &str| Some(self.text(name)).filter(|text| !text.is_empty());
-        if let Some(text) = self.pds_file("pds.plc_rotation_key_file")? {
-            let keys: Option<Vec<_>> = text.split_whitespace().map(rotation_key).collect();
-            services.rotation_keys = keys.filter(|keys| !keys.is_empty()).context(
-                "pds.plc_rotation_key_file must have 64 hexadecimal digits per line, as from `openssl rand -hex 32`",
-            )?;
-        }
-        if let Some(key) = set("pds.plc_recovery_key") {
-            services.recovery_key = Some(PublicKey::parse(key).context("pds.plc_recovery_key")?.did_key());
-        }
-        if let Some(url) = self.pds_file("pds.smtp_url_file")? {
-            let from =
-                set("pds.email_from").or(set("pds.contact")).context("pds.smtp_url_file needs pds.email_from")?;
-            services.mailer = Some(Mailer::new(&url, from).map_err(anyhow::Error::msg).context("pds.smtp_url_file")?);
-        }
-        if let Some(did) = set("pds.moderation_service") {
-            if !highwater_repo::syntax::is_did(did) {
-                bail!("pds.moderation_service = {did:?} is not a DID");
-            }
-            services.moderation_service = Some(did.to_owned());
-        }
-        if let Some(service) = set("pds.report_service").or(set("pds.moderation_service")) {
-            let (did, id) = service.split_once('#').unwrap_or((service, "atproto_labeler"));
-            if !highwater_repo::syntax::is_did(did) {
-                bail!("pds.report_service = {service:?} is not a DID");
-            }
-            services.report_service = Some(format!("{did}#{id}"));
-        }
-        Ok(())
-    }
-
     fn pds_relays(&self) -> Result<Vec<String>> {
         let texts = self.pds_list("pds.relays");
         let url = |text: &str| {
@@ -493,12 +250,6 @@ fn handle_domain(text: &str) -> Result<String> {
         bail!("pds.handle_domains: {text:?} is not a domain such as example.com");
     }
     Ok(domain)
-}
-
-fn rotation_key(digits: &str) -> Option<SigningKey> {
-    let byte = |index: usize| u8::from_str_radix(digits.get(2 * index..2 * index + 2)?, 16).ok();
-    let secret: Vec<u8> = (0..32).map(byte).collect::<Option<_>>().filter(|_| digits.len() == 64)?;
-    SigningKey::from_secret(Curve::K256, &secret.try_into().ok()?).ok()
 }
 
 /// Whether `text` could be an email address. The part before the last @ is not validated.

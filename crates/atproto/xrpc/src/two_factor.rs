@@ -21,6 +21,10 @@ pub(crate) fn set(id: AccountId, is_on: bool) -> Fact {
     Fact::Private(id, FACTOR.into(), if is_on { "yes" } else { "" }.into())
 }
 
+fn receipt_of(form: &str, code: &str) -> String {
+    jose::digest(&format!("{form} {code}"))
+}
+
 /// Keeps every form from submitting its spent code again.
 pub(crate) fn forget_receipt(id: AccountId) -> Fact {
     Fact::Private(id, RECEIPT.into(), "".into())
@@ -50,7 +54,7 @@ pub(crate) async fn verify_on_form(
         ));
     };
     let account = caller.account;
-    let receipt = form.map(|form| jose::digest(&format!("{form} {code}")));
+    let receipt = form.map(|form| receipt_of(form, &code));
     let spending = context.exclusively(move |context| {
         if receipt.is_some() && context.private_text(account, RECEIPT) == receipt {
             return Ok(());
@@ -59,4 +63,15 @@ pub(crate) async fn verify_on_form(
         tokens::spend(context, caller, Purpose::Login, &code, Vec::from_iter(receipt))
     });
     spending.await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn receipt_matches_the_golden_file() {
+        let golden: serde_json::Value = serde_json::from_str(include_str!("../golden/login-1.json")).expect("JSON");
+        assert_eq!(receipt_of("form", "AAAAA-BBBBB"), golden[RECEIPT]);
+    }
 }

@@ -15,7 +15,7 @@ use crate::{directory, handles, response, server, sync, two_factor};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use highwater_pds::credentials::Change;
-use highwater_pds::{Authority, Caller, lifecycle};
+use highwater_pds::{Authority, Caller, Fact, lifecycle};
 use serde_json::json;
 
 const TICKET: &str = "account";
@@ -56,6 +56,7 @@ async fn handle(call: Received, form: Query) -> Outcome {
     };
     let outcome = match (form.optional("action")?, form.optional("revoke")?) {
         (Some("download"), _) => return Ok(download(&call, &visitor.caller).await?),
+        (Some("revoke-all"), _) => end_all_sessions(&call, &mut visitor).await,
         (Some("change-password"), _) => change_password(&call, &mut visitor, &form).await,
         (Some(action @ ("log-out" | "delete-account")), _) => match leave(&call, &visitor, action, &form).await {
             Ok(response) => return Ok(response),
@@ -124,16 +125,6 @@ async fn act(call: &Received, caller: Caller, action: &str, form: &Query) -> Res
     let address = context.private_text(id, EMAIL).unwrap_or_default();
     let token = form.optional("code")?.map(str::to_owned);
     Ok(match action {
-        "revoke-all" => {
-            let closed =
-                Vec::from_iter(context.account(id)?.credentials.sessions.into_keys().map(Change::SessionClosed));
-            context.commit_credentials(caller, closed).await?;
-            browser::sign_out_everywhere(call, id).await?;
-            context
-                .exclusively(move |context| Ok(context.host.fact(id, two_factor::forget_receipt(id)).wait()?))
-                .await?;
-            "All sessions have ended. App passwords can still log in.".into()
-        }
         "create-app-password" => {
             let (name, is_privileged) = (form.required("name")?.trim(), form.optional("privileged")?.is_some());
             let created = server::add_app_password(context, caller, name.to_owned(), is_privileged).await?;
@@ -222,6 +213,23 @@ async fn leave(call: &Received, visitor: &Visitor, action: &str, form: &Query) -
         StatusCode::OK,
         &json!({ "title": title, "action": "/account", "page_id": page_id, "notice": notice }),
     ))
+}
+
+/// Also voids whatever could open a session without the password. It is one transaction, so nothing slips between.
+async fn end_all_sessions(call: &Received, visitor: &mut Visitor) -> Result<String> {
+    let (caller, id) = (visitor.caller.clone(), visitor.caller.account);
+    let ending = call.context.exclusively(move |context| {
+        let voided = [login::void_stamps(context, id), two_factor::forget_receipt(id)];
+        let storing = context.host.facts_from(caller, |row| {
+            let closed = row.credentials.sessions.keys().map(|one| Fact::Credentials(id, Change::SessionClosed(*one)));
+            closed.chain(voided).chain(browser::sign_out_everywhere(id)).collect()
+        });
+        Ok(storing.wait()?)
+    });
+    ending.await?;
+    call.context.resubmissions.forget_finished();
+    *visitor = Visitor::new(&call.context, visitor.caller.clone())?;
+    Ok("All sessions have ended. App passwords can still log in.".into())
 }
 
 async fn change_password(call: &Received, visitor: &mut Visitor, form: &Query) -> Result<String> {

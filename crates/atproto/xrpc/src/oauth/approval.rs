@@ -26,7 +26,7 @@ const CHALLENGE_SECONDS: u64 = 24 * 3_600;
 #[derive(Serialize, Deserialize)]
 pub(super) struct Code {
     pub request: Pushed,
-    /// A digest of the password hash. The code is void once the password changes.
+    /// The stamp of the login. The code is void once the password changes or the account ends all sessions.
     pub password: String,
 }
 

@@ -129,7 +129,7 @@ pub(super) async fn sign_in(call: &Received, caller: &Caller, csrf: &str) -> Res
     let sign_in = SignIn {
         account: caller.account.0,
         id,
-        password: login::password_digest(caller)?,
+        password: jose::digest(login::password_hash(caller)?),
         has_second_factor: two_factor::is_on(context, caller.account),
         expires: context.seconds() + SIGNED_IN_SECONDS,
     };
@@ -156,6 +156,21 @@ pub(super) async fn revoke(context: &Arc<Context>, account: AccountId, id: u64) 
     edit_list(context, account, move |ids, _| ids.retain(|other| *other != id)).await
 }
 
-pub(super) async fn sign_out_everywhere(call: &Received, account: AccountId) -> Result<()> {
-    edit_list(&call.context, account, |ids, _| ids.clear()).await
+/// Store the facts inside [`Context::exclusively`].
+pub(super) fn sign_out_everywhere(account: AccountId) -> [Fact; 2] {
+    [BROWSERS, DETAILS].map(|name| Fact::Private(account, name.into(), "".into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_details_are_read_and_written_unchanged() {
+        let golden: serde_json::Value = serde_json::from_str(include_str!("../../golden/login-1.json")).expect("JSON");
+        let details: BTreeMap<u64, String> = serde_json::from_str(&golden[DETAILS].to_string()).expect("details");
+        let (key, purpose) = (jose::SessionKey::new([0; 32]), format!("{DETAILS} 0"));
+        let sign_in: SignIn = key.verified_value(&purpose, &details[&7]).expect("a sign-in");
+        assert_eq!(Some(json!(sign_in)), key.verified_value(&purpose, &details[&7]));
+    }
 }

@@ -235,7 +235,8 @@ async fn repeat_sign_up(call: &Received, fields: &Query) -> Result<Caller> {
 
 /// Stores an authorization code.
 async fn grant(call: &Received, request: &Pushed, caller: Caller, csrf: &str) -> Result<String> {
-    let code = Code { request: request.clone(), password: login::password_digest(&caller)? };
+    let password = login::stamp(&call.context, caller.account, login::password_hash(&caller)?);
+    let code = Code { request: request.clone(), password };
     let csrf = csrf.to_owned();
     call.context.exclusively(move |context| approval::grant(context, caller, &csrf, &code)).await
 }

@@ -8,17 +8,19 @@ use crate::query::Query;
 use crate::request::values;
 use crate::{jose, two_factor};
 use highwater_pds::values::SINGLE_USE;
-use highwater_pds::{AccountId, Authority, Caller};
+use highwater_pds::{AccountId, Authority, Caller, Fact};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 const TICKET_SECONDS: u64 = 15 * 60;
+/// The private value that changes whenever the account ends all sessions.
+const GENERATION: &str = "login.generation";
 
 /// Proof of a recent login step. It is a form field and not a cookie, so no other site can make use of it.
 #[derive(Serialize, Deserialize)]
 struct Ticket {
     account: u64,
-    /// A digest of the password hash, so that a new password voids the ticket.
+    /// The [`stamp`] of the login.
     password: String,
     expires: u64,
     /// Tells apart two logins in one second, so that a logout ends only one.
@@ -26,19 +28,30 @@ struct Ticket {
     nonce: u64,
 }
 
-pub(super) fn password_digest(caller: &Caller) -> Result<String> {
+pub(super) fn password_hash(caller: &Caller) -> Result<&str> {
     match &caller.authority {
-        Authority::Password(hash) => Ok(jose::digest(hash)),
+        Authority::Password(hash) => Ok(hash),
         _ => Err(Error::new(Name::Forbidden, "log in with the account password")),
     }
 }
 
+/// What a ticket or an authorization code must match. A new password changes it, and so does [`void_stamps`].
+pub(super) fn stamp(context: &Context, account: AccountId, password_hash: &str) -> String {
+    stamp_of(password_hash, &context.private_text(account, GENERATION).unwrap_or_default())
+}
+
+fn stamp_of(password_hash: &str, generation: &str) -> String {
+    jose::digest(&format!("{password_hash}{generation}"))
+}
+
+pub(super) fn void_stamps(context: &Context, account: AccountId) -> Fact {
+    Fact::Private(account, GENERATION.into(), context.draw().to_string().into())
+}
+
 pub(super) fn issue_ticket(context: &Context, purpose: &str, caller: &Caller) -> Result<String> {
     let expires = context.seconds() + TICKET_SECONDS;
-    context.sign(
-        purpose,
-        &Ticket { account: caller.account.0, password: password_digest(caller)?, expires, nonce: context.draw() },
-    )
+    let password = stamp(context, caller.account, password_hash(caller)?);
+    context.sign(purpose, &Ticket { account: caller.account.0, password, expires, nonce: context.draw() })
 }
 
 pub(super) fn verify_ticket(context: &Context, purpose: &str, text: &str) -> Result<Caller> {
@@ -48,7 +61,8 @@ pub(super) fn verify_ticket(context: &Context, purpose: &str, text: &str) -> Res
     let ticket = ticket.filter(|ticket| context.is_unexpired(ticket.expires, TICKET_SECONDS)).ok_or_else(expired)?;
     let row = context.account(AccountId(ticket.account))?;
     row.may_have_sessions()?;
-    let hash = row.credentials.password.filter(|hash| jose::digest(hash) == ticket.password).ok_or_else(expired)?;
+    let hash =
+        row.credentials.password.filter(|hash| stamp(context, row.id, hash) == ticket.password).ok_or_else(expired)?;
     Ok(Caller { account: row.id, authority: Authority::Password(hash) })
 }
 
@@ -102,5 +116,17 @@ pub(super) async fn submit(
     match two_factor::verify_on_form(context, caller.clone(), fields.optional("code")?, csrf).await {
         Ok(()) => Ok(caller),
         Err(error) => Err(Incomplete { error, password_ticket: Some(ticket) }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_generation_gives_its_stamp() {
+        let golden: serde_json::Value = serde_json::from_str(include_str!("../../golden/login-1.json")).expect("JSON");
+        assert_eq!(stamp_of("hash", golden[GENERATION].as_str().expect("text")), golden["stamp"]);
+        assert_eq!(stamp_of("hash", ""), jose::digest("hash"), "an earlier release's codes stay valid");
     }
 }

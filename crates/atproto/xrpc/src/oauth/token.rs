@@ -4,7 +4,7 @@ use super::approval::{self, CODE, Code, code_name};
 use super::client::{Client, Endpoint};
 use super::push::Pushed;
 use super::sets::Expanded;
-use super::{Failure, Outcome, failure, json_response, proof_key, sets, stored_sets};
+use super::{Failure, Outcome, failure, json_response, login, proof_key, sets, stored_sets};
 use crate::call::{Call, Received};
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
@@ -92,7 +92,11 @@ async fn redeem(call: &Received, form: &Query, dpop_key: String) -> Outcome {
             return Err(reused());
         };
         let account = AccountId(handle.account);
-        let hash = context.account(account)?.credentials.password.filter(|hash| jose::digest(hash) == password);
+        let hash = context
+            .account(account)?
+            .credentials
+            .password
+            .filter(|hash| login::stamp(context, account, hash) == password);
         let caller = Caller { account, authority: Authority::Password(hash.ok_or_else(reused)?) };
         let mut facts = stored_sets::store(context, account, &sets);
         facts.extend(approval::spend(context, &code.request, &handle));

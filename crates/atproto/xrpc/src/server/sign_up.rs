@@ -14,8 +14,8 @@ use crate::{directory, email, handles, invites, reserved_keys, response, two_fac
 use highwater_host::identity::SignUp;
 use highwater_pds::credentials::{Change, Grant};
 use highwater_pds::identity::Update;
-use highwater_pds::values::SINGLE_USE;
-use highwater_pds::{Account, AccountId, Authority, Fact};
+use highwater_pds::values::{SINGLE_USE, ServerValue};
+use highwater_pds::{Account, AccountId, Authority, Fact, Micros};
 use highwater_repo::key::PublicKey;
 use highwater_repo::syntax::{Did, Handle};
 use serde::Deserialize;
@@ -42,6 +42,10 @@ pub(crate) struct New {
 /// The name of the server value with the handle that a form has signed up.
 fn form_name(form: &str) -> String {
     format!("{SINGLE_USE}signup.{form}")
+}
+
+fn form_value(form: &str, handle: &str, until: Micros) -> ServerValue {
+    values::stored(form_name(form), &handle, Some(until))
 }
 
 /// Whether the same form has already created this account.
@@ -182,7 +186,7 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
     let (code, address) = (new.invite_code, new.email.filter(|email| !email.is_empty()));
     let operation = new.plc_op;
     let until = context.host.now().plus_seconds(FORM_SECONDS);
-    let form = new.form.map(|form| values::stored(form_name(&form), &new.handle, Some(until)));
+    let form = new.form.map(|form| form_value(&form, &new.handle, until));
     let creating = context.exclusively(move |context| {
         let returning =
             did.as_ref().and_then(|did| context.find_account(did.as_str())).filter(|row| !row.standing.erased);
@@ -225,4 +229,16 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
 pub async fn check_signup_queue(call: Call) -> Result {
     call.access()?;
     response::json(&json!({ "activated": true }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn form_value_matches_the_golden_file() {
+        let golden: Value = serde_json::from_str(include_str!("../../golden/login-1.json")).expect("JSON");
+        let value = form_value("form", "carol.pds.test", Micros::default());
+        assert_eq!(value.bytes, golden[&value.name].to_string());
+    }
 }

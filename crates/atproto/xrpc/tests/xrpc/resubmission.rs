@@ -127,7 +127,29 @@ fn login_code_can_be_repeated_only_on_its_own_form() {
     let ending = with(login, &json!({ "code": fixture.code(), "action": "revoke-all" }));
     assert_eq!(client.form("/account", &[], &ending).status, 200);
     assert_eq!(form.submit(home, &fields).status, 403, "ending all sessions voids the spent code");
-    form.redeem(home, &second).ok();
+    assert_eq!(form.redeem(home, &second).json()["error"], "invalid_grant");
+}
+
+/// Regression: an unredeemed code still opened a session, and another account page could create an app password.
+#[test]
+fn ending_all_sessions_voids_the_accounts_codes_and_other_pages() {
+    let home = AuthServer::new();
+    let alice = home.sign_up("alice");
+    home.sign_up("bob");
+    let client = Client::local(&home, "atproto");
+    let log_in = || client.form("/account", &[], &json!({ "identifier": alice.did, "password": PASSWORD }));
+    let act = |page: &Response, action: &str| {
+        client.form("/account", &[], &json!({ "ticket": field(page, "ticket"), "action": action, "name": "bot" }))
+    };
+    let [hers, his, later] = [(); 3].map(|()| ConsentForm::new(&home));
+    let her_code = hers.submit(&home, &Value::Null);
+    let his_code = his.submit(&home, &json!({ "identifier": "bob.pds.test" }));
+    let other_page = log_in();
+    let own_page = act(&log_in(), "revoke-all");
+    assert_eq!(hers.redeem(&home, &her_code).json()["error"], "invalid_grant");
+    assert_eq!([other_page, own_page].map(|page| act(&page, "create-app-password").status), [403, 200]);
+    his.redeem(&home, &his_code).ok();
+    later.redeem(&home, &later.submit(&home, &Value::Null)).ok();
 }
 
 #[test]

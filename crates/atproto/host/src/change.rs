@@ -12,10 +12,10 @@ use crate::slot::lock;
 use crate::transaction::{Built, Submission, Transaction, run_transaction, run_urgent_transaction};
 use crate::types::NewAccount;
 use bytes::Bytes;
-use highwater_pds::account::StoredKey;
+use highwater_pds::account::{Position, StoredKey};
 use highwater_pds::lifecycle::{self, Change, Transition};
 use highwater_pds::names::{NameError, Names, is_taken};
-use highwater_pds::{Account, AccountId, Caller, Draft, Fact, Micros, Signer, boot, credentials, transaction};
+use highwater_pds::{Account, AccountId, Caller, Draft, Fact, Signer, boot, credentials, transaction};
 use highwater_repo::Tree;
 use highwater_repo::key::{Curve, SigningKey};
 use std::cell::RefCell;
@@ -202,24 +202,40 @@ impl Host {
 
     /// Sends `#account` and `#sync` again for an active account's latest commit. No new commit is signed.
     pub fn resync(&self, account: AccountId) -> PendingResult<()> {
-        self.announce_again(account, boot::resync)
+        self.announce_again(account, Self::resync_events)
     }
 
-    /// Like [`Self::resync`], with `#identity` first.
+    /// Sends `#identity` and `#account`, and `#sync` if the account is active.
     pub fn introduce(&self, account: AccountId) -> PendingResult<()> {
-        self.announce_again(account, boot::introduce)
+        self.announce_again(account, |open| {
+            let events = match open.row().position() {
+                Some(Position::Active) => Self::resync_events(open)?,
+                _ if open.row().standing.erased => return Err(highwater_pds::Refused::Erased.into()),
+                _ => boot::repeat_status(open.row(), open.at)?,
+            };
+            Ok(boot::introduce(open.row(), events))
+        })
+    }
+
+    /// Sends `#account` again.
+    pub fn repeat_status(&self, account: AccountId) -> PendingResult<()> {
+        self.announce_again(account, |open| Ok(boot::repeat_status(open.row(), open.at)?))
+    }
+
+    fn resync_events(open: &mut Transaction<'_>) -> Result<Draft, Refused> {
+        transaction::may_write(open.row())?;
+        let head = open.row().head.ok_or(highwater_pds::Refused::NotActivated)?;
+        let block = open.blocks()?.get(&head.commit)?;
+        Ok(boot::resync(open.row(), &block, open.at)?)
     }
 
     fn announce_again(
         &self,
         account: AccountId,
-        build: fn(&Account, &Bytes, Micros) -> Result<Draft, highwater_pds::Refused>,
+        build: fn(&mut Transaction<'_>) -> Result<Draft, Refused>,
     ) -> PendingResult<()> {
         run_transaction(&self.shared, &account.into(), Refused::NoAccount, |open_transaction| {
-            transaction::may_write(open_transaction.row())?;
-            let head = open_transaction.row().head.ok_or(highwater_pds::Refused::NotActivated)?;
-            let block = open_transaction.blocks()?.get(&head.commit)?;
-            let draft = build(open_transaction.row(), &block, open_transaction.at)?;
+            let draft = build(open_transaction)?;
             Ok(Built { draft, submission: Submission::default(), output: () })
         })
     }

@@ -51,13 +51,20 @@ pub fn resync(account: &Account, head_block: &Bytes, at: Micros) -> Result<Draft
     announce_head(draft, account, head.commit, Some(head_block))
 }
 
-/// Builds `#identity` and then the events of [`resync`], for a relay that has never heard of the account.
+/// Builds `#account` with the account's present status.
 /// # Errors
-/// As [`resync`].
-pub fn introduce(account: &Account, head_block: &Bytes, at: Micros) -> Result<Draft, Refused> {
-    let mut draft = Draft::new(at).frame(account.id, crate::frame::identity(&account.did, &account.handle, at));
-    draft.parts.extend(resync(account, head_block, at)?.parts);
-    Ok(draft)
+/// [`Refused::NotActivated`] if relays must not hear of the account yet.
+pub fn repeat_status(account: &Account, at: Micros) -> Result<Draft, Refused> {
+    Ok(announce_status(Draft::new(at), account, account.position().ok_or(Refused::NotActivated)?))
+}
+
+/// Puts `#identity` before an account's other events, for a relay that has never heard of it.
+#[must_use]
+pub fn introduce(account: &Account, events: Draft) -> Draft {
+    let identity = crate::frame::identity(&account.did, &account.handle, events.at);
+    let mut draft = Draft::new(events.at).frame(account.id, identity);
+    draft.parts.extend(events.parts);
+    draft
 }
 
 /// Skips sequence numbers up to `side_file`, the floor file's value, if that is ahead of the WAL. The skipped range

@@ -8,6 +8,9 @@ pub mod delivery;
 pub mod health;
 pub mod introduction;
 #[cfg(test)]
+mod simulation;
+mod stored;
+#[cfg(test)]
 mod tests;
 
 use crate::account::AccountId;

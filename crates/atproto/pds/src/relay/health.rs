@@ -4,7 +4,7 @@
 //! After `FutureCursor` it keeps its cursor, and so fails again at each crawl request.
 
 use super::introduction::Introduction;
-use super::{BUSY_MS, Crawl, Local, Report, SETTLE_MS};
+use super::{BUSY_MS, Crawl, Local, Report, SETTLE_MS, stored};
 use crate::state::State;
 use crate::values::{SINGLE_USE, ServerValue};
 use thiserror::Error;
@@ -15,6 +15,10 @@ const STALL_MS: u64 = 60_000;
 /// A restore deletes the value, and is the remedy: it announces every account above the relay's cursor.
 fn ahead_name(url: &str) -> String {
     format!("{SINGLE_USE}relay.{url}")
+}
+
+fn stall_name(url: &str) -> String {
+    format!("{SINGLE_USE}relay-stall.{url}")
 }
 
 fn stored_ahead(state: &State, url: &str) -> Option<u64> {
@@ -88,12 +92,20 @@ pub struct Health {
     behind_since: Option<u64>,
     /// The newest event that has been checked, or that was there at startup.
     newest: u64,
-    /// The value of `newest` before the latest events. `None` until there has been one.
-    batch_start: Option<u64>,
-    /// This server has sent more events in this hour than a relay is expected to read.
-    is_over_limit: bool,
-    /// Whether frequent checks would tell nothing new.
-    is_slow: bool,
+    /// The last check found the cursor behind, where it was before.
+    is_stalled: bool,
+    /// A stall or a ban was loaded, and has not been checked since.
+    is_inherited: bool,
+    /// The cursor has stopped short of the newest event, and has not been probed there.
+    ///
+    /// indigo handles accounts in parallel, and stores the number of the oldest event in flight when that one ends. So
+    /// its cursor can rest behind events that it has handled. Only a further event tells that from a stall.
+    may_be_resting: bool,
+    /// The newest event before the last probe.
+    probed_after: Option<u64>,
+    last_crawl: Option<Crawl>,
+    /// It responds without a cursor, so frequent checks would tell nothing new.
+    lacks_cursors: bool,
     check_at: Option<u64>,
     introduction: Introduction,
 }
@@ -103,20 +115,40 @@ impl Health {
     #[must_use]
     pub fn load(state: &State, url: &str) -> Self {
         let ahead_at = stored_ahead(state, url);
+        let (word, cursor) = stored::read(state, &stall_name(url)).unzip();
+        let banned = (word == Some("banned")).then_some(Fault::Banned);
+        let unread = (word == Some("unread")).then_some(Fault::Unread);
         Self {
             ahead_at,
-            fault: ahead_at.map(Fault::Ahead),
+            fault: banned.or(ahead_at.map(Fault::Ahead)).or(unread),
+            cursor: cursor.filter(|cursor| *cursor > 0),
+            is_stalled: word.is_some(),
+            is_inherited: word.is_some(),
+            may_be_resting: word == Some("behind") && cursor > Some(0),
             newest: state.sequence.durable,
             introduction: Introduction::load(state, url),
             ..Self::default()
         }
     }
 
-    /// What must still be stored for [`Self::load`]. Once the sequence has passed a cursor, no check finds it ahead.
+    /// A cursor that was ahead, if it must still be stored. Once the sequence has passed it, no check finds it ahead.
     #[must_use]
     pub fn unstored(&self, state: &State, url: &str) -> Option<ServerValue> {
         let cursor = self.ahead_at.filter(|cursor| Some(*cursor) > stored_ahead(state, url))?;
         Some(ServerValue { name: ahead_name(url), bytes: cursor.to_string().into(), expires: None })
+    }
+
+    /// Everything that must still be stored for [`Self::load`].
+    #[must_use]
+    pub fn unstored_values(&self, state: &State, url: &str) -> Vec<ServerValue> {
+        let word = match self.fault {
+            Some(Fault::Banned) => Some("banned"),
+            Some(Fault::Unread) => Some("unread"),
+            Some(Fault::Ahead(_)) => None,
+            None => self.is_stalled.then_some("behind"),
+        };
+        let stall = stored::change(state, stall_name(url), word.map(|word| (word, self.cursor.unwrap_or(0))));
+        [self.unstored(state, url), stall, self.introduction.unstored(state, url)].into_iter().flatten().collect()
     }
 
     /// The fault as of the last check.
@@ -125,40 +157,31 @@ impl Health {
         self.fault
     }
 
-    /// Whether to call `getHostStatus` now. Never before the first event, check or crawl request.
+    /// Whether to call `getHostStatus` now. Never before the first event, subscriber, check or crawl request.
     #[must_use]
     pub fn is_check_due(&self, now: u64) -> bool {
         self.check_at.is_some_and(|at| now >= at)
     }
 
-    fn next_check(&self, now: u64) -> u64 {
-        now + if self.is_slow { BUSY_MS } else { SETTLE_MS }
-    }
-
     /// Takes the newest event's number, and schedules a check if it has not had one.
-    pub fn note_newest(&mut self, now: u64, newest: u64) {
-        if newest > self.newest {
-            self.batch_start = Some(self.newest);
-            self.check_at = self.check_at.or(Some(self.next_check(now)));
+    pub fn tick(&mut self, local: Local, newest: u64) {
+        // A relay that is behind or has a fault is being checked already.
+        let is_watched = self.check_at.is_some() && (self.behind_since.is_some() || self.fault.is_some());
+        if newest > self.newest && !is_watched {
+            let due = local.now + if self.lacks_cursors { BUSY_MS } else { SETTLE_MS };
+            self.check_at = Some(self.check_at.map_or(due, |at| at.min(due)));
         }
-    }
-
-    /// Takes the count of this hour's events.
-    pub fn note_hourly_events(&mut self, events: u64, account_limit: u64) {
-        self.is_over_limit = events >= super::events_per_hour(account_limit);
-    }
-
-    /// Whether a cursor that is behind may belong to a relay that has every event.
-    ///
-    /// indigo handles accounts in parallel, and stores the number of the oldest event in flight when that one ends. So its
-    /// cursor can rest anywhere in the latest events. If it has really stopped there, the next event shows that.
-    fn may_be_resting(&self, local: Local, status: Option<&str>, cursor: Option<u64>) -> bool {
-        let is_in_latest_batch = cursor.zip(self.batch_start).is_some_and(|(cursor, start)| cursor > start);
-        is_in_latest_batch && status == Some("active") && local.subscribed && !self.is_over_limit
+        // A startup dials no relay. It need not, because none can recover without subscribing.
+        if self.is_inherited && local.subscribed {
+            self.check_at = self.check_at.or(Some(local.now + SETTLE_MS));
+        } else if self.is_inherited && local.now >= *self.behind_since.get_or_insert(local.now) + STALL_MS {
+            self.fault = self.fault.or(Some(Fault::Unread));
+        }
     }
 
     /// Takes the result of a crawl request. The operator may have applied a remedy, so it is checked soon.
     pub fn crawl_requested(&mut self, now: u64, result: Crawl) {
+        self.last_crawl = Some(result);
         if result == Crawl::Accepted {
             self.check_at = Some(now + SETTLE_MS);
             self.introduction.expect_connection();
@@ -168,30 +191,35 @@ impl Health {
     /// Takes a check. `local` must be from after the response, or a relay that keeps up would seem to be ahead.
     /// `newest` is the last event's number, which is below `local.seq` if a restore has skipped numbers since.
     pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
-        self.introduction.checked(local, newest, check);
+        self.introduction.checked(local, check);
         self.newest = newest;
+        self.is_inherited = false;
         let (status, cursor) = match check {
             Check::Reported(report) => (report.status.as_deref(), report.seq),
             Check::HostNotFound => (None, Some(0)),
             Check::Failed => (None, None),
         };
-        let has_failed = matches!(check, Check::Failed);
-        let is_behind = match cursor {
-            Some(cursor) => cursor < newest,
-            // A relay that does not respond keeps its last verdict, unless it is plainly not connected.
-            None if has_failed && local.subscribed => self.fault == Some(Fault::Unread),
-            None if has_failed => self.cursor.unwrap_or(0) < newest,
+        // A proxy in front of a dead relay can respond as if the method did not exist.
+        let has_lost_method = status.is_none() && cursor.is_none() && self.cursor.is_some();
+        let has_failed = matches!(check, Check::Failed) || has_lost_method;
+        // Nothing is missed with a probe, so one never calls for another.
+        let wanted = self.probed_after.filter(|before| before + 1 == newest).unwrap_or(newest);
+        let known = self.cursor.unwrap_or(0);
+        let is_behind = match (cursor, status) {
+            (Some(cursor), _) => cursor < wanted,
+            (None, _) if has_failed => known < wanted,
             // It reports no cursors, which leaves only weaker evidence.
-            None => newest > 0 && !(local.subscribed && matches!(status, None | Some("active" | "throttled"))),
+            (None, Some(status)) => newest > 0 && !(local.subscribed && matches!(status, "active" | "throttled")),
+            (None, None) => newest > 0 && !(local.subscribed && self.last_crawl == Some(Crawl::Accepted)),
         };
-        let has_moved = cursor.is_some() && cursor != self.cursor;
+        let has_moved = cursor > Some(known);
         self.cursor = cursor.or(self.cursor);
+        self.is_stalled = is_behind && !has_moved;
+        self.may_be_resting = is_behind && (has_moved || self.may_be_resting);
         let since = self.behind_since.filter(|_| !has_moved).unwrap_or(local.now);
-        let is_overdue = local.now >= since + STALL_MS;
-        let is_behind =
-            is_behind && !(is_overdue && self.fault.is_none() && self.may_be_resting(local, status, cursor));
         self.behind_since = is_behind.then_some(since);
-        let unread = (is_behind && is_overdue).then_some(Fault::Unread);
+        let is_overdue = local.now >= since + STALL_MS || self.fault == Some(Fault::Unread);
+        let unread = (self.is_stalled && is_overdue).then_some(Fault::Unread);
         if has_failed {
             self.fault = self.fault.or(unread);
         } else {
@@ -199,10 +227,14 @@ impl Health {
             self.ahead_at = self.ahead_at.max(cursor.filter(|cursor| *cursor > local.seq));
             self.fault = banned.or(self.ahead_at.map(Fault::Ahead)).or(unread);
         }
-        self.is_slow = self.fault.is_some() || cursor.is_none();
-        // A failed check may have hidden a cursor that is behind.
-        let is_open = is_behind || self.fault.is_some() || has_failed;
-        self.check_at = is_open.then(|| self.next_check(local.now));
+        self.lacks_cursors = cursor.is_none() && !has_failed;
+        self.check_at = match (self.fault, is_behind) {
+            (Some(_), _) => Some(local.now + BUSY_MS),
+            (None, true) if cursor.is_some() => Some(local.now + SETTLE_MS),
+            (None, true) => Some(since + STALL_MS),
+            // A failed check may have hidden a cursor that is behind.
+            (None, false) => has_failed.then_some(local.now + BUSY_MS),
+        };
     }
 
     /// The announcement of the accounts to this relay.
@@ -214,6 +246,21 @@ impl Health {
     /// subscriptions without a cursor.
     pub fn take_introduction(&mut self, joins: u64) -> bool {
         self.introduction.begin(joins)
+    }
+
+    /// Whether to send a probe now: one `#account` that changes nothing, but moves the cursor of a relay that reads.
+    pub fn take_probe(&mut self, now: u64, joins: u64) -> bool {
+        let is_resting = self.may_be_resting && self.behind_since.is_some_and(|since| now >= since + STALL_MS / 2);
+        if is_resting {
+            self.may_be_resting = false;
+        }
+        is_resting || self.newest > 0 && self.introduction.take_probe(joins)
+    }
+
+    /// A probe was logged. `before` is the newest event from before it was sent.
+    pub fn probed(&mut self, now: u64, before: u64) {
+        self.probed_after = Some(before);
+        self.check_at = Some(now + SETTLE_MS);
     }
 }
 
@@ -257,11 +304,11 @@ mod tests {
     #[test]
     fn stall_is_found_within_70_seconds_and_startup_checks_nothing() {
         let mut health = Health::default();
-        health.note_newest(0, 0);
+        health.tick(at(0), 0);
         assert!(!health.is_check_due(u64::MAX));
         let found = (1..300).find(|&second| {
             let local = Local { seq: second, ..at(second) };
-            health.note_newest(local.now, second);
+            health.tick(local, second);
             if health.is_check_due(local.now) {
                 let report = Report { status: Some("active".into()), seq: Some(second.min(100)), accounts: None };
                 health.checked(local, second, Check::Reported(&report));
@@ -272,20 +319,39 @@ mod tests {
     }
 
     #[test]
-    fn cursor_may_rest_among_the_latest_events_unless_the_hourly_limit_is_reached() {
-        for (events, fault) in [(10, None), (2_600, Some(Fault::Unread))] {
+    fn cursor_that_stops_short_is_probed_once() {
+        for (cursor, fault) in [(9, Some(Fault::Unread)), (10, None), (11, None)] {
             let mut health = Health::default();
-            health.note_newest(0, 10);
-            health.note_hourly_events(events, 100);
-            assert_eq!([5, 65].map(|second| check(&mut health, second, "active", Some(9))), [None, fault]);
-            // It does not read the next event.
-            health.note_newest(100_000, 11);
-            let report = Report { status: Some("active".into()), seq: Some(9), accounts: None };
-            for (second, expected) in [(105, fault), (165, Some(Fault::Unread))] {
+            check(&mut health, 0, "active", Some(9));
+            assert_eq!([29_000, 30_000].map(|now| health.take_probe(now, 0)), [false, true]);
+            health.probed(30_000, 10);
+            let report = Report { status: Some("active".into()), seq: Some(cursor), accounts: None };
+            for second in [35, 100] {
                 health.checked(Local { seq: 11, ..at(second) }, 11, Check::Reported(&report));
-                assert_eq!(health.fault(), expected);
+                assert!(!health.take_probe(second * 1_000, 0));
             }
+            assert_eq!(health.fault(), fault);
         }
+    }
+
+    #[test]
+    fn stalls_match_the_golden_file_and_outlast_a_restart() {
+        const URL: &str = "https://relay.test";
+        let (mut health, mut state, mut lines) = (Health::default(), State::default(), Vec::new());
+        check(&mut health, 0, "active", Some(4));
+        for (second, status) in [(5, "active"), (60, "active"), (120, "banned")] {
+            let fault = check(&mut health, second, status, Some(4));
+            let value = health.unstored_values(&state, URL).remove(0);
+            lines.push(format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes)));
+            state.values.set(&value, state.newest);
+            let mut loaded = Health::load(&state, URL);
+            assert_eq!(loaded.fault(), fault);
+            for second in [0, 60] {
+                loaded.tick(Local { subscribed: false, ..at(second) }, 0);
+            }
+            assert!(loaded.fault().is_some() && !loaded.is_check_due(u64::MAX));
+        }
+        assert_eq!(lines.concat(), include_str!("../../golden/relay-stalls-1.txt"));
     }
 
     #[test]
@@ -326,9 +392,11 @@ mod tests {
 
     #[test]
     fn another_subscriber_does_not_stand_in_for_the_relay() {
-        let mut health = Health::default();
-        health.checked(at(0), 10, Check::HostNotFound);
-        health.checked(at(60), 10, Check::HostNotFound);
-        assert_eq!((health.fault(), health.take_introduction(1)), (Some(Fault::Unread), false));
+        for outcome in [Check::HostNotFound, Check::Failed, Check::Reported(&Report::default())] {
+            let mut health = Health::default();
+            health.checked(at(0), 10, outcome);
+            health.checked(at(60), 10, outcome);
+            assert_eq!((health.fault(), health.take_introduction(1)), (Some(Fault::Unread), false), "{outcome:?}");
+        }
     }
 }

@@ -2,19 +2,20 @@
 //!
 //! Source: `cmd/relay/relay/slurper.go` of indigo. It dials a new host without a cursor, and so misses every earlier
 //! event. It reports the host as active before it has connected, so only its cursor proves that it reads.
+//! It has no cursor before its first event, so a quiet PDS sends it a *probe*: one `#account` that changes nothing.
 
 use super::health::Check;
-use super::{BUSY_MS, Local, SETTLE_MS};
+use super::{BUSY_MS, Local, SETTLE_MS, stored};
+use crate::account::{Account, AccountId, Position};
+use crate::identity::RESTORED;
 use crate::state::State;
 use crate::values::ServerValue;
+use std::cmp::Reverse;
 
 /// Set if the PDS began under a release that records its relays. Then no relay has read from an earlier release.
 const TRACKED: &str = "relays.tracked";
-/// How long a relay may take to report its first cursor.
-const CONFIRM_MS: u64 = 3 * SETTLE_MS;
-/// The most announcements, before the relay has a cursor. The subscriber that prompts one
-/// may be a stranger, and the events count against the limits of the other relays.
-const UNCONFIRMED_MAX: u32 = 3;
+/// The probes for a new relay. They are limited because the subscriber that prompts one may be a stranger.
+const PROBES_MAX: u64 = 3;
 
 /// The value to store in a PDS that has not issued any sequence number yet.
 #[must_use]
@@ -23,36 +24,33 @@ pub fn start_tracking(state: &State) -> Option<ServerValue> {
     is_due.then(|| ServerValue { name: TRACKED.to_owned(), bytes: "true".into(), expires: None })
 }
 
+/// The accounts to announce. A relay accepts only so many, so the active and most recently written go first.
+#[must_use]
+pub fn accounts(state: &State) -> Vec<AccountId> {
+    let is_hosted = |row: &&Account| {
+        // After a restore it is deactivated only until the PLC directory responds, and is announced then.
+        let is_waiting = !state.private.get(row.id, RESTORED).is_empty();
+        row.position().is_some() && !row.standing.erased && !row.standing.decommissioned && !is_waiting
+    };
+    let mut rows = Vec::from_iter(state.by_did_order().filter(is_hosted));
+    rows.sort_by_key(|row| Reverse((row.position() == Some(Position::Active), row.head.map(|head| head.rev))));
+    rows.into_iter().map(|row| row.id).collect()
+}
+
 /// What is stored about a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// It has yet to hear of the accounts.
-    New,
-    /// The accounts were announced, and it has yet to report a cursor.
-    Announced,
-    /// It has missed an announcement, or may have.
-    Missed,
-    /// It needs no announcement.
-    Known,
+    New { probes_left: u64 },
+    /// It needs no announcement, and last counted this many accounts.
+    Known { accounts: u64 },
 }
 
 impl Stage {
-    fn as_json(self) -> &'static str {
-        match self {
-            Self::New => r#""new""#,
-            Self::Announced => r#""announced""#,
-            Self::Missed => r#""missed""#,
-            Self::Known => r#""known""#,
-        }
-    }
+    const NEW: Self = Self::New { probes_left: PROBES_MAX };
 
     fn name(url: &str) -> String {
         format!("relay.{url}")
-    }
-
-    fn stored(state: &State, url: &str) -> Option<Self> {
-        let bytes = state.values.get(&Self::name(url), state.newest)?;
-        [Self::New, Self::Announced, Self::Missed, Self::Known].into_iter().find(|stage| bytes == stage.as_json())
     }
 }
 
@@ -61,8 +59,10 @@ impl Stage {
 enum Reach {
     #[default]
     No,
-    /// It is active without a cursor, and may be one of the subscribers.
-    Likely,
+    /// It has no cursor yet, and may be one of the subscribers.
+    Possible,
+    /// It has accepted a crawl request and is active, which is all that a relay without cursors can tell.
+    Claimed,
     /// It has a cursor, from which it continues after any interruption.
     Certain,
 }
@@ -73,12 +73,10 @@ pub struct Introduction {
     /// `None` until the relay has responded, if it may have read from an earlier release or a replaced server.
     stage: Option<Stage>,
     reach: Reach,
-    /// The counts of subscriptions without a cursor, at the last tick and at the last announcement.
+    /// The counts of subscriptions without a cursor, at the last tick and at the last probe.
     joins_seen: u64,
-    joins_announced: u64,
-    unconfirmed: u32,
-    /// When a relay that still has no cursor counts as having missed the announcement.
-    confirm_by: Option<u64>,
+    joins_probed: u64,
+    was_asked: bool,
     wants_check: bool,
     check_from: u64,
 }
@@ -88,104 +86,106 @@ impl Introduction {
     pub(super) fn load(state: &State, url: &str) -> Self {
         let is_tracked = state.values.get(TRACKED, state.newest).is_some() || state.sequence.ceiling() == 0;
         let has_no_past = is_tracked && crate::takeover::last_account(state).is_none();
-        let stage = Stage::stored(state, url).or(has_no_past.then_some(Stage::New));
-        // Otherwise a stranger could have the accounts announced again after each startup.
-        let unconfirmed = if matches!(stage, Some(Stage::Announced | Stage::Missed)) { UNCONFIRMED_MAX } else { 0 };
-        // A relay stores its cursor when the connection ends, so it has had its time.
-        Self { stage, unconfirmed, confirm_by: Some(0), ..Self::default() }
+        let stage = stored::read(state, &Stage::name(url)).map(|pair| match pair {
+            ("known", accounts) => Stage::Known { accounts },
+            (_, probes_left) => Stage::New { probes_left },
+        });
+        // It may have got its first cursor since the last check, and then reconnects with that.
+        let wants_check = matches!(stage, Some(Stage::New { .. }));
+        Self { stage: stage.or(has_no_past.then_some(Stage::NEW)), wants_check, ..Self::default() }
     }
 
-    /// The relay has accepted a crawl request, so the next subscriber is likely to be the relay.
+    /// The relay has accepted a crawl request, which allows a probe even if strangers have used them up.
     pub(super) fn expect_connection(&mut self) {
-        self.unconfirmed = self.unconfirmed.min(UNCONFIRMED_MAX - 1);
+        self.was_asked = true;
+        if let Some(Stage::New { probes_left: left @ 0 }) = &mut self.stage {
+            *left = 1;
+        }
     }
 
     /// What must still be stored for the next startup or leader.
-    #[must_use]
-    pub fn unstored(&self, state: &State, url: &str) -> Option<ServerValue> {
-        let stage = self.stage.filter(|stage| Some(*stage) != Stage::stored(state, url))?;
-        Some(ServerValue { name: Stage::name(url), bytes: stage.as_json().into(), expires: None })
+    pub(super) fn unstored(&self, state: &State, url: &str) -> Option<ServerValue> {
+        let pair = match self.stage? {
+            Stage::New { probes_left } => ("new", probes_left),
+            Stage::Known { accounts } => ("known", accounts),
+        };
+        stored::change(state, Stage::name(url), Some(pair))
     }
 
-    /// Whether to call `getHostStatus` now. `joins` counts the subscriptions without a cursor, any of which may be the
-    /// relay's first.
-    pub fn tick(&mut self, now: u64, joins: u64) -> bool {
-        self.wants_check |= joins > self.joins_seen && self.unconfirmed < UNCONFIRMED_MAX;
+    /// Whether to call `getHostStatus` now. `joins` counts the subscriptions without a cursor, any of which may come
+    /// from a relay that is new or has lost its data.
+    pub fn tick(&mut self, local: Local, joins: u64) -> bool {
+        self.wants_check |= joins > self.joins_seen;
         self.joins_seen = joins;
-        self.wants_check && now >= self.check_from && self.stage != Some(Stage::Known)
+        self.wants_check && local.subscribed && local.now >= self.check_from
     }
 
-    /// Takes a check. The arguments are those of [`super::health::Health::checked`].
-    pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
+    /// Takes a check. `local` must be from after the response.
+    pub fn checked(&mut self, local: Local, check: Check<'_>) {
         self.reach = Reach::No;
-        let (status, cursor) = match check {
+        let (status, cursor, count) = match check {
             Check::Failed => {
                 self.check_from = local.now + BUSY_MS;
                 return;
             }
-            Check::HostNotFound => (None, Some(0)),
-            Check::Reported(report) => (report.status.as_deref(), report.seq),
+            Check::HostNotFound => (None, Some(0), None),
+            Check::Reported(report) => (report.status.as_deref(), report.seq, report.accounts),
         };
         self.wants_check = false;
         self.check_from = local.now + SETTLE_MS;
-        let has_read = cursor.is_some_and(|cursor| cursor > 0);
-        self.stage = match self.stage {
+        if status.is_none() && cursor.is_none() {
             // The relay lacks the method.
-            None if status.is_none() && cursor.is_none() => None,
-            None if has_read => Some(Stage::Known),
-            None => Some(Stage::New),
-            Some(Stage::Announced) => Some(self.confirm(local.now, newest, cursor)),
-            stage => stage,
-        };
+            return;
+        }
+        self.stage = Some(match self.stage {
+            None if cursor > Some(0) => Stage::Known { accounts: count.unwrap_or(0) },
+            None => Stage::NEW,
+            Some(Stage::Known { accounts: before }) => {
+                let accounts = count.unwrap_or(before);
+                // On a busy PDS it has a cursor again at once. A smaller drop comes from accounts that have moved away.
+                let has_lost_data = cursor == Some(0) || before > 0 && accounts <= before / 2;
+                if has_lost_data { Stage::NEW } else { Stage::Known { accounts } }
+            }
+            Some(new) => new,
+        });
         let is_active = matches!(status, Some("active" | "throttled"));
-        let is_ahead = cursor > Some(local.seq);
-        if is_active && !is_ahead && local.subscribed {
-            self.reach = if has_read { Reach::Certain } else { Reach::Likely };
-        }
-    }
-
-    /// The stage after a check that follows an announcement. A relay that never reports cursors is trusted.
-    fn confirm(&mut self, now: u64, newest: u64, cursor: Option<u64>) -> Stage {
-        // A relay that has connected after the announcement gets its cursor from a later event.
-        if cursor > Some(0) && self.joins_seen > self.joins_announced {
-            return Stage::Missed;
-        }
-        if cursor != Some(0) {
-            return Stage::Known;
-        }
-        if newest == 0 {
-            self.confirm_by = None;
-            return Stage::Announced;
-        }
-        if now >= *self.confirm_by.get_or_insert(now + CONFIRM_MS) {
-            return Stage::Missed;
-        }
-        self.wants_check = true;
-        Stage::Announced
+        // indigo goes on reporting that it has given up, until it has read an event.
+        let may_be_back = self.was_asked && matches!(status, Some("offline" | "idle"));
+        self.reach = match cursor {
+            Some(cursor @ 1..) if cursor <= local.seq && (is_active || status.is_none()) => Reach::Certain,
+            None if local.subscribed && is_active && self.was_asked => Reach::Claimed,
+            None | Some(0) if local.subscribed && (is_active || may_be_back) => Reach::Possible,
+            _ => Reach::No,
+        };
     }
 
     /// Whether to announce the accounts now. Store [`Self::unstored`] only afterwards, so that a crash repeats them.
     pub(super) fn begin(&mut self, joins: u64) -> bool {
-        if !matches!(self.stage, Some(Stage::New | Stage::Missed)) {
-            return false;
+        let is_reached = self.reach == Reach::Certain || self.reach == Reach::Claimed && joins > 0;
+        let is_due = is_reached && matches!(self.stage, Some(Stage::New { .. }));
+        if is_due {
+            self.stage = Some(Stage::Known { accounts: 0 });
         }
-        match self.reach {
-            Reach::Certain => self.stage = Some(Stage::Known),
-            Reach::Likely if joins > self.joins_announced && self.unconfirmed < UNCONFIRMED_MAX => {
-                self.stage = Some(Stage::Announced);
-                self.joins_announced = joins;
-                self.unconfirmed += 1;
-                self.confirm_by = None;
-                self.wants_check = true;
-            }
-            Reach::Likely | Reach::No => return false,
+        is_due
+    }
+
+    /// Whether to send a probe now, because the relay may have connected since the last one.
+    pub(super) fn take_probe(&mut self, joins: u64) -> bool {
+        let Some(Stage::New { probes_left: left @ 1.. }) = &mut self.stage else { return false };
+        let is_due = self.reach == Reach::Possible && joins > self.joins_probed;
+        if is_due {
+            *left -= 1;
+            self.joins_probed = joins;
         }
-        true
+        is_due
     }
 
     /// The announcement could not be logged. It is tried again in a minute.
     pub fn failed(&mut self, now: u64) {
-        *self = Self { stage: Some(Stage::New), wants_check: true, check_from: now + BUSY_MS, ..Self::default() };
+        self.stage = Some(Stage::NEW);
+        self.reach = Reach::No;
+        self.wants_check = true;
+        self.check_from = now + BUSY_MS;
     }
 }
 
@@ -208,10 +208,14 @@ mod tests {
         state
     }
 
+    fn at(second: u64) -> Local {
+        Local { now: second * 1_000, seq: 10, subscribed: true }
+    }
+
     /// Checks an active relay with this cursor, and returns whether the accounts are announced.
     fn check(introduction: &mut Introduction, second: u64, cursor: u64, joins: u64) -> bool {
         let report = Report { status: Some("active".into()), seq: Some(cursor), accounts: None };
-        introduction.checked(Local { now: second * 1_000, seq: 10, subscribed: true }, 10, Check::Reported(&report));
+        introduction.checked(at(second), Check::Reported(&report));
         introduction.begin(joins)
     }
 
@@ -227,11 +231,11 @@ mod tests {
         for (is_tracked, cursor, is_new) in [(true, 0, true), (true, 4, true), (false, 0, true), (false, 4, false)] {
             let mut state = pds(is_tracked);
             let mut introduction = Introduction::load(&state, URL);
-            assert_eq!(check(&mut introduction, 0, cursor, 1), is_new, "{is_tracked} {cursor}");
-            assert!(!check(&mut introduction, 1, cursor, 2), "it is announced once");
+            let is_announced = check(&mut introduction, 0, cursor, 1) || check(&mut introduction, 0, 4, 1);
+            assert_eq!(is_announced, is_new, "{is_tracked} {cursor}");
+            assert!(!check(&mut introduction, 1, 4, 2), "it is announced once");
             let mut introduction = restart(&mut state, &introduction);
             assert!(!check(&mut introduction, 0, 10, 1), "also after a restart");
-            assert!(!introduction.tick(60_000, 2));
         }
     }
 
@@ -239,58 +243,53 @@ mod tests {
     fn relay_stays_new_across_a_restart() {
         let mut state = pds(false);
         let mut introduction = Introduction::load(&state, URL);
-        introduction.checked(Local { now: 0, seq: 10, subscribed: true }, 10, Check::HostNotFound);
-        assert!(!introduction.begin(1), "the subscriber is a stranger");
+        introduction.checked(at(0), Check::HostNotFound);
+        assert!(!introduction.begin(1) && !introduction.take_probe(1), "the subscriber is a stranger");
         let mut introduction = restart(&mut state, &introduction);
-        assert!(!introduction.tick(0, 0), "a startup dials no relay");
+        assert!(!introduction.tick(Local { subscribed: false, ..at(0) }, 0), "a startup dials no relay");
         assert!(!check(&mut introduction, 0, 11, 1), "it is ahead");
         assert!(check(&mut introduction, 5, 10, 1));
     }
 
     #[test]
-    fn missed_announcement_is_repeated_and_strangers_cannot_repeat_it_forever() {
-        let mut introduction = Introduction::load(&pds(true), URL);
-        let announced = Vec::from_iter((0..100).filter(|n| check(&mut introduction, n * 5, 0, *n)));
-        assert_eq!(announced, [1, 5, 9]);
-        assert!(check(&mut introduction, 500, 10, 100), "the relay has connected at last");
-    }
-
-    #[test]
-    fn cursor_does_not_confirm_an_announcement_that_preceded_a_subscription() {
-        let mut introduction = Introduction::load(&pds(true), URL);
-        assert!(check(&mut introduction, 0, 0, 1), "another subscriber prompts it");
-        introduction.tick(4_000, 2);
-        assert!(check(&mut introduction, 5, 10, 2));
-        assert!(!check(&mut introduction, 10, 10, 2));
-    }
-
-    #[test]
-    fn stranger_prompts_nothing_after_a_restart_until_a_crawl_request() {
+    fn strangers_prompt_no_announcement_and_three_probes_across_restarts() {
         let mut state = pds(true);
         let mut introduction = Introduction::load(&state, URL);
-        assert!(check(&mut introduction, 0, 0, 1));
-        for _ in 0..2 {
+        for round in 0..6 {
             introduction = restart(&mut state, &introduction);
-            assert!(!introduction.tick(0, 1) && !check(&mut introduction, 0, 0, 1));
+            assert!(!check(&mut introduction, 0, 0, 1));
+            assert_eq!(introduction.take_probe(1), round < 3);
         }
         introduction.expect_connection();
-        assert!(introduction.tick(10_000, 2) && check(&mut introduction, 10, 0, 2));
+        assert!(introduction.take_probe(1) && !introduction.take_probe(2));
+        assert!(check(&mut introduction, 5, 10, 2), "the relay has connected at last");
+    }
+
+    #[test]
+    fn relay_without_cursors_is_trusted_after_a_crawl_request() {
+        let mut introduction = Introduction::load(&pds(true), URL);
+        for is_announced in [false, true, false] {
+            introduction
+                .checked(at(0), Check::Reported(&Report { status: Some("active".into()), ..Report::default() }));
+            assert_eq!(introduction.begin(1), is_announced);
+            introduction.expect_connection();
+        }
     }
 
     #[test]
     fn announcement_that_was_not_logged_is_retried() {
         let mut introduction = Introduction::load(&pds(true), URL);
-        assert!(check(&mut introduction, 0, 0, 1));
+        assert!(check(&mut introduction, 0, 4, 1));
         introduction.failed(0);
         assert!(!introduction.begin(1));
-        assert_eq!([59_999, 60_000].map(|now| introduction.tick(now, 1)), [false, true]);
-        assert!(check(&mut introduction, 60, 0, 1));
+        assert_eq!([59, 60].map(|second| introduction.tick(at(second), 1)), [false, true]);
+        assert!(check(&mut introduction, 60, 4, 1));
     }
 
     #[test]
     fn stored_values_match_the_golden_file() {
         let tracked = start_tracking(&State::default());
-        let stages = [Stage::New, Stage::Announced, Stage::Missed, Stage::Known].map(|stage| {
+        let stages = [Stage::NEW, Stage::Known { accounts: 7 }].map(|stage| {
             Introduction { stage: Some(stage), ..Introduction::default() }.unstored(&State::default(), URL)
         });
         let values = [tracked].into_iter().chain(stages).flatten();

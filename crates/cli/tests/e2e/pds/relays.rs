@@ -340,6 +340,10 @@ fn ban_is_a_problem_until_it_is_lifted() {
     let mut server = start_with_relay(folder.path(), &relay, true);
     server.restart();
     assert!(wait_for("the problem", || relay_problem(&server)).contains("announce --force"));
+    server.kill();
+    server.options[3] = "false".to_owned();
+    server.restart();
+    assert!(relay_problem(&server).is_some(), "a restart does not lift it");
     relay.respond_with(200, r#"{"status":"active"}"#);
     operate(&server, &["announce", "--force"]);
     wait_for("its end", || relay_problem(&server).is_none().then_some(()));
@@ -364,6 +368,8 @@ fn new_relay_hears_of_every_account_once() {
     let mut server = Server::new(folder.path());
     server.restart();
     let accounts = [create(&server, &[]), create(&server, &[])];
+    let locked = create(&server, &[]);
+    operate(&server, &["account", "lock", &locked.did]);
     server.terminate();
     server.options = ["--pds-relays", &relay.url, "--pds-account-limit", "1"].map(str::to_owned).to_vec();
     server.restart();
@@ -372,14 +378,19 @@ fn new_relay_hears_of_every_account_once() {
 
     relay.respond_with(200, r#"{"status":"active","seq":-1}"#);
     let mut socket = subscribe(&server, "");
+    read_until(&mut socket, "#account");
+    assert_eq!(super::newest(&server), 11, "a subscriber may be a stranger, and prompts only a probe");
+    relay.respond_with(200, r#"{"status":"active","seq":11}"#);
     for account in accounts.iter().rev() {
         for wanted in [account.handle.as_str(), "#account", "#sync"] {
             read_until(&mut socket, wanted);
         }
     }
-    relay.respond_with(200, r#"{"status":"active","seq":12}"#);
+    read_until(&mut socket, &locked.handle);
+    read_until(&mut socket, "suspended");
+    relay.respond_with(200, r#"{"status":"active","seq":19}"#);
     let wait_for_check = |server: &Server| {
-        wait_for("a check", || (operate(server, &["status"])["relays"][0]["seq"] == 12).then_some(()));
+        wait_for("a check", || (operate(server, &["status"])["relays"][0]["seq"] == 19).then_some(()));
     };
     wait_for_check(&server);
     server.kill();
@@ -387,7 +398,7 @@ fn new_relay_hears_of_every_account_once() {
     let _socket = subscribe(&server, "");
     operate(&server, &["announce", "--force"]);
     wait_for_check(&server);
-    assert_eq!(super::newest(&server), 12);
+    assert_eq!(super::newest(&server), 19);
 }
 
 #[test]

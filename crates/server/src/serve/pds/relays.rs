@@ -10,11 +10,10 @@ use highwater_base::Lock as _;
 use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Verb};
 use highwater_disk::SystemClock;
 use highwater_host::{Host, Refused};
+use highwater_pds::Fact;
 use highwater_pds::relay::delivery::Lookup;
-use highwater_pds::relay::health::{Check, Health};
+use highwater_pds::relay::health::{Check, Fault, Health};
 use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, introduction, is_transient};
-use highwater_pds::values::ServerValue;
-use highwater_pds::{Fact, boot};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
 use serde_json::{Value, json};
@@ -91,7 +90,7 @@ pub(super) fn start_tracking(host: &Host) {
 
 /// A relay's response to `getHostStatus`.
 struct HostStatus {
-    /// For the status page and the monitor.
+    /// For the status page.
     report: Result<Report, RelayError>,
     /// The same, but with 0 for the cursor -1, which indigo reports until it has read an event.
     normalized: Report,
@@ -153,13 +152,13 @@ impl Relays {
         let joins = context.joins_without_cursor();
         let local = self.local(context.subscribers() > 0);
         let newest = self.host.state(|state| state.sequence.durable);
-        let (events, _) = self.host.hourly_events();
         let mut state = relay.lock_state();
-        state.health.note_newest(local.now, newest);
-        state.health.note_hourly_events(events, self.host.options().account_limit);
+        let fault = state.health.fault();
+        state.health.tick(local, newest);
+        let has_new_fault = state.health.fault() != fault;
         let is_scheduled = state.monitor.tick(local);
         let is_health_due = state.health.is_check_due(local.now);
-        let is_introduction_due = state.health.introduction().tick(local.now, joins);
+        let is_introduction_due = state.health.introduction().tick(local, joins);
         drop(state);
         if is_scheduled || is_health_due {
             let needs_crawl = self.check(relay, local, is_scheduled);
@@ -169,9 +168,9 @@ impl Relays {
         } else if is_introduction_due {
             // Any subscriber can prompt this check, so it must not affect the relay's health.
             let response = self.host_status(relay);
-            let (afterwards, newest) = self.after_response(local, &response);
-            relay.lock_state().health.introduction().checked(afterwards, newest, response.check());
-        } else {
+            let afterwards = self.local(local.subscribed);
+            relay.lock_state().health.introduction().checked(afterwards, response.check());
+        } else if !has_new_fault {
             return;
         }
         let is_new = relay.lock_state().health.take_introduction(joins);
@@ -179,18 +178,26 @@ impl Relays {
             tracing::warn!(event = "resync_failed", relay = relay.url, %error, "cannot announce the accounts; retrying");
             relay.lock_state().health.introduction().failed(self.clock.monotonic());
         }
-        let introduction = relay.lock_state().health.introduction().clone();
-        self.store(&relay.url, self.host.state(|state| introduction.unstored(state, &relay.url)));
+        let needs_probe = relay.lock_state().health.take_probe(local.now, joins);
+        if needs_probe {
+            self.probe(relay);
+        }
+        let health = relay.lock_state().health.clone();
+        self.store(&relay.url, &health);
     }
 
-    /// Announces every active account. The most recently written go first, because a relay accepts only so many.
+    fn probe(&self, relay: &Relay) {
+        let (accounts, before) = self.host.state(|state| (introduction::accounts(state), state.sequence.durable));
+        let Some(account) = accounts.first() else { return };
+        match self.host.repeat_status(*account).wait() {
+            Ok(()) => relay.lock_state().health.probed(self.clock.monotonic(), before),
+            Err(error) => tracing::warn!(event = "resync_failed", relay = relay.url, %error, "cannot send a probe"),
+        }
+    }
+
     fn introduce_accounts(&self, relay: &Relay) -> Result<(), Refused> {
-        let mut accounts = self
-            .host
-            .state(|state| Vec::from_iter(boot::live(state).map(|row| (row.head.map(|head| head.rev), row.id))));
-        accounts.sort_unstable();
         tracing::info!(event = "relay_new", relay = relay.url, "a new relay has connected; announcing the accounts");
-        for (_, account) in accounts.into_iter().rev() {
+        for account in self.host.state(introduction::accounts) {
             match self.host.introduce(account).wait() {
                 Ok(()) => {}
                 Err(refused @ Refused::Unsettled(_)) => return Err(refused),
@@ -244,8 +251,8 @@ impl Relays {
         let afterwards = self.local(before.subscribed);
         let has_no_cursor = response.normalized.seq == Some(0);
         let newest = self.host.state(|state| {
-            // A new relay gets no events, and so no cursor, until an account is active.
-            if has_no_cursor && boot::live(state).next().is_none() { 0 } else { state.sequence.durable }
+            // A new relay gets no events, and so no cursor, until there is an account to announce.
+            if has_no_cursor && introduction::accounts(state).is_empty() { 0 } else { state.sequence.durable }
         });
         (afterwards, newest)
     }
@@ -258,7 +265,7 @@ impl Relays {
         // Stored before it shows, so that no restart clears a reported problem. The status does not wait for the write.
         let mut health = relay.lock_state().health.clone();
         health.checked(afterwards, newest, check);
-        self.store(&relay.url, self.host.state(|state| health.unstored(state, &relay.url)));
+        self.store(&relay.url, &health);
         let mut state = relay.lock_state();
         state.health.checked(afterwards, newest, check);
         let report = response.report;
@@ -273,7 +280,7 @@ impl Relays {
                 )
             }
         }
-        let crawl = is_scheduled && state.monitor.checked(local, report.as_ref().ok());
+        let crawl = is_scheduled && state.monitor.checked(local, report.is_ok().then_some(&response.normalized));
         state.unreachable = report.as_ref().err().map(ToString::to_string);
         state.checked_ms = Some(self.clock.wall().0);
         state.report = report.unwrap_or_default();
@@ -283,9 +290,11 @@ impl Relays {
         crawl
     }
 
-    fn store(&self, relay: &str, value: Option<ServerValue>) {
-        let Some(value) = value else { return };
-        if let Err(error) = self.host.store_values(vec![value]) {
+    fn store(&self, relay: &str, health: &Health) {
+        let values = self.host.state(|state| health.unstored_values(state, relay));
+        if !values.is_empty()
+            && let Err(error) = self.host.store_values(values)
+        {
             tracing::warn!(event = "relay_inactive", relay, %error, "cannot record the relay's state; retrying at its next check");
         }
     }
@@ -293,6 +302,13 @@ impl Relays {
     /// The relay's fault, with its cause and remedy.
     fn describe_fault(&self, relay: &Relay) -> Option<String> {
         let fault = relay.lock_state().health.fault()?;
+        let unreachable = relay.lock_state().unreachable.clone();
+        if let (Fault::Unread, Some(why)) = (fault, unreachable) {
+            return Some(format!(
+                "does not respond ({why}), and has not confirmed the latest events. Check its URL in pds.relays, and \
+                 run `highwater pds announce --force` once it is back"
+            ));
+        }
         let subscribed = !self.host.status().subscribers.is_empty();
         let (events, _) = self.host.hourly_events();
         Some(format!("{fault}. {}", fault.advice(&self.data, subscribed, events, self.host.options().account_limit)))
@@ -340,7 +356,9 @@ impl Relays {
         state.monitor.crawled(local, result);
         state.health.crawl_requested(local.now, result);
         state.outcome = Some(crawl_outcome.clone());
-        state.unreachable = None;
+        if result != Crawl::Failed {
+            state.unreachable = None;
+        }
         if result == Crawl::Accepted {
             state.accepted_ms = Some(self.clock.wall().0);
         }

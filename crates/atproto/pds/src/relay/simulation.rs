@@ -1,0 +1,226 @@
+//! Runs the relay decisions against a model of indigo, with seeded writes, outages, strangers and restarts.
+
+use super::health::{Check, Health};
+use super::{Crawl, Local, Monitor, Report, introduction};
+use crate::sequence::Seq;
+use crate::state::State;
+use highwater_base::Random;
+use highwater_base::random::SplitMix;
+use std::collections::BTreeSet;
+
+const URL: &str = "https://relay.test";
+const ACCOUNTS: u64 = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Condition {
+    #[default]
+    Up,
+    /// It responds, but reads nothing.
+    Throttled,
+    /// It responds, but its connections do not arrive.
+    CutOff,
+    Down,
+    /// It is down, and a proxy responds with 404.
+    Removed,
+}
+
+#[derive(Default)]
+struct Relay {
+    condition: Condition,
+    knows_host: bool,
+    /// While it is connected, the last event that it has read or skipped.
+    connection: Option<usize>,
+    cursor: usize,
+    /// The cursor as of its last periodic write, which is the one that it reports.
+    reported: usize,
+    counted: BTreeSet<u64>,
+    identities: BTreeSet<u64>,
+    announcements: u32,
+}
+
+#[derive(Default)]
+struct World {
+    seed: u64,
+    second: u64,
+    /// Each event's account, and whether it belongs to an announcement.
+    events: Vec<(u64, bool)>,
+    state: State,
+    monitor: Monitor,
+    health: Health,
+    joins: u64,
+    has_stranger: bool,
+    requests: u64,
+    relay: Relay,
+}
+
+impl World {
+    fn local(&self) -> Local {
+        let subscribed = self.has_stranger || self.relay.connection.is_some();
+        Local { now: self.second * 1_000, seq: self.state.sequence.durable, subscribed }
+    }
+
+    fn send(&mut self, account: u64, is_announcement: bool) {
+        self.events.push((account, is_announcement));
+        self.state.sequence.note(Seq(self.events.len() as u64));
+    }
+
+    fn restart(&mut self) {
+        let (fault, requests) = (self.health.fault(), self.requests);
+        self.health = Health::load(&self.state, URL);
+        self.monitor = Monitor::new(self.local().seq, false, false);
+        (self.joins, self.has_stranger, self.relay.connection) = (0, false, None);
+        self.tick_server();
+        assert_eq!((self.health.fault(), self.requests), (fault, requests), "seed {}: a restart", self.seed);
+    }
+
+    fn request_crawl(&mut self) {
+        let result = match self.relay.condition {
+            Condition::Down => Crawl::Failed,
+            Condition::Removed => Crawl::Rejected,
+            _ => Crawl::Accepted,
+        };
+        self.relay.knows_host |= result == Crawl::Accepted;
+        self.monitor.crawled(self.local(), result);
+        self.health.crawl_requested(self.local().now, result);
+    }
+
+    /// Makes the calls of the server's thread for one relay, in its order.
+    fn tick_server(&mut self) {
+        let (local, relay, empty) = (self.local(), &self.relay, Report::default());
+        let (seq, accounts) = (Some(relay.reported as u64), Some(relay.counted.len() as u64));
+        let full = Report { status: Some("active".into()), seq, accounts };
+        let (check, report) = match relay.condition {
+            Condition::Down => (Check::Failed, None),
+            Condition::Removed => (Check::Reported(&empty), Some(&empty)),
+            _ if !relay.knows_host => (Check::HostNotFound, Some(&empty)),
+            _ => (Check::Reported(&full), Some(&full)),
+        };
+        let fault = self.health.fault();
+        self.health.tick(local, local.seq);
+        let is_scheduled = self.monitor.tick(local);
+        let is_introduction_due = self.health.introduction().tick(local, self.joins);
+        if is_scheduled || self.health.is_check_due(local.now) {
+            self.requests += 1;
+            self.health.checked(local, local.seq, check);
+            if is_scheduled && self.monitor.checked(local, report) {
+                self.request_crawl();
+            }
+        } else if is_introduction_due {
+            self.requests += 1;
+            self.health.introduction().checked(local, check);
+        } else if self.health.fault() == fault {
+            return;
+        }
+        if self.health.take_introduction(self.joins) {
+            self.relay.announcements += 1;
+            assert!(
+                self.relay.cursor > 0 && self.relay.announcements == 1,
+                "seed {}: a wasted announcement",
+                self.seed
+            );
+            for account in 0..ACCOUNTS {
+                self.send(account, true);
+            }
+        }
+        if self.health.take_probe(local.now, self.joins) {
+            self.health.probed(local.now, self.local().seq);
+            self.send(0, false);
+        }
+        for value in self.health.unstored_values(&self.state, URL) {
+            self.state.values.set(&value, self.state.newest);
+        }
+    }
+
+    fn tick_relay(&mut self, random: &mut SplitMix) {
+        let (relay, newest) = (&mut self.relay, self.events.len());
+        if !matches!(relay.condition, Condition::Up | Condition::Throttled) {
+            relay.connection = None;
+        } else if relay.knows_host && relay.connection.is_none() {
+            relay.connection = Some(if relay.cursor > 0 { relay.cursor } else { newest });
+            self.joins += u64::from(relay.cursor == 0);
+        }
+        if let Some(read) = relay.connection.filter(|read| *read < newest && relay.condition == Condition::Up) {
+            for &(account, is_announcement) in &self.events[read..] {
+                relay.counted.insert(account);
+                relay.identities.extend(is_announcement.then_some(account));
+            }
+            relay.connection = Some(newest);
+            // Any event of a batch may end last.
+            relay.cursor = newest - random.below((newest - read) as u64) as usize;
+        }
+        if self.second.is_multiple_of(4) {
+            relay.reported = relay.cursor;
+        }
+    }
+
+    fn run(&mut self, seconds: u64, random: &mut SplitMix) {
+        for _ in 0..seconds {
+            self.second += 1;
+            self.tick_relay(random);
+            self.tick_server();
+        }
+    }
+
+    /// Strangers and restarts, which must change no verdict.
+    fn disturb(&mut self, random: &mut SplitMix) {
+        for _ in 0..random.below(6) {
+            match random.below(4) {
+                0 => self.restart(),
+                1 => self.has_stranger = false,
+                _ => (self.has_stranger, self.joins) = (true, self.joins + 1),
+            }
+            self.run(random.below(20), random);
+        }
+    }
+
+    /// Writes during an outage, which must become a fault. The advised command must then deliver every account.
+    fn round(&mut self, random: &mut SplitMix) {
+        use Condition::{CutOff, Down, Removed, Throttled, Up};
+        if random.below(3) == 0 {
+            // It loses its data. Someone else may ask it to crawl again.
+            self.relay = Relay { knows_host: random.below(2) == 0, ..Relay::default() };
+        }
+        let condition = [Up, Throttled, CutOff, Down, Removed][random.below(5) as usize];
+        self.relay.condition = condition;
+        self.tick_relay(random);
+        self.disturb(random);
+        for _ in 0..=random.below(3) {
+            self.send(random.below(2), false);
+        }
+        // A stall is stored by the second check.
+        self.run(12, random);
+        self.disturb(random);
+        self.run(70, random);
+        assert!(condition == Up || self.health.fault().is_some(), "seed {}: {condition:?} is healthy", self.seed);
+        self.disturb(random);
+        self.relay.condition = Up;
+        self.run(130, random);
+        let cursor = self.relay.cursor;
+        self.run(10, random);
+        if self.health.fault().is_some() {
+            assert_eq!(cursor, 0, "seed {}: a relay that reads has a fault", self.seed);
+            self.request_crawl();
+            self.run(130, random);
+        }
+        assert_eq!((self.health.fault(), self.relay.identities.len() as u64), (None, ACCOUNTS), "seed {}", self.seed);
+    }
+}
+
+#[test]
+fn every_outage_is_a_fault_and_every_relay_hears_of_each_account_once() {
+    for seed in 0..200 {
+        let (mut world, mut random) = (World { seed, ..World::default() }, SplitMix::new(seed));
+        let tracked = introduction::start_tracking(&world.state).expect("a new PDS");
+        world.state.values.set(&tracked, world.state.newest);
+        world.send(0, false);
+        world.restart();
+        for _ in 0..4 {
+            world.round(&mut random);
+        }
+        world.run(130, &mut random);
+        let events = world.events.len();
+        world.disturb(&mut random);
+        world.run(130, &mut random);
+        assert_eq!((world.events.len(), world.health.fault()), (events, None), "seed {seed}: a quiet PDS");
+    }
+}

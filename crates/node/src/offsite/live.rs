@@ -116,9 +116,6 @@ impl Source for Live {
     }
 
     fn host(&self) -> Option<String> {
-        if self.handle.is_member() {
-            return None;
-        }
         let data = &self.handle.shared.data;
         let data = data.canonicalize().unwrap_or_else(|_| data.clone());
         Some(format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), data.display()))

@@ -76,8 +76,9 @@ pub(super) fn settle(
         }
         return Ok(Start::default());
     };
-    let is_single = source.host().is_some();
-    let is_on_new_host = is_single && home.is_none();
+    let is_single = single_host(source).is_some();
+    // A single server may have become a cluster in the same deploy.
+    let is_on_new_host = home.is_none() && (is_single || is_of_single_server(bucket, &newest)?);
     // A partition that stays down must not stop the backup of the others.
     let unless_overdue = |found| match found {
         Err(Error::Partition { .. }) if occasion == Occasion::Overdue => Ok(None),
@@ -93,7 +94,9 @@ pub(super) fn settle(
         // A container has a new host name after each deploy, which must not stop its backup when something is damaged.
         let passes_without_proof = is_on_new_host && *head == newest;
         let writes = match compare(bucket, head, source) {
-            Err(Error::Partition { .. }) if is_single && occasion == Occasion::Overdue => Writes::Unknown,
+            Err(Error::Partition { .. }) if (is_single || is_on_new_host) && occasion == Occasion::Overdue => {
+                Writes::Unknown
+            }
             writes => writes?,
         };
         let has_writes = writes == Writes::All || (writes == Writes::Unknown && passes_without_proof);
@@ -146,13 +149,15 @@ fn record_move(
     let base = *continued.last().expect("a move continues a line");
     // What looks like a move may be a copy. The original then needs these points, for its data and to find its line.
     // A single server moves with each deploy of a container, so its points stay only for the retention.
-    if source.host().is_none() {
+    if single_host(source).is_none() {
         for head in &continued {
             keep(bucket, head, source)?;
         }
     }
-    // An uploader of an earlier release would add its points to the first line, and so revive it.
-    if !source.topology().supports(V10) {
+    // An uploader of an earlier release would add its points to the first line, and so revive it. A cluster's first
+    // member has no such peer, although it has yet to raise the version.
+    let topology = source.topology();
+    if !topology.supports(V10) && topology.members().count() > 1 {
         return Ok(Start::continuing(base));
     }
     // Moving must not make an owner of a server that the records have already decided against.
@@ -249,7 +254,7 @@ fn put_record(
     source: &dyn Source,
 ) -> Result<(), Error> {
     let at = source.wall();
-    let host = source.host().map(|host| hash(&host));
+    let host = single_host(source);
     let record = Record { number: listing.next_record_number(), reason, writer, at, host, next_takeover: None };
     let ends = replaced.iter().filter(|head| head.line_ended_at.is_none()).map(|head| line::end_marker(head, at));
     bucket.put_markers(POINTS, ends.chain([record.name()]))
@@ -293,6 +298,17 @@ fn address_name(address: &str) -> String {
     format!("{:016x}", hash(address))
 }
 
+/// The hash of the server's host, unless it is a member of a cluster.
+fn single_host(source: &dyn Source) -> Option<u64> {
+    source.host().filter(|_| source.peer_addresses().is_empty()).map(|host| hash(&host))
+}
+
+/// Whether a single server began this point's line, and no cluster has continued it.
+fn is_of_single_server(bucket: &Bucket, point: &Point) -> Result<bool, Error> {
+    Ok(point.record.is_some_and(|record| record.host.is_some())
+        && bucket.list(&addresses_folder(&point.run))?.is_empty())
+}
+
 /// The last of these heads whose line was written from where the server runs now.
 fn find_home(bucket: &Bucket, heads: &[Point], source: &dyn Source) -> Result<Option<Point>, Error> {
     let own = BTreeSet::from_iter(source.peer_addresses().iter().map(|address| address_name(address)));
@@ -301,10 +317,11 @@ fn find_home(bucket: &Bucket, heads: &[Point], source: &dyn Source) -> Result<Op
         let addresses = if own.is_empty() { Vec::new() } else { bucket.list(&addresses_folder(&head.run))? };
         let known = addresses.iter().filter(|(name, _)| own.contains(name)).count();
         let is_home = match (own_host, head.record.and_then(|record| record.host)) {
-            (Some(own_host), Some(host)) => own_host == host,
-            // The line is from an earlier release, or from before the server became a cluster.
-            _ if addresses.is_empty() => !source.has_moved(),
-            _ => 2 * known >= own.len(),
+            _ if !addresses.is_empty() => 2 * known >= own.len(),
+            // A single server's line, which it also continues once it has become a cluster.
+            (Some(own_host), Some(host)) => own_host == host && (own.is_empty() || !source.has_moved()),
+            // The line is from an earlier release, or from before the cluster became a single server.
+            _ => !source.has_moved(),
         };
         if is_home {
             return Ok(Some(*head));

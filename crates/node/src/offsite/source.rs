@@ -42,7 +42,7 @@ pub trait Source {
         BTreeSet::new()
     }
 
-    /// The host name and the data directory of a single server. `None` for a member of a cluster.
+    /// The host name and the data directory of this node. A cluster finds by them the line that it wrote as a single server.
     fn host(&self) -> Option<String> {
         None
     }

@@ -2,6 +2,7 @@
 
 use super::{Bucket, append_and_wait, status};
 use crate::fixture::{ProcessOutput, Server, copy_folder, folder, highwater, text, wait_for};
+use crate::operations::{cluster, peer};
 use crate::pds::base;
 use std::fs;
 
@@ -45,6 +46,27 @@ fn with_complete_copy(bucket: &Bucket) -> [Server; 2] {
     deploy(&mut staging);
     append_and_wait(&base(&staging), "test");
     [production, staging]
+}
+
+/// A stopped production server with the note "old real", and a copy of it that lacks "real" and has not run.
+fn with_older_copy(bucket: &Bucket) -> [Server; 2] {
+    let mut production = bucket.server(bucket.folder.parent().expect("a parent"), "100ms");
+    append_and_wait(&base(&production), "old ");
+    production.terminate();
+    let staging = staging_for(&production, bucket);
+    copy_folder(&production.data, &staging.data);
+    highwater(["mark-restored", "--moved", "--data", text(&staging.data)]).ok();
+    production.restart();
+    append_and_wait(&base(&production), "real");
+    production.terminate();
+    [production, staging]
+}
+
+/// Makes a single server the first member of a cluster at its next start.
+fn declare_cluster(server: &mut Server) {
+    let secret = server.data.with_file_name("secret");
+    fs::write(&secret, [7; 32]).expect("written");
+    server.options.extend([format!("--peers={}", peer()), format!("--cluster-secret-file={}", text(&secret))]);
 }
 
 #[test]
@@ -119,16 +141,7 @@ fn takeover_ends_a_test_restore() {
 fn older_copy_of_a_single_server_backs_up_beside_the_owner() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
-    let mut production = bucket.server(folder.path(), "100ms");
-    append_and_wait(&base(&production), "old ");
-    production.terminate();
-    let mut staging = staging_for(&production, &bucket);
-    copy_folder(&production.data, &staging.data);
-    highwater(["mark-restored", "--moved", "--data", text(&staging.data)]).ok();
-    production.restart();
-    append_and_wait(&base(&production), "real");
-    production.terminate();
-
+    let [mut production, mut staging] = with_older_copy(&bucket);
     staging.restart();
     append_and_wait(&base(&staging), "test");
     wait_until_shared(&staging, true);
@@ -143,4 +156,92 @@ fn older_copy_of_a_single_server_backs_up_beside_the_owner() {
     highwater(["backup", "take-over", "--url", &base(&staging)]).ok();
     assert_eq!(restore(&bucket).1, "old test");
     wait_until_shared(&staging, false);
+}
+
+#[test]
+fn older_copy_that_starts_as_a_cluster_uploads_nothing() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_older_copy(&bucket);
+    declare_cluster(&mut staging);
+    staging.restart();
+    wait_for("the report", || status(&base(&staging)).to_string().contains("taken for a copy").then_some(()));
+    staging.terminate();
+    assert_eq!(restore(&bucket).1, "old real");
+
+    // The original grows in its own line.
+    declare_cluster(&mut production);
+    production.restart();
+    append_and_wait(&base(&production), " too");
+    let (output, notes) = restore(&bucket);
+    assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old real too", false), "{}", output.stderr);
+}
+
+#[test]
+fn second_writer_that_grows_into_a_cluster_stays_one() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [_, mut staging] = with_older_copy(&bucket);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    cluster(&staging, &["init", "--peer-address", &peer()]);
+    for _ in 0..2 {
+        append_and_wait(&base(&staging), " again");
+        assert_eq!(restore(&bucket).1, "old real");
+        wait_until_shared(&staging, true);
+        staging.terminate();
+        staging.restart();
+    }
+}
+
+#[test]
+fn replaced_copy_that_is_deployed_as_a_cluster_stays_replaced() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    production.restart();
+    highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+    production.terminate();
+    declare_cluster(&mut staging);
+    deploy(&mut staging);
+    append_and_wait(&base(&staging), " again");
+    assert_eq!(restore(&bucket).1, "old ");
+}
+
+/// It cannot be told from a complete copy, so a restore must name the line before it.
+#[test]
+fn server_that_is_deployed_as_a_cluster_has_moved() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "100ms");
+    append_and_wait(&base(&server), "old ");
+    server.terminate();
+    declare_cluster(&mut server);
+    deploy(&mut server);
+    append_and_wait(&base(&server), "new");
+    let (output, notes) = restore(&bucket);
+    assert_eq!(notes, "old new");
+    output.fails(0, &["from other addresses", "--point"]);
+    wait_until_shared(&server, false);
+}
+
+#[test]
+fn return_to_an_earlier_host_makes_a_restore_ask_only_if_writes_are_missing() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut first, mut second] = with_complete_copy(&bucket);
+    second.terminate();
+    fs::remove_dir_all(&first.data).expect("removed");
+    copy_folder(&second.data, &first.data);
+    highwater(["mark-restored", "--moved", "--data", text(&first.data)]).ok();
+    first.restart();
+    append_and_wait(&base(&first), " real");
+    first.terminate();
+    assert_eq!(restore(&bucket).1, "old test real");
+
+    // A retired machine that boots again looks like an original that returns after its copy has run.
+    second.restart();
+    append_and_wait(&base(&second), " stale");
+    restore(&bucket).0.fails(2, &["--point"]);
 }

@@ -108,4 +108,6 @@ fn create_compares_only_the_settings_that_it_is_given() {
         api.call("PUT queues/jobs", conflict).fails(409, "queue_exists");
     }
     assert_eq!(api.call("PUT queues/jobs", "").is(200), tuned);
+    // This setting is documented to be overwritten, so a conflict would fail starts that work.
+    assert_eq!(api.call("PUT queues/jobs", json!({"retakeSeconds": 20})).is(200)["retakeSeconds"], 20);
 }

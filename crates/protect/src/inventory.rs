@@ -9,19 +9,25 @@ use crate::tree::files::OsFiles;
 use crate::tree::{Tree, Uncovered};
 use highwater_disk::OsDisk;
 use highwater_sqlite::bind::bound_to;
-use highwater_sqlite::capture;
+use highwater_sqlite::capture::{self, StreamEnd};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// Tells those commands that a database belongs to a protected directory, and what that leaves out. It is in the
 /// database's capture folder, since a file of ours in the program's own directory could disturb the program.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DirectoryRecord {
     /// How many levels the root is above the database. A container may see it under another path.
-    depth: usize,
+    pub depth: usize,
     excluded: Vec<String>,
+    /// The root's inode, which tells a database that has moved to another depth from a start on another folder.
+    pub root_inode: Option<u64>,
+    /// The database's old names that the URL's record lacked when this was written.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub renamed_from: BTreeMap<String, StreamEnd>,
 }
 
 impl DirectoryRecord {
@@ -29,17 +35,17 @@ impl DirectoryRecord {
         with_suffix(file, CAPTURE_SUFFIX).join(DIRECTORY_RECORD)
     }
 
-    fn load(file: &Path) -> Option<Self> {
+    pub fn load(file: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(Self::path(file)).ok()?).ok()
     }
 
-    /// The depth at which the mirror beside `file` was last captured. `None` outside a directory.
-    pub fn depth_of(file: &Path) -> Option<usize> {
-        Self::load(file).map(|record| record.depth)
-    }
-
-    pub fn store(file: &Path, root: &Path, excluded: &[String]) {
-        let record = Self { depth: file.iter().count() - root.iter().count(), excluded: excluded.to_vec() };
+    pub fn store(file: &Path, root: &Path, excluded: &[String], renamed_from: BTreeMap<String, StreamEnd>) {
+        let record = Self {
+            depth: file.iter().count() - root.iter().count(),
+            excluded: excluded.to_vec(),
+            root_inode: root.metadata().ok().map(|root| root.ino()),
+            renamed_from,
+        };
         if Self::load(file).as_ref() == Some(&record) {
             return;
         }
@@ -127,7 +133,7 @@ pub(crate) fn bound_url(file: &Path) -> Option<String> {
 /// Whether `file` is missing, and its mirror has come from another name. The next start discards that mirror.
 fn is_left_by_move(file: &Path) -> bool {
     let has_other_name = || {
-        let root = file.ancestors().nth(DirectoryRecord::depth_of(file)?)?;
+        let root = file.ancestors().nth(DirectoryRecord::load(file)?.depth)?;
         let name = file.strip_prefix(root).ok()?.to_str()?;
         Some(!bound_url(file)?.ends_with(&stream_url("", name)))
     };
@@ -163,6 +169,14 @@ mod tests {
     fn record_of_version_1_is_read() {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1.json"));
         let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
-        assert_eq!(record, DirectoryRecord { depth: 2, excluded: vec!["*.bak".to_owned()] });
+        assert_eq!(record, DirectoryRecord { depth: 2, excluded: vec!["*.bak".to_owned()], ..Default::default() });
+    }
+
+    #[test]
+    fn record_with_an_old_name_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1-renamed.json"));
+        let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(Vec::from_iter(record.renamed_from.keys()), ["import.db"]);
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 }

@@ -194,7 +194,9 @@ impl Launcher {
         let Launch { name, has_stopped, guard } = launch;
         match &self.directory {
             Some(directory) if name.is_in_directory() => {
-                DirectoryRecord::store(&name.file, &directory.root, &directory.excluded)
+                let mut old_names = self.registry.renames.old_names_of(&name.file);
+                old_names.remove(&name.relative);
+                DirectoryRecord::store(&name.file, &directory.root, &directory.excluded, old_names);
             }
             _ => DirectoryRecord::remove(&name.file),
         }

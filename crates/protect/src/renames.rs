@@ -15,6 +15,7 @@ use crate::pool;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Capture, Departure, Options, StreamEnd, WriterRecord};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -95,7 +96,10 @@ impl Update {
         let room = DATABASES_MAX.saturating_sub(record.renamed.len());
         for (name, (end, _)) in self.renamed.iter().take(room) {
             record.deleted.remove(name);
-            record.renamed.insert(name.clone(), entry(*end));
+            // A start in an outage repeats the renames of the run before it.
+            if !record.renamed.get(name).is_some_and(|recorded| recorded.covers(end)) {
+                record.renamed.insert(name.clone(), entry(*end));
+            }
         }
         let mut deleted = Vec::from_iter(std::mem::take(&mut record.deleted));
         deleted.sort_by_key(|(_, end)| end.recorded_ms);
@@ -121,6 +125,13 @@ impl Renames {
             self.state.locked().departed.insert(name.to_owned(), (departure, Instant::now()));
             self.has_work.notify_all();
         }
+    }
+
+    /// The old names of `file` that are not recorded yet.
+    pub fn old_names_of(&self, file: &Path) -> BTreeMap<String, StreamEnd> {
+        let state = self.state.locked();
+        let departures = state.departed.iter().filter(|(_, (departure, _))| departure.leads_to(file));
+        departures.map(|(name, (departure, _))| (name.clone(), departure.end)).collect()
     }
 
     /// Notes a name that holds no file now.

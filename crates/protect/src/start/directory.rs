@@ -76,10 +76,11 @@ impl DirectoryStart<'_> {
         };
         let is_listed = listed.is_some();
         let mut files = listed.unwrap_or_default();
-        let record = self.check_ownership(is_listed, !files.is_empty())?;
+        let mut record = self.check_ownership(is_listed, !files.is_empty())?;
         let transfers = self.transfers(&record);
         self.look_at_files(remembered, is_listed)?;
         moved::discard_mirrors(&mut found, directory, &start.config.options)?;
+        vacated::resume_renames(&found.databases, is_listed.then_some(&mut record.renamed), directory, start.launcher)?;
         let mut displaced = BTreeSet::new();
         if is_listed && self.files.is_none() {
             vacated::mark_reused_names(&record.deleted, &mut found, directory, &start.config.options)?;

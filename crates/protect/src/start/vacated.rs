@@ -1,15 +1,18 @@
 //! Finds the streams of a directory that a start must not restore, because the program has taken their databases away.
 
 use crate::error::Result;
+use crate::inventory::DirectoryRecord;
 use crate::member::{Directory, Launcher};
 use crate::renames::still_vacated;
 use crate::tree::classify::{has_stream, is_database};
 use crate::tree::files::OsFiles;
 use crate::tree::walk::Found;
 use crate::tree::{Tree, Uncovered, names};
-use highwater_sqlite::capture::{Options, StreamEnd, UnusedFolder, key_flag, quoted, record_reused_name};
+use highwater_sqlite::capture::{
+    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, key_flag, quoted, record_reused_name,
+};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Removes the old names of renamed databases from `files`. Whatever has taken such a name since is examined as if the
 /// program had just put it there.
@@ -20,21 +23,60 @@ pub(super) fn leave_out_renamed(
     tree: &mut Tree<OsFiles>,
     launcher: &Launcher,
 ) -> Result<()> {
-    // A database that still has its mirror, as on an old volume, is left to its own start.
-    let is_vacated = |name: &str| {
-        let (disk, file) = (OsFiles::default(), directory.root.join(name));
-        files.contains(&file) && (directory.is_alias(&file) || !is_database(&disk, &file) || !has_stream(&disk, &file))
-    };
-    for (name, end) in still_vacated(&directory.ownership.url, recorded, is_vacated, &launcher.options)? {
+    let is_planned = |name: &str| files.contains(&directory.root.join(name));
+    for (name, end) in still_vacated(&directory.ownership.url, recorded, is_planned, &launcher.options)? {
         let file = directory.root.join(name);
         // Behind a symbolic link, the folder is that of the new name.
-        if !directory.is_alias(&file) {
-            UnusedFolder::remove_beside(&file);
+        let is_vacated = directory.is_alias(&file) || vacate(&file, end, directory, &launcher.options);
+        if !is_vacated {
+            continue;
         }
         launcher.setup.add_predecessor(&file, end);
         files.remove(&file);
         tree.freed.insert(file.clone());
         tree.revisited.insert(file);
+    }
+    Ok(())
+}
+
+/// Removes what a renamed database has left under its old name. Returns `false` if the database is still there, as on an
+/// old volume, and cannot be deleted without a loss. Its own start then decides, and reports any error.
+fn vacate(file: &Path, end: StreamEnd, directory: &Directory, options: &Options) -> bool {
+    let disk = OsFiles::default();
+    if !is_database(&disk, file) || !has_stream(&disk, file) {
+        UnusedFolder::remove_beside(file);
+        return true;
+    }
+    let is_deleted = delete_outdated(file, end, options.clone()).unwrap_or(false);
+    if is_deleted {
+        UnusedFolder::remove_beside(file);
+        // A program may take an empty folder for a staged restore. Any other folder stays.
+        let mut folders = file.ancestors().skip(1).take_while(|folder| *folder != directory.root);
+        drop(folders.try_for_each(std::fs::remove_dir));
+    }
+    is_deleted
+}
+
+/// Continues the renames that an earlier run has seen and has not recorded at the URL, as during an outage.
+/// `recorded` gets their entries. It is `None` while the outage lasts.
+pub(super) fn resume_renames(
+    databases: &BTreeSet<PathBuf>,
+    mut recorded: Option<&mut BTreeMap<String, StreamEnd>>,
+    directory: &Directory,
+    launcher: &Launcher,
+) -> Result<()> {
+    for file in databases {
+        let mut old_names = DirectoryRecord::load(file).map(|record| record.renamed_from).unwrap_or_default();
+        if let Some(recorded) = &mut recorded {
+            old_names.retain(|name, end| !recorded.get(name).is_some_and(|entry| entry.covers(end)));
+            old_names = still_vacated(&directory.ownership.url, &old_names, |_| true, &launcher.options)?;
+            recorded.extend(old_names.clone());
+        }
+        for (name, end) in old_names {
+            if let Some(departure) = Departure::to(file, end) {
+                launcher.registry.renames.note_departure(&name, departure);
+            }
+        }
     }
     Ok(())
 }

@@ -40,7 +40,7 @@ fn assert_starts_with(place: &Place, expected: &str, script: &str) {
 fn folders_that_were_renamed_or_copied_after_a_kill_block_no_start() {
     for (script, expected) in [
         ("mv d f", "d/a.db=1 e/a.db=5 f/a.db=1"),
-        ("mv d e/", "d/a.db=1 e/a.db=5 e/d/a.db=1"),
+        ("rm -r e/*; mv d e/", "d/a.db=1 e/a.db=5 e/d/a.db=1"),
         ("cp -a d f", "d/a.db=1 e/a.db=5 f/a.db=1"),
         ("cp -al d f", "d/a.db=1 e/a.db=5 f/a.db=1"),
         ("cp -a d f; mv f/a.db f/b.db", "d/a.db=1 e/a.db=5 f/b.db=1"),

@@ -285,3 +285,40 @@ fn old_name_does_not_return_if_the_renamed_file_is_compacted_at_once() {
     place.run("protect URL data/ -- true").ok();
     assert_eq!(databases(&place, "data"), ["app.db 7"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn old_volume_keeps_an_old_name_only_with_commits_that_its_stream_lacks() {
+    for has_commit in [false, true] {
+        let place = Place::new(Kind::Folder);
+        create(&place, LIVE, 1);
+        create(&place, "data/staged/a.db", 7);
+        place.run("protect URL data/ -- true").ok();
+        place.run("protect URL elsewhere/ -- /bin/mv elsewhere/staged/a.db elsewhere/app.db").ok();
+        if has_commit {
+            stock_write(&place.path("data/staged/a.db"), &insert(8));
+        }
+        place.run("protect URL data/ -- true").ok();
+        assert_eq!(databases(&place, "data"), ["app.db 7"]);
+        assert_eq!(place.path("data/staged").exists(), has_commit);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rename_during_an_outage_outlasts_a_kill() {
+    let mut place = Place::new(Kind::Server);
+    create(&place, LIVE, 1);
+    create(&place, STAGED, 7);
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    place.set_down(true);
+    rename(&place, STAGED, LIVE);
+    gated.capture.wait_for("/app.db to ");
+    drop(gated);
+    place.set_down(false);
+    for folder in ["data", "elsewhere"] {
+        place.run(&format!("protect URL {folder}/ -- true")).ok();
+        assert_eq!(databases(&place, folder), ["app.db 7"], "{folder}");
+    }
+}

@@ -7,7 +7,9 @@ use super::run::handle::Capture;
 use super::run::succession;
 use super::setup::{Predecessor, Setup};
 use super::start::rebuild;
+use super::start::reconcile::{self, Plan};
 use super::stream_end::StreamEnd;
+use super::{mirror, recovery};
 use crate::sys::guard::lock;
 use std::path::{Path, PathBuf};
 
@@ -29,6 +31,22 @@ enum Fate {
 }
 
 impl Departure {
+    /// For a file whose rename an earlier run has seen. `None` if it is missing.
+    #[must_use]
+    pub fn to(file: &Path, end: StreamEnd) -> Option<Self> {
+        Some(Self { fate: Fate::Moved(Identity::at(file)?), end })
+    }
+
+    /// Whether this path has the file now, or was the last to have it.
+    #[must_use]
+    pub fn leads_to(&self, file: &Path) -> bool {
+        match &self.fate {
+            Fate::Moved(moved) => Identity::at(file) == Some(*moved),
+            Fate::Superseded(path) => path == file,
+            Fate::Deleted => false,
+        }
+    }
+
     /// Whether the file may have been renamed.
     #[must_use]
     pub fn may_be_rename(&self) -> bool {
@@ -49,6 +67,31 @@ pub fn discard_moved_mirror(file: &Path, options: Options) -> Result<(), Capture
         rebuild::retire(&context, false)?.delete_if_sent(&context);
     }
     Ok(())
+}
+
+/// Deletes a database that an old volume still has under the name which it has left at `end`. Returns `false`, and keeps
+/// the file, if it is in use or may have anything that its stream lacks.
+/// # Errors
+/// The file or its mirror cannot be read or deleted.
+pub fn delete_outdated(file: &Path, end: StreamEnd, options: Options) -> Result<bool, CaptureError> {
+    let context = Context::new(file, options);
+    let _lock = context.lock()?;
+    let meta = mirror::recover(&context)?;
+    // A mirror that has never claimed may be that of a file which has taken the name since.
+    let is_in_stream = meta.epoch > 0 && StreamEnd::of(&meta, meta.checkpoint).is_some_and(|own| end.covers(&own));
+    if !is_in_stream || context.options.adopt {
+        return Ok(false);
+    }
+    let Plan::Continue(image, difference) = reconcile::plan_offline(&context, &meta)? else { return Ok(false) };
+    if !difference.pages.is_empty() || image.source.database.has_writer() {
+        return Ok(false);
+    }
+    let is_closed = recovery::recover(&context, &image.source)?;
+    if is_closed {
+        context.disk.remove(&context.source.database)?;
+        context.notice("it has been renamed since this disk was last used, so its old name is removed");
+    }
+    Ok(is_closed)
 }
 
 /// Tells a start that `file` has taken the name of the database which left its stream at `end`. A file that is known to

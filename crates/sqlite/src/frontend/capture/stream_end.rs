@@ -25,6 +25,12 @@ impl StreamEnd {
         (meta.acknowledged_lsn == last.lsn).then_some(end)
     }
 
+    /// Whether it is the same end as `other`, or a later one of the same stream.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        self.incarnation == other.incarnation && self.offset >= other.offset
+    }
+
     /// Whether nothing has been appended to the stream at `url` since, not even a claim.
     /// # Errors
     /// The stream could not be examined.

@@ -89,6 +89,7 @@ impl Captures {
         if let Some(files) = self.files.as_ref().filter(|_| driver.machine.revision() != revision) {
             files.barrier().note_new_members();
         }
+        self.registry.rotations.settle(|| self.list());
         let gap = driver.tree.as_ref().and_then(|tree| tree.gaps().next());
         *self.view.locked() = View {
             asleep: driver.machine.count_asleep(),
@@ -217,7 +218,9 @@ impl Captures {
             input = match self.step(input) {
                 Decision::Release => return true,
                 Decision::Reset => return false,
-                Decision::AwaitReplication(round, members) => {
+                Decision::AwaitReplication(round, mut members) => {
+                    // A wait for a database that waits for another would see no progress, and time out.
+                    members.sort_by_cached_key(|member| self.registry.rotations.rank(&member.handle.name.relative));
                     let wait = self.files.as_ref().map(|files| files.barrier().begin_wait());
                     let failed = await_all(members, timeout, self.files.as_ref());
                     let lacks_files = failed.is_none() && wait.is_some_and(|wait| !wait.finish(timeout));

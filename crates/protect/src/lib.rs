@@ -9,7 +9,7 @@
 //! - `start`: what precedes the program; [`ownership`]: which deployment may claim a URL; [`names`]: a file's stream
 //! - `machine`: the state machine of the members and the gate's rounds; `driver` performs its outputs
 //! - `tree`: the one walker of a directory; `member`: one captured database; `captures`: the driver's threads;
-//!   `renames`: the old names that no start restores
+//!   `renames`: the old names that no start restores; `rotation`: which of two uploads goes first
 //! - [`files`]: the rest of a directory, with `--files`
 //! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals; `notices`: progress and advice
 //! - [`verdict`]: protected or not, for `metrics` and for [`inventory`], which looks at a directory from outside
@@ -47,6 +47,7 @@ pub mod ownership;
 pub mod platform;
 mod pool;
 mod renames;
+mod rotation;
 mod run;
 mod start;
 pub mod supervisor;

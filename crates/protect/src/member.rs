@@ -9,17 +9,20 @@ use crate::names::stream_url;
 use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
 use crate::renames::{Captured, Renames};
+use crate::rotation::Rotations;
 use crate::tree::classify::{has_stream, is_database};
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Capture, Event, FileGuard, Options, Setup, is_interference, key_flag, quoted};
+use highwater_sqlite::capture::{
+    Capture, Event, FileGuard, Options, ReplacementGuard, Setup, is_interference, key_flag, quoted,
+};
 use highwater_sqlite::engine::Layout;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 /// A program that moves or deletes a database does so file by file, and fails if capture removes one first.
@@ -139,6 +142,22 @@ pub(crate) struct Registry {
     pub departed: Mutex<Vec<PathBuf>>,
     /// Used only without a catalog, which records every departure.
     pub renames: Renames,
+    pub rotations: Rotations,
+}
+
+/// One name's view of the [`Rotations`].
+#[derive(Debug)]
+struct Turn {
+    registry: Weak<Registry>,
+    name: String,
+}
+
+impl ReplacementGuard for Turn {
+    fn awaited_bytes(&self) -> Option<u64> {
+        let registry = self.registry.upgrade()?;
+        let members = registry.databases.locked().clone();
+        registry.rotations.awaited_bytes(&self.name, &members)
+    }
 }
 
 pub(crate) struct Launcher {
@@ -261,7 +280,9 @@ impl Host for Launcher {
         let name = directory.name(file)?;
         // A new database claims no stream that this run has not had, so only a folder above it can have another owner.
         let is_listed = !name.relative.contains('/');
-        let (launch, options, setup) = self.prepare(name, is_listed);
+        let turn = Turn { registry: Arc::downgrade(&self.registry), name: name.relative.clone() };
+        let (launch, options, mut setup) = self.prepare(name, is_listed);
+        setup.replacement_guard = Some(Arc::new(turn));
         self.leftovers.remove_now(file);
         let database = match Capture::start_new(&launch.name.url, file, options, setup) {
             Err(_) if !file.exists() => return Ok(None),
@@ -310,6 +331,11 @@ impl Host for Launcher {
         }
         self.registry.databases.locked().retain(|other| !Arc::ptr_eq(other, database));
         self.paused_at = Some(Instant::now());
+        if let Some((directory, path)) = self.directory.as_ref().zip(database.capture.current_path())
+            && let Ok(new) = directory.name(&path)
+        {
+            self.registry.rotations.note_move(&database.name.relative, &new.relative);
+        }
         // A file that cannot be examined was not deleted.
         let is_gone =
             database.name.file.symlink_metadata().err().is_none_or(|error| crate::tree::classify::is_gone(&error));

@@ -11,6 +11,7 @@ use crate::fixture::{program, wait_for};
 use rusqlite::Connection;
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::sync::atomic::Ordering::SeqCst;
 
 const FILE: &str = "data/old/a.db";
 
@@ -165,4 +166,33 @@ fn database_in_a_later_format_is_not_protected_and_is_not_taken_for_damaged() {
     fs::write(place.path(FILE), &later).unwrap();
     place.run("protect URL data/ -- true").fails(1, &["not_a_database"]);
     assert!(fs::read(place.path(FILE)).unwrap() == later);
+}
+
+/// The small new file overtook the upload of the renamed one, and a wipe then left the old rows under neither name.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rotated_database_stays_in_its_stream_until_its_new_name_is_replicated() {
+    // A smaller file would go to the catalog, which orders its uploads itself.
+    const FILES: &str = "--files --files-wait 100KiB";
+    for (flag, is_stalled) in [("", true), (FILES, true), (FILES, false)] {
+        let place = Place::new(Kind::Server);
+        create(&place, FILE, 1);
+        stock_write(&place.path(FILE), "CREATE TABLE filler AS SELECT randomblob(1000000)");
+        place.run(&format!("protect URL data/ {flag} -- true")).ok();
+        let mut gated = place.gated(&format!("URL data/ {flag}"));
+        place.link.stalls_uploads.store(is_stalled, SeqCst);
+        unseen(&gated, || {
+            fs::rename(place.path(FILE), place.path("data/archive.db")).unwrap();
+            fs::write(place.path("data/rotation.txt"), "done").unwrap();
+            create(&place, FILE, 7);
+        });
+        let client = respond(&gated);
+        if is_stalled {
+            gated.capture.wait_for("the gate holds responses until the stream has the first copy");
+            assert_eq!(place.restored("URL/old/a.db"), "1", "{flag}");
+        } else {
+            assert_eq!(line(&client).as_deref(), Ok("saved\n"));
+            assert_eq!(["URL/archive.db", "URL/old/a.db"].map(|url| place.restored(url)), ["1", "7"]);
+        }
+    }
 }

@@ -124,6 +124,12 @@ impl Capture {
         Some(Departure { fate, end })
     }
 
+    /// Where its file is now, whatever its name has become. `None` if it was deleted, or if the system does not tell.
+    #[must_use]
+    pub fn current_path(&self) -> Option<PathBuf> {
+        self.shared.source().filter(|source| !source.database.is_deleted())?.database.path()
+    }
+
     /// Whether it captures the file that has departed, or the one that has replaced it under its new name.
     #[must_use]
     pub fn follows(&self, departure: &Departure) -> bool {

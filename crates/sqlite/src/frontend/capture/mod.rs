@@ -52,7 +52,7 @@ pub use pending::PendingStart;
 pub use retention::Retention;
 pub use run::handle::{Capture, Finished, Sidecar};
 pub use run::worker::full_comparisons;
-pub use setup::{ClaimGuard, FileGuard, Setup, Usage};
+pub use setup::{ClaimGuard, FileGuard, ReplacementGuard, Setup, Usage};
 pub use source::read_published;
 pub use start::Started;
 pub use start::stream::holds_database;

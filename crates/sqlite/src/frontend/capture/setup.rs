@@ -32,6 +32,8 @@ pub struct Setup {
     pub retention: Option<super::Retention>,
     /// Is asked before each claim.
     pub claim_guard: Option<Arc<dyn ClaimGuard>>,
+    /// Is asked before the file replaces the database that had its name.
+    pub replacement_guard: Option<Arc<dyn ReplacementGuard>>,
     /// Present if the directory's other files are protected too.
     pub file_guard: Option<Arc<dyn FileGuard>>,
     /// The streams that a start has skipped, by file, if they hold only the start of a first commit. All clones share
@@ -76,6 +78,12 @@ pub trait ClaimGuard: std::fmt::Debug + Send + Sync {
     fn find_renamed(&self, _name: &str) -> Result<Option<StreamEnd>, CaptureError> {
         Ok(None)
     }
+}
+
+/// Keeps a renamed database in its old stream until its new one has it.
+pub trait ReplacementGuard: std::fmt::Debug + Send + Sync {
+    /// What must be uploaded first. `None` once the replacement may be logged.
+    fn awaited_bytes(&self) -> Option<u64>;
 }
 
 /// What a database must know of the files beside it.

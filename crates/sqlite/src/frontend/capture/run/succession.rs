@@ -11,6 +11,7 @@ use crate::frontend::capture::mirror::own::OwnMirror;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Predecessor;
+use crate::frontend::capture::source::Source;
 use crate::frontend::capture::start::{rebuild, stream};
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
@@ -18,6 +19,9 @@ use crate::remote::replicator::StreamError;
 use crate::remote::replicator::machine::gap::Gap;
 use crate::remote::restore::source::READ_BYTES;
 use std::os::unix::fs::MetadataExt as _;
+use std::time::{Duration, Instant};
+
+const TURN_POLL: Duration = Duration::from_millis(20);
 
 /// Clears a capture folder that was left behind, or was copied or moved here with its database.
 pub(crate) fn discard_mirror(context: &Context) -> Result<()> {
@@ -105,6 +109,26 @@ fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool
         }
     }
     Ok(false)
+}
+
+/// Waits until a predecessor that was renamed is replicated under its new name, for as long as that makes progress.
+pub(crate) fn await_turn(context: &Context, source: &Source) -> Result<()> {
+    let Some(guard) = context.setup.as_ref().and_then(|setup| setup.replacement_guard.as_ref()) else { return Ok(()) };
+    let (mut last_bytes, mut progressed_at) = (0, Instant::now());
+    // Nothing is logged of a source that has ended, and its removal waits for this thread.
+    while let Some(bytes) = guard.awaited_bytes()
+        && source.ending().is_none()
+    {
+        if bytes != last_bytes {
+            last_bytes = bytes;
+            progressed_at = Instant::now();
+        } else if progressed_at.elapsed() >= context.options.timeout {
+            let text = "is replicated once the database that had its name is replicated under its new one";
+            return Err(context.error(Code::Unreachable, text));
+        }
+        std::thread::sleep(TURN_POLL);
+    }
+    Ok(())
 }
 
 /// Logs the image as the next commit of the downloaded mirror.

@@ -60,6 +60,7 @@ impl Worker {
             succession::record(&self.context, &predecessor, Some(source.database.id()), condition)?;
             succession::download(&mut self.context, &self.url, &predecessor, &mut self.own_mirror)?;
             if self.own_mirror != OwnMirror::None {
+                succession::await_turn(&self.context, &source)?;
                 let mirror = self.own_mirror.open(&self.context, &self.url)?;
                 source.reader().state.miss();
                 succession::replace(&self.context, &mirror, &self.take_image(&mirror, &source)?)?;

@@ -46,14 +46,25 @@ impl DirectoryRecord {
             root_inode: root.metadata().ok().map(|root| root.ino()),
             renamed_from,
         };
-        if Self::load(file).as_ref() == Some(&record) {
+        record.save(file);
+    }
+
+    pub fn add_old_names(file: &Path, old_names: BTreeMap<String, StreamEnd>) {
+        if let Some(mut record) = Self::load(file) {
+            record.renamed_from.extend(old_names);
+            record.save(file);
+        }
+    }
+
+    fn save(&self, file: &Path) {
+        if Self::load(file).as_ref() == Some(self) {
             return;
         }
         // A new file, so that no link leads the write elsewhere.
         Self::remove(file);
-        // Without the record, the status only lists more. A full disk is reported by capture itself.
+        // Without the record, the status lists more, and a start restores more. Capture itself reports a full disk.
         if let Ok(created) = fs::File::create_new(Self::path(file)) {
-            drop(serde_json::to_writer(std::io::BufWriter::new(created), &record));
+            drop(serde_json::to_writer(std::io::BufWriter::new(created), self));
         }
     }
 

@@ -15,10 +15,10 @@ use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Capture, Event, FileGuard, Options, ReplacementGuard, Setup, is_interference, key_flag, quoted,
+    Capture, Event, FileGuard, Options, ReplacementGuard, Setup, StreamEnd, is_interference, key_flag, quoted,
 };
 use highwater_sqlite::engine::Layout;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
@@ -213,13 +213,35 @@ impl Launcher {
         let Launch { name, has_stopped, guard } = launch;
         match &self.directory {
             Some(directory) if name.is_in_directory() => {
-                let mut old_names = self.registry.renames.old_names_of(&name.file);
-                old_names.remove(&name.relative);
-                DirectoryRecord::store(&name.file, &directory.root, &directory.excluded, old_names);
+                DirectoryRecord::store(&name.file, &directory.root, &directory.excluded, self.old_names_of(&name));
             }
             _ => DirectoryRecord::remove(&name.file),
         }
         Arc::new(Database { name, capture, has_stopped, guard })
+    }
+
+    fn old_names_of(&self, name: &Named) -> BTreeMap<String, StreamEnd> {
+        let mut old_names = self.registry.renames.old_names_of(&name.file);
+        old_names.remove(&name.relative);
+        old_names
+    }
+
+    /// Records where the file that has replaced a member has come from. The member's end records the replacement, and may
+    /// then wait for the network. A start after a kill must find both halves of that rename, or neither.
+    fn record_old_names(&self, name: &Named) {
+        if !name.file.exists() || self.registry.files.get().is_some() {
+            return;
+        }
+        let mut old_names = self.old_names_of(name);
+        let members = self.registry.databases.locked().clone();
+        for other in members.iter().filter(|it| it.name.is_in_directory() && it.name.file != name.file) {
+            if other.capture.current_path().as_ref() == Some(&name.file)
+                && let Some(departure) = other.capture.departure()
+            {
+                old_names.insert(other.name.relative.clone(), departure.end);
+            }
+        }
+        DirectoryRecord::add_old_names(&name.file, old_names);
     }
 
     fn record_departure(&self, database: &Database) {
@@ -323,6 +345,7 @@ impl Host for Launcher {
         let _reporting = self.registry.reporting.locked();
         // Before the end of its capture, which changes the folder too.
         let is_busy = is_surrounded_by_changes(&database.name.file);
+        self.record_old_names(&database.name);
         if let Some(folder) = database.capture.finish_leaving_folder() {
             self.leftovers.add(&database.name.file, folder);
         }

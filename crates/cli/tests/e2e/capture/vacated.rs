@@ -307,18 +307,31 @@ fn old_volume_keeps_an_old_name_only_with_commits_that_its_stream_lacks() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rename_during_an_outage_outlasts_a_kill() {
-    let mut place = Place::new(Kind::Server);
-    create(&place, LIVE, 1);
-    create(&place, STAGED, 7);
-    let mut gated = place.gated("URL data/");
-    confirm(&gated);
-    place.set_down(true);
-    rename(&place, STAGED, LIVE);
-    gated.capture.wait_for("/app.db to ");
-    drop(gated);
-    place.set_down(false);
-    for folder in ["data", "elsewhere"] {
-        place.run(&format!("protect URL {folder}/ -- true")).ok();
-        assert_eq!(databases(&place, folder), ["app.db 7"], "{folder}");
+    // An unsent commit keeps the replaced database's capture from ending.
+    for has_unsent_commit in [false, true] {
+        let mut place = Place::new(Kind::Server);
+        create(&place, LIVE, 1);
+        create(&place, STAGED, 7);
+        let mut gated = place.gated("URL data/");
+        confirm(&gated);
+        place.set_down(true);
+        if has_unsent_commit {
+            stock_write(&place.path(LIVE), &insert(2));
+            let status = || place.run(&format!("db status {LIVE} --json")).json();
+            wait_for("the commit to be logged", || (status()["commits"]["pending"] == 1).then_some(()));
+        }
+        rename(&place, STAGED, LIVE);
+        if has_unsent_commit {
+            let state = place.path("data/app.db-capture/state.json");
+            wait_for("the record", || fs::read_to_string(&state).ok().filter(|state| state.contains("\"replaces\":")));
+        } else {
+            gated.capture.wait_for("/app.db to ");
+        }
+        drop(gated);
+        place.set_down(false);
+        for folder in ["data", "elsewhere"] {
+            place.run(&format!("protect URL {folder}/ -- true")).ok();
+            assert_eq!(databases(&place, folder), ["app.db 7"], "{folder}, {has_unsent_commit}");
+        }
     }
 }

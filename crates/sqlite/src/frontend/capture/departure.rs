@@ -110,7 +110,7 @@ pub fn record_reused_name(file: &Path, end: StreamEnd, options: Options) -> Resu
 }
 
 impl Capture {
-    /// For a capture that has finished. `None` if its stream lacks commits.
+    /// For a capture whose file has left its name. `None` if its stream lacks commits.
     #[must_use]
     pub fn departure(&self) -> Option<Departure> {
         let (source, mirror) = self.shared.source().zip(self.shared.mirror.get())?;

@@ -14,6 +14,8 @@ use std::{fs, io};
 /// What capture keeps there, besides its mirror and unfinished files.
 const FILES: [&str; 8] =
     ["state.json", "versions", "versions.old", "history", "lock", "flush", "gate-open", "directory.json"];
+/// What a start needs to know of a file that has replaced a database.
+const SUCCESSORS_FILES: [&str; 3] = ["state.json", "lock", "directory.json"];
 const MIRROR_SUFFIXES: [&str; 4] = ["-wal", "-shm", "-journal", "-highwater"];
 
 /// Whether capture uses this name in its directory. Anything else there is the application's.
@@ -86,7 +88,7 @@ impl UnusedFolder {
         // The record tells a start that the program has put the file there. Otherwise it would take a database for a
         // stranger, and any other file for a damaged database. A catalog says the same of its own files.
         let has_other_file = context.file_in_place().is_some() && context.file_guard().is_none();
-        let kept = if has_other_file || may_have_successor(&context) { &["state.json", "lock"][..] } else { &[] };
+        let kept = if has_other_file || may_have_successor(&context) { &SUCCESSORS_FILES[..] } else { &[] };
         remove_unless_needed(&context, kept);
     }
 

@@ -32,6 +32,8 @@ const CLOCK_WAIT_MS_MAX: u64 = 10_000;
 struct Step<'a> {
     member: &'a Member,
     rollback: Rollback,
+    /// The program has renamed it since. Fencing its stream brings the name back.
+    was_renamed: bool,
     _folder: TempDir,
 }
 
@@ -55,7 +57,8 @@ pub(super) fn run(
 ) -> Result<()> {
     let mut plan = Plan::read(subject, at, nodes, scratch)?;
     plan.print();
-    let has_work = plan.steps.iter().any(|step| !step.rollback.is_current) || plan.count_file_changes() > 0;
+    let has_work =
+        plan.steps.iter().any(|step| !step.rollback.is_current || step.was_renamed) || plan.count_file_changes() > 0;
     let created_later = plan.later_names();
     let mut takeover = None;
     let resume = format!("finish it with {} before you start the program", command(subject, at));
@@ -109,6 +112,7 @@ impl<'a> Plan<'a> {
         let files = Files::read(subject, at, nodes)?;
         let mut plan = Self { subject, at, nodes, steps: Vec::new(), created_later: Vec::new(), files };
         let at = plan.files.as_ref().map_or(at, |files| files.databases_at);
+        let old_names_now = old_names(&subject.url, None, nodes)?;
         let old_names = old_names(&subject.url, Some(at), nodes)?;
         let mut progress = progress();
         for member in subject.members.iter().filter(|member| !old_names.contains(&member.name)) {
@@ -125,7 +129,8 @@ impl<'a> Plan<'a> {
                 Rollback::prepare(disk(), &member.url, mode, folder.path(), client, nodes.cloned(), &mut progress)
                     .map_err(exit::of(RepairError::code))
                     .with_context(|| format!("{} cannot go back to that time, so nothing was changed", member.name))?;
-            plan.steps.push(Step { member, rollback, _folder: folder });
+            let was_renamed = old_names_now.contains(&member.name);
+            plan.steps.push(Step { member, rollback, was_renamed, _folder: folder });
         }
         if plan.steps.is_empty() && plan.files.is_none() {
             let text = format!(
@@ -147,7 +152,10 @@ impl<'a> Plan<'a> {
 
     fn print(&self) {
         eprintln!("This takes {} back to {}:", self.subject.url, times::show(Some(self.at)).unwrap_or_default());
-        for Step { member, rollback, .. } in &self.steps {
+        for Step { member, rollback, was_renamed, .. } in &self.steps {
+            if *was_renamed {
+                eprintln!("  {} was renamed later, and comes back", member.name);
+            }
             if rollback.is_current {
                 eprintln!(
                     "  {} already has the contents of that time. Changes that its machine has not sent stay",

@@ -10,7 +10,7 @@ use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
 use crate::renames::{Captured, Renames};
 use crate::rotation::Rotations;
-use crate::tree::classify::{has_stream, is_database};
+use crate::tree::classify::{has_no_place_for_folder, has_stream, is_database};
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
@@ -213,7 +213,12 @@ impl Launcher {
         let Launch { name, has_stopped, guard } = launch;
         match &self.directory {
             Some(directory) if name.is_in_directory() => {
-                DirectoryRecord::store(&name.file, &directory.root, &directory.excluded, self.old_names_of(&name));
+                let old_names = self.old_names_of(&name);
+                // Its old capture could not tell the new path after a link and a deletion, or has ended with an earlier run.
+                for old in old_names.keys() {
+                    self.registry.rotations.note_move(old, &name.relative);
+                }
+                DirectoryRecord::store(&name.file, &directory.root, &directory.excluded, old_names);
             }
             _ => DirectoryRecord::remove(&name.file),
         }
@@ -308,6 +313,8 @@ impl Host for Launcher {
         self.leftovers.remove_now(file);
         let database = match Capture::start_new(&launch.name.url, file, options, setup) {
             Err(_) if !file.exists() => return Ok(None),
+            // The program has made the folder read-only since the examination. The next one reports that.
+            Err(_) if has_no_place_for_folder(&OsFiles::default(), file) => return Ok(None),
             // The program is still changing the folder.
             Err(error) if is_interference(&error) && arrival::is_arriving(file) => return Ok(None),
             started => self.complete(launch, started?),

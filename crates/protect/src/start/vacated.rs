@@ -9,7 +9,8 @@ use crate::tree::files::OsFiles;
 use crate::tree::walk::Found;
 use crate::tree::{Tree, Uncovered, names};
 use highwater_sqlite::capture::{
-    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, key_flag, quoted, record_reused_name,
+    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, is_unlogged_successor, key_flag, quoted,
+    record_reused_name,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -45,6 +46,10 @@ fn vacate(file: &Path, end: StreamEnd, directory: &Directory, options: &Options)
     let disk = OsFiles::default();
     if !is_database(&disk, file) || !has_stream(&disk, file) {
         UnusedFolder::remove_beside(file);
+        return true;
+    }
+    // A start would send it at once. A running capture waits until the renamed database is replicated.
+    if is_unlogged_successor(file) {
         return true;
     }
     let is_deleted = delete_outdated(file, end, options.clone()).unwrap_or(false);

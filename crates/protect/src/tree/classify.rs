@@ -185,6 +185,13 @@ pub(crate) fn has_stream(files: &impl Files, file: &Path) -> bool {
     ["-capture/mirror-highwater/meta", "-highwater/meta"].iter().any(|meta| may_exist(files, &with_suffix(file, meta)))
 }
 
+/// Whether `file` is a new database whose capture folder cannot be created.
+pub(crate) fn has_no_place_for_folder(files: &impl Files, file: &Path) -> bool {
+    let is_missing = files.kind(&with_suffix(file, CAPTURE_SUFFIX)).is_err_and(|error| is_gone(&error));
+    let is_new_database = is_database(files, file) && !has_stream(files, file);
+    is_missing && is_new_database && file.parent().is_some_and(|folder| !files.is_writable(folder))
+}
+
 pub(crate) fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }

@@ -196,3 +196,30 @@ fn rotated_database_stays_in_its_stream_until_its_new_name_is_replicated() {
         }
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rotation_by_a_link_keeps_its_order_across_a_kill() {
+    let place = Place::new(Kind::Server);
+    create(&place, FILE, 1);
+    stock_write(&place.path(FILE), "CREATE TABLE filler AS SELECT randomblob(1000000)");
+    place.run("protect URL data/ -- true").ok();
+    place.link.stalls_uploads.store(true, SeqCst);
+    for is_first_run in [true, false] {
+        let mut gated = place.gated("URL data/");
+        if is_first_run {
+            unseen(&gated, || {
+                fs::hard_link(place.path(FILE), place.path("data/archive.db")).unwrap();
+                fs::remove_file(place.path(FILE)).unwrap();
+                create(&place, FILE, 7);
+            });
+        }
+        let _client = respond(&gated);
+        gated.capture.wait_for("the gate holds responses until the stream has the first copy");
+        assert_eq!(place.restored("URL/old/a.db"), "1", "first run: {is_first_run}");
+    }
+    place.link.stalls_uploads.store(false, SeqCst);
+    place.run("protect URL data/ -- true").ok();
+    place.run("db restore URL copies/").ok();
+    assert_eq!(["archive.db", "old/a.db"].map(|name| stock(&place.path("copies").join(name), ROWS)), ["1\n", "7\n"]);
+}

@@ -289,3 +289,19 @@ fn backups_can_be_restored_in_quick_succession() {
         assert_eq!(place.restored("URL/acme/a.db"), "1", "{pause_ms} ms");
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_folder_can_become_read_only_while_its_database_is_found() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "archive/a.db", 1);
+    let gated = gated_without_privileges(&place);
+    fs::rename(place.path("archive"), place.path("data/acme")).unwrap();
+    let client = super::gate::respond(&gated);
+    // Capture waits longer than this for a new folder to become quiet.
+    sleep(Duration::from_millis(40));
+    chmod(&place, &["555"]);
+    let response = super::gate::line(&client);
+    chmod(&place, &["755"]);
+    assert_eq!(response.as_deref(), Ok("saved\n"));
+}

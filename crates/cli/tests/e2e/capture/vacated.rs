@@ -6,7 +6,7 @@ use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
 use crate::content::{stock, stock_write};
-use crate::fixture::{text, wait_for};
+use crate::fixture::{copy_folder, text, wait_for};
 use std::fs;
 
 const LIVE: &str = "data/app.db";
@@ -333,5 +333,25 @@ fn rename_during_an_outage_outlasts_a_kill() {
             place.run(&format!("protect URL {folder}/ -- true")).ok();
             assert_eq!(databases(&place, folder), ["app.db 7"], "{folder}, {has_unsent_commit}");
         }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn old_name_returns_with_a_rollback_or_with_a_copy_of_the_directory() {
+    for is_rollback in [true, false] {
+        let place = Place::new(Kind::Folder);
+        create(&place, STAGED, 7);
+        place.run("protect URL data/ -- true").ok();
+        if !is_rollback {
+            copy_folder(&place.path("data"), &place.path("elsewhere"));
+        }
+        place.run(&format!("protect URL data/ -- /bin/mv {STAGED} {LIVE}")).ok();
+        if is_rollback {
+            let history = place.run("db history --json URL/staged.db").json();
+            place.run(&format!("db rollback URL --yes --at {}", history["last"]["time"])).ok();
+        }
+        place.run("protect URL elsewhere/ -- true").ok();
+        assert_eq!(databases(&place, "elsewhere"), ["app.db 7", "staged.db 7"], "rollback: {is_rollback}");
     }
 }

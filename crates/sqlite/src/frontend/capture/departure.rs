@@ -9,7 +9,7 @@ use super::setup::{Predecessor, Setup};
 use super::start::rebuild;
 use super::start::reconcile::{self, Plan};
 use super::stream_end::StreamEnd;
-use super::{mirror, recovery};
+use super::{advice, mirror, recovery};
 use crate::sys::guard::lock;
 use std::path::{Path, PathBuf};
 
@@ -70,7 +70,7 @@ pub fn discard_moved_mirror(file: &Path, options: Options) -> Result<(), Capture
 }
 
 /// Deletes a database that an old volume still has under the name which it has left at `end`. Returns `false`, and keeps
-/// the file, if it is in use or may have anything that its stream lacks.
+/// the file, if it is a copy, is in use or may have anything that its stream lacks.
 /// # Errors
 /// The file or its mirror cannot be read or deleted.
 pub fn delete_outdated(file: &Path, end: StreamEnd, options: Options) -> Result<bool, CaptureError> {
@@ -79,7 +79,9 @@ pub fn delete_outdated(file: &Path, end: StreamEnd, options: Options) -> Result<
     let meta = mirror::recover(&context)?;
     // A mirror that has never claimed may be that of a file which has taken the name since.
     let is_in_stream = meta.epoch > 0 && StreamEnd::of(&meta, meta.checkpoint).is_some_and(|own| end.covers(&own));
-    if !is_in_stream || context.options.adopt {
+    // An operator who has put a copy there wants the name back.
+    let is_original = State::load(&context)?.source == context.file_in_place();
+    if !is_in_stream || !is_original || context.options.adopt {
         return Ok(false);
     }
     let Plan::Continue(image, difference) = reconcile::plan_offline(&context, &meta)? else { return Ok(false) };
@@ -89,9 +91,19 @@ pub fn delete_outdated(file: &Path, end: StreamEnd, options: Options) -> Result<
     let is_closed = recovery::recover(&context, &image.source)?;
     if is_closed {
         context.disk.remove(&context.source.database)?;
-        context.notice("it has been renamed since this disk was last used, so its old name is removed");
+        let restore = advice::restore(&meta.binding.url, meta.acknowledged_lsn);
+        context.notice(format!(
+            "it has been renamed since this disk was last used, and is removed; {restore} restores it"
+        ));
     }
     Ok(is_closed)
+}
+
+/// Whether an earlier run has seen `file` take a database's name, and has not logged it.
+#[must_use]
+pub fn is_unlogged_successor(file: &Path) -> bool {
+    let context = Context::new(file, Options::default());
+    State::load(&context).is_ok_and(|state| !state.replaces.is_empty() && state.source == context.file_in_place())
 }
 
 /// Tells a start that `file` has taken the name of the database which left its stream at `end`. A file that is known to

@@ -40,7 +40,7 @@ pub use catalog_stream::CatalogStream;
 pub use code::is_interference;
 pub use context::{CaptureError, Event, Options};
 pub use decide::{evidence, hold, locks, machine};
-pub use departure::{Departure, delete_outdated, discard_moved_mirror, record_reused_name};
+pub use departure::{Departure, delete_outdated, discard_moved_mirror, is_unlogged_successor, record_reused_name};
 pub use directory::DirectoryStream;
 pub use folder::{UnusedFolder, is_captures_name};
 pub use health::{Condition, Health};

@@ -19,7 +19,11 @@ const UNKNOWN: &str = "unknown";
 
 /// What to do about each verdict.
 const ADVICE: [(&str, &str); 4] = [
-    ("behind", "a commit takes seconds to arrive. If it stays behind, see `highwater status`"),
+    (
+        "behind",
+        "a commit takes seconds to arrive. If it stays behind and `highwater status` shows no problem, run \
+         `highwater pds announce --resync`",
+    ),
     ("missing", "if `highwater status` shows no problem, run `highwater pds announce --resync`"),
     ("ahead", "the account has moved to another server, or a restore was not marked; see docs/pds/backup.md"),
     ("status-differs", "`throttled` means that the relay's account limit is reached; see docs/pds/monitoring.md"),

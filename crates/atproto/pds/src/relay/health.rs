@@ -11,14 +11,16 @@ use thiserror::Error;
 
 /// How long a cursor that is behind may stand still.
 const STALL_MS: u64 = 60_000;
+/// How long a cursor that moves may take to reach an event.
+const LAG_MS: u64 = 2 * STALL_MS;
 
 /// A restore deletes the value, and is the remedy: it announces every account above the relay's cursor.
 fn ahead_name(url: &str) -> String {
     format!("{SINGLE_USE}relay.{url}")
 }
 
-fn stall_name(url: &str) -> String {
-    format!("{SINGLE_USE}relay-stall.{url}")
+fn cursor_name(url: &str) -> String {
+    format!("{SINGLE_USE}relay-cursor.{url}")
 }
 
 fn stored_ahead(state: &State, url: &str) -> Option<u64> {
@@ -35,7 +37,7 @@ pub enum Fault {
     /// It reports this host as banned.
     #[error("has banned this PDS")]
     Banned,
-    /// Its cursor is behind, and has not moved for a minute.
+    /// Its cursor is behind and has not moved for a minute, or is minutes behind.
     #[error("has left events unread for over a minute")]
     Unread,
 }
@@ -60,8 +62,8 @@ impl Fault {
             Self::Unread if !subscribed => "The firehose has no subscriber. Check that WebSocket connections reach \
                  this PDS at its public URL, and run `highwater pds announce --force`"
                 .to_owned(),
-            Self::Unread => "It may be disconnected, or at a limit that earlier hours have used up. Run `highwater \
-                 pds announce --force`, and see which accounts are affected with `highwater pds check-relay`"
+            Self::Unread => "It may be disconnected, or slowed by a limit that earlier hours have used up. Run \
+                 `highwater pds announce --force`, and see which accounts are affected with `highwater pds check-relay`"
                 .to_owned(),
         }
     }
@@ -92,10 +94,16 @@ pub struct Health {
     behind_since: Option<u64>,
     /// The newest event that has been checked, or that was there at startup.
     newest: u64,
-    /// The last check found the cursor behind, where it was before.
-    is_stalled: bool,
-    /// A stall or a ban was loaded, and has not been checked since.
+    /// It needs no event up to this one. At first that is the newest event from before it was configured.
+    confirmed: u64,
+    /// An event that the cursor has yet to reach, and the time by which it should.
+    deadline: Option<(u64, u64)>,
+    /// The last event whose deadline has passed.
+    overdue: u64,
+    /// Unconfirmed events or a ban were loaded, and have not been checked since.
     is_inherited: bool,
+    /// There has been no event and no accepted crawl request since startup, so nothing may be sent.
+    is_idle: bool,
     /// The cursor has stopped short of the newest event, and has not been probed there.
     ///
     /// indigo handles accounts in parallel, and stores the number of the oldest event in flight when that one ends. So
@@ -115,17 +123,21 @@ impl Health {
     #[must_use]
     pub fn load(state: &State, url: &str) -> Self {
         let ahead_at = stored_ahead(state, url);
-        let (word, cursor) = stored::read(state, &stall_name(url)).unzip();
-        let banned = (word == Some("banned")).then_some(Fault::Banned);
-        let unread = (word == Some("unread")).then_some(Fault::Unread);
+        let newest = state.sequence.durable;
+        let (word, confirmed) = stored::read(state, &cursor_name(url)).unwrap_or(("assumed", newest));
+        let banned = (word == "banned").then_some(Fault::Banned);
+        let unread = (word == "unread").then_some(Fault::Unread);
+        let cursor = (word != "assumed" && confirmed > 0).then_some(confirmed);
         Self {
             ahead_at,
             fault: banned.or(ahead_at.map(Fault::Ahead)).or(unread),
-            cursor: cursor.filter(|cursor| *cursor > 0),
-            is_stalled: word.is_some(),
-            is_inherited: word.is_some(),
-            may_be_resting: word == Some("behind") && cursor > Some(0),
-            newest: state.sequence.durable,
+            cursor,
+            confirmed,
+            overdue: if unread.is_some() { newest } else { 0 },
+            is_inherited: confirmed < newest || banned.is_some(),
+            is_idle: true,
+            may_be_resting: confirmed < newest && cursor.is_some(),
+            newest,
             introduction: Introduction::load(state, url),
             ..Self::default()
         }
@@ -141,14 +153,15 @@ impl Health {
     /// Everything that must still be stored for [`Self::load`].
     #[must_use]
     pub fn unstored_values(&self, state: &State, url: &str) -> Vec<ServerValue> {
-        let word = match self.fault {
-            Some(Fault::Banned) => Some("banned"),
-            Some(Fault::Unread) => Some("unread"),
-            Some(Fault::Ahead(_)) => None,
-            None => self.is_stalled.then_some("behind"),
+        let known = self.cursor.unwrap_or(0);
+        let pair = match self.fault {
+            Some(Fault::Banned) => ("banned", known),
+            Some(Fault::Unread) => ("unread", known),
+            _ if known == 0 => ("assumed", self.confirmed),
+            _ => ("read", self.confirmed),
         };
-        let stall = stored::change(state, stall_name(url), word.map(|word| (word, self.cursor.unwrap_or(0))));
-        [self.unstored(state, url), stall, self.introduction.unstored(state, url)].into_iter().flatten().collect()
+        let cursor = stored::change(state, cursor_name(url), pair);
+        [self.unstored(state, url), cursor, self.introduction.unstored(state, url)].into_iter().flatten().collect()
     }
 
     /// The fault as of the last check.
@@ -165,6 +178,7 @@ impl Health {
 
     /// Takes the newest event's number, and schedules a check if it has not had one.
     pub fn tick(&mut self, local: Local, newest: u64) {
+        self.is_idle &= newest <= self.newest;
         // A relay that is behind or has a fault is being checked already.
         let is_watched = self.check_at.is_some() && (self.behind_since.is_some() || self.fault.is_some());
         if newest > self.newest && !is_watched {
@@ -184,7 +198,8 @@ impl Health {
         self.last_crawl = Some(result);
         if result == Crawl::Accepted {
             self.check_at = Some(now + SETTLE_MS);
-            self.introduction.expect_connection();
+            self.is_idle = false;
+            self.introduction.expect_connection(now);
         }
     }
 
@@ -192,6 +207,7 @@ impl Health {
     /// `newest` is the last event's number, which is below `local.seq` if a restore has skipped numbers since.
     pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
         self.introduction.checked(local, check);
+        self.is_idle &= newest <= self.newest;
         self.newest = newest;
         self.is_inherited = false;
         let (status, cursor) = match check {
@@ -214,12 +230,18 @@ impl Health {
         };
         let has_moved = cursor > Some(known);
         self.cursor = cursor.or(self.cursor);
-        self.is_stalled = is_behind && !has_moved;
+        self.confirmed = if is_behind { cursor.unwrap_or(known) } else { newest.max(local.seq) };
+        if let Some((event, _)) = self.deadline.take_if(|(_, at)| local.now >= *at) {
+            self.overdue = event;
+        }
+        let pending = self.deadline.filter(|(event, _)| self.confirmed < *event);
+        self.deadline = pending.or(is_behind.then_some((wanted, local.now + LAG_MS)));
         self.may_be_resting = is_behind && (has_moved || self.may_be_resting);
         let since = self.behind_since.filter(|_| !has_moved).unwrap_or(local.now);
         self.behind_since = is_behind.then_some(since);
-        let is_overdue = local.now >= since + STALL_MS || self.fault == Some(Fault::Unread);
-        let unread = (self.is_stalled && is_overdue).then_some(Fault::Unread);
+        let is_stalled = !has_moved && (local.now >= since + STALL_MS || self.fault == Some(Fault::Unread));
+        let is_lagging = cursor.is_some_and(|cursor| (1..self.overdue).contains(&cursor));
+        let unread = (is_behind && (is_stalled || is_lagging)).then_some(Fault::Unread);
         if has_failed {
             self.fault = self.fault.or(unread);
         } else {
@@ -249,12 +271,13 @@ impl Health {
     }
 
     /// Whether to send a probe now: one `#account` that changes nothing, but moves the cursor of a relay that reads.
-    pub fn take_probe(&mut self, now: u64, joins: u64) -> bool {
-        let is_resting = self.may_be_resting && self.behind_since.is_some_and(|since| now >= since + STALL_MS / 2);
+    pub fn take_probe(&mut self, now: u64) -> bool {
+        let is_resting =
+            !self.is_idle && self.may_be_resting && self.behind_since.is_some_and(|since| now >= since + STALL_MS / 2);
         if is_resting {
             self.may_be_resting = false;
         }
-        is_resting || self.newest > 0 && self.introduction.take_probe(joins)
+        self.introduction.take_probe() && self.newest > 0 || is_resting
     }
 
     /// A probe was logged. `before` is the newest event from before it was sent.
@@ -279,7 +302,7 @@ mod tests {
 
     /// Regression: a relay at its rate limit stays connected and active, and was healthy until a crawl request.
     #[test]
-    fn cursor_that_is_behind_and_still_for_a_minute_is_a_fault_until_it_moves() {
+    fn cursor_that_is_behind_and_still_for_a_minute_is_a_fault_until_it_catches_up() {
         for (status, seq) in [("active", Some(4)), ("active", Some(0)), ("offline", None)] {
             let mut health = Health::default();
             assert_eq!(check(&mut health, 100, status, seq), None);
@@ -287,7 +310,7 @@ mod tests {
             assert_eq!(check(&mut health, 160, status, seq), Some(Fault::Unread));
             health.checked(at(220), 10, Check::Failed);
             assert!(health.fault().is_some() && health.is_check_due(280_000));
-            assert_eq!(check(&mut health, 280, "active", Some(seq.map_or(10, |seq| seq + 1))), None);
+            assert_eq!(check(&mut health, 280, "active", Some(10)), None);
         }
     }
 
@@ -298,6 +321,14 @@ mod tests {
             assert_eq!(check(&mut health, second, "active", Some(cursor)), None, "{second}");
         }
         assert!(!health.is_check_due(u64::MAX));
+    }
+
+    #[test]
+    fn cursor_that_moves_but_is_minutes_behind_is_a_fault() {
+        let mut health = Health::default();
+        let faults = [(0, 1), (50, 2), (100, 3), (120, 4), (180, 5), (240, 10)]
+            .map(|(second, cursor)| check(&mut health, second, "active", Some(cursor)).is_some());
+        assert_eq!(faults, [false, false, false, true, true, false]);
     }
 
     /// Ticks once a second, with one event a second, against a relay that stops at event 100.
@@ -323,26 +354,28 @@ mod tests {
         for (cursor, fault) in [(9, Some(Fault::Unread)), (10, None), (11, None)] {
             let mut health = Health::default();
             check(&mut health, 0, "active", Some(9));
-            assert_eq!([29_000, 30_000].map(|now| health.take_probe(now, 0)), [false, true]);
+            assert_eq!([29_000, 30_000].map(|now| health.take_probe(now)), [false, true]);
             health.probed(30_000, 10);
             let report = Report { status: Some("active".into()), seq: Some(cursor), accounts: None };
             for second in [35, 100] {
                 health.checked(Local { seq: 11, ..at(second) }, 11, Check::Reported(&report));
-                assert!(!health.take_probe(second * 1_000, 0));
+                assert!(!health.take_probe(second * 1_000));
             }
             assert_eq!(health.fault(), fault);
         }
     }
 
     #[test]
-    fn stalls_match_the_golden_file_and_outlast_a_restart() {
+    fn cursors_match_the_golden_file_and_outlast_a_restart() {
         const URL: &str = "https://relay.test";
         let (mut health, mut state, mut lines) = (Health::default(), State::default(), Vec::new());
-        check(&mut health, 0, "active", Some(4));
-        for (second, status) in [(5, "active"), (60, "active"), (120, "banned")] {
+        let line = |value: &ServerValue| format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes));
+        lines.push(line(&health.unstored_values(&state, URL)[0]));
+        state.sequence.note(crate::sequence::Seq(10));
+        for (second, status) in [(0, "active"), (60, "active"), (120, "banned")] {
             let fault = check(&mut health, second, status, Some(4));
             let value = health.unstored_values(&state, URL).remove(0);
-            lines.push(format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes)));
+            lines.push(line(&value));
             state.values.set(&value, state.newest);
             let mut loaded = Health::load(&state, URL);
             assert_eq!(loaded.fault(), fault);
@@ -351,7 +384,7 @@ mod tests {
             }
             assert!(loaded.fault().is_some() && !loaded.is_check_due(u64::MAX));
         }
-        assert_eq!(lines.concat(), include_str!("../../golden/relay-stalls-1.txt"));
+        assert_eq!(lines.concat(), include_str!("../../golden/relay-cursors-1.txt"));
     }
 
     #[test]

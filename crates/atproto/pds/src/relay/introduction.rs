@@ -2,7 +2,8 @@
 //!
 //! Source: `cmd/relay/relay/slurper.go` of indigo. It dials a new host without a cursor, and so misses every earlier
 //! event. It reports the host as active before it has connected, so only its cursor proves that it reads.
-//! It has no cursor before its first event, so a quiet PDS sends it a *probe*: one `#account` that changes nothing.
+//! It has no cursor before its first event, so a *probe* follows a crawl request: one `#account` that changes nothing.
+//! No subscription prompts one, because the subscriber may be a stranger.
 
 use super::health::Check;
 use super::{BUSY_MS, Local, SETTLE_MS, stored};
@@ -14,8 +15,6 @@ use std::cmp::Reverse;
 
 /// Set if the PDS began under a release that records its relays. Then no relay has read from an earlier release.
 const TRACKED: &str = "relays.tracked";
-/// The probes for a new relay. They are limited because the subscriber that prompts one may be a stranger.
-const PROBES_MAX: u64 = 3;
 
 /// The value to store in a PDS that has not issued any sequence number yet.
 #[must_use]
@@ -41,14 +40,14 @@ pub fn accounts(state: &State) -> Vec<AccountId> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// It has yet to hear of the accounts.
-    New { probes_left: u64 },
+    New,
+    /// It is new, but was ahead. The restore that remedies this announces the `did:plc` accounts in full.
+    Ahead,
     /// It needs no announcement, and last counted this many accounts.
     Known { accounts: u64 },
 }
 
 impl Stage {
-    const NEW: Self = Self::New { probes_left: PROBES_MAX };
-
     fn name(url: &str) -> String {
         format!("relay.{url}")
     }
@@ -59,8 +58,6 @@ impl Stage {
 enum Reach {
     #[default]
     No,
-    /// It has no cursor yet, and may be one of the subscribers.
-    Possible,
     /// It has accepted a crawl request and is active, which is all that a relay without cursors can tell.
     Claimed,
     /// It has a cursor, from which it continues after any interruption.
@@ -73,9 +70,13 @@ pub struct Introduction {
     /// `None` until the relay has responded, if it may have read from an earlier release or a replaced server.
     stage: Option<Stage>,
     reach: Reach,
-    /// The counts of subscriptions without a cursor, at the last tick and at the last probe.
+    /// The active accounts at startup. A relay that counts fewer has not read from the start.
+    active_accounts: u64,
+    /// The count of subscriptions without a cursor at the last tick.
     joins_seen: u64,
-    joins_probed: u64,
+    /// When the relay should have connected after a crawl request, until a check from then on.
+    expected_at: Option<u64>,
+    needs_probe: bool,
     was_asked: bool,
     wants_check: bool,
     check_from: u64,
@@ -88,28 +89,37 @@ impl Introduction {
         let has_no_past = is_tracked && crate::takeover::last_account(state).is_none();
         let stage = stored::read(state, &Stage::name(url)).map(|pair| match pair {
             ("known", accounts) => Stage::Known { accounts },
-            (_, probes_left) => Stage::New { probes_left },
+            ("ahead", _) => Stage::Ahead,
+            _ => Stage::New,
         });
         // It may have got its first cursor since the last check, and then reconnects with that.
-        let wants_check = matches!(stage, Some(Stage::New { .. }));
-        Self { stage: stage.or(has_no_past.then_some(Stage::NEW)), wants_check, ..Self::default() }
+        let wants_check = matches!(stage, Some(Stage::New | Stage::Ahead));
+        let active_accounts = crate::boot::live(state).count() as u64;
+        Self { stage: stage.or(has_no_past.then_some(Stage::New)), active_accounts, wants_check, ..Self::default() }
     }
 
-    /// The relay has accepted a crawl request, which allows a probe even if strangers have used them up.
-    pub(super) fn expect_connection(&mut self) {
+    /// The relay has accepted a crawl request.
+    pub(super) fn expect_connection(&mut self, now: u64) {
         self.was_asked = true;
-        if let Some(Stage::New { probes_left: left @ 0 }) = &mut self.stage {
-            *left = 1;
-        }
+        self.expected_at = Some(now + SETTLE_MS);
+    }
+
+    /// The [`accounts`] that this relay's announcement must cover, if it begins now.
+    #[must_use]
+    pub fn owed_accounts(&self, state: &State) -> Vec<AccountId> {
+        let mut owed = accounts(state);
+        owed.retain(|id| self.stage != Some(Stage::Ahead) || !state.accounts.get(id).is_some_and(Account::is_plc));
+        owed
     }
 
     /// What must still be stored for the next startup or leader.
     pub(super) fn unstored(&self, state: &State, url: &str) -> Option<ServerValue> {
         let pair = match self.stage? {
-            Stage::New { probes_left } => ("new", probes_left),
+            Stage::New => ("new", 0),
+            Stage::Ahead => ("ahead", 0),
             Stage::Known { accounts } => ("known", accounts),
         };
-        stored::change(state, Stage::name(url), Some(pair))
+        stored::change(state, Stage::name(url), pair)
     }
 
     /// Whether to call `getHostStatus` now. `joins` counts the subscriptions without a cursor, any of which may come
@@ -138,23 +148,28 @@ impl Introduction {
             return;
         }
         self.stage = Some(match self.stage {
-            None if cursor > Some(0) => Stage::Known { accounts: count.unwrap_or(0) },
-            None => Stage::NEW,
+            None | Some(Stage::New) if cursor > Some(local.seq) => Stage::Ahead,
+            Some(Stage::Ahead) if cursor == Some(0) => Stage::New,
+            None if cursor > Some(0) && count.is_none_or(|count| count >= self.active_accounts) => {
+                Stage::Known { accounts: count.unwrap_or(0) }
+            }
+            None => Stage::New,
             Some(Stage::Known { accounts: before }) => {
                 let accounts = count.unwrap_or(before);
                 // On a busy PDS it has a cursor again at once. A smaller drop comes from accounts that have moved away.
                 let has_lost_data = cursor == Some(0) || before > 0 && accounts <= before / 2;
-                if has_lost_data { Stage::NEW } else { Stage::Known { accounts } }
+                if has_lost_data { Stage::New } else { Stage::Known { accounts } }
             }
             Some(new) => new,
         });
         let is_active = matches!(status, Some("active" | "throttled"));
         // indigo goes on reporting that it has given up, until it has read an event.
-        let may_be_back = self.was_asked && matches!(status, Some("offline" | "idle"));
+        let may_be_connected = is_active || matches!(status, Some("offline" | "idle"));
+        let is_expected = may_be_connected && self.expected_at.take_if(|at| local.now >= *at).is_some();
+        self.needs_probe = is_expected && cursor == Some(0);
         self.reach = match cursor {
             Some(cursor @ 1..) if cursor <= local.seq && (is_active || status.is_none()) => Reach::Certain,
             None if local.subscribed && is_active && self.was_asked => Reach::Claimed,
-            None | Some(0) if local.subscribed && (is_active || may_be_back) => Reach::Possible,
             _ => Reach::No,
         };
     }
@@ -162,27 +177,21 @@ impl Introduction {
     /// Whether to announce the accounts now. Store [`Self::unstored`] only afterwards, so that a crash repeats them.
     pub(super) fn begin(&mut self, joins: u64) -> bool {
         let is_reached = self.reach == Reach::Certain || self.reach == Reach::Claimed && joins > 0;
-        let is_due = is_reached && matches!(self.stage, Some(Stage::New { .. }));
+        let is_due = is_reached && matches!(self.stage, Some(Stage::New | Stage::Ahead));
         if is_due {
             self.stage = Some(Stage::Known { accounts: 0 });
         }
         is_due
     }
 
-    /// Whether to send a probe now, because the relay may have connected since the last one.
-    pub(super) fn take_probe(&mut self, joins: u64) -> bool {
-        let Some(Stage::New { probes_left: left @ 1.. }) = &mut self.stage else { return false };
-        let is_due = self.reach == Reach::Possible && joins > self.joins_probed;
-        if is_due {
-            *left -= 1;
-            self.joins_probed = joins;
-        }
-        is_due
+    /// Whether to send a probe now, because the relay has no cursor after a crawl request.
+    pub(super) fn take_probe(&mut self) -> bool {
+        std::mem::take(&mut self.needs_probe)
     }
 
     /// The announcement could not be logged. It is tried again in a minute.
     pub fn failed(&mut self, now: u64) {
-        self.stage = Some(Stage::NEW);
+        self.stage = Some(Stage::New);
         self.reach = Reach::No;
         self.wants_check = true;
         self.check_from = now + BUSY_MS;
@@ -244,25 +253,35 @@ mod tests {
         let mut state = pds(false);
         let mut introduction = Introduction::load(&state, URL);
         introduction.checked(at(0), Check::HostNotFound);
-        assert!(!introduction.begin(1) && !introduction.take_probe(1), "the subscriber is a stranger");
+        assert!(!introduction.begin(1) && !introduction.take_probe(), "the subscriber is a stranger");
         let mut introduction = restart(&mut state, &introduction);
         assert!(!introduction.tick(Local { subscribed: false, ..at(0) }, 0), "a startup dials no relay");
         assert!(!check(&mut introduction, 0, 11, 1), "it is ahead");
+        assert_eq!(restart(&mut state, &introduction).stage, Some(Stage::Ahead));
         assert!(check(&mut introduction, 5, 10, 1));
     }
 
     #[test]
-    fn strangers_prompt_no_announcement_and_three_probes_across_restarts() {
-        let mut state = pds(true);
-        let mut introduction = Introduction::load(&state, URL);
-        for round in 0..6 {
-            introduction = restart(&mut state, &introduction);
-            assert!(!check(&mut introduction, 0, 0, 1));
-            assert_eq!(introduction.take_probe(1), round < 3);
+    fn only_a_crawl_request_prompts_a_probe() {
+        let mut introduction = Introduction::load(&pds(true), URL);
+        assert!(!check(&mut introduction, 0, 0, 1) && !introduction.take_probe());
+        introduction.expect_connection(0);
+        for second in 1..10 {
+            assert!(!check(&mut introduction, second, 0, second));
+            assert_eq!(introduction.take_probe(), second == 5);
         }
-        introduction.expect_connection();
-        assert!(introduction.take_probe(1) && !introduction.take_probe(2));
-        assert!(check(&mut introduction, 5, 10, 2), "the relay has connected at last");
+        assert!(check(&mut introduction, 10, 10, 10), "the relay has connected at last");
+    }
+
+    #[test]
+    fn relay_that_counts_too_few_accounts_is_new_after_an_upgrade() {
+        for (count, is_new) in [(2, true), (3, false)] {
+            let mut introduction = Introduction { active_accounts: 3, ..Introduction::load(&pds(false), URL) };
+            introduction.checked(at(0), Check::Failed);
+            let report = Report { status: Some("active".into()), seq: Some(10), accounts: Some(count) };
+            introduction.checked(at(60), Check::Reported(&report));
+            assert_eq!(introduction.begin(1), is_new);
+        }
     }
 
     #[test]
@@ -272,7 +291,7 @@ mod tests {
             introduction
                 .checked(at(0), Check::Reported(&Report { status: Some("active".into()), ..Report::default() }));
             assert_eq!(introduction.begin(1), is_announced);
-            introduction.expect_connection();
+            introduction.expect_connection(0);
         }
     }
 
@@ -289,7 +308,7 @@ mod tests {
     #[test]
     fn stored_values_match_the_golden_file() {
         let tracked = start_tracking(&State::default());
-        let stages = [Stage::NEW, Stage::Known { accounts: 7 }].map(|stage| {
+        let stages = [Stage::New, Stage::Ahead, Stage::Known { accounts: 7 }].map(|stage| {
             Introduction { stage: Some(stage), ..Introduction::default() }.unstored(&State::default(), URL)
         });
         let values = [tracked].into_iter().chain(stages).flatten();

@@ -49,6 +49,8 @@ struct World {
     health: Health,
     joins: u64,
     has_stranger: bool,
+    /// There has been no event and no crawl request since startup.
+    is_idle: bool,
     requests: u64,
     relay: Relay,
 }
@@ -60,6 +62,7 @@ impl World {
     }
 
     fn send(&mut self, account: u64, is_announcement: bool) {
+        self.is_idle = false;
         self.events.push((account, is_announcement));
         self.state.sequence.note(Seq(self.events.len() as u64));
     }
@@ -67,6 +70,8 @@ impl World {
     fn restart(&mut self) {
         let (fault, requests) = (self.health.fault(), self.requests);
         self.health = Health::load(&self.state, URL);
+        self.store();
+        self.is_idle = true;
         self.monitor = Monitor::new(self.local().seq, false, false);
         (self.joins, self.has_stranger, self.relay.connection) = (0, false, None);
         self.tick_server();
@@ -79,6 +84,7 @@ impl World {
             Condition::Removed => Crawl::Rejected,
             _ => Crawl::Accepted,
         };
+        self.is_idle = false;
         self.relay.knows_host |= result == Crawl::Accepted;
         self.monitor.crawled(self.local(), result);
         self.health.crawl_requested(self.local().now, result);
@@ -122,10 +128,15 @@ impl World {
                 self.send(account, true);
             }
         }
-        if self.health.take_probe(local.now, self.joins) {
+        if self.health.take_probe(local.now) {
+            assert!(!self.is_idle, "seed {}: a probe after an idle startup", self.seed);
             self.health.probed(local.now, self.local().seq);
             self.send(0, false);
         }
+        self.store();
+    }
+
+    fn store(&mut self) {
         for value in self.health.unstored_values(&self.state, URL) {
             self.state.values.set(&value, self.state.newest);
         }
@@ -187,8 +198,7 @@ impl World {
         for _ in 0..=random.below(3) {
             self.send(random.below(2), false);
         }
-        // A stall is stored by the second check.
-        self.run(12, random);
+        self.run(random.below(13), random);
         self.disturb(random);
         self.run(70, random);
         assert!(condition == Up || self.health.fault().is_some(), "seed {}: {condition:?} is healthy", self.seed);
@@ -198,12 +208,47 @@ impl World {
         let cursor = self.relay.cursor;
         self.run(10, random);
         if self.health.fault().is_some() {
-            assert_eq!(cursor, 0, "seed {}: a relay that reads has a fault", self.seed);
+            // Only a probe tells a resting cursor from a stall, and an idle startup must send none.
+            let is_unprobed = self.is_idle && cursor < self.events.len();
+            assert!(cursor == 0 || is_unprobed, "seed {}: a relay that reads has a fault", self.seed);
             self.request_crawl();
             self.run(130, random);
         }
         assert_eq!((self.health.fault(), self.relay.identities.len() as u64), (None, ACCOUNTS), "seed {}", self.seed);
     }
+}
+
+/// A PDS with one event, which is then configured with a relay that knows the host and has read nothing.
+fn with_new_relay(seed: u64, condition: Condition) -> (World, SplitMix) {
+    let mut world =
+        World { seed, relay: Relay { condition, knows_host: true, ..Relay::default() }, ..World::default() };
+    world.send(0, false);
+    world.restart();
+    (world, SplitMix::new(seed))
+}
+
+#[test]
+fn strangers_change_neither_the_sequence_nor_the_verdict() {
+    for seed in 0..50 {
+        let (mut world, mut random) = with_new_relay(seed, Condition::CutOff);
+        world.disturb(&mut random);
+        world.run(130, &mut random);
+        assert_eq!((world.events.len(), world.health.fault()), (1, None), "seed {seed}");
+        world.request_crawl();
+        world.run(5, &mut random);
+        world.disturb(&mut random);
+        world.run(130, &mut random);
+        assert_eq!((world.events.len(), world.health.fault().is_some()), (2, true), "seed {seed}");
+    }
+}
+
+#[test]
+fn event_just_before_a_restart_must_be_confirmed() {
+    let (mut world, mut random) = with_new_relay(0, Condition::CutOff);
+    world.send(0, false);
+    world.restart();
+    world.run(70, &mut random);
+    assert_eq!((world.health.fault().is_some(), world.requests, world.events.len()), (true, 0, 2));
 }
 
 #[test]

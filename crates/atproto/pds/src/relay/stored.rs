@@ -9,8 +9,8 @@ pub(super) fn read<'a>(state: &'a State, name: &str) -> Option<(&'a str, u64)> {
     Some((word, number.parse().ok()?))
 }
 
-/// The value to store, unless it is stored already. A `pair` of `None` deletes it.
-pub(super) fn change(state: &State, name: String, pair: Option<(&str, u64)>) -> Option<ServerValue> {
-    let text = pair.map(|(word, number)| format!("[\"{word}\",{number}]")).unwrap_or_default();
-    (pair != read(state, &name)).then(|| ServerValue { name, bytes: text.into(), expires: None })
+/// The value to store, unless it is stored already.
+pub(super) fn change(state: &State, name: String, (word, number): (&str, u64)) -> Option<ServerValue> {
+    let text = format!("[\"{word}\",{number}]");
+    (Some((word, number)) != read(state, &name)).then(|| ServerValue { name, bytes: text.into(), expires: None })
 }

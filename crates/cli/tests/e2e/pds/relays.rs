@@ -158,7 +158,7 @@ fn restore_and_announce_request_a_crawl() {
     assert_eq!(outcome(&["--force"]), "asked");
     assert_eq!(relay.crawls(), 2);
     let resynced = operate(&server, &["announce", "--resync", "--yes"]);
-    assert_eq!(resynced["frames"], 2, "{resynced}");
+    assert_eq!(resynced["frames"], 3, "{resynced}");
     server.terminate();
     highwater(["pds", "mark-restored", "--data", text(&server.data)]).ok();
     server.options[3] = "true".to_owned();
@@ -221,7 +221,7 @@ fn write_reconnects_a_relay_that_gave_up() {
     let mut server = start_with_relay(folder.path(), &relay, true);
     server.restart();
     wait_for("the check at startup", || relay.requests(1));
-    relay.respond_with(200, r#"{"status":"offline","seq":-1}"#);
+    relay.respond_with(200, r#"{"status":"offline"}"#);
     let account = create(&server, &[]);
     wait_for("a crawl request", || (relay.crawls() == 1).then_some(()));
     let status = operate(&server, &["status"]);
@@ -237,9 +237,9 @@ fn half_the_relay_budget_logs_one_warning() {
     let mut server = Server::new(folder.path());
     server.restart();
     let account = create(&server, &[]);
-    // Two events each, and cheaper than signed commits.
+    // Three events each, and cheaper than signed commits.
     let (agent, url) = (ureq::agent(), format!("{}/v1/pds/announce", super::base(&server)));
-    for (rounds, warnings) in [(648, 0), (3, 1)] {
+    for (rounds, warnings) in [(432, 0), (2, 1)] {
         for _ in 0..rounds {
             assert_eq!(super::answer(agent.post(&url).send_json(serde_json::json!({ "resync": true }))).0, 200);
         }
@@ -357,8 +357,9 @@ fn new_relay_hears_of_the_first_account() {
     server.restart();
     let account = create(&server, &[]);
     wait_for("a crawl request", || (relay.crawls() == 1).then_some(()));
+    let mut socket = subscribe(&server, "");
     relay.respond_with(200, r#"{"status":"active","seq":-1}"#);
-    read_until(&mut subscribe(&server, ""), &account.did);
+    read_until(&mut socket, &account.did);
 }
 
 /// Regression: a relay that connected after a restart heard nothing, and no relay got the identities.
@@ -378,8 +379,9 @@ fn new_relay_hears_of_every_account_once() {
 
     relay.respond_with(200, r#"{"status":"active","seq":-1}"#);
     let mut socket = subscribe(&server, "");
+    operate(&server, &["announce"]);
     read_until(&mut socket, "#account");
-    assert_eq!(super::newest(&server), 11, "a subscriber may be a stranger, and prompts only a probe");
+    assert_eq!(super::newest(&server), 11, "a relay without a cursor gets only a probe");
     relay.respond_with(200, r#"{"status":"active","seq":11}"#);
     for account in accounts.iter().rev() {
         for wanted in [account.handle.as_str(), "#account", "#sync"] {

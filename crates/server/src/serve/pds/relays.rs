@@ -13,6 +13,7 @@ use highwater_host::{Host, Refused};
 use highwater_pds::Fact;
 use highwater_pds::relay::delivery::Lookup;
 use highwater_pds::relay::health::{Check, Fault, Health};
+use highwater_pds::relay::introduction::Introduction;
 use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, introduction, is_transient};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
@@ -139,6 +140,9 @@ impl Relays {
             let (this, context) = (Arc::clone(self), Arc::clone(context));
             std::thread::spawn(move || {
                 let relay = &this.relays[index];
+                // Records where a newly configured relay begins, so that a restart knows which events it must confirm.
+                let health = relay.lock_state().health.clone();
+                this.store(&relay.url, &health);
                 while this.host.ended().is_none() {
                     this.tick(relay, &context);
                     std::thread::sleep(TICK);
@@ -173,12 +177,13 @@ impl Relays {
         } else if !has_new_fault {
             return;
         }
+        let pending = relay.lock_state().health.introduction().clone();
         let is_new = relay.lock_state().health.take_introduction(joins);
-        if is_new && let Err(error) = self.introduce_accounts(relay) {
+        if is_new && let Err(error) = self.introduce_accounts(relay, &pending) {
             tracing::warn!(event = "resync_failed", relay = relay.url, %error, "cannot announce the accounts; retrying");
             relay.lock_state().health.introduction().failed(self.clock.monotonic());
         }
-        let needs_probe = relay.lock_state().health.take_probe(local.now, joins);
+        let needs_probe = relay.lock_state().health.take_probe(local.now);
         if needs_probe {
             self.probe(relay);
         }
@@ -195,9 +200,9 @@ impl Relays {
         }
     }
 
-    fn introduce_accounts(&self, relay: &Relay) -> Result<(), Refused> {
+    fn introduce_accounts(&self, relay: &Relay, pending: &Introduction) -> Result<(), Refused> {
         tracing::info!(event = "relay_new", relay = relay.url, "a new relay has connected; announcing the accounts");
-        for account in self.host.state(introduction::accounts) {
+        for account in self.host.state(|state| pending.owed_accounts(state)) {
             match self.host.introduce(account).wait() {
                 Ok(()) => {}
                 Err(refused @ Refused::Unsettled(_)) => return Err(refused),

@@ -185,11 +185,13 @@ const slowLink = createServer((request, response) => {
  * @param {string} button
  * @returns {Promise<import("playwright-core").Page>}
  */
-async function doubleClick(url, fields, button) {
+async function doubleClick(url, fields, button, { withScript = false } = {}) {
   if (!slowLink.listening) await once(slowLink.listen(0, "127.0.0.1").unref(), "listening")
   const page = await browser.newPage({ proxy: { server: `http://127.0.0.1:${slowLink.address().port}` } })
   await page.goto(String(url))
   for (const [name, value] of Object.entries(fields)) await page.fill(`[name=${name}]`, value)
+  // Hides the event from the page's script, as in a browser without JavaScript.
+  if (!withScript) await page.evaluate(() => addEventListener("submit", (event) => event.stopPropagation(), true))
   let posts = 0
   page.on("request", (request) => (posts += Number(request.method() === "POST")))
   const clickTwice = (element) => {
@@ -197,18 +199,19 @@ async function doubleClick(url, fields, button) {
     setTimeout(() => element.click(), 150)
   }
   await Promise.all([page.waitForEvent("load"), page.getByRole("button", { name: button }).evaluate(clickTwice)])
-  assert.equal(posts, 2)
+  assert.equal(posts, withScript ? 1 : 2)
   return page
 }
 
 test("a double click on Allow or on the sign-up returns to the app", async () => {
   const client = official("atproto")
   const signUp = { handle: "double", password: PASSWORD, invite_code: (await world.cli(["invite"])).json.code }
-  for (const [url, fields, button] of [
+  for (const [url, fields, button, options] of [
+    [await client.authorize(alice.handle), { password: PASSWORD }, "Allow", { withScript: true }],
     [await client.authorize(alice.handle), { password: PASSWORD }, "Allow"],
     [await client.authorize(world.url, { prompt: "create" }), signUp, "Create account and allow"],
   ]) {
-    const page = await doubleClick(url, fields, button)
+    const page = await doubleClick(url, fields, button, options)
     assert.match(page.url(), /callback/, await page.innerText("body"))
     const { session } = await client.callback(new URL(page.url()).searchParams)
     assert.equal((await session.fetchHandler("/xrpc/com.atproto.server.getSession")).status, 200)

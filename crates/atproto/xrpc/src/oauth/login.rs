@@ -7,14 +7,13 @@ use crate::limits::Requester;
 use crate::query::Query;
 use crate::request::values;
 use crate::{jose, two_factor};
+use highwater_pds::private::GENERATION;
 use highwater_pds::values::SINGLE_USE;
 use highwater_pds::{AccountId, Authority, Caller, Fact};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 const TICKET_SECONDS: u64 = 15 * 60;
-/// The private value that changes whenever the account ends all sessions.
-const GENERATION: &str = "login.generation";
 
 /// Proof of a recent login step. It is a form field and not a cookie, so no other site can make use of it.
 #[derive(Serialize, Deserialize)]
@@ -35,7 +34,8 @@ pub(super) fn password_hash(caller: &Caller) -> Result<&str> {
     }
 }
 
-/// What a ticket or an authorization code must match. A new password changes it, and so does [`void_stamps`].
+/// What a ticket or an authorization code must match. A new password changes it, as do the end of a takedown and
+/// [`void_stamps`].
 pub(super) fn stamp(context: &Context, account: AccountId, password_hash: &str) -> String {
     stamp_of(password_hash, &context.private_text(account, GENERATION).unwrap_or_default())
 }
@@ -61,8 +61,13 @@ pub(super) fn verify_ticket(context: &Context, purpose: &str, text: &str) -> Res
     let ticket = ticket.filter(|ticket| context.is_unexpired(ticket.expires, TICKET_SECONDS)).ok_or_else(expired)?;
     let row = context.account(AccountId(ticket.account))?;
     row.may_have_sessions()?;
+    let voided = || {
+        let message = "This page has expired, because the password was changed or you were logged out. If you \
+                       just set a new password, log in with that one. Otherwise log in as before.";
+        Error::new(Name::ExpiredToken, message)
+    };
     let hash =
-        row.credentials.password.filter(|hash| stamp(context, row.id, hash) == ticket.password).ok_or_else(expired)?;
+        row.credentials.password.filter(|hash| stamp(context, row.id, hash) == ticket.password).ok_or_else(voided)?;
     Ok(Caller { account: row.id, authority: Authority::Password(hash) })
 }
 

@@ -13,10 +13,17 @@ use std::sync::Arc;
 
 /// There is no `form-action`, because Chrome applies it to the redirect that follows the form.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; frame-ancestors 'none'";
+/// The only script that the policy allows. The consent page also works without it.
+const SCRIPT: &str = include_str!("consent.js");
 
 /// The login form, the consent page or an error.
 pub(super) fn render(status: StatusCode, values: &Value) -> Response {
-    render_template(concat!(include_str!("head.html"), include_str!("page.html")), status, values)
+    let page = concat!(include_str!("head.html"), include_str!("page.html"));
+    render_template(
+        &[page, "{% if client_id %}<script>", SCRIPT, "</script>{% endif %}</html>"].concat(),
+        status,
+        values,
+    )
 }
 
 pub(super) fn account(status: StatusCode, values: &Value) -> Response {
@@ -30,9 +37,11 @@ pub(super) fn reset(status: StatusCode, values: &Value) -> Response {
 fn render_template(template: &str, status: StatusCode, values: &Value) -> Response {
     let mut templates = Environment::empty();
     templates.set_auto_escape_callback(|_| AutoEscape::Html);
+    let hash = jose::digest(SCRIPT).replace('-', "+").replace('_', "/");
+    let policy = format!("{POLICY}; script-src 'sha256-{hash}='");
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, policy.as_str()),
         (header::X_FRAME_OPTIONS, "DENY"),
         (header::REFERRER_POLICY, "same-origin"),
         (header::CACHE_CONTROL, "no-store"),

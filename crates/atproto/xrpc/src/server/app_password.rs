@@ -38,7 +38,12 @@ pub(crate) async fn add_app_password(
     }
     let row = context.account(caller.account)?;
     context.may_act(row.id)?;
-    let taken = || Error::invalid(format!("an app password named {name} already exists"));
+    let taken = || {
+        Error::invalid(format!(
+            "an app password named {name} already exists, and cannot be shown again: if you just created it and did \
+             not see it, delete it and create it again"
+        ))
+    };
     if row.credentials.app_passwords.contains_key(&name) {
         return Err(taken());
     }

@@ -57,7 +57,8 @@ fn consent_page_guards_the_password_and_shows_client_text_as_text() {
     client.id += "&x=<script>alert(1)</script>";
     let (pushed, _) = client.push(&json!({ "response_mode": "fragment" }));
     let page = client.page(&pushed);
-    let html = String::from_utf8_lossy(&page.body);
+    let own_script = concat!("<script>", include_str!("../../src/oauth/consent.js"), "</script>");
+    let html = String::from_utf8_lossy(&page.body).replacen(own_script, "", 1);
     assert!(html.contains("&lt;script&gt;") && !html.contains("<script"), "{html}");
     assert!(page.header("content-security-policy").is_some_and(|policy| policy.contains("frame-ancestors 'none'")));
     let app_password =
@@ -368,7 +369,7 @@ fn inherited_confidential_session_is_refreshed() {
 }
 
 #[test]
-fn lock_and_takedown_delay_token_requests_and_spend_nothing() {
+fn lock_and_takedown_delay_token_requests_and_only_a_takedown_voids_codes() {
     let (_network, home, alice) = home();
     let client = Client::local(&home, GENERIC);
     for (restrict, undo) in [(Change::Lock, Change::Lift), (Change::TakeDown, Change::Restore)] {
@@ -378,7 +379,12 @@ fn lock_and_takedown_delay_token_requests_and_spend_nothing() {
         assert_eq!(error(&client.post_with_proof("/oauth/token", &code)), error_code(503, "temporarily_unavailable"));
         home.change(&home.row(&alice.did), undo);
         client.session(&client.refresh(&tokens).ok()).ok();
-        client.session(&client.post_with_proof("/oauth/token", &code).ok()).ok();
+        let redeemed = client.post_with_proof("/oauth/token", &code);
+        if matches!(restrict, Change::TakeDown) {
+            assert_eq!(error(&redeemed), error_code(400, "invalid_grant"));
+        } else {
+            client.session(&redeemed.ok()).ok();
+        }
     }
     // Deactivation does not block a refresh. An account that waits for the PLC directory is stored as deactivated too.
     let tokens = client.log_in();

@@ -7,7 +7,7 @@ use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{Running, insert};
 use crate::content::stock_write;
-use crate::fixture::{program, wait_for};
+use crate::fixture::{program, text, wait_for};
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -218,6 +218,11 @@ fn tenant_that_is_locked_or_read_only_holds_no_response_and_no_start() {
     chmod(&place, &["-R", "u+w"]);
     commit(&place, &gated, 4);
     assert_eq!(place.restored("URL/acme/a.db"), "1,2,3,4");
+
+    // Named one by one, because a recursive change would race with capture's temporary files.
+    chmod(&place, &["a-w", text(&place.path(FOLDER))]);
+    gated.capture.stop();
+    chmod(&place, &["-R", "u+w"]);
 }
 
 #[test]

@@ -262,13 +262,7 @@ impl Context {
             }
         }
         let open = || self.disk.open(&self.folder.join("lock"), OpenMode::Create);
-        let file = match open() {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                super::folder::make_writable(self).and_then(|()| open())
-            }
-            opened => opened,
-        };
-        let file = file.map_err(io_error)?;
+        let file = super::folder::with_write_access(self, open).map_err(io_error)?;
         let started = Instant::now();
         while !file.try_lock_range(0, 1)? {
             if started.elapsed() >= self.options.timeout {

@@ -26,8 +26,15 @@ pub fn is_captures_name(name: &OsStr) -> bool {
     stem == MIRROR || stem.ends_with(".new") || FILES.contains(&name)
 }
 
-/// Gives the owner back its right to write capture's entries, which a program takes with those of its own files.
-pub(super) fn make_writable(context: &Context) -> io::Result<()> {
+/// Repeats a write that fails because the program has made capture's entries read-only, together with its own files.
+pub(super) fn with_write_access<T>(context: &Context, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    match write() {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => make_writable(context).and_then(|()| write()),
+        written => written,
+    }
+}
+
+fn make_writable(context: &Context) -> io::Result<()> {
     let mut unread = vec![context.folder.clone()];
     while let Some(path) = unread.pop() {
         let found = path.symlink_metadata()?;

@@ -36,7 +36,7 @@ pub fn draft(account: &Account, head_block: Option<&Bytes>, at: Micros) -> Resul
     }
 }
 
-/// The accounts that can be resynced, in DID order. These are the active ones.
+/// The accounts that can be resynced, in DID order. These are the active ones, and each takes two events.
 pub fn live(state: &State) -> impl Iterator<Item = &Account> {
     state.by_did_order().filter(|account| account.position() == Some(Position::Active) && account.head.is_some())
 }

@@ -9,7 +9,7 @@
 use crate::account::{Account, Position, StatusFlags};
 use crate::draft::{Draft, Part};
 use crate::frame;
-use crate::private::{BROWSERS, GENERATION};
+use crate::private::BROWSERS;
 use crate::record::Fact;
 use crate::time::Micros;
 use crate::transaction::{Refused, Signer, announce_commit, announce_fresh, announce_status, head_of};
@@ -76,10 +76,6 @@ pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) ->
     // A takedown signs every browser out. So does its reversal, which covers a takedown by an older release.
     if flags.taken_down != account.standing.taken_down {
         row = row.fact(Fact::Private(account.id, BROWSERS.to_owned(), bytes::Bytes::new()));
-    }
-    // Pages and codes are refused during a takedown, and must not work again after it.
-    if account.standing.taken_down && !flags.taken_down {
-        row = row.fact(Fact::Private(account.id, GENERATION.to_owned(), at.0.to_string().into()));
     }
     let (mut draft, mut fallback) = (row.clone(), row);
     let begins = flags.activated && !account.standing.activated;

@@ -9,8 +9,6 @@ const VERSION: u16 = 1;
 
 /// The name of the value that lists the IDs of the browsers in which the account is signed in, oldest first.
 pub const BROWSERS: &str = "oauth.browsers";
-/// The name of the value that login tickets and authorization codes are bound to. Changing it voids them.
-pub const GENERATION: &str = "login.generation";
 
 /// The private values of all accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -83,7 +83,7 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
         let active = status.accounts.active;
         eprintln!(
             "{active} active accounts will send {} events; by default a relay accepts about 2,500 per host per hour.",
-            active.saturating_mul(3)
+            active.saturating_mul(2)
         );
         crate::confirm::by_word("announce", "nothing was sent")?;
     }

@@ -7,13 +7,14 @@ use crate::limits::Requester;
 use crate::query::Query;
 use crate::request::values;
 use crate::{jose, two_factor};
-use highwater_pds::private::GENERATION;
 use highwater_pds::values::SINGLE_USE;
 use highwater_pds::{AccountId, Authority, Caller, Fact};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 const TICKET_SECONDS: u64 = 15 * 60;
+/// The private value that changes whenever the account ends all sessions.
+const GENERATION: &str = "login.generation";
 
 /// Proof of a recent login step. It is a form field and not a cookie, so no other site can make use of it.
 #[derive(Serialize, Deserialize)]
@@ -34,8 +35,7 @@ pub(super) fn password_hash(caller: &Caller) -> Result<&str> {
     }
 }
 
-/// What a ticket or an authorization code must match. A new password changes it, as do the end of a takedown and
-/// [`void_stamps`].
+/// What a ticket or an authorization code must match. A new password changes it, and so does [`void_stamps`].
 pub(super) fn stamp(context: &Context, account: AccountId, password_hash: &str) -> String {
     stamp_of(password_hash, &context.private_text(account, GENERATION).unwrap_or_default())
 }

@@ -187,8 +187,8 @@ pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Ou
     Ok(json_response(&report))
 }
 
-/// A resync sends `#identity`, `#account` and `#sync`.
-const FRAMES_EACH: u64 = 3;
+/// A resync sends `#account` and `#sync`.
+const FRAMES_EACH: u64 = 2;
 /// Accounts resynced concurrently, far fewer than would fill the write queue.
 const RESYNC_BATCH_MAX: usize = 256;
 
@@ -197,7 +197,7 @@ fn resync_all(host: &Host) -> Announced {
         host.state(|state| boot::live(state).map(|account| (account.id, account.did.to_string())).collect());
     let mut report = Announced::default();
     for some in live.chunks(RESYNC_BATCH_MAX) {
-        let waiting: Vec<_> = some.iter().map(|(account, _)| host.introduce(*account)).collect();
+        let waiting: Vec<_> = some.iter().map(|(account, _)| host.resync(*account)).collect();
         for ((_, did), waiting) in some.iter().zip(waiting) {
             match waiting.wait() {
                 Ok(()) => report.frames += FRAMES_EACH,

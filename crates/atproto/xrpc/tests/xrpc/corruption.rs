@@ -123,7 +123,7 @@ fn failed_resync_names_the_account() {
     assert_eq!(announce(&server).ok()["failed"], 0);
     let server = restart_corrupted(server, &head.to_bytes());
     let output = announce(&server).ok();
-    assert_eq!((&output["frames"], &output["failed"]), (&json!(3), &json!(1)), "{output}");
+    assert_eq!((&output["frames"], &output["failed"]), (&json!(2), &json!(1)), "{output}");
     assert_eq!(output["failed_listed"][0]["did"], corrupt_account.did.as_str());
     assert!(output["failed_listed"][0]["message"].as_str().is_some_and(|why| why.contains("corrupt")), "{output}");
     assert!(server.host.head(intact.id).is_ok());

@@ -369,7 +369,7 @@ fn inherited_confidential_session_is_refreshed() {
 }
 
 #[test]
-fn lock_and_takedown_delay_token_requests_and_only_a_takedown_voids_codes() {
+fn lock_and_takedown_delay_token_requests_and_spend_nothing() {
     let (_network, home, alice) = home();
     let client = Client::local(&home, GENERIC);
     for (restrict, undo) in [(Change::Lock, Change::Lift), (Change::TakeDown, Change::Restore)] {
@@ -379,12 +379,7 @@ fn lock_and_takedown_delay_token_requests_and_only_a_takedown_voids_codes() {
         assert_eq!(error(&client.post_with_proof("/oauth/token", &code)), error_code(503, "temporarily_unavailable"));
         home.change(&home.row(&alice.did), undo);
         client.session(&client.refresh(&tokens).ok()).ok();
-        let redeemed = client.post_with_proof("/oauth/token", &code);
-        if matches!(restrict, Change::TakeDown) {
-            assert_eq!(error(&redeemed), error_code(400, "invalid_grant"));
-        } else {
-            client.session(&redeemed.ok()).ok();
-        }
+        client.session(&client.post_with_proof("/oauth/token", &code).ok()).ok();
     }
     // Deactivation does not block a refresh. An account that waits for the PLC directory is stored as deactivated too.
     let tokens = client.log_in();

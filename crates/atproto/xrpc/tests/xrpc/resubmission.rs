@@ -153,18 +153,6 @@ fn ending_all_sessions_voids_the_accounts_codes_and_other_pages() {
 }
 
 #[test]
-fn account_page_does_not_outlast_a_takedown() {
-    let home = AuthServer::new();
-    let alice = home.sign_up("alice");
-    let client = Client::local(&home, "atproto");
-    let page = client.form("/account", &[], &json!({ "identifier": alice.did, "password": PASSWORD }));
-    for change in ["takedown", "untakedown"] {
-        home.operate(&alice.did, change, &json!({})).ok();
-        assert_eq!(client.form("/account", &[], &json!({ "ticket": field(&page, "ticket") })).status, 403, "{change}");
-    }
-}
-
-#[test]
 fn remembered_sign_in_is_listed_once_until_it_ends() {
     let home = AuthServer::new();
     let alice = home.sign_up("alice");

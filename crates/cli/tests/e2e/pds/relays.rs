@@ -158,7 +158,7 @@ fn restore_and_announce_request_a_crawl() {
     assert_eq!(outcome(&["--force"]), "asked");
     assert_eq!(relay.crawls(), 2);
     let resynced = operate(&server, &["announce", "--resync", "--yes"]);
-    assert_eq!(resynced["frames"], 3, "{resynced}");
+    assert_eq!(resynced["frames"], 2, "{resynced}");
     server.terminate();
     highwater(["pds", "mark-restored", "--data", text(&server.data)]).ok();
     server.options[3] = "true".to_owned();
@@ -237,9 +237,9 @@ fn half_the_relay_budget_logs_one_warning() {
     let mut server = Server::new(folder.path());
     server.restart();
     let account = create(&server, &[]);
-    // Three events each, and cheaper than signed commits.
+    // Two events each, and cheaper than signed commits.
     let (agent, url) = (ureq::agent(), format!("{}/v1/pds/announce", super::base(&server)));
-    for (rounds, warnings) in [(432, 0), (2, 1)] {
+    for (rounds, warnings) in [(648, 0), (3, 1)] {
         for _ in 0..rounds {
             assert_eq!(super::answer(agent.post(&url).send_json(serde_json::json!({ "resync": true }))).0, 200);
         }

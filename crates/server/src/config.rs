@@ -5,6 +5,7 @@ mod cluster;
 mod listeners;
 mod offsite;
 mod pds;
+mod pds_keys;
 
 pub use cluster::ClusterSettings;
 pub use listeners::{ListenerSettings, TlsFiles};
@@ -32,7 +33,7 @@ pub struct Key {
 
 /// Every setting of `highwater serve`.
 pub fn keys() -> impl Iterator<Item = &'static Key> {
-    KEYS.iter().chain(&cluster::KEYS).chain(&offsite::KEYS).chain(&pds::KEYS)
+    KEYS.iter().chain(&cluster::KEYS).chain(&offsite::KEYS).chain(&pds_keys::KEYS)
 }
 
 /// The top-level settings.

@@ -1,9 +1,6 @@
 //! The `[pds]` settings and their validation.
 
-mod keys;
 mod services;
-
-pub(super) use keys::KEYS;
 
 use super::Settings;
 use anyhow::{Context as _, Result, bail};

@@ -8,6 +8,7 @@ use super::site::{ROWS, insert};
 use crate::content::{stock, stock_write};
 use crate::fixture::{copy_folder, text, wait_for};
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 
 const LIVE: &str = "data/app.db";
 const STAGED: &str = "data/staged.db";
@@ -354,4 +355,32 @@ fn old_name_returns_with_a_rollback_or_with_a_copy_of_the_directory() {
         place.run("protect URL elsewhere/ -- true").ok();
         assert_eq!(databases(&place, "elsewhere"), ["app.db 7", "staged.db 7"], "rollback: {is_rollback}");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn last_of_several_replacements_during_an_outage_outlasts_a_kill() {
+    let mut place = Place::new(Kind::Server);
+    create(&place, LIVE, 1);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    place.set_down(true);
+    // This keeps the first file's capture from ending.
+    stock_write(&place.path(LIVE), &insert(2));
+    let status = || place.run(&format!("db status {LIVE} --json")).json();
+    wait_for("the commit to be logged", || (status()["commits"]["pending"] == 1).then_some(()));
+    for row in [3, 4] {
+        create(&place, "next", row);
+        let inode = place.path("next").metadata().unwrap().ino();
+        rename(&place, "next", LIVE);
+        wait_for("the record", || {
+            let state = fs::read(place.path("data/app.db-capture/state.json")).ok()?;
+            let state: serde_json::Value = serde_json::from_slice(&state).ok()?;
+            (state["source"]["inode"] == inode).then_some(())
+        });
+    }
+    drop(gated);
+    place.set_down(false);
+    place.run("protect URL data/ -- true").ok();
+    assert_eq!(place.restored("URL/app.db"), "4");
 }

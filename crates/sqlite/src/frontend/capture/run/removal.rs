@@ -12,9 +12,12 @@ use crate::frontend::capture::source::Ending;
 use crate::sys::guard::lock;
 use std::path::Path;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 /// Unsent commits that a request in flight is taken to hold at most.
 const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
+const SUCCESSOR_POLL: Duration = Duration::from_millis(250);
 
 impl Capture {
     /// Whether the file has been a database during this run.
@@ -136,8 +139,7 @@ impl Capture {
         self.record_successor();
         // No cut can run before this returns, and the old rows must reach their stream's history.
         self.release(u64::MAX);
-        // It reports that the file is gone.
-        drop(self.finish());
+        self.finish_and_follow_name();
         // The worker's last write of the state may have overtaken the first record.
         self.record_successor();
         let mirror = self.shared.mirror.get();
@@ -156,21 +158,39 @@ impl Capture {
         (is_sent || is_rebuilt).then(|| UnusedFolder(self.context.clone()))
     }
 
+    /// The end can wait out an outage, during which the program may replace the file again.
+    fn finish_and_follow_name(&self) {
+        let (finishing, finished) = mpsc::channel::<()>();
+        let follow = move || {
+            while finished.recv_timeout(SUCCESSOR_POLL) == Err(RecvTimeoutError::Timeout) {
+                self.record_successor();
+            }
+        };
+        std::thread::scope(|scope| {
+            // Without a thread, such a file is recorded after the end.
+            drop(std::thread::Builder::new().spawn_scoped(scope, follow));
+            // It reports that the file is gone.
+            drop(self.finish());
+            drop(finishing);
+        });
+    }
+
     /// Records at once that a new file has taken the name of this closed one. In an outage, [`Self::finish_deleted`]
     /// takes long, and a start after a crash would bring the old rows back.
     pub fn record_successor(&self) {
         if self.context.root().is_none() {
             return;
         }
-        let Some((mirror, file)) = self.shared.mirror.get().zip(self.context.file_in_place()) else {
-            return;
-        };
+        let Some(file) = self.context.file_in_place() else { return };
         // After a failure, that start keeps the new file in `lost/`.
-        drop(State::update(&self.context, |state| {
-            if state.source != Some(file) || state.replaces.is_empty() {
+        drop(State::update(&self.context, |state| match self.shared.mirror.get() {
+            Some(mirror) if state.source != Some(file) || state.replaces.is_empty() => {
                 state.source = Some(file);
                 state.replaces = self.final_checksums(mirror);
             }
+            // This file was never logged, so the new one replaces the same database.
+            None if !state.replaces.is_empty() => state.source = Some(file),
+            _ => {}
         }));
     }
 

@@ -207,6 +207,14 @@ pub(super) fn without_suffix(path: &Path, suffix: &str) -> Option<PathBuf> {
     (!stem.ends_with(b"/")).then(|| OsStr::from_bytes(stem).into())
 }
 
+/// The main database, if this is the name of the super-journal of a transaction across attached databases.
+pub(super) fn without_super_journal_suffix(path: &Path) -> Option<PathBuf> {
+    const RANDOM_DIGITS: usize = 9;
+    let (database, random) = path.to_str()?.rsplit_once("-mj")?;
+    let is_random = random.len() == RANDOM_DIGITS && random.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_random.then(|| database.into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

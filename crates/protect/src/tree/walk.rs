@@ -186,7 +186,8 @@ impl<F: Files> Walk<'_, F> {
         let may_be_database = |file: PathBuf| {
             (self.is_member)(&file) || classify::content(self.files, &file).is_ok_and(|it| it != Some(Uncovered::Plain))
         };
-        SQLITE_SUFFIXES.iter().filter_map(|suffix| without_suffix(path, suffix)).any(may_be_database)
+        let databases = SQLITE_SUFFIXES.iter().filter_map(|suffix| without_suffix(path, suffix));
+        databases.chain(classify::without_super_journal_suffix(path)).any(may_be_database)
     }
 
     fn examine_link(&self, path: &Path) -> Uncovered {

@@ -324,3 +324,14 @@ fn database_grows_inside_a_file_that_is_longer() {
     assert_integrity(&place.path("copies/a.db"));
     assert_eq!(stock(&place.path("copies/a.db"), ROWS), "1,2,3,4,5\n");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn super_journal_is_not_reported_as_an_unprotected_file() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "data/a.db", 1);
+    for name in ["data/a.db-mjFC669A99F", "data/a.db-mjpeg"] {
+        fs::write(place.path(name), "b.db-journal\0").unwrap();
+    }
+    place.run("protect URL data/ -- true").fails(0, &["yourself: a.db-mjpeg\n"]);
+}

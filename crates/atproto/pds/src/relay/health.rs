@@ -114,6 +114,8 @@ pub struct Health {
     last_crawl: Option<Crawl>,
     /// It responds without a cursor, so frequent checks would tell nothing new.
     lacks_cursors: bool,
+    /// It has reported cursors, but the last check found no such method.
+    has_lost_method: bool,
     check_at: Option<u64>,
     introduction: Introduction,
 }
@@ -199,6 +201,10 @@ impl Health {
         if result == Crawl::Accepted {
             self.check_at = Some(now + SETTLE_MS);
             self.is_idle = false;
+            // The relay is alive, so it has really stopped reporting cursors.
+            if self.has_lost_method {
+                self.cursor = None;
+            }
             self.introduction.expect_connection(now);
         }
     }
@@ -216,8 +222,8 @@ impl Health {
             Check::Failed => (None, None),
         };
         // A proxy in front of a dead relay can respond as if the method did not exist.
-        let has_lost_method = status.is_none() && cursor.is_none() && self.cursor.is_some();
-        let has_failed = matches!(check, Check::Failed) || has_lost_method;
+        self.has_lost_method = status.is_none() && cursor.is_none() && self.cursor.is_some();
+        let has_failed = matches!(check, Check::Failed) || self.has_lost_method;
         // Nothing is missed with a probe, so one never calls for another.
         let wanted = self.probed_after.filter(|before| before + 1 == newest).unwrap_or(newest);
         let known = self.cursor.unwrap_or(0);
@@ -421,6 +427,17 @@ mod tests {
         check(&mut health, 0, "idle", Some(12));
         check(&mut health, 60, "banned", Some(20));
         assert_eq!(check(&mut health, 120, "idle", Some(15)), Some(Fault::Ahead(20)));
+    }
+
+    #[test]
+    fn relay_that_drops_the_method_recovers_with_an_accepted_crawl_request() {
+        let (mut health, no_method) = (Health::default(), Report::default());
+        check(&mut health, 0, "active", Some(4));
+        health.checked(at(60), 10, Check::Reported(&no_method));
+        assert_eq!(health.fault(), Some(Fault::Unread));
+        health.crawl_requested(61_000, Crawl::Accepted);
+        health.checked(at(66), 10, Check::Reported(&no_method));
+        assert_eq!(health.fault(), None);
     }
 
     #[test]

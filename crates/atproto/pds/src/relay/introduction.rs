@@ -2,7 +2,7 @@
 //!
 //! Source: `cmd/relay/relay/slurper.go` of indigo. It dials a new host without a cursor, and so misses every earlier
 //! event. It reports the host as active before it has connected, so only its cursor proves that it reads.
-//! It has no cursor before its first event, so a *probe* follows a crawl request: one `#account` that changes nothing.
+//! It has no cursor before its first event, so *probes* follow a crawl request, each one `#account` that changes nothing.
 //! No subscription prompts one, because the subscriber may be a stranger.
 
 use super::health::Check;
@@ -15,6 +15,8 @@ use std::cmp::Reverse;
 
 /// Set if the PDS began under a release that records its relays. Then no relay has read from an earlier release.
 const TRACKED: &str = "relays.tracked";
+/// The probes after a crawl request. A relay that cannot connect keeps dialing for about three minutes.
+const PROBE_DELAYS_MS: [u64; 3] = [SETTLE_MS, 40_000, 200_000];
 
 /// The value to store in a PDS that has not issued any sequence number yet.
 #[must_use]
@@ -74,8 +76,8 @@ pub struct Introduction {
     active_accounts: u64,
     /// The count of subscriptions without a cursor at the last tick.
     joins_seen: u64,
-    /// When the relay should have connected after a crawl request, until a check from then on.
-    expected_at: Option<u64>,
+    /// When the relay may have connected after a crawl request. Each time stays until a check from then on.
+    expected_at: Vec<u64>,
     needs_probe: bool,
     was_asked: bool,
     wants_check: bool,
@@ -101,7 +103,7 @@ impl Introduction {
     /// The relay has accepted a crawl request.
     pub(super) fn expect_connection(&mut self, now: u64) {
         self.was_asked = true;
-        self.expected_at = Some(now + SETTLE_MS);
+        self.expected_at = PROBE_DELAYS_MS.map(|delay| now + delay).into();
     }
 
     /// The [`accounts`] that this relay's announcement must cover, if it begins now.
@@ -165,8 +167,11 @@ impl Introduction {
         let is_active = matches!(status, Some("active" | "throttled"));
         // indigo goes on reporting that it has given up, until it has read an event.
         let may_be_connected = is_active || matches!(status, Some("offline" | "idle"));
-        let is_expected = may_be_connected && self.expected_at.take_if(|at| local.now >= *at).is_some();
+        let is_expected = may_be_connected && self.expected_at.first().is_some_and(|at| local.now >= *at);
         self.needs_probe = is_expected && cursor == Some(0);
+        if is_expected {
+            self.expected_at.retain(|at| cursor == Some(0) && local.now < *at);
+        }
         self.reach = match cursor {
             Some(cursor @ 1..) if cursor <= local.seq && (is_active || status.is_none()) => Reach::Certain,
             None if local.subscribed && is_active && self.was_asked => Reach::Claimed,
@@ -266,11 +271,11 @@ mod tests {
         let mut introduction = Introduction::load(&pds(true), URL);
         assert!(!check(&mut introduction, 0, 0, 1) && !introduction.take_probe());
         introduction.expect_connection(0);
-        for second in 1..10 {
+        for second in 1..300 {
             assert!(!check(&mut introduction, second, 0, second));
-            assert_eq!(introduction.take_probe(), second == 5);
+            assert_eq!(introduction.take_probe(), [5, 40, 200].contains(&second));
         }
-        assert!(check(&mut introduction, 10, 10, 10), "the relay has connected at last");
+        assert!(check(&mut introduction, 300, 10, 300), "the relay has connected at last");
     }
 
     #[test]

@@ -205,6 +205,10 @@ impl World {
         self.disturb(random);
         self.relay.condition = Up;
         self.run(130, random);
+        // A relay without a cursor may have to wait for the last probe.
+        if self.relay.identities.is_empty() {
+            self.run(270, random);
+        }
         let cursor = self.relay.cursor;
         self.run(10, random);
         if self.health.fault().is_some() {
@@ -235,10 +239,10 @@ fn strangers_change_neither_the_sequence_nor_the_verdict() {
         world.run(130, &mut random);
         assert_eq!((world.events.len(), world.health.fault()), (1, None), "seed {seed}");
         world.request_crawl();
-        world.run(5, &mut random);
+        world.run(270, &mut random);
         world.disturb(&mut random);
         world.run(130, &mut random);
-        assert_eq!((world.events.len(), world.health.fault().is_some()), (2, true), "seed {seed}");
+        assert_eq!((world.events.len(), world.health.fault().is_some()), (4, true), "seed {seed}");
     }
 }
 

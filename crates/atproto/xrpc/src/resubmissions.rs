@@ -21,6 +21,10 @@ const PAGE_BYTES_MAX: usize = 256 << 10;
 
 type Page = (StatusCode, HeaderMap, Bytes);
 
+/// Marks the response to a submission that has spent nothing. It is not kept, so that a reload shows the present state.
+#[derive(Clone, Copy)]
+pub(crate) struct Repeatable;
+
 struct Submission {
     key: String,
     /// In monotonic milliseconds.
@@ -76,7 +80,7 @@ impl Resubmissions {
             let (head, body) = handle.await.into_parts();
             let Ok(body) = to_bytes(body, usize::MAX).await else { return };
             let is_temporary = head.status.is_server_error() || head.status == StatusCode::TOO_MANY_REQUESTS;
-            if is_temporary || body.len() > PAGE_BYTES_MAX {
+            if is_temporary || head.extensions.get::<Repeatable>().is_some() || body.len() > PAGE_BYTES_MAX {
                 this.0.locked().retain(|submission| submission.key != key);
             }
             sender.send_replace(Some((head.status, head.headers, body)));

@@ -10,6 +10,7 @@ use crate::error::{Error, Result};
 use crate::limits::Points;
 use crate::query::Query;
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
+use crate::resubmissions::Repeatable;
 use crate::tokens::Purpose;
 use crate::{directory, handles, response, server, sync, two_factor};
 use axum::http::{HeaderValue, StatusCode, header};
@@ -66,6 +67,11 @@ async fn handle(call: Received, form: Query) -> Outcome {
         (None, Some(session)) => {
             let revoked = sessions::revoke(&call.context, visitor.caller.clone(), session).await;
             revoked.map(|()| "The session has ended.".into())
+        }
+        (None, None) if form.optional("code")?.is_none() => {
+            let mut page = overview(&call.context, &visitor, Ok(String::new()))?;
+            page.extensions_mut().insert(Repeatable);
+            return Ok(page);
         }
         (None, None) => Ok(String::new()),
     };

@@ -7,3 +7,5 @@ globalThis.document.addEventListener("submit", (event) => {
   if (last && last.submitter === event.submitter && event.timeStamp - last.timeStamp < REPEAT_MS) event.preventDefault()
   else last = event
 })
+// A corrected form is no repeat.
+globalThis.document.addEventListener("input", () => (last = undefined))

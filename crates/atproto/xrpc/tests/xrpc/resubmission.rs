@@ -153,6 +153,17 @@ fn ending_all_sessions_voids_the_accounts_codes_and_other_pages() {
 }
 
 #[test]
+fn reload_after_a_login_shows_the_present_state() {
+    let home = AuthServer::new();
+    let alice = home.sign_up("alice");
+    let client = Client::local(&home, "atproto");
+    let login = json!({ "identifier": alice.did, "password": PASSWORD, "page_id": "1" });
+    assert_eq!(client.form("/account", &[], &login).status, 200);
+    home.operate(&alice.did, "takedown", &json!({})).ok();
+    assert_eq!(client.form("/account", &[], &login).status, 403);
+}
+
+#[test]
 fn remembered_sign_in_is_listed_once_until_it_ends() {
     let home = AuthServer::new();
     let alice = home.sign_up("alice");
@@ -200,7 +211,12 @@ fn account_and_reset_pages_repeat_their_response() {
         let fields = with(json!({ "ticket": field(page, "ticket"), "page_id": field(page, "page_id") }), &fields);
         let [first, second] = twice_at_once(|| client.form(path, &[], &fields));
         let third = client.form(path, &[], &fields);
-        assert_eq!([html(&second), html(&third)], [html(&first), html(&first)], "{fields}");
+        if fields["identifier"].is_null() {
+            assert_eq!([html(&second), html(&third)], [html(&first), html(&first)], "{fields}");
+        } else {
+            // A login spends nothing, so each gets a page with its own ticket.
+            assert!([&first, &second].iter().all(|page| html(page).contains("Sessions and apps")));
+        }
         third
     };
     let mut page = home.server.get("/account");

@@ -191,7 +191,7 @@ async function doubleClick(url, fields, button, { withScript = false } = {}) {
   await page.goto(String(url))
   for (const [name, value] of Object.entries(fields)) await page.fill(`[name=${name}]`, value)
   // Hides the event from the page's script, as in a browser without JavaScript.
-  if (!withScript) await page.evaluate(() => addEventListener("submit", (event) => event.stopPropagation(), true))
+  if (!withScript) await page.evaluate(() => globalThis.addEventListener("submit", (event) => event.stopPropagation(), true))
   let posts = 0
   page.on("request", (request) => (posts += Number(request.method() === "POST")))
   const clickTwice = (element) => {

@@ -199,12 +199,17 @@ fn server_kills_during_snapshots_and_branches_lose_no_chunk() {
     let mut states = vec![summary(&mut session)];
     let done = &AtomicBool::new(false);
     let base = &server.url("");
+    let mut confirmed = Vec::new();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for number in (0..).take_while(|_| !done.load(SeqCst)) {
-                highwater(["db", "branch", url, &format!("branches/{number}")]);
-                if number % 3 > 0 {
-                    highwater(["stream", "delete", "--yes", &format!("{base}branches/{number}")]);
+                let path = format!("branches/{number}");
+                let is_confirmed = highwater(["db", "branch", url, &path]).status == 0;
+                // A kill can interrupt any branch, so none is deleted before one has been confirmed.
+                if number % 3 > 0 && !confirmed.is_empty() {
+                    highwater(["stream", "delete", "--yes", &format!("{base}{path}")]);
+                } else if is_confirmed {
+                    confirmed.push(path);
                 }
                 std::thread::sleep(Duration::from_millis(100));
             }
@@ -222,7 +227,8 @@ fn server_kills_during_snapshots_and_branches_lose_no_chunk() {
     snapshot(file);
     let listed = highwater(["db", "list", "--json", base]).json();
     let databases = listed["databases"].as_array().expect("a list");
-    assert!(databases.len() > 1, "{listed}");
+    let is_listed = |path: &String| databases.iter().any(|database| database["path"] == *path);
+    assert!(!confirmed.is_empty() && confirmed.iter().all(is_listed), "{confirmed:?}: {listed}");
     // Checks only some, because a slow machine creates many branches.
     for database in databases.iter().take(8) {
         let expected = &states[database["last"]["commit"].as_u64().expect("a commit") as usize - 2];

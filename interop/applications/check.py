@@ -15,7 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from itertools import count, product
 from pathlib import Path
 from typing import Any
@@ -301,7 +301,8 @@ def backup(trial: Trial) -> None:
     for _ in range(2):
         with instance.under_load():
             pass
-        trial.program.back_up(file, instance.port, folder)
+        with nullcontext() if trial.program.allows_live_backup() else instance.stopped():
+            trial.program.back_up(file, instance.port, folder)
     saved = set(trial.confirmed)
     with instance.under_load():
         pass

@@ -101,6 +101,9 @@ class Program:
     def missing(self, port: int, keys: set[str]) -> set[str]:
         return keys - set(request(port, "GET", "/").split())
 
+    def allows_live_backup(self) -> bool:
+        return True
+
     def back_up(self, file: Path, port: int, backup: Path) -> None:
         """Writes into the directory `backup`, over any earlier backup."""
         for database in file.parent.rglob("*.db"):
@@ -252,6 +255,10 @@ class Temporal(Program):
         server = [find("temporal"), "server", "start-dev", "--headless", "--ip=127.0.0.1", f"--port={port}"]
         offline = "--dynamic-config-value=frontend.enableServerVersionCheck=false"
         return ["env", "TEMPORAL_VERSION_CHECK_DISABLED=1", *server, offline, f"--db-filename={file}"]
+
+    def allows_live_backup(self) -> bool:
+        """A backup from another process makes its writes fail, even without Highwater."""
+        return False
 
     def call(self, port: int, method: str, **fields: Any) -> bool:
         """Returns whether the subject was found."""

@@ -109,7 +109,7 @@ impl DirectoryStart<'_> {
             self.tree.revisited.extend(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)));
         }
         clashes::resolve(&mut files, directory, &start.config.options)?;
-        vacated::warn_of_deleted(&files, &record.deleted, directory, &start.config.options)?;
+        vacated::warn_of_deleted(&files, &record.deleted, directory, &start.config.options);
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
         for it in &mut planned {
             it.is_successor = successors.contains(&it.name.file);

@@ -116,21 +116,20 @@ pub(super) fn warn_of_deleted(
     deleted: &BTreeMap<String, StreamEnd>,
     directory: &Directory,
     options: &Options,
-) -> Result<()> {
+) {
     let is_restored = |name: &str| {
         let file = directory.root.join(name);
         files.contains(&file) && !file.exists()
     };
-    let url = &directory.ownership.url;
-    let restored = Vec::from_iter(still_vacated(url, deleted, is_restored, options)?.into_keys());
+    // A stream that cannot be read is reported by the start of its database, with the remedy.
+    let restored = still_vacated(&directory.ownership.url, deleted, is_restored, options).unwrap_or_default();
     if !restored.is_empty() {
         log!(
             "warning: these databases were deleted during an earlier run, and are restored: {}. With --files, a deletion \
              lasts, and --exclude leaves out temporary and staged files",
-            names(&restored)
+            names(&Vec::from_iter(restored.into_keys()))
         );
     }
-    Ok(())
 }
 
 /// Removes the names from `listed` under which capture has seen the program put another kind of file, and returns them.
